@@ -36,7 +36,7 @@ impl Drop for Aside {
 
 impl Person<'_> {
     /// A daemon that must refuse to start, and has changed nothing.
-    pub(super) fn does_not_start(&self, host: &Host, why: &str) -> Result<String> {
+    fn does_not_start(&self, host: &Host, why: &str) -> Result<String> {
         let data = host.data_dir().to_string_lossy().into_owned();
         let serve = || self.pool().poold_at(host.index(), &["serve", "--data", &data]);
         self.refused(serve, (4, why), Kept::Folder(host.data_dir()))
@@ -90,7 +90,7 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
         original.start_daemon()?;
         wait_for(PATIENCE, "its start is counted", || Ok(original.counted_start() > before))?;
         // It has the address of the original, which this machine doesn't.
-        person.does_not_start(machine, "can't be bound")?;
+        person.waits_for_address(machine, original.address())?;
         machine.configure("listen", machine.address().to_string())?;
         person.does_not_start(machine, IS_OLD)?;
         // "let the host join again with an empty folder"

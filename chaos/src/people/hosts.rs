@@ -1,6 +1,7 @@
 //! Hosts that are configured or installed wrongly.
 
 use anyhow::{Result, ensure};
+use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tests::wait::{wait_for, wait_until};
@@ -8,6 +9,7 @@ use tests::{Host, clock, output};
 
 use super::{Kept, PATIENCE, Person};
 use crate::members;
+use crate::observation::Seen;
 
 const DAY_S: i64 = 24 * 3600;
 
@@ -16,6 +18,31 @@ const OFFSETS_S: [i64; 5] = [-20 * 365 * DAY_S, -400 * DAY_S, -2 * 3600, 2 * 360
 
 /// Longest run of a command that only starts or joins a host.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(90);
+
+impl Person<'_> {
+    /// A daemon whose machine lacks its address: it waits, says what to do if the address has changed, and has changed nothing when it
+    /// is ended.
+    pub(super) fn waits_for_address(&self, host: &Host, address: SocketAddr) -> Result<()> {
+        let folder = Kept::Folder(host.data_dir());
+        let before = self.content(folder)?;
+        let logged = || fs::read(host.log_path()).unwrap_or_default();
+        let earlier = logged().len();
+        host.start_daemon()?;
+        let told = format!("does not have the address {} yet", address.ip());
+        let said = wait_until(PATIENCE, "the log names the address", || {
+            let since = String::from_utf8_lossy(&logged()[earlier..]).into_owned();
+            Ok(since
+                .lines()
+                .find(|line| line.contains(&told) && line.contains("poold.toml"))
+                .map(str::to_owned))
+        })?;
+        ensure!(host.daemon().is_some(), "it has given up: {said}");
+        host.kill9_daemon()?;
+        let (command, after) = ("poold serve".to_owned(), self.content(folder)?);
+        self.recorder().add(Seen::Refused { command, said, before, after });
+        Ok(())
+    }
+}
 
 pub(super) fn renamed(person: &Person<'_>) -> Result<()> {
     let (pool, host) = (person.pool(), person.victim()?);
@@ -44,7 +71,7 @@ pub(super) fn readdressed(person: &Person<'_>) -> Result<()> {
     let mut address = host.address();
     address.set_ip([10, 99, 0, 250].into());
     host.configure("listen", address.to_string())?;
-    person.does_not_start(host, "can't be bound")?;
+    person.waits_for_address(host, address)?;
     let mut address = host.address();
     address.set_port(address.port() + 1);
     host.configure("listen", address.to_string())?;
