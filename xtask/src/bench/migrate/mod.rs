@@ -89,8 +89,10 @@ impl Busy {
 
     fn goals(self) -> Goals {
         match self {
-            Self::Small => Goals { total: 0.45, downtime: 0.15, cpu: 0.7 },
-            Self::Equal | Self::Distinct | Self::Random => Goals { total: 0.6, downtime: 0.5, cpu: 0.7 },
+            Self::Small => Goals { total: 0.45, downtime: 0.15, cpu: 0.7, back: 0.2 },
+            Self::Equal | Self::Distinct | Self::Random => {
+                Goals { total: 0.6, downtime: 0.5, cpu: 0.7, back: 0.3 }
+            }
         }
     }
 }

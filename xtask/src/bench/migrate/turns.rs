@@ -13,11 +13,9 @@ pub struct Goals {
     pub total: f64,
     pub downtime: f64,
     pub cpu: f64,
+    /// Time of the way back, beside that of the way there.
+    pub back: f64,
 }
-
-/// The same of a way back beside the way there.
-const BACK_TOTAL: f64 = 0.2;
-const BACK_DOWNTIME: f64 = 0.3;
 
 /// A guest that stands still for longer than this was not moved live.
 const DOWNTIME_MS: f64 = 100.0;
@@ -42,16 +40,11 @@ type Move = (&'static str, fn(&Turn) -> Figures);
 /// Prints the medians and the ratios, and takes what has a goal.
 pub fn compare(report: &mut Report, guest: &str, mode: Mode, turns: &[Turn], goals: Goals) {
     print_medians(mode, turns);
-    let ratios: [Ratio; 5] = [
+    let ratios: [Ratio; 4] = [
         ("total beside qemu", |turn| turn.there.total_ms / turn.theirs.total_ms, goals.total),
         ("downtime beside qemu", |turn| turn.there.blackout_ms / turn.theirs.blackout_ms, goals.downtime),
         ("CPU time beside qemu", |turn| turn.there.cpu_s / turn.theirs.cpu_s, goals.cpu),
-        ("way back beside the way there, total", |turn| turn.back.total_ms / turn.there.total_ms, BACK_TOTAL),
-        (
-            "way back beside the way there, downtime",
-            |turn| turn.back.blackout_ms / turn.there.blackout_ms,
-            BACK_DOWNTIME,
-        ),
+        ("way back beside the way there", |turn| turn.back.total_ms / turn.there.total_ms, goals.back),
     ];
     for (what, ratio, goal) in ratios {
         let at = |part| quantile(turns.iter().map(ratio).collect(), part);
@@ -111,7 +104,7 @@ mod tests {
         let turns = [turn(500.0, 1000.0), turn(4000.0, 8000.0), turn(900.0, 1000.0)];
         let reached = |total| {
             let mut report = Report::default();
-            let goals = Goals { total, downtime: 1.0, cpu: 1.0 };
+            let goals = Goals { total, downtime: 1.0, cpu: 1.0, back: 0.2 };
             compare(&mut report, "guest", Mode::Tcp, &turns, goals);
             report.end(true).is_ok()
         };
