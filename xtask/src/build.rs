@@ -92,6 +92,11 @@ pub fn example(profile: Profile, name: &str) -> Result<PathBuf> {
     Ok(build(profile, &["--example", name])?.join("examples").join(name))
 }
 
+/// Builds the program that loads a pool; returns its path.
+pub fn load_program(profile: Profile) -> Result<PathBuf> {
+    Ok(build(profile, &["--features", "tests/load", "--bin", "pool-load"])?.join("pool-load"))
+}
+
 /// Runs tests of what [`everything`] has built; `targets` chooses among them.
 pub fn run_tests<S: AsRef<OsStr>>(targets: &[S]) -> Result<()> {
     run(&mut tests(targets))

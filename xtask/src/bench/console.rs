@@ -46,7 +46,7 @@ pub fn run(options: &Options) -> Result<()> {
     web::prepare()?;
     let profile = if options.dev { Profile::Dev } else { Profile::Release };
     let folder = build::programs(profile)?;
-    let load = control::load_program(&folder, options.dev)?;
+    let load = build::load_program(profile)?;
     let binaries = Binaries::in_dir(&folder)?;
     let pool = Pool::builder().name("bench").timing(Timing::Default).binaries(binaries).start()?;
     let mut storm = Command::new(load);

@@ -6,7 +6,7 @@
 mod strain;
 
 use super::storage::servers::cpu_of;
-use crate::build::{self, Profile, cargo};
+use crate::build::{self, Profile};
 use crate::machine;
 use ::tests::pool::Timing;
 use ::tests::vms::PROBE_LIGHT;
@@ -100,7 +100,7 @@ pub fn run(options: &Options) -> Result<()> {
     machine::prepare_run()?;
     let profile = if options.dev { Profile::Dev } else { Profile::Release };
     let folder = build::programs(profile)?;
-    let load = load_program(&folder, options.dev)?;
+    let load = build::load_program(profile)?;
     let binaries = Binaries::in_dir(&folder)?;
     let pool = Pool::builder().name("bench").hosts(1).timing(Timing::Default).binaries(binaries).start()?;
     let mut bench = Bench { pool, load, figures: Vec::new() };
@@ -122,18 +122,6 @@ pub fn run(options: &Options) -> Result<()> {
     }
     bench.print();
     Ok(())
-}
-
-/// The program that loads a pool, built into the folder of the others.
-pub fn load_program(folder: &Path, dev: bool) -> Result<PathBuf> {
-    if !build::is_prebuilt() {
-        let mut build = cargo(&["build", "-p", "tests", "--features", "load", "--bin", "pool-load"]);
-        if !dev {
-            build.arg("--release");
-        }
-        build::run(&mut build)?;
-    }
-    Ok(folder.join("pool-load"))
 }
 
 impl Bench {

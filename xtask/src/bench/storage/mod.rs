@@ -147,18 +147,18 @@ pub fn run(options: &Options) -> Result<()> {
     if options.beside == Some(Other::Ceph) {
         machine::prepare_ceph()?;
     }
-    let profile = if options.dev { "debug" } else { "release" };
+    let profile = if options.dev { Profile::Dev } else { Profile::Release };
     let folder = Folder::new(&options.dir)?;
     let dir = folder.0.join("volume");
     let wants = |job: &Job| options.only.is_empty() || options.only.contains(job);
     let mut rows = Vec::new();
     if let Some(pages) = options.map_pages {
-        let program = servers::build_example("nbd_cluster", profile)?;
+        let program = build::example(profile, "nbd_cluster")?;
         print(&[missing_maps(&program, &folder.0, options, pages)?]);
         return Ok(());
     }
     if Job::ON_A_VOLUME.iter().any(wants) || wants(&Job::Rebuild) {
-        let programs = build::programs(if options.dev { Profile::Dev } else { Profile::Release })?;
+        let programs = build::programs(profile)?;
         let start = |mib| Product::start(&programs, &options.dir, mib);
         if Job::ON_A_VOLUME.iter().any(wants) {
             let bench = Bench { options, folder: &folder.0, product: start(options.mib)? };
@@ -170,7 +170,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
     }
     if wants(&Job::Restart) || wants(&Job::Resync) {
-        let program = servers::build_example("nbd_cluster", profile)?;
+        let program = build::example(profile, "nbd_cluster")?;
         if wants(&Job::Restart) {
             rows.push(restart(&program, &dir)?);
         }
@@ -180,13 +180,13 @@ pub fn run(options: &Options) -> Result<()> {
     }
     fio::remove_files(&dir)?;
     if wants(&Job::DeepReads) {
-        rows.extend(engine::deep_reads(&servers::build_example("deep_reads", profile)?, &dir)?);
+        rows.extend(engine::deep_reads(&build::example(profile, "deep_reads")?, &dir)?);
     }
     if wants(&Job::LeastWork) {
-        rows.push(least_work(&servers::build_example("least_work", profile)?, &folder.0, options)?);
+        rows.push(least_work(&build::example(profile, "least_work")?, &folder.0, options)?);
     }
     if wants(&Job::Amplification) || wants(&Job::Map) {
-        let program = servers::build_example("store_measure", profile)?;
+        let program = build::example(profile, "store_measure")?;
         if wants(&Job::Amplification) {
             rows.push(engine::amplification(&program, &dir)?);
         }

@@ -1,7 +1,6 @@
 //! Processes beside the product: its block store by itself, with an owner and three replicas, and nbdkit on a file.
 
 use super::fio::Target;
-use crate::build::{self, cargo};
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs;
@@ -14,16 +13,6 @@ use tests::wait::{wait_for, wait_until};
 
 /// Longest wait for a process to serve.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Builds an example of the storage crate; returns its path.
-pub fn build_example(name: &str, folder: &str) -> Result<PathBuf> {
-    let mut command = cargo(&["build", "-p", "storage", "--example", name]);
-    if folder == "release" {
-        command.arg("--release");
-    }
-    build::run(&mut command)?;
-    Ok(tests::binaries::target_root().join(folder).join("examples").join(name))
-}
 
 /// Three replicas and an owner.
 pub struct Cluster {
