@@ -49,8 +49,8 @@ impl Owner {
     fn lost(&mut self, store: StoreId, purpose: Purpose) {
         match purpose {
             Purpose::Propose => self.proposal_unanswered(),
-            Purpose::Read(id) => self.read_failed(id, store),
-            Purpose::Look(id) => self.look_failed(id, store),
+            Purpose::Read(id) => self.read_unanswered(id, store),
+            Purpose::Look(id) => self.look_unanswered(id),
             // Whoever needs these looks at the connection.
             Purpose::Repair(id) => self.repair_failed(store, id),
             Purpose::Attach | Purpose::FetchWrite { .. } | Purpose::Extend { .. } | Purpose::Sync { .. } => {}

@@ -15,6 +15,7 @@
 //! - [`habit`]: which write is going to be flushed. - [`slowness`]: members for which all wait.
 //! - [`resync`], [`syncing`], [`copies`]: making a replica equal.
 //! - [`snapshots`]: operations that write nothing, questions, repairs.
+//! - [`patience`]: how long an answer is waited for.
 //!
 //! Invariants: a write is acknowledged when every member of the in-sync set, and every replica that may have become one, has
 //! reported it written; a flush when they have reported it durable; in order. Nobody leaves the set but by a committed entry.
@@ -27,6 +28,7 @@ mod copies;
 mod habit;
 mod io;
 mod members;
+mod patience;
 mod peer;
 mod reads;
 mod resync;

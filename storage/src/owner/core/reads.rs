@@ -4,6 +4,7 @@
 //! nobody may see a write that can still be lost.
 
 use super::io::{CommandId, Reply};
+use super::patience::patience;
 use super::peer::{Peer, Purpose};
 use super::writes::{Write, WriteKind};
 use super::{Owner, State};
@@ -35,6 +36,8 @@ pub struct PendingRead {
     failed: BTreeSet<StoreId>,
     /// Those of them whose content is damaged.
     damaged: BTreeSet<StoreId>,
+    /// Requests for it that got no answer.
+    unanswered: u32,
 }
 
 #[derive(Debug)]
@@ -54,7 +57,7 @@ impl Owner {
         }
         let state = ReadState::Idle { retry_at: self.now };
         let (failed, damaged) = (BTreeSet::new(), BTreeSet::new());
-        self.reads.insert(id, PendingRead { view, first, count, state, failed, damaged });
+        self.reads.insert(id, PendingRead { view, first, count, state, failed, damaged, unanswered: 0 });
     }
 
     /// Members that a read may be served by, the nearest first.
@@ -106,7 +109,9 @@ impl Owner {
         read.state = ReadState::Asked;
         let request =
             Request::Read { id: RequestId(0), view: read.view, first: read.first, count: read.count };
-        self.ask(store, Purpose::Read(id), READ_TIMEOUT, request, Bytes::new());
+        let intact = readable.iter().filter(|store| !read.damaged.contains(store)).count();
+        let timeout = patience(READ_TIMEOUT, read.unanswered, intact);
+        self.ask(store, Purpose::Read(id), timeout, request, Bytes::new());
     }
 
     pub(super) fn read_answered(&mut self, id: CommandId, store: StoreId, answer: Answer, data: Bytes) {
@@ -150,8 +155,16 @@ impl Owner {
         latest_first.find(|(_, write)| touches(write)).map(|(sequence, _)| *sequence)
     }
 
+    /// A member was late with a read, or its connection is gone.
+    pub(super) fn read_unanswered(&mut self, id: CommandId, store: StoreId) {
+        if let Some(read) = self.reads.get_mut(&id) {
+            read.unanswered = read.unanswered.saturating_add(1);
+        }
+        self.read_failed(id, store);
+    }
+
     /// A member could not serve a read.
-    pub(super) fn read_failed(&mut self, id: CommandId, store: StoreId) {
+    fn read_failed(&mut self, id: CommandId, store: StoreId) {
         let retry_at = self.now + READ_RETRY;
         if let Some(read) = self.reads.get_mut(&id) {
             read.failed.insert(store);

@@ -1,6 +1,7 @@
 //! Operations in the order of the writes that write nothing, questions about blocks, and repairs.
 
 use super::io::{CommandId, Look, Looked, Reply};
+use super::patience::patience;
 use super::peer::{Part, Peer, Purpose};
 use super::writes::WriteKind;
 use super::{Owner, State};
@@ -28,8 +29,10 @@ pub struct RepairCounts {
 pub struct PendingLook {
     look: Look,
     is_asked: bool,
-    /// Members that could not answer.
+    /// Members that have said that they can't answer. One that has said nothing is asked again, after the others.
     failed: BTreeSet<StoreId>,
+    /// Requests for it that got no answer.
+    unanswered: u32,
 }
 
 impl Owner {
@@ -67,7 +70,7 @@ impl Owner {
             let members = active.view.isr.iter().map(|member| member.store).collect();
             return self.reply(id, Reply::Looked(Ok(Looked::Lineage { lineage, members })));
         }
-        self.looks.insert(id, PendingLook { look, is_asked: false, failed: BTreeSet::new() });
+        self.looks.insert(id, PendingLook { look, is_asked: false, failed: BTreeSet::new(), unanswered: 0 });
     }
 
     /// Asks members what is not asked yet.
@@ -82,7 +85,9 @@ impl Owner {
             let Some(pending) = self.looks.get_mut(&id) else { continue };
             let wanted = if let Look::Verify { store, .. } = pending.look { Some(store) } else { None };
             let mut may = readable.iter().filter(|store| wanted.is_none_or(|wanted| wanted == **store));
-            let next = may.clone().find(|store| !pending.failed.contains(store)).copied();
+            let mut able = may.clone().filter(|store| !pending.failed.contains(store));
+            let members = able.clone().count();
+            let next = able.nth(pending.unanswered as usize % members.max(1)).copied();
             let Some((request, from)) = request_of(pending.look) else { continue };
             let Some(store) = next else {
                 let error = match wanted {
@@ -96,7 +101,8 @@ impl Owner {
                 continue;
             };
             pending.is_asked = true;
-            self.ask(store, Purpose::Look(id), LOOK_TIMEOUT, request, Bytes::new());
+            let timeout = patience(LOOK_TIMEOUT, pending.unanswered, members);
+            self.ask(store, Purpose::Look(id), timeout, request, Bytes::new());
         }
     }
 
@@ -114,7 +120,15 @@ impl Owner {
         }
     }
 
-    pub(super) fn look_failed(&mut self, id: CommandId, store: StoreId) {
+    /// A member was late with its answer, or its connection is gone.
+    pub(super) fn look_unanswered(&mut self, id: CommandId) {
+        if let Some(look) = self.looks.get_mut(&id) {
+            look.unanswered = look.unanswered.saturating_add(1);
+            look.is_asked = false;
+        }
+    }
+
+    fn look_failed(&mut self, id: CommandId, store: StoreId) {
         if let Some(look) = self.looks.get_mut(&id) {
             look.failed.insert(store);
             look.is_asked = false;

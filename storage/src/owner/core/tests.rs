@@ -10,6 +10,7 @@ use crate::wire::Response;
 use std::collections::VecDeque;
 use types::{AttachmentSecret, BlockIndex, ByteCount, Incarnation, IsrVersion, VolumeId};
 
+mod late;
 mod strangers;
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -30,6 +31,10 @@ struct Script {
     replied: Vec<CommandId>,
     /// Writes that found no space.
     refused: Vec<CommandId>,
+    /// Requests that a test answers itself.
+    asked: Vec<(Duration, StoreId, Generation, Request)>,
+    /// Why reads and questions have failed.
+    unread: Vec<VolumeError>,
     /// A replica that may become a member.
     resynced: Option<StoreId>,
     /// Where replicas stand that attach, and whether they lack something.
@@ -89,6 +94,8 @@ impl Script {
             activated: None,
             replied: Vec::new(),
             refused: Vec::new(),
+            asked: Vec::new(),
+            unread: Vec::new(),
             generations: 0,
             commands: 0,
         };
@@ -145,6 +152,10 @@ impl Script {
                         self.flushes += 1;
                         return None;
                     }
+                    Request::Read { .. } | Request::Allocated { .. } | Request::Verify { .. } => {
+                        self.asked.push((self.now, store, generation, request));
+                        return None;
+                    }
                     // A resync that nobody answers.
                     _ => return None,
                 };
@@ -162,6 +173,9 @@ impl Script {
             Output::Reply { id, reply } => {
                 if matches!(reply, Reply::Done(Err(VolumeError::NoSpace))) {
                     self.refused.push(id);
+                }
+                if let Reply::Read(Err(error)) | Reply::Looked(Err(error)) = reply {
+                    self.unread.push(error);
                 }
                 self.replied.push(id);
                 None
