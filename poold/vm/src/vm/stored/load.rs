@@ -73,6 +73,9 @@ pub enum LoadError {
     /// It has other disks.
     #[error("the VM was suspended with {known} disks, and has {found}")]
     OtherDisks { known: usize, found: usize },
+    /// Its pages have stopped coming.
+    #[error("{0}")]
+    Lost(String),
     /// The thread has ended.
     #[error("the thread that reads its memory has ended")]
     Gone,
@@ -148,6 +151,7 @@ pub(super) struct Source {
     memory: oneshot::Sender<Arc<Memory>>,
     /// Pages come from now on.
     serves: oneshot::Receiver<Result<(), LoadError>>,
+    stage: watch::Receiver<Stage>,
 }
 
 /// Opens the volume on a thread of its own.
@@ -180,11 +184,11 @@ pub(super) fn begin(config: VolumeConfig, pages: u64) -> io::Result<(Loading, So
         volume,
         counts,
         handle,
-        stage,
+        stage: stage.clone(),
         is_loaded: AtomicBool::new(false),
         is_used: AtomicBool::new(false),
     };
-    Ok((loading, Source { state, memory, serves }))
+    Ok((loading, Source { state, memory, serves, stage }))
 }
 
 /// Builds the machine while its disks are opened, and makes it what it was. It stands still.
@@ -194,7 +198,7 @@ pub(super) async fn load(
     (blueprint, generation): (MachineConfig, [u8; 16]),
     source: Source,
 ) -> Result<Arc<Machine>, LoadError> {
-    let Source { state, memory, serves } = source;
+    let Source { state, memory, serves, stage } = source;
     let build = move || Machine::new(blueprint).map(Arc::new);
     let (found, machine, bytes) = tokio::try_join!(
         async { volumes.recover().await.map_err(LoadError::from) },
@@ -218,9 +222,28 @@ pub(super) async fn load(
         gate.install(ours)?;
         gate.release(Hold::Boot)
     };
-    blocking("take over the machine's state", install).await?;
+    unless_lost(stage, blocking("take over the machine's state", install)).await??;
     tracing::info!("the machine is as it was when it was suspended");
     Ok(machine)
+}
+
+/// Waits for something that touches pages: it would sleep for ever once they have stopped coming.
+async fn unless_lost<T>(
+    mut stage: watch::Receiver<Stage>,
+    work: impl Future<Output = T>,
+) -> Result<T, LoadError> {
+    let cause = async {
+        let over = stage.wait_for(|stage| *stage != Stage::Reading).await.map(|stage| stage.clone());
+        match over {
+            Ok(Stage::Lost(cause)) => LoadError::Lost(cause),
+            Ok(Stage::Reading | Stage::Done) => std::future::pending().await,
+            Err(_) => LoadError::Gone,
+        }
+    };
+    tokio::select! {
+        done = work => Ok(done),
+        error = cause => Err(error),
+    }
 }
 
 /// Memory knows what stands on the disks. It must never meet others.
@@ -432,6 +455,18 @@ mod tests {
         walk.go_on_at(1);
         assert_eq!([walk.next(), walk.next(), walk.next()], [Some(2), Some(3), None]);
         assert_eq!(Walk::new(0).next(), None);
+    }
+
+    #[tokio::test]
+    async fn a_start_that_sleeps_for_a_page_fails_with_the_reason_when_none_will_come() {
+        let (publish, stage) = watch::channel(Stage::Reading);
+        let lose = async { publish.send_replace(Stage::Lost("block 9 is damaged".to_owned())) };
+        let (start, _) = tokio::join!(unless_lost(stage.clone(), std::future::pending::<()>()), lose);
+        assert_eq!(start.unwrap_err().to_string(), "block 9 is damaged");
+        // All pages may be there before the machine has taken its state.
+        publish.send_replace(Stage::Done);
+        drop(publish);
+        assert!(unless_lost(stage, tokio::task::yield_now()).await.is_ok());
     }
 
     #[test]
