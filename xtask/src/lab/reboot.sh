@@ -15,6 +15,8 @@ fi
 for program in poold poold-vm poolctl; do
     cp "$PROGRAMS/$program" "$ROOT/usr/bin/$program"
 done
+# The root file system has too little room for a host's data.
+mkdir -p /tmp/data "$ROOT/var/lib/poold"
 dd "if=$GUEST" "of=$ROOT/root/guest" bs=1M 2> /dev/null
 
 # What would change the kernel of the machine around it, or wait for devices.
@@ -94,6 +96,7 @@ cat > /tmp/boot.sh << 'BOOT'
 set -e
 cd "$1"
 ip link set lo up
+mount --bind /tmp/data var/lib/poold
 mount -t proc proc proc
 mount --bind proc/sys proc/sys
 mount -o remount,bind,ro proc/sys
