@@ -4,7 +4,6 @@
 use super::{RecoveryError, Work};
 use crate::{
     command::{Command, VolumeCommand},
-    limits::EPOCH_HISTORY_MAX,
     state::{EpochStart, Event, EventKind, IsrMember, Position, SnapshotState, Volume, VolumeWork},
 };
 use std::collections::BTreeSet;
@@ -141,11 +140,8 @@ impl Work<'_> {
             };
             let Some(present) = volume.epoch_history.last().copied() else { continue };
             history.retain(|epoch| epoch.epoch < present.epoch);
-            history.push(present);
-            if history.len() > EPOCH_HISTORY_MAX {
-                history.remove(0);
-            }
             volume.epoch_history = history;
+            volume.begin_epoch(present.epoch, present.start_seq);
         }
     }
 
