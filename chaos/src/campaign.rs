@@ -90,6 +90,9 @@ fn disk_kind() -> DiskKind {
 const LINES_A_SECOND_MAX: usize = 150;
 const FLOOD_SECONDS: usize = 8;
 
+/// What a daemon says at each start.
+const SERVING: &str = "serving host=";
+
 /// Runs a campaign and judges it.
 ///
 /// # Errors
@@ -326,21 +329,24 @@ fn record_panics(pool: &Pool, recorder: &Recorder) {
 fn record_floods(logs: &Path, recorder: &Recorder) {
     for entry in fs::read_dir(logs).into_iter().flatten().flatten() {
         let log = fs::read(entry.path()).unwrap_or_default();
-        let mut seconds: BTreeMap<String, usize> = BTreeMap::new();
-        for line in String::from_utf8_lossy(&log).lines() {
-            // A time stamp up to the second: 2026-11-28T18:36:06
-            if let Some(second) = line.get(..19).filter(|second| second.as_bytes()[10] == b'T') {
-                *seconds.entry(second.to_owned()).or_default() += 1;
-            }
-        }
-        let busy: Vec<(&String, &usize)> =
-            seconds.iter().filter(|&(_, &lines)| lines > LINES_A_SECOND_MAX).collect();
-        if let Some((second, lines)) = busy.first().filter(|_| busy.len() >= FLOOD_SECONDS) {
-            let program = entry.file_name().to_string_lossy().into_owned();
-            let name = format!("{program}: {lines} lines in {second}, and {} such seconds", busy.len());
+        if let Some(flood) = String::from_utf8_lossy(&log).split(SERVING).find_map(flood_in) {
+            let name = format!("{}: {flood}", entry.file_name().to_string_lossy());
             recorder.add(Seen::Leftover { kind: "flood of log".to_owned(), name });
         }
     }
+}
+
+/// When a program has said too much, in its log from one start to the next.
+fn flood_in(log: &str) -> Option<String> {
+    let mut seconds: BTreeMap<&str, usize> = BTreeMap::new();
+    // A time stamp up to the second: 2026-11-28T18:36:06
+    for second in log.lines().filter_map(|line| line.get(..19)).filter(|second| second.as_bytes()[10] == b'T')
+    {
+        *seconds.entry(second).or_default() += 1;
+    }
+    seconds.retain(|_, lines| *lines > LINES_A_SECOND_MAX);
+    let (second, lines) = seconds.first_key_value().filter(|_| seconds.len() >= FLOOD_SECONDS)?;
+    Some(format!("{lines} lines in {second}, and {} such seconds", seconds.len()))
 }
 
 /// What the proofs of migrations have found wrong, in the logs of all processes.
@@ -356,6 +362,18 @@ fn record_lost_writes(logs: &Path, recorder: &Recorder) {
 #[cfg(test)]
 mod tests_of_folders {
     use super::*;
+
+    #[test]
+    fn a_daemon_may_tell_its_log_at_each_start_and_not_all_the_time() {
+        let floods = |between: &str| {
+            let burst =
+                |second| format!("2026-11-28T18:36:{second:02} applied\n").repeat(LINES_A_SECOND_MAX + 1);
+            let log = (0..FLOOD_SECONDS).map(burst).collect::<Vec<_>>().join(between);
+            log.split(SERVING).find_map(flood_in)
+        };
+        assert_eq!(floods("serving host=host-4\n"), None);
+        assert_eq!(floods("").unwrap(), "151 lines in 2026-11-28T18:36:00, and 8 such seconds");
+    }
 
     #[test]
     fn a_run_is_not_judged_by_the_logs_of_an_earlier_one() {
