@@ -2,11 +2,12 @@
 //!
 //! The guest is the probe, a PVH ELF, with an initrd of random bytes, in 1 GiB of memory, walking a working set as fast as it
 //! can. Ours moves between hosts of a real pool with three voters, so its downtime has the Raft commit and its messages in it;
-//! qemu is asked by QMP and has neither. Both take turns, each with a guest that has just booted ([`turns`]). After that comes what qemu
+//! qemu is asked by QMP and has neither. Both take turns, each with a guest that has just booted ([`turns`]), and with the work that no move can leave out ([`least`]). After that comes what qemu
 //! is not compared in: a guest that outruns its link, pages on demand, and the way back of an idle guest.
 //!
 //! What the guest gets done is read in its memory ([`GuestMemory`](::tests::GuestMemory)), under both alike.
 
+mod least;
 mod stage;
 mod turns;
 
@@ -197,6 +198,7 @@ impl<'a> Bench<'a> {
     /// Each guest boots anew for each move: hosts keep the memory of a VM that has left them.
     fn beside_qemu(&mut self, guests: &[Busy], mode: Mode, pairs: u32) -> Result<()> {
         let mut stage = Stage::prepare(self.binaries, &self.busy_guest(guests[0]), HOSTS)?;
+        let random = fs::read(self.initrd)?;
         for &busy in guests {
             println!("── a guest that rewrites {}", busy.name());
             let guest = self.busy_guest(busy);
@@ -211,7 +213,9 @@ impl<'a> Bench<'a> {
                     let ours = self.by_ours(&mut stage, &guest)?;
                     (self.by_qemu(&guest, mode)?, ours)
                 };
-                turns.push(Turn { theirs, there, back });
+                let least = least::measure(&random, self.memory)?;
+                println!("unavoidable work: {:.0} ms, CPU {:.2} s", least.total_ms, least.cpu_s);
+                turns.push(Turn { theirs, there, back, least });
             }
             turns::compare(&mut self.report, busy.name(), mode, &turns, busy.goals());
         }

@@ -5,6 +5,7 @@
 use super::super::guest::Figures;
 use super::super::qemu::Mode;
 use super::super::report::{Report, quantile};
+use super::least::Least;
 use comfy_table::{Table, presets};
 
 /// What ratios of a guest must be at most, beside qemu's moves.
@@ -29,6 +30,8 @@ pub struct Turn {
     pub there: Figures,
     /// To the host that the guest came from.
     pub back: Figures,
+    /// What no move can leave out.
+    pub least: Least,
 }
 
 /// What is compared.
@@ -46,11 +49,16 @@ pub fn compare(report: &mut Report, guest: &str, mode: Mode, turns: &[Turn], goa
         ("CPU time beside qemu", |turn| turn.there.cpu_s / turn.theirs.cpu_s, goals.cpu),
         ("way back beside the way there", |turn| turn.back.total_ms / turn.there.total_ms, goals.back),
     ];
-    for (what, ratio, goal) in ratios {
+    let show = |what: &str, ratio: fn(&Turn) -> f64| {
         let at = |part| quantile(turns.iter().map(ratio).collect(), part);
         println!("{guest}, {what}: {:.2} × (lowest {:.2}, highest {:.2})", at(0.5), at(0.0), at(1.0));
-        report.figure(format!("{guest}: {what}"), at(0.5), "×", goal);
+        at(0.5)
+    };
+    for (what, ratio, goal) in ratios {
+        report.figure(format!("{guest}: {what}"), show(what, ratio), "×", goal);
     }
+    show("unavoidable work alone, total beside qemu", |turn| turn.least.total_ms / turn.theirs.total_ms);
+    show("unavoidable work alone, CPU time beside qemu", |turn| turn.least.cpu_s / turn.theirs.cpu_s);
     let downtimes = turns.iter().flat_map(|turn| [turn.there.blackout_ms, turn.back.blackout_ms]);
     let what = format!("{guest}: longest downtime of {} moves", 2 * turns.len());
     report.figure(what, quantile(downtimes.collect(), 1.0), "ms", DOWNTIME_MS);
@@ -100,6 +108,7 @@ mod tests {
             theirs: figures(theirs),
             there: figures(there),
             back: figures(there / 10.0),
+            least: Least { total_ms: there / 2.0, cpu_s: there / 2e3 },
         };
         let turns = [turn(500.0, 1000.0), turn(4000.0, 8000.0), turn(900.0, 1000.0)];
         let reached = |total| {

@@ -1,0 +1,121 @@
+//! What no encrypted migration can leave out: the guest's random bytes are encrypted, pass a socket, and are decrypted in memory that the
+//! target did not have before. Nothing is tracked, compared or sent twice. A goal that this misses, no program reaches on that machine.
+
+use super::super::memory::FreeMemory;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use memmap2::{Advice, MmapMut};
+use nix::time::{ClockId, clock_gettime};
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, Tag, UnboundKey};
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Bytes that are encrypted at once: they stay in the processor's cache until they are sent.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// What it took.
+#[derive(Debug, Clone, Copy)]
+pub struct Least {
+    pub total_ms: f64,
+    /// Of both sides.
+    pub cpu_s: f64,
+}
+
+/// Moves `content` into small pages and into huge ones, and returns the cheaper of both: which one that is depends on the machine.
+pub fn measure(content: &[u8], memory: FreeMemory) -> Result<Least> {
+    // Both are held to the end, or the second would get what the first has brought back.
+    let mut targets = [MmapMut::map_anon(content.len())?, MmapMut::map_anon(content.len())?];
+    let mut least = Least { total_ms: f64::MAX, cpu_s: f64::MAX };
+    memory.prepare(2 * content.len())?;
+    for (target, advice) in targets.iter_mut().zip([Advice::NoHugePage, Advice::HugePage]) {
+        // A kernel without huge pages has only small ones.
+        let _ = target.advise(advice);
+        let took = beside_a_guest(|| transfer(content, target))?;
+        ensure!(**target == *content, "the target has another content");
+        least = Least { total_ms: least.total_ms.min(took.total_ms), cpu_s: least.cpu_s.min(took.cpu_s) };
+    }
+    Ok(least)
+}
+
+/// Does something while a thread takes a processor, as the guest of a migration does.
+fn beside_a_guest<T>(work: impl FnOnce() -> T) -> T {
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                std::hint::spin_loop();
+            }
+        });
+        let result = work();
+        is_over.store(true, Ordering::Relaxed);
+        result
+    })
+}
+
+fn transfer(content: &[u8], target: &mut [u8]) -> Result<Least> {
+    let listener = TcpListener::bind(("127.0.0.1", 0))?;
+    let out = TcpStream::connect(listener.local_addr()?)?;
+    let (into, _) = listener.accept()?;
+    let begun = Instant::now();
+    let (sent, received) = thread::scope(|scope| {
+        let sender = scope.spawn(|| cpu_of(|| send(content, out)));
+        let received = cpu_of(|| receive(into, target));
+        (sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has panicked"))), received)
+    });
+    Ok(Least { total_ms: begun.elapsed().as_secs_f64() * 1e3, cpu_s: (sent? + received?).as_secs_f64() })
+}
+
+/// Processor time that this thread needs for something.
+fn cpu_of(work: impl FnOnce() -> Result<()>) -> Result<Duration> {
+    let spent = || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from);
+    let before = spent()?;
+    work()?;
+    Ok(spent()?.saturating_sub(before))
+}
+
+fn send(content: &[u8], mut out: TcpStream) -> Result<()> {
+    let (key, mut sealed) = (key()?, Vec::with_capacity(PIECE_BYTES + MAX_TAG_LEN));
+    for piece in content.chunks(PIECE_BYTES) {
+        sealed.clear();
+        sealed.extend_from_slice(piece);
+        key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut sealed).ok().context("encrypt")?;
+        out.write_all(&sealed)?;
+    }
+    Ok(())
+}
+
+fn receive(mut into: TcpStream, target: &mut [u8]) -> Result<()> {
+    let (key, mut tag) = (key()?, [0; MAX_TAG_LEN]);
+    for piece in target.chunks_mut(PIECE_BYTES) {
+        into.read_exact(piece)?;
+        into.read_exact(&mut tag)?;
+        key.open_in_place_separate_tag(nonce(), Aad::empty(), Tag::from(tag), piece, 0..)
+            .ok()
+            .context("decrypt")?;
+    }
+    Ok(())
+}
+
+fn key() -> Result<LessSafeKey> {
+    UnboundKey::new(&AES_128_GCM, &[7; 16]).map(LessSafeKey::new).ok().context("16 bytes are a key")
+}
+
+/// Nothing here is a secret, so it may be the same each time.
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_of_a_content_arrives_whatever_its_length() {
+        let content: Vec<u8> = (0..2 * PIECE_BYTES + 5).map(|at| (at % 251) as u8).collect();
+        let mut target = vec![0; content.len()];
+        transfer(&content, &mut target).unwrap();
+        assert!(target == content);
+    }
+}
