@@ -5,13 +5,13 @@
 //!                                    └─ names it here ──▶ a later state does not ──▶ deleted or moved away: freed
 //!  unclaimed ── the pool gives it up, by an operator's word or since its time is over ──▶ freed
 //! ```
-//! `poold recover` leaves a word at each host where it runs. Where it did not run, the pool's revision tells: it is farther away than any
-//! log grows. The record also names its store: when somebody exchanges two disks, neither host may free what the other one had, since it
+//! `poold recover` leaves a word at each host where it runs. Where it did not run, the pool's revision tells, which is farther away than any
+//! log grows, or the recovery's event. The record also names its store: when somebody exchanges two disks, neither host may free what the other one had, since it
 //! may be the only copy.
 //!
 //! Invariant: the record is durable before anything is freed by it.
 
-use crate::{PoolState, recovery::is_another_log, safety::Rule};
+use crate::{PoolState, recovery::is_recovered_since, safety::Rule};
 use std::collections::BTreeSet;
 use types::{StoreId, VolumeId};
 
@@ -47,7 +47,7 @@ impl Claims {
         let unnamed: BTreeSet<VolumeId> = stored.iter().copied().filter(|id| !is_named(id)).collect();
         let mut next = self.clone();
         let is_moved = next.store.replace(store).is_some_and(|before| before != store);
-        let is_first = next.is_recovered || is_moved || is_another_log(next.revision, state.revision);
+        let is_first = next.is_recovered || is_moved || is_recovered_since(state, next.revision);
         if is_first && Rule::UnknownDataStays.holds() {
             next.volumes.extend(&unnamed);
         }
