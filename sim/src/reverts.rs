@@ -172,8 +172,16 @@ impl World {
 
     pub(crate) fn forget_snapshot_of_vm(&mut self, vm: VmId, at: usize) {
         let all: Vec<VmSnapshotId> = self.state.snapshots_of_vm(vm).map(|it| it.id).collect();
-        if let Some(snapshot) = all.get(at % all.len().max(1)).copied() {
-            self.ask_pool(VmCommand::DeleteVmSnapshot { snapshot });
+        let Some(snapshot) = all.get(at % all.len().max(1)).copied() else { return };
+        let parts = self.parts_of(snapshot);
+        if self.ask_pool(VmCommand::DeleteVmSnapshot { snapshot }).is_none() {
+            return;
+        }
+        // An old backup may name them again.
+        for (disk, part) in parts {
+            if let Some(guest) = self.guests.get_mut(&disk) {
+                guest.snapshots.remove(&part);
+            }
         }
     }
 
