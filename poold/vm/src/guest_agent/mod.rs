@@ -7,6 +7,7 @@
 //! - [`conversation`]: which bytes are whose answer; begins anew after each answer that did not come.
 //! - [`questions`]: what is asked, and how little of an answer is kept.
 //! - [`freeze`]: file systems that stand still for a snapshot, and go on whatever happens.
+//! - [`clock`]: the time of day after a suspend.
 //!
 //! It runs in this process and not in the daemon, so that no end of a daemon leaves a guest frozen. A guest that has moved while it was
 //! frozen is thawed by the process at its new host: that is the first thing that any process asks.
@@ -14,6 +15,7 @@
 //! What the agent says is hostile input: bounded in size and time, cut, and shown to people only. Nothing that safety depends on goes by it.
 //! Absent on purpose: commands and files in the guest. Who may stop a VM need not be root in it.
 
+mod clock;
 mod conversation;
 mod freeze;
 mod questions;

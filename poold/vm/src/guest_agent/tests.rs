@@ -119,7 +119,7 @@ fn honest(command: &str, arguments: &Value) -> Vec<u8> {
             )
         }
         "guest-set-user-password" if arguments["username"] == "nobody" => refusal("there is no such user"),
-        "guest-set-user-password" => value(&json!({})),
+        "guest-set-user-password" | "guest-set-time" => value(&json!({})),
         _ => Vec::new(),
     }
 }
@@ -250,6 +250,18 @@ async fn a_guest_that_came_here_frozen_goes_on() {
     });
     until(&agent, "its first words", |view| !view.version.is_empty()).await;
     assert_eq!(guest.times_asked("guest-fsfreeze-thaw"), 1);
+}
+
+#[tokio::test]
+async fn the_clock_is_set_by_an_agent_that_was_silent_at_first() {
+    let (guest, agent) = start();
+    let setting = tokio::spawn(agent.clone().set_clock());
+    guest.open(|_, _| Vec::new());
+    until(&agent, "its silence", |view| view.state == AgentState::Silent).await;
+    assert!(!setting.is_finished() && guest.times_asked("guest-set-time") == 0);
+    guest.open(honest);
+    tokio::time::timeout(PATIENCE, setting).await.unwrap().unwrap();
+    assert!(guest.times_asked("guest-set-time") > 0);
 }
 
 #[tokio::test]

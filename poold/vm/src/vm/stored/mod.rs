@@ -20,7 +20,6 @@ use super::part::{Part, failed};
 use super::{Event, Process};
 use crate::frame::Run as _;
 use crate::frame::gate::Hold;
-use crate::guest_agent::{Change, GuestAgent};
 use crate::request::{Refusal, Reply};
 use crate::volumes::LastSequences;
 use crate::volumes::attachment::Attachment;
@@ -33,12 +32,7 @@ use proto::{ProcessPhase, Sequence, VolumeId, v1};
 use save::Saving;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use vmm::Machine;
-
-/// How often the agent of a guest that went on is asked to set its clock, and how many times: it takes some seconds to be there.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
-const CLOCK_ATTEMPTS_MAX: u32 = 15;
 
 /// How far it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,7 +194,7 @@ impl Process {
             loading.note_used();
             tracing::info!("the guest goes on where it was suspended");
             if let Some(agent) = self.vm.as_ref().and_then(|vm| vm.agent.clone()) {
-                tokio::spawn(set_clock(agent));
+                tokio::spawn(agent.set_clock());
             }
         }
         self.answer(reply, used);
@@ -234,23 +228,5 @@ impl Process {
             tracing::error!(error = progress.error, "the guest can't go on");
             self.frame.fail(progress.error);
         }
-    }
-}
-
-/// Tells the guest what time it is. Without an agent it learns that by NTP.
-async fn set_clock(agent: GuestAgent) {
-    for _ in 0..CLOCK_ATTEMPTS_MAX {
-        if agent.is_connected() {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let ns = i64::try_from(now.as_nanos()).unwrap_or(i64::MAX);
-            match agent.change(Change::Time { ns }).await {
-                Ok(()) => {
-                    tracing::info!("the guest's clock is set by its agent");
-                    return;
-                }
-                Err(error) => tracing::info!(%error, "the guest's clock is not set"),
-            }
-        }
-        tokio::time::sleep(CLOCK_INTERVAL).await;
     }
 }
