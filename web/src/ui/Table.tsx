@@ -1,5 +1,14 @@
 import { useWindowVirtualizer } from "@tanstack/react-virtual";
-import { type KeyboardEvent, type ReactNode, useLayoutEffect, useMemo, useRef, useState } from "react";
+import {
+  type KeyboardEvent,
+  memo,
+  type ReactNode,
+  useCallback,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+} from "react";
 import { count } from "./format.ts";
 import { Loading } from "./Notice.tsx";
 import { Search } from "./Search.tsx";
@@ -48,14 +57,8 @@ export function Table<Row>(properties: Properties<Row>) {
   return <Filled {...properties} rows={rows} key={noun} />;
 }
 
-function Filled<Row>({
-  noun,
-  rows,
-  id,
-  columns,
-  filters = [],
-  actions,
-}: Properties<Row> & { rows: readonly Row[] }) {
+function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
+  const { noun, rows, id, columns, filters = [], actions } = table;
   const [search, set, showAll] = useAddress();
   const [chosenIds, setChosenIds] = useState<ReadonlySet<string>>(new Set());
   const find = search.get("find") ?? "";
@@ -83,15 +86,23 @@ function Filled<Row>({
     () => (chosenIds.size > 0 ? rows.filter(row => chosenIds.has(id(row))) : []),
     [rows, chosenIds, id],
   );
-  const choose = (ids: readonly string[], isChosen: boolean) =>
-    setChosenIds(now => {
-      const next = new Set(now);
-      for (const each of ids) {
-        if (isChosen) next.add(each);
-        else next.delete(each);
-      }
-      return next;
-    });
+  const choose = useCallback(
+    (ids: readonly string[], isChosen: boolean) =>
+      setChosenIds(now => {
+        const next = new Set(now);
+        for (const each of ids) {
+          if (isChosen) next.add(each);
+          else next.delete(each);
+        }
+        return next;
+      }),
+    [],
+  );
+  // biome-ignore lint/correctness/useExhaustiveDependencies: as above
+  const choices = useMemo(
+    () => filters.map((filter, at) => valuesOf(rows, filter, wanted[at] ?? "")),
+    [table, wantedKey],
+  );
   const areAllChosen = chosen.length > 0 && shown.every(row => chosenIds.has(id(row)));
 
   const body = useRef<HTMLTableSectionElement>(null);
@@ -141,7 +152,7 @@ function Filled<Row>({
             onChange={event => set(filter.label.toLowerCase(), event.target.value)}
           >
             <option value="">{filter.label}: all</option>
-            {valuesOf(rows, filter, wanted[at] ?? "").map(value => (
+            {choices[at]?.map(value => (
               <option key={value} value={value}>
                 {value}
               </option>
@@ -179,30 +190,15 @@ function Filled<Row>({
             const row = shown[index];
             if (row === undefined) return null;
             const key = id(row);
-            const isChosen = chosenIds.has(key);
             return (
-              <tr
+              <Line
                 key={key}
-                data-row={index}
-                aria-rowindex={index + 2}
-                aria-selected={actions ? isChosen : undefined}
-              >
-                {actions && (
-                  <td className="check">
-                    <input
-                      type="checkbox"
-                      aria-label={`Choose ${columns[0]?.value(row)}`}
-                      checked={isChosen}
-                      onChange={event => choose([key], event.target.checked)}
-                    />
-                  </td>
-                )}
-                {columns.map(column => (
-                  <td key={column.head} className={classOf(column)}>
-                    {column.cell ? column.cell(row) : column.value(row)}
-                  </td>
-                ))}
-              </tr>
+                table={table}
+                row={row}
+                index={index}
+                isChosen={chosenIds.has(key)}
+                choose={choose}
+              />
             );
           })}
           {below > 0 && <Gap height={below} />}
@@ -219,6 +215,46 @@ function Filled<Row>({
     </>
   );
 }
+
+interface LineProperties<Row> {
+  /** Another one each time that the page is drawn: cells may show more than their row. */
+  table: Properties<Row>;
+  row: Row;
+  index: number;
+  isChosen: boolean;
+  choose: (ids: readonly string[], isChosen: boolean) => void;
+}
+
+function PlainLine<Row>({
+  table: { id, columns, actions },
+  row,
+  index,
+  isChosen,
+  choose,
+}: LineProperties<Row>) {
+  return (
+    <tr data-row={index} aria-rowindex={index + 2} aria-selected={actions ? isChosen : undefined}>
+      {actions && (
+        <td className="check">
+          <input
+            type="checkbox"
+            aria-label={`Choose ${columns[0]?.value(row)}`}
+            checked={isChosen}
+            onChange={event => choose([id(row)], event.target.checked)}
+          />
+        </td>
+      )}
+      {columns.map(column => (
+        <td key={column.head} className={classOf(column)}>
+          {column.cell ? column.cell(row) : column.value(row)}
+        </td>
+      ))}
+    </tr>
+  );
+}
+
+/** Scrolling makes only the rows that come into sight. */
+const Line = memo(PlainLine) as typeof PlainLine;
 
 function compare(one: string | number, other: string | number): number {
   if (typeof one === "number" && typeof other === "number") return one - other;
