@@ -12,6 +12,8 @@
 //! that set has reported; then something half-made or damaged often shows that more was written, and an operator has to choose. So he has
 //! where stores have only let an owner in: an empty copy is none, unless nothing was ever written.
 //!
+//! A copy on a disk that was exchanged after its report can't be used any more, but it still shows how much was written.
+//!
 //! A copy that an operator had chosen stays the only one, unless somebody has written to it since, which the recovered state may not know.
 //!
 //! Invariants: the result does not depend on the order of reports; one that comes twice, or late, changes nothing.
@@ -114,7 +116,10 @@ impl PoolState {
         };
         if !survey.stores.is_empty() {
             for volume in self.volumes.values().filter(waits) {
-                survey.volumes.insert(volume.id, Vec::new());
+                // Their disks may be exchanged before they report again.
+                let reported = before.volumes.get(&volume.id).into_iter().flatten();
+                let reported = reported.filter(|copy| survey.stores.contains(&copy.store));
+                survey.volumes.insert(volume.id, reported.cloned().map(out_of_reach).collect());
                 if let Some(since) = chosen.get(&volume.id).filter(|_| volume.chosen.is_some()) {
                     survey.chosen.insert(volume.id, *since);
                 }
@@ -170,7 +175,8 @@ impl PoolState {
     /// What a volume waits for since a recovery; none: it does not.
     pub(crate) fn why_surveyed(&self, volume: &Volume) -> Option<String> {
         let copies = self.survey.volumes.get(&volume.id)?;
-        let describe = |obstacle: Obstacle| match obstacle {
+        let describe = |obstacle: Obstacle| {
+            match obstacle {
             Obstacle::Silent(store) if is_named(volume, store) => format!(
                 "host {} has not reported its copy since the pool was recovered, and may have newer data",
                 self.store_name(store)
@@ -184,8 +190,11 @@ impl PoolState {
                 self.store_name(store)
             ),
             Obstacle::Unfinished => {
-                "the newest data is only in copies that are incomplete or damaged".to_owned()
+                "the newest data is only in copies that are incomplete or damaged, or on a disk that was taken out since the pool was \
+                 recovered"
+                    .to_owned()
             }
+        }
         };
         let missing: Vec<String> = self.survey_obstacles(volume, copies).into_iter().map(describe).collect();
         if missing.is_empty() {
@@ -263,6 +272,14 @@ fn is_of(copy: &SurveyedCopy, member: &IsrMember) -> bool {
     copy.store == member.store && member.after_power_loss(&copy.incarnation).is_some()
 }
 
+/// A copy that shows how much was written, and with which no volume can go on.
+fn out_of_reach(copy: SurveyedCopy) -> SurveyedCopy {
+    match copy.condition {
+        CopyCondition::Whole => SurveyedCopy { condition: CopyCondition::Damaged, ..copy },
+        CopyCondition::Partial | CopyCondition::Damaged => copy,
+    }
+}
+
 fn is_named(volume: &Volume, store: StoreId) -> bool {
     volume.replicas.contains(&store) || volume.unclaimed_at.contains(&store)
 }
@@ -277,9 +294,10 @@ impl Change<'_> {
         if !self.state.wants_report(*store, incarnation) {
             return Ok(Outcome::Done);
         }
+        self.outdate_reports(*store, incarnation);
         for ReportedCopy { volume, last, promised, condition, size } in copies {
             let Some(known) = self.state.survey.volumes.get_mut(volume) else { continue };
-            known.retain(|copy| copy.store != *store);
+            known.retain(|copy| copy.store != *store || copy.incarnation != *incarnation);
             known.push(SurveyedCopy {
                 store: *store,
                 incarnation: incarnation.clone(),
@@ -288,26 +306,40 @@ impl Change<'_> {
                 condition: *condition,
                 size: *size,
             });
-            known.sort_unstable_by_key(|copy| copy.store);
+            known.sort_by_key(|copy| copy.store);
         }
         let known = self.state.survey.stores.get(store).cloned().unwrap_or_default();
-        // What it said before it started anew is past: it may have lost what was not flushed.
         let reported = SurveyedStore { incarnation: is_last.then(|| incarnation.clone()), ..known };
         self.state.survey.stores.insert(*store, reported);
         if *is_last {
-            self.forget_reports(*store, Some(incarnation));
             self.settle_surveyed()?;
         }
         Ok(Outcome::Done)
     }
 
-    /// Forgets what a store has reported in other incarnations than this one.
-    fn forget_reports(&mut self, store: StoreId, present: Option<&Incarnation>) {
-        let is_past = |copy: &SurveyedCopy| copy.store == store && Some(&copy.incarnation) != present;
-        let volumes = self.state.survey.volumes.iter().filter(|(_, copies)| copies.iter().any(is_past));
+    /// A store has started anew. What it said of the same disk is past: it may have lost what was not flushed. Of other disks that it had,
+    /// the copy that got furthest is remembered.
+    fn outdate_reports(&mut self, store: StoreId, present: &Incarnation) {
+        let is_past = |copy: &SurveyedCopy| copy.store == store && copy.incarnation != *present;
+        let member = IsrMember { store, incarnation: present.clone() };
+        self.change_reports(is_past, |copies| {
+            let past = copies.extract_if(.., |copy| is_past(copy));
+            let furthest = past.filter(|copy| !is_of(copy, &member)).max_by_key(|copy| copy.last);
+            copies.extend(furthest.map(out_of_reach));
+            copies.sort_by_key(|copy| copy.store);
+        });
+    }
+
+    /// Changes the reports of each volume that has such a one.
+    fn change_reports(
+        &mut self,
+        is_meant: impl Fn(&SurveyedCopy) -> bool,
+        change: impl Fn(&mut Vec<SurveyedCopy>),
+    ) {
+        let volumes = self.state.survey.volumes.iter().filter(|(_, copies)| copies.iter().any(&is_meant));
         for id in volumes.map(|(id, _)| *id).collect::<Vec<_>>() {
             if let Some(copies) = self.state.survey.volumes.get_mut(&id) {
-                copies.retain(|copy| !is_past(copy));
+                change(copies);
             }
         }
     }
@@ -333,7 +365,7 @@ impl Change<'_> {
         if self.state.survey.stores.remove(&store).is_none() {
             return Ok(());
         }
-        self.forget_reports(store, None);
+        self.change_reports(|copy| copy.store == store, |copies| copies.retain(|copy| copy.store != store));
         self.settle_surveyed()
     }
 

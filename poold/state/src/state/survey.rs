@@ -71,6 +71,6 @@ pub enum CopyCondition {
     Whole,
     /// It was being brought up to date: some blocks are newer than others.
     Partial,
-    /// A part of it is lost.
+    /// A part of it is lost; in a survey also: its disk was taken out.
     Damaged,
 }

@@ -294,6 +294,34 @@ fn half_made_copies_that_show_newer_data_than_any_whole_one_leave_the_choice_to_
 }
 
 #[test]
+fn newer_data_on_a_disk_that_was_taken_out_after_its_report_keeps_older_copies_from_counting() {
+    for is_recovered_again in [false, true] {
+        let (mut pool, hosts, id) = pool();
+        recovered(&mut pool, &hosts);
+        // Since the backup it was written on a disk that stood in for the first one.
+        let stand_in = |boot: u32| Incarnation(format!("boot-{boot}:stand-in"));
+        pool.report(hosts[0], stand_in(1), vec![copy(id, 4, 300)]);
+        if is_recovered_again {
+            recovered(&mut pool, &hosts);
+        }
+        hosts[..3].iter().for_each(|host| reports(&mut pool, *host, vec![copy(id, 1, 100)]));
+        reports(&mut pool, hosts[3], Vec::new());
+        assert!(why(&pool, id).contains("on a disk that was taken out"), "{}", why(&pool, id));
+        // However many disks come and go, one of them is remembered.
+        for disk in 0..5 {
+            pool.report(hosts[0], Incarnation(format!("boot-2:other-{disk}")), vec![copy(id, 1, disk)]);
+        }
+        let reported = pool.state.survey.volumes.get(&id).unwrap();
+        let of_first = reported.iter().filter(|copy| copy.store == hosts[0].into());
+        assert_eq!(of_first.map(|copy| copy.last.sequence.0).collect::<Vec<_>>(), [300, 4]);
+        // It is back, in another host.
+        pool.report(hosts[0], life(hosts[0], 3), vec![copy(id, 1, 100)]);
+        pool.report(hosts[3], stand_in(3), vec![copy(id, 4, 300)]);
+        assert_eq!(in_sync(&pool, id), [hosts[3]]);
+    }
+}
+
+#[test]
 fn a_half_made_copy_is_ahead_of_others_by_what_is_on_its_way_and_by_no_more() {
     for (ahead, is_open) in [(WRITES_APART_MAX, true), (WRITES_APART_MAX + 1, false)] {
         let (mut pool, hosts, id) = pool();
