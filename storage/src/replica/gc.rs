@@ -380,7 +380,8 @@ impl Catalog {
                 (BlockIndex(record.first.0 + u64::from(skip)), Place::from(data.after_blocks(skip)));
             let mut is_here = false;
             for tree in &trees {
-                let entry = self.maps.get(pages, *tree, block)?;
+                let entry = self.maps.get(pages, *tree, block);
+                let entry = self.unless_left(record.volume, entry)?;
                 is_here = matches!(entry.map(|entry| entry.content), Some(Content::Data { place, .. }) if place == here);
                 if is_here {
                     break;

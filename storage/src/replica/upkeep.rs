@@ -8,7 +8,7 @@ use super::layers::LayerWork;
 use super::space::Pressure;
 use crate::log::disk::full;
 use crate::log::{LogError, Record, RecordKind, Room, SegmentId, Survives, block_checksum};
-use crate::map::{CHECKPOINT_PAGES_MAX, Leaving, PageReader, Place, TreeId};
+use crate::map::{CHECKPOINT_PAGES_MAX, Leaving, MapError, PageReader, Place, TreeId};
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, VolumeId};
@@ -262,6 +262,7 @@ impl Catalog {
                     self.layers.remove(tree);
                     self.compared.remove(&tree);
                     self.without_voids.remove(&tree);
+                    self.unmergeable.remove(&tree);
                 }
                 done
             }
@@ -273,10 +274,8 @@ impl Catalog {
                     done
                 }
                 Err(error) => {
-                    let owner = self.layers.get(tree).map(|layer| layer.volume);
-                    tracing::error!(%error, "a layer can't be merged; its replica must be copied anew");
-                    owner.into_iter().for_each(|volume| self.take_out(volume));
-                    false
+                    self.give_merge_up(tree, &error);
+                    true
                 }
             },
             Some(LayerWork::Compare { above, layers, from }) => {
@@ -289,6 +288,19 @@ impl Catalog {
         };
         if done {
             self.plan_work();
+        }
+    }
+
+    /// The layer stays for as long as clones lie on it.
+    fn give_merge_up(&mut self, tree: TreeId, error: &MapError) {
+        self.unmergeable.insert(tree);
+        let owner = self.layers.get(tree).map(|layer| layer.volume);
+        match owner.filter(|volume| self.lies_on(*volume, tree)) {
+            Some(volume) => {
+                tracing::error!(%error, %volume, "a layer can't be merged; its replica must be copied anew");
+                self.take_out(volume);
+            }
+            None => tracing::warn!(%error, "a layer of clones can't be merged; a scrub of them repairs it"),
         }
     }
 
@@ -324,6 +336,7 @@ impl Catalog {
             return Some(LayerWork::Release(tree));
         }
         let to_merge = unnamed().find_map(|(tree, layer)| match above.get(&tree).map(Vec::as_slice) {
+            Some([only]) if self.unmergeable.contains(only) => None,
             // Of another volume: its blocks stay that volume's.
             Some([only]) if self.layers.get(*only).is_some_and(|above| above.volume == layer.volume) => {
                 Some(LayerWork::Merge { tree: *only, into: tree })

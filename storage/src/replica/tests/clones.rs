@@ -3,9 +3,9 @@
 use super::{VOLUME, snapshot};
 use crate::hashed::HashedBlocks;
 use crate::log::SegmentId;
-use crate::map::BlockVersion;
+use crate::map::{BlockVersion, PAGE_BYTES};
 use crate::replica::op::{CopiedRun, OpKind};
-use crate::replica::testing::{SEGMENT_BLOCKS, Store};
+use crate::replica::testing::{EPOCH, SEGMENT_BLOCKS, Store};
 use crate::replica::views::Changes;
 use crate::types::{Tail, View, VolumeOp};
 use types::limits::BLOCK_BYTES;
@@ -81,4 +81,37 @@ fn a_clone_of_a_snapshot_that_a_hole_in_the_log_has_damaged_is_copied_from_elsew
     let lacks = (0..SEGMENT_BLOCKS as u64)
         .filter(|block| store.read_view(clone, View::Live, *block).ok() == Some(None));
     assert!(cloned.is_err(), "it counts as whole, and lacks blocks {:?}", lacks.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_damaged_layer_that_only_a_clone_needs_leaves_the_new_replica_of_its_origin_alone() {
+    // With two of them, one is to be merged into the other.
+    for layers in [1, 2] {
+        let (mut store, clone) = (Store::new(), VolumeId(2));
+        let mut at = Tail::default();
+        for layer in 1..=layers {
+            store.write(VOLUME, layer, 1, Some(1));
+            at = store.operate(VOLUME, snapshot(layer));
+        }
+        store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(layers), at });
+        store.engine.checkpoint().unwrap();
+        for segment in store.engine.segments().clone() {
+            store.disk.tamper(segment, |bytes| {
+                let pages = bytes.chunks_exact_mut(PAGE_BYTES).filter(|page| page.starts_with(b"pmp"));
+                pages.for_each(|page| page[300] ^= 1);
+            });
+        }
+        store.reopen();
+        store.op(VOLUME, OpKind::Truncate { cut: Tail::default() });
+        store.op(VOLUME, OpKind::Complete { tail: Tail { epoch: EPOCH, sequence: Sequence(9) } });
+        store.sequences.insert(VOLUME, 9);
+        store.write(VOLUME, 20, 1, Some(7));
+        // Enough for cleaning to come by.
+        (0..2_000).for_each(|round| store.write(VOLUME, 0, 8, Some(round as u8)));
+        store.settle();
+        assert_eq!(store.read(VOLUME, 20), Some(7), "{layers}");
+        assert!(store.segments() <= store.engine.segments_wanted(), "{layers}: cleaning gets on");
+        let read = store.engine.reader().read(clone, EPOCH, View::Live, BlockIndex(1)..BlockIndex(2));
+        assert!(read.is_err(), "{layers}: an error, and not zeros");
+    }
 }
