@@ -3,6 +3,7 @@
 use crate::parts::{BLOCKS, Block};
 use crate::world::World;
 use pool_state::{command::VolumeCommand, state::Volume};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use storage::View;
 use storage::simulation::contents::{content_of, written};
@@ -215,11 +216,20 @@ impl World {
         let snapshots = guest.snapshots.iter().filter(|(snapshot, _)| of_pool(snapshot));
         let views = snapshots.map(|(id, blocks)| (View::Snapshot(*id), blocks));
         let views: Vec<(View, &Vec<Block>)> = views.chain([(View::Live, &guest.live)]).collect();
+        let mut versions = BTreeMap::new();
         let present = volume.isr.iter().filter(|member| self.life(member.store) == member.incarnation);
         for store in present.map(|member| member.store).filter(|store| is_meant(*store)) {
             let Some(engine) = self.slot(store).and_then(|slot| slot.engine.as_ref()) else { continue };
             let promised = engine.reader().position(id).0.promised();
-            for (view, wanted) in &views {
+            let tail = engine.reader().position(id).0.tail();
+            let lineage = engine.reader().lineage(id);
+            if lineage.begun > tail.sequence && self.has_whole_copy(store, id) {
+                return Err(format!(
+                    "{id} in {store} begins with write {}, and ends at {tail:?}",
+                    lineage.begun
+                ));
+            }
+            for (number, (view, wanted)) in views.iter().enumerate() {
                 let blocks = BlockIndex(0)..BlockIndex(BLOCKS);
                 let what = || format!("{id} {view:?} in {store}");
                 let read = engine.reader().read(id, promised, *view, blocks);
@@ -233,6 +243,13 @@ impl World {
                     }
                     let block = block.map_err(|error| format!("{}: block {at}: {error}", what()))?;
                     let found = block.data.map_or(0, |data| content_of(&data));
+                    // A resync goes by versions, from whichever of them it copies.
+                    let place = (tail.epoch, tail.sequence, number, at, found);
+                    let (other, version) = *versions.entry(place).or_insert((store, block.version));
+                    if found != 0 && version != block.version {
+                        let (what, here) = (what(), block.version);
+                        return Err(format!("{what} has block {at} of {here:?}, and {other} of {version:?}"));
+                    }
                     if !is_right(wanted, found) {
                         let what = what();
                         return Err(format!(

@@ -37,6 +37,12 @@ const GOES_ON_PERCENT: [u64; 3] = [50, 75, 95];
 /// What happens to a host happens to the same one so often in a hundred.
 const SAME_HOST_PERCENT: [u64; 3] = [0, 60, 95];
 
+/// In so many of a hundred pools the first volume is a template, and people work with clones of it.
+const TEMPLATE_PERCENT: u64 = 50;
+
+/// The oldest volume. Every second number from here on counts from it, so that it stays the same volume.
+const OLDEST: usize = 1;
+
 /// One of a kind by chance.
 type Any = fn(&mut Random) -> Step;
 
@@ -142,14 +148,7 @@ static HABITS: [Habit; 5] = [
         steps
     },
     // A volume becomes what others begin with.
-    |random, volume| {
-        vec![
-            fill(random, |_| volume),
-            Step::Snapshot { volume },
-            Step::Close { volume },
-            Step::Clone { volume, snapshot: 0 },
-        ]
-    },
+    template,
     // The oldest snapshot goes when there is a new one.
     |_, volume| {
         let write = Step::Write { volume, first: 0, count: 2, zero: false };
@@ -172,11 +171,24 @@ static HABITS: [Habit; 5] = [
     // Work goes on while a host is upgraded, and it has everything again before anything else happens.
     |random, volume| {
         let host = random.below(HOSTS);
-        let work = (0..=random.below(3)).map(|_| any_work(random, volume)).collect::<Vec<_>>();
+        let work = match random.percent(50) {
+            true => random.pick(&HABITS)(random, volume),
+            false => (0..=random.below(3)).map(|_| any_work(random, volume)).collect(),
+        };
         let away = [Step::Stop { host, steps: ABSENCE_MAX }];
         away.into_iter().chain(work).chain([Step::Start { host: 0 }, Step::Wait { long: false }]).collect()
     },
 ];
+
+/// A volume is filled and left alone, and its first clone is made.
+fn template(random: &mut Random, volume: usize) -> Vec<Step> {
+    vec![
+        fill(random, |_| volume),
+        Step::Snapshot { volume },
+        Step::Close { volume },
+        Step::Clone { volume, snapshot: 0 },
+    ]
+}
 
 /// What is done every day with a volume that is in use.
 fn any_work(random: &mut Random, volume: usize) -> Step {
@@ -238,10 +250,12 @@ pub fn any_steps(random: &mut Random, length: u64) -> Vec<Step> {
     let (habits, goes_on) = (*random.pick(&HABITS_PERCENT), *random.pick(&GOES_ON_PERCENT));
     let (same_host, host) = (*random.pick(&SAME_HOST_PERCENT), random.below(HOSTS));
     let mut begun = VecDeque::new();
+    if random.percent(TEMPLATE_PERCENT) {
+        begun.extend(template(random, OLDEST));
+    }
     let mut step = |random: &mut Random| {
         if begun.is_empty() && random.percent(habits) {
-            // Counted from the oldest, so that it stays the same one.
-            let volume = 2 * random.below(3) as usize + 1;
+            let volume = OLDEST + 2 * random.below(3) as usize;
             begun.extend(random.pick(&HABITS)(random, volume));
         }
         let next = if random.percent(goes_on) { begun.pop_front() } else { None };

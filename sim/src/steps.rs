@@ -19,6 +19,9 @@ const DISKS_MAX: usize = 3;
 /// stored, takes hundreds of looks, and shows nothing else.
 const SNAPSHOTS_MAX: usize = 16;
 
+/// Pages that are damaged at once: a turned bit, or a worn place.
+const DAMAGED_PAGES: [usize; 4] = [1, 1, 4, 16];
+
 /// Long enough for who is away to leave, and who is back to return.
 const MOMENT: Duration = Duration::from_secs(3);
 
@@ -96,7 +99,7 @@ pub enum Step {
     UseDisk { disk: usize },
     /// A disk breaks, or works again.
     Break { disk: usize },
-    /// A page of a disk is damaged, and its host restarts.
+    /// Some pages of a disk are damaged, and its host restarts.
     Rot { disk: usize },
     /// A disk is taken out of its host, and an empty one is there.
     Unplug { disk: usize },
@@ -346,7 +349,9 @@ impl World {
         let has_one = |volume: &&Volume| volume.replicas.contains(&store);
         self.doubted.extend(self.state.volumes.values().filter(has_one).map(|volume| volume.id));
         if let Some(disk) = self.slot(store).map(|slot| slot.drive.disk.clone()) {
-            self.rotten = self.rotten.or(disk.damage(&mut self.random).map(|_| store));
+            for _ in 0..*self.random.pick(&DAMAGED_PAGES) {
+                self.rotten = self.rotten.or(disk.damage(&mut self.random).map(|_| store));
+            }
         }
         self.start(home);
     }
