@@ -30,6 +30,13 @@ use std::time::{Duration, Instant};
 /// Spares that are kept: more would only hold space that guests could use.
 const SPARES_MAX: usize = 4;
 
+/// The same while the log grows: all that a checkpoint gives back at once. Each file that is removed and made anew costs the file system its
+/// journal, and a thin disk its space.
+const SPARES_IN_DEMAND_MAX: usize = 32;
+
+/// For so long after a segment was created.
+const DEMAND_LASTS: Duration = Duration::from_secs(10);
+
 /// Spares that are made ahead.
 const AHEAD: usize = 1;
 
@@ -88,6 +95,8 @@ struct State {
     /// Only reserved.
     reserved: Option<PathBuf>,
     next: u64,
+    /// Until then more are kept.
+    demand_ends: Option<Instant>,
 }
 
 impl State {
@@ -171,6 +180,7 @@ impl Spares {
     /// A segment was created: another one will be needed.
     pub(super) fn prepare(&self) {
         self.shared.syncs.store(0, Ordering::Relaxed);
+        self.shared.state().demand_ends = Some(Instant::now() + DEMAND_LASTS);
         self.wake();
     }
 
@@ -193,7 +203,9 @@ impl Spares {
 
     /// Keeps the file of a removed segment, or removes it when there are enough.
     pub(super) fn keep(&self, path: &Path) -> io::Result<()> {
-        let Some(spare) = self.shared.next_path(SPARES_MAX, "spare") else { return fs::remove_file(path) };
+        let enough =
+            if self.shared.state().demand_ends.is_some() { SPARES_IN_DEMAND_MAX } else { SPARES_MAX };
+        let Some(spare) = self.shared.next_path(enough, "spare") else { return fs::remove_file(path) };
         fs::rename(path, &spare)?;
         self.shared.state().ready.push(spare);
         Ok(())
@@ -221,7 +233,7 @@ impl Shared {
     }
 
     fn run(&self, woken: &Receiver<()>) {
-        while woken.recv().is_ok() {
+        while self.rest(woken) {
             // Another segment within this time: they are filled too fast to be worth it.
             let is_slow = loop {
                 match woken.recv_timeout(PREPARE_AFTER) {
@@ -234,6 +246,31 @@ impl Shared {
                 tracing::debug!(%error, "no spare segment is made ahead");
             }
         }
+    }
+
+    /// Waits until there is something to prepare; false: there never will be. Spares go meanwhile that nobody has a use for.
+    fn rest(&self, woken: &Receiver<()>) -> bool {
+        loop {
+            let ends = self.state().demand_ends;
+            let Some(ends) = ends else { break };
+            match woken.recv_timeout(ends.saturating_duration_since(Instant::now())) {
+                Ok(()) => return true,
+                Err(RecvTimeoutError::Disconnected) => return false,
+                Err(RecvTimeoutError::Timeout) => _ = self.state().demand_ends.take_if(|now| *now == ends),
+            }
+        }
+        while let Some(spare) = self.take_surplus() {
+            if let Err(error) = fs::remove_file(&spare) {
+                tracing::warn!(%error, path = %spare.display(), "a spare segment can't be removed");
+            }
+        }
+        woken.recv().is_ok()
+    }
+
+    fn take_surplus(&self) -> Option<PathBuf> {
+        let mut state = self.state();
+        let is_surplus = state.demand_ends.is_none() && state.count() > SPARES_MAX;
+        if is_surplus { state.ready.pop() } else { None }
     }
 
     fn prepare(&self) -> io::Result<()> {
@@ -338,6 +375,25 @@ mod tests {
         assert_eq!(fs::read(spares.take().unwrap()).unwrap(), b"was written");
         assert_eq!(fs::metadata(spares.take().unwrap()).unwrap().len(), SEGMENT_BYTES);
         assert!(spares.take().is_none());
+    }
+
+    #[test]
+    fn removed_segments_stay_while_the_log_grows_and_go_when_it_rests() {
+        let dir = tempfile::tempdir().unwrap();
+        let spares = Spares::open(PinnedFolder::open(dir.path()).unwrap(), Access::Cached).unwrap();
+        let remove = |count: usize| {
+            for _ in 0..count {
+                fs::write(dir.path().join("removed"), b"was written").unwrap();
+                spares.keep(&dir.path().join("removed")).unwrap();
+            }
+            fs::read_dir(dir.path()).unwrap().count()
+        };
+        assert_eq!(remove(2 * SPARES_MAX), SPARES_MAX);
+        spares.shared.state().demand_ends = Some(Instant::now() + Duration::from_secs(3600));
+        assert_eq!(remove(SPARES_IN_DEMAND_MAX), SPARES_IN_DEMAND_MAX);
+        spares.shared.state().demand_ends = Some(Instant::now());
+        spares.wake();
+        wait_until(&spares, |_| remove(0) == SPARES_MAX);
     }
 
     #[test]
