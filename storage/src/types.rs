@@ -118,6 +118,8 @@ pub struct Attachment {
     pub size: ByteCount,
     /// What the replica must have.
     pub history: ReplicaHistory,
+    /// Each block is read once at most, as the memory of a suspended VM is: none is worth a place in the page cache.
+    pub is_read_once: bool,
 }
 
 /// Why an owner may not attach.

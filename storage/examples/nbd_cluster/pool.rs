@@ -80,7 +80,8 @@ impl Authority for RemotePool {
     fn attachment(&self, _: VolumeId, _: types::Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
         // The one owner makes the volume anew each time.
         let history = ReplicaHistory::Blank;
-        let attachment = Attachment { epoch: EPOCH, secret: SECRET, size: self.size, history };
+        let attachment =
+            Attachment { epoch: EPOCH, secret: SECRET, size: self.size, history, is_read_once: false };
         Box::pin(async move { Ok(attachment) })
     }
 

@@ -1,5 +1,8 @@
 //! Reading a segment from front to back, in large pieces: a device gives a hundred blocks that lie side by side about as fast as
 //! one.
+//!
+//! Pieces are read past the page cache, where they would push out what guests read. Of large batches only the headers are read until somebody
+//! asks for their data: often none of it is needed any more.
 
 use super::SegmentId;
 use super::disk::{Disk, aligned};
@@ -11,6 +14,9 @@ use std::io;
 /// Bytes that are read at once.
 const PIECE_BYTES: usize = 1 << 20;
 
+/// Behind a batch of so many bytes a header is read by itself.
+const LARGE_BYTES: u64 = 256 << 10;
+
 /// A piece of a segment that is not written any more.
 #[derive(Debug)]
 pub struct Window {
@@ -20,13 +26,15 @@ pub struct Window {
     piece: BytesMut,
     /// Up to here pieces can't be read as a whole.
     damaged_to: u64,
+    /// Where the last large batch begins and ends.
+    large: Option<[u64; 2]>,
 }
 
 impl Window {
     /// On a segment; nothing is read yet.
     #[must_use]
     pub fn new(segment: SegmentId) -> Self {
-        Self { segment, from: 0, piece: BytesMut::new(), damaged_to: 0 }
+        Self { segment, from: 0, piece: BytesMut::new(), damaged_to: 0, large: None }
     }
 
     /// The batch whose header is at an offset. The inner error: there is none.
@@ -35,7 +43,15 @@ impl Window {
     /// The file can't be read.
     pub fn batch(&mut self, disk: &dyn Disk, offset: u64) -> io::Result<Result<Batch, FormatError>> {
         let segment = self.segment;
-        read_header(segment, disk.segment_bytes(), offset, |offset, out| self.read(disk, offset, out))
+        let is_alone = self.large.is_some_and(|ends| ends.contains(&offset));
+        let read = |offset, out: &mut [u8]| match is_alone && self.part(offset, out.len()).is_none() {
+            true => disk.read(segment, offset, out),
+            false => self.read(disk, offset, out),
+        };
+        let batch = read_header(segment, disk.segment_bytes(), offset, read)?;
+        let ends = batch.as_ref().ok().map(|batch| [offset, batch.end]);
+        self.large = ends.filter(|[begin, end]| end - begin >= LARGE_BYTES);
+        Ok(batch)
     }
 
     /// Reads exactly. Where a piece can't be read, only what was asked for is: the rest may be what is damaged.
@@ -61,13 +77,12 @@ impl Window {
     fn fill(&mut self, disk: &dyn Disk, from: u64) {
         let len = disk.segment_bytes().saturating_sub(from).min(PIECE_BYTES as u64);
         let len = usize::try_from(len).expect("a piece is small");
-        self.piece.clear();
         if self.piece.capacity() < len {
             self.piece = aligned(PIECE_BYTES);
         }
         self.piece.resize(len, 0);
         self.from = from;
-        if disk.read(self.segment, from, &mut self.piece).is_err() {
+        if disk.read_device(self.segment, from, &mut self.piece).is_err() {
             self.piece.clear();
             self.damaged_to = from + len as u64;
         }
@@ -77,16 +92,20 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::FileDisk;
     use crate::log::disk::DiskUsage;
+    use crate::log::{FileDisk, LogEnd, LogWriter, Record, RecordKind, Room, Survives};
+    use crate::map::TreeId;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
     use types::limits::BLOCK_BYTES;
+    use types::{BlockIndex, Epoch, Sequence, VolumeId};
 
     /// One block of it can't be read.
     struct BadBlock {
         disk: FileDisk,
         bad: u64,
         reads: AtomicU64,
+        bytes: AtomicU64,
     }
 
     impl Disk for BadBlock {
@@ -104,6 +123,7 @@ mod tests {
         }
         fn read(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()> {
             self.reads.fetch_add(1, Ordering::Relaxed);
+            self.bytes.fetch_add(out.len() as u64, Ordering::Relaxed);
             if (offset..offset + out.len() as u64).contains(&self.bad) {
                 return Err(io::Error::other("a bad block"));
             }
@@ -118,13 +138,35 @@ mod tests {
     }
 
     #[test]
+    fn of_large_batches_only_the_headers_are_read() {
+        const BATCHES: u64 = 20;
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(dir.path(), None).unwrap();
+        let disk =
+            Arc::new(BadBlock { disk, bad: u64::MAX, reads: AtomicU64::new(0), bytes: AtomicU64::new(0) });
+        let mut log = LogWriter::new(disk.clone(), LogEnd::BEGIN, 1);
+        for sequence in (1..=BATCHES).map(Sequence) {
+            let (volume, layer, epoch, first) = (VolumeId(1), TreeId(0), Epoch(1), BlockIndex(0));
+            let kind = RecordKind::Moved { checksums: vec![0; 128] };
+            let record = Record { volume, layer, epoch, sequence, first, count: 128, kind };
+            log.append(vec![record], &[&vec![7; 128 * BLOCK_BYTES]], Room::All, Survives::Process).unwrap();
+        }
+        let (mut window, mut offset, mut records) = (Window::new(SegmentId(1)), 0, 0);
+        while let Ok(batch) = window.batch(&*disk, offset).unwrap() {
+            (offset, records) = (batch.end, records + batch.header.records.len() as u64);
+        }
+        assert_eq!(records, BATCHES);
+        assert!(disk.bytes.load(Ordering::Relaxed) <= PIECE_BYTES as u64 + BATCHES * BLOCK_BYTES as u64);
+    }
+
+    #[test]
     fn a_bad_block_costs_no_other_and_the_rest_is_read_in_pieces() {
         const SEGMENT: SegmentId = SegmentId(1);
         let dir = tempfile::tempdir().unwrap();
         let (pieces, blocks) = (3, (3 * PIECE_BYTES / BLOCK_BYTES) as u64);
         let bad = (PIECE_BYTES + 7 * BLOCK_BYTES) as u64;
         let disk = FileDisk::open(dir.path(), None).unwrap();
-        let disk = BadBlock { disk, bad, reads: AtomicU64::new(0) };
+        let disk = BadBlock { disk, bad, reads: AtomicU64::new(0), bytes: AtomicU64::new(0) };
         disk.create(SEGMENT).unwrap();
         let offset = |block: u64| block * BLOCK_BYTES as u64;
         for block in 0..blocks {

@@ -95,7 +95,13 @@ impl Authority for Pool {
             if epoch != current {
                 return Err(AttachRefused::StaleEpoch { current });
             }
-            Ok(Attachment { epoch, secret: secret(epoch), size: ByteCount(SIZE), history })
+            Ok(Attachment {
+                epoch,
+                secret: secret(epoch),
+                size: ByteCount(SIZE),
+                history,
+                is_read_once: false,
+            })
         })
     }
 

@@ -47,6 +47,8 @@ pub struct Blocks {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     Data,
+    /// The same, for the last time: it is read past the page cache.
+    DataOnce,
     /// The version of each as well.
     Versions,
 }
@@ -177,26 +179,26 @@ impl Wanted {
             data = aligned(len);
             data.resize(len, 0);
         }
-        let (reader, missing) = (self.reader.clone(), runs.len());
+        let (reader, missing, detail) = (self.reader.clone(), runs.len(), self.detail);
         let (runs_read, end) = (Vec::with_capacity(missing), Some((self, done)));
         let state = GatheringState { data, runs: runs_read, missing, failed: false, end };
         let gathering = Arc::new(Gathering(Mutex::new(state)));
         for run in runs {
             let gathering = gathering.clone();
             let (location, len) = (run.location, run.checksums.len() * BLOCK_BYTES);
-            reader.disk().read_later(
-                location.segment,
-                u64::from(location.offset),
-                len,
-                Box::new(move |result| gathering.take(run, result)),
-            );
+            let (segment, offset) = (location.segment, u64::from(location.offset));
+            let done = Box::new(move |result| gathering.take(run, result));
+            match detail {
+                Detail::Data | Detail::Versions => reader.disk().read_later(segment, offset, len, done),
+                Detail::DataOnce => reader.disk().read_device_later(segment, offset, len, done),
+            }
         }
     }
 
     /// Where the blocks lie.
     fn look_up(&mut self) -> Result<Places, WriteRefused> {
         let precision = match self.detail {
-            Detail::Data => Precision::Content,
+            Detail::Data | Detail::DataOnce => Precision::Content,
             Detail::Versions => Precision::Quick,
         };
         let looked = self.reader.change(|catalog| see(catalog, &InMemory, &self.asked, precision))?;

@@ -4,7 +4,7 @@ use super::Shared;
 use super::work::{BlocksRead, Owner, Reading, Work, of_mark, of_result};
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::Incoming;
-use crate::replica::{Attached, OpError, OpKind, Watermark, WriteRefused};
+use crate::replica::{Attached, Detail, OpError, OpKind, Watermark, WriteRefused};
 use crate::types::AttachRefused;
 use crate::wire::{Answer, Request, RequestId, Response, WIRE_VERSION};
 use bytes::Bytes;
@@ -44,6 +44,8 @@ impl Outgoing {
 pub(super) struct Connection {
     shared: Arc<Shared>,
     owner: Option<Owner>,
+    /// As its attachment says.
+    is_read_once: bool,
     marks: Arc<watch::Sender<Watermark>>,
     beside: Arc<tokio::sync::Semaphore>,
     /// Ends what is worked on beside the stream, with the connection.
@@ -60,7 +62,15 @@ impl Connection {
         let marks = Arc::new(watch::channel(Watermark::default()).0);
         let end = shared.shutdown.child_token();
         let beside = Arc::new(tokio::sync::Semaphore::new(BESIDE_MAX));
-        Self { shared, owner: None, marks, beside, _end_on_drop: end.clone().drop_guard(), end }
+        Self {
+            shared,
+            owner: None,
+            is_read_once: false,
+            marks,
+            beside,
+            _end_on_drop: end.clone().drop_guard(),
+            end,
+        }
     }
 
     /// Talks until the owner goes or breaks the protocol.
@@ -141,6 +151,7 @@ impl Connection {
             Ok(attached) => {
                 let blocks = attachment.size.0 / BLOCK_BYTES as u64;
                 self.owner = Some(Owner { volume, session: attached.session, blocks });
+                self.is_read_once = attachment.is_read_once;
                 self.shared.attachments.add(volume, epoch, &self.marks);
                 let Attached { tail, incomplete, full, before, lineage, .. } = attached;
                 Answer::Attached { tail, incomplete, full, before, lineage }
@@ -184,6 +195,8 @@ impl Connection {
                 // A place for the answer first: an owner that takes none is held up, and nothing is read for it.
                 let place = answers.clone().reserve_owned().await;
                 let place = place.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+                let detail =
+                    if self.is_read_once && detail == Detail::Data { Detail::DataOnce } else { detail };
                 owner.read_later(&self.shared.store, view, (blocks, detail), move |read| {
                     place.send(Outgoing::Blocks(id, read));
                 });

@@ -357,7 +357,7 @@ impl BlocksRead {
     /// Verifies them.
     pub fn answer(self) -> (Answer, Bytes) {
         match self.found.verified() {
-            Ok(Ok(Blocks { data, .. })) if self.detail == Detail::Data => (Answer::Data, data),
+            Ok(Ok(Blocks { data, .. })) if self.detail != Detail::Versions => (Answer::Data, data),
             Ok(Ok(blocks)) => of_versions(self.first, blocks),
             Ok(Err(error)) => self.owner.damaged(&self.reader, &error),
             Err(refused) => (of_refusal(refused), Bytes::new()),

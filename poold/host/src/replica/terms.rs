@@ -72,7 +72,9 @@ pub fn attachment(
     match &volume.secret {
         Some(secret) if volume.epoch == epoch => {
             let (secret, size, history) = (secret.clone(), volume.size, history(volume, me));
-            Ok(Attachment { epoch, secret, size, history })
+            let vm = volume.attached_to.and_then(|vm| state.vms.get(&vm));
+            let is_read_once = vm.is_some_and(|vm| vm.memory_volume() == Some(volume.id));
+            Ok(Attachment { epoch, secret, size, history, is_read_once })
         }
         _ => {
             let cause =

@@ -69,7 +69,13 @@ impl Authority for Pool {
                 return Err(AttachRefused::StaleEpoch { current: own.epoch });
             }
             let history = storage::ReplicaHistory::Blank;
-            Ok(Attachment { epoch: own.epoch, secret: own.secret.clone(), size: size_of(volume), history })
+            Ok(Attachment {
+                epoch: own.epoch,
+                secret: own.secret.clone(),
+                size: size_of(volume),
+                history,
+                is_read_once: false,
+            })
         })
     }
 

@@ -77,6 +77,13 @@ impl<D: Disk> Disk for FaultyDisk<D> {
         self.disk.read_device(segment, offset, out)
     }
 
+    fn read_device_later(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
+        match self.faults.check(DiskOperation::Read) {
+            Ok(()) => self.disk.read_device_later(segment, offset, len, done),
+            Err(error) => done(Err(error)),
+        }
+    }
+
     fn usage(&self) -> io::Result<DiskUsage> {
         self.disk.usage()
     }

@@ -2,7 +2,8 @@
 //!
 //! Written without the page cache where the file system can do that: what is written is with the device when the call returns,
 //! nothing is copied, and no later writeback stalls everybody. Read through the page cache: it is the only cache of blocks that gives
-//! its memory back to guests by itself. A direct write takes what it replaces out of that cache. Only a scrub reads past it.
+//! its memory back to guests by itself. A direct write takes what it replaces out of that cache. Scrubs, cleaning and what is read
+//! only once go past it.
 //!
 //! Absent on purpose: io_uring for writes. A group commit is one write, the next one gathers meanwhile, and a ring would save no call.
 
@@ -44,7 +45,7 @@ pub struct FileDisk {
     /// The segment that is being written.
     written: LastFile,
     /// The one that is being read past the page cache.
-    scrubbed: LastFile,
+    uncached: LastFile,
 }
 
 /// The segment that was opened last.
@@ -62,8 +63,8 @@ impl FileDisk {
         tracing::info!(dir = %dir.display(), ?access, "segments");
         let spares = Spares::open(pinned.clone(), access)?;
         let (reads, read) = (ReadQueue::new()?, Mutex::default());
-        let (written, scrubbed) = (Mutex::default(), Mutex::default());
-        Ok(Self { dir: pinned, limit, access, spares, reads, read, written, scrubbed })
+        let (written, uncached) = (Mutex::default(), Mutex::default());
+        Ok(Self { dir: pinned, limit, access, spares, reads, read, written, uncached })
     }
 
     fn path(&self, segment: SegmentId) -> PathBuf {
@@ -181,7 +182,7 @@ impl Disk for FileDisk {
         let removed = self.spares.keep(&self.path(segment));
         // Now that nobody finds it by its name: a reader that comes late would open it again, and keep its space.
         self.read.lock().unwrap_or_else(PoisonError::into_inner).remove(&segment);
-        for last in [&self.written, &self.scrubbed] {
+        for last in [&self.written, &self.uncached] {
             last.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(current, _)| *current == segment);
         }
         removed
@@ -219,10 +220,13 @@ impl Disk for FileDisk {
     }
 
     fn read_device(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let file = self.open_last(&self.scrubbed, segment)?;
+        let file = self.open_last(&self.uncached, segment)?;
         if self.access == Access::Cached {
             // The file system knows no other way past what it has cached than to let go of it.
             advise(&file, offset..offset + out.len() as u64, libc::POSIX_FADV_DONTNEED)?;
+            return file.read_exact_at(out, offset);
+        }
+        if is_aligned(out) {
             return file.read_exact_at(out, offset);
         }
         let mut data = aligned(out.len());
@@ -230,6 +234,13 @@ impl Disk for FileDisk {
         file.read_exact_at(&mut data, offset)?;
         out.copy_from_slice(&data);
         Ok(())
+    }
+
+    fn read_device_later(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
+        match self.open_last(&self.uncached, segment) {
+            Ok(file) => self.reads.read(ReadRequest { file, offset, len, done }),
+            Err(error) => done(Err(error)),
+        }
     }
 
     fn usage(&self) -> io::Result<DiskUsage> {
@@ -417,6 +428,12 @@ mod tests {
         disk.read_device(SegmentId(1), 0, &mut read).unwrap();
         assert_eq!(read, block(5).repeat(PAGES));
         assert_eq!(cached_pages(&path, read.len()), before, "it was read into the cache");
+        let (tell, told) = std::sync::mpsc::channel();
+        disk.read_device_later(SegmentId(1), 0, read.len(), Box::new(move |read| tell.send(read).unwrap()));
+        assert_eq!(told.recv().unwrap().unwrap(), read);
+        if disk.access == Access::Direct {
+            assert_eq!(cached_pages(&path, read.len()), before, "it was read into the cache, later");
+        }
         disk.read(SegmentId(1), 0, &mut read).unwrap();
         assert_eq!(cached_pages(&path, read.len()), PAGES);
     }

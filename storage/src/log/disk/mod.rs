@@ -64,6 +64,10 @@ pub trait Disk: Send + Sync + 'static {
     fn read_device(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.read(segment, offset, out)
     }
+    /// As `read_later`, and nothing of it stays in the page cache where the file system allows that.
+    fn read_device_later(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
+        self.read_later(segment, offset, len, done);
+    }
     /// Bytes in use and the bytes that may be used, of the file system or of a set limit.
     fn usage(&self) -> io::Result<DiskUsage>;
 }

@@ -54,7 +54,8 @@ pub struct ReadRequest {
 
 impl ReadRequest {
     fn read_here(self) {
-        let mut buffer = BytesMut::zeroed(self.len);
+        let mut buffer = aligned(self.len);
+        buffer.resize(self.len, 0);
         let result = self.file.read_exact_at(&mut buffer, self.offset).map(|()| buffer);
         (self.done)(result);
     }
