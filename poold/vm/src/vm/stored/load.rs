@@ -340,8 +340,12 @@ impl Thread {
                 biased;
                 Some(page) = touched.recv() => {
                     walk.go_on_at(page.0 / CHUNK_PAGES);
-                    let first = page.0 / AROUND_PAGES * AROUND_PAGES;
-                    asked.push(self.read(volume, first..self.pages.min(first + AROUND_PAGES)));
+                    // One that is on its way comes no sooner for a second read, and a guest that goes through its memory would have all of it
+                    // read twice.
+                    if walk.is_open(page.0 / CHUNK_PAGES) {
+                        let first = page.0 / AROUND_PAGES * AROUND_PAGES;
+                        asked.push(self.read(volume, first..self.pages.min(first + AROUND_PAGES)));
+                    }
                 }
                 Some(read) = asked.next() => {
                     let (first, data) = read?;
@@ -423,6 +427,11 @@ impl Walk {
         self.at = chunk;
     }
 
+    /// Whether nobody has asked for a chunk yet.
+    fn is_open(&self, chunk: u64) -> bool {
+        self.open.range(..=chunk).next_back().is_some_and(|(_, end)| *end > chunk)
+    }
+
     fn next(&mut self) -> Option<u64> {
         let around = self.open.range(..=self.at).next_back().filter(|(_, end)| **end > self.at);
         let around = around.map(|(start, end)| (*start, *end, self.at));
@@ -452,6 +461,10 @@ mod tests {
         assert_eq!([walk.next(), walk.next()], [Some(0), Some(1)]);
         walk.go_on_at(4);
         assert_eq!([walk.next(), walk.next()], [Some(4), Some(5)]);
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5].map(|chunk| walk.is_open(chunk)),
+            [false, false, true, true, false, false]
+        );
         walk.go_on_at(1);
         assert_eq!([walk.next(), walk.next(), walk.next()], [Some(2), Some(3), None]);
         assert_eq!(Walk::new(0).next(), None);
