@@ -1,6 +1,6 @@
 //! Noise in the memory of a probe guest, put there from outside: where processors are only interpreted, a guest would write it for hours.
 //!
-//! All memory gets some that a guest with `light=1` and a large working set walks. The first word of each page stays the guest's, so it
+//! All memory gets some that a guest with `light=1` or `sweep=1` and a large working set walks. The first word of each page stays the guest's, so it
 //! checks that, and whoever put the noise there checks the rest.
 
 use crate::GuestMemory;

@@ -30,6 +30,8 @@ pub struct Resume {
     pub first: f64,
     /// From there until the guest had walked over all of its memory.
     pub walk: f64,
+    /// The same once more, when all of it is there: what the guest takes by itself.
+    pub walk_again: f64,
     /// To write as much to a volume.
     pub write: f64,
     /// To read as much of a volume.
@@ -56,7 +58,7 @@ impl Pool {
         let (write, read) = self.measure_volume(noise_mib)?;
         let mib = noise_mib + REST_MIB;
         // It walks as much as there is.
-        let guest = format!("wss={mib}M light=1 rate=0 disk=1");
+        let guest = format!("wss={mib}M sweep=1 disk=1");
         self.start_probe("web", &format!("{mib}MiB"), &guest, Some("h1"))?;
         let before = self.vm_process("web")?;
         let noise = Noise::of(before.process.pid)?;
@@ -78,19 +80,21 @@ impl Pool {
             Ok((walked > *then.get_or_insert(walked)).then_some((process, memory, walked)))
         })?;
         let first = begun.elapsed().as_secs_f64();
-        let walk = timed(|| {
+        let walk_from = |walked: u64| {
             let is_over = || Ok((memory.pages_walked()? >= walked + noise.pages()).then_some(()));
-            wait_until(PATIENCE, "the guest has walked over its memory", is_over)
-        })?;
+            timed(|| wait_until(PATIENCE, "the guest has walked over its memory", is_over))
+        };
+        let walk = walk_from(walked)?;
         wait_until(PATIENCE, "the volume with its memory is gone", || {
             Ok((self.items(&["volume", "list"])?.len() < volumes).then_some(()))
         })?;
+        let walk_again = walk_from(memory.pages_walked()?)?;
         Noise::of(process.process.pid)?.check()?;
         self.wait_probe("web", PATIENCE, "finds all of its own words", |now| now.boots == 1)?;
         self.json(&["vm", "stop", "web", "--force"])?;
         self.json(&["vm", "delete", "web"])?;
         self.json(&["volume", "delete", "web-disk"])?;
-        Ok(Resume { suspend, first, walk, write, read })
+        Ok(Resume { suspend, first, walk, walk_again, write, read })
     }
 
     /// Seconds that it takes to write and to read so much of a volume, as judged by a part of it.

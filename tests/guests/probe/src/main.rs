@@ -13,6 +13,7 @@
 //! ```
 //! Parameters on the command line: `wss=64M` (working set), `light=1` (one word of each page instead of two stamps), `alike=1` (the same
 //! word in each, so that the pages are equal), `scatter=1` (in a scattered order), `initrd=1` (the working set lies in the initrd),
+//! `sweep=1` (write a word of each page once, then read all of them in each turn),
 //! `rate=20M` (bytes of it per second, judged by a TSC of 2 GHz; 0: as fast as it goes), `busy=1` (wait in a loop, so that processor time
 //! says whether it runs), `disk=1` (0: leave the disk alone), `turns=N` (power off after N turns; 0: never), `crash=1` (crash then),
 //! `net=1` (use the network card), `peer=10.7.0.2` (send this address datagrams), `agent=1` (play a guest agent, or a bad one: `agent.rs`);
@@ -62,6 +63,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
         _ => load::run(virtio::Kind::Write),
     }
     let step = match (params.noise, params.alike, params.light) {
+        _ if params.sweep => memory::Step::Sweep,
         (true, _, _) => memory::Step::Noise,
         (false, true, _) => memory::Step::Alike,
         (false, false, true) => memory::Step::Word,

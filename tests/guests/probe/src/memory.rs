@@ -5,6 +5,8 @@
 
 use crate::serial::say;
 use crate::sleep;
+use core::arch::asm;
+use core::ops::Range;
 use core::ptr;
 
 const PAGE: u64 = 4096;
@@ -20,6 +22,8 @@ const RESERVE: u64 = 1 << 20;
 const TICKS_PER_SECOND: u64 = 2_000_000_000;
 /// Pages between two looks at the time.
 const PACE_PAGES: u64 = 64;
+/// Pages of a sweep between two notes of its progress.
+const SWEEP_PAGES: u64 = 256;
 /// One more than a multiple of four, and an odd number: so the period is full.
 const SCATTER_FACTOR: u64 = 0x5851_f42d_4c95_7f2d;
 const SCATTER_STEP: u64 = 0x1405_7b7e_f767_814f;
@@ -68,6 +72,9 @@ pub enum Step {
     Alike,
     /// All of it, with noise: nothing in it can be left out or made smaller on its way elsewhere.
     Noise,
+    /// A word at its beginning, which the first pass writes and all others only read: in order, and in so few instructions that a processor
+    /// which is only interpreted waits for its memory.
+    Sweep,
 }
 
 /// Walks the working set round and round.
@@ -148,6 +155,8 @@ impl Walker {
                 Step::Word => self.word(self.next, errors),
                 Step::Alike => self.word(0, errors),
                 Step::Noise => self.noise(errors),
+                Step::Sweep if self.pass == 0 => return self.mark_all(),
+                Step::Sweep => return self.sweep(errors),
             }
             self.go_on();
             if rate != 0 && walked % PACE_PAGES == 0 {
@@ -170,6 +179,50 @@ impl Walker {
         }
         // SAFETY: as above.
         unsafe { ptr::write_volatile(at, mark | (pass + 1) << 32) };
+    }
+
+    /// The first pass of a sweep: each page gets its own address.
+    fn mark_all(&mut self) {
+        self.each_stretch(|pages| {
+            // SAFETY: the pages lie in identity-mapped memory that nothing else uses.
+            pages.step_by(PAGE as usize).for_each(|at| unsafe { ptr::write_volatile(at as *mut u64, at) });
+        });
+    }
+
+    fn sweep(&mut self, errors: &mut u64) {
+        self.each_stretch(|Range { start: mut at, end }| {
+            // SAFETY: reads the first word of pages that lie in identity-mapped memory, up to one that has not its own address.
+            unsafe {
+                asm!(
+                    "2: cmp {at}, [{at}]", "jne 3f", "add {at}, {page}", "cmp {at}, {end}", "jb 2b", "3:",
+                    at = inout(reg) at, end = in(reg) end, page = const PAGE, options(nostack, readonly),
+                );
+            }
+            if at < end {
+                *errors += 1;
+                say!("PROBE ERROR memory address=", at);
+            }
+        });
+    }
+
+    /// A whole pass, by addresses of pages that lie side by side.
+    fn each_stretch(&mut self, mut act: impl FnMut(Range<u64>)) {
+        let mut page = 0;
+        while page < self.pages {
+            let border = if page < self.low_pages { self.low_pages.min(self.pages) } else { self.pages };
+            let (count, start) = (SWEEP_PAGES.min(border - page), self.address(page));
+            act(start..start + count * PAGE);
+            page += count;
+            self.note_walked(count);
+        }
+        self.pass += 1;
+    }
+
+    #[inline(always)]
+    fn note_walked(&mut self, pages: u64) {
+        self.walked += pages;
+        // SAFETY: nothing else uses this place.
+        unsafe { ptr::write_volatile((PROGRESS + 8) as *mut u64, self.walked) };
     }
 
     fn noise(&mut self, errors: &mut u64) {
@@ -226,9 +279,7 @@ impl Walker {
             Order::Ascending => (self.next + 1) % self.pages,
             Order::Scattered => self.scattered(),
         };
-        self.walked += 1;
-        // SAFETY: nothing else uses this place.
-        unsafe { ptr::write_volatile((PROGRESS + 8) as *mut u64, self.walked) };
+        self.note_walked(1);
         self.done += 1;
         if self.done == self.pages {
             self.done = 0;

@@ -10,6 +10,8 @@ pub struct Params {
     pub alike: bool,
     /// Write noise to whole pages.
     pub noise: bool,
+    /// Write each page once, and read them from then on.
+    pub sweep: bool,
     /// Visit the pages all over the place.
     pub scattered: bool,
     /// Walk in the initrd, whose pages are of whatever it is of.
@@ -42,6 +44,7 @@ impl Params {
             light: false,
             alike: false,
             noise: false,
+            sweep: false,
             scattered: false,
             in_initrd: false,
             rate: 0,
@@ -67,6 +70,7 @@ impl Params {
                 b"light" => params.light = value != 0,
                 b"alike" => params.alike = value != 0,
                 b"noise" => params.noise = value != 0,
+                b"sweep" => params.sweep = value != 0,
                 b"scatter" => params.scattered = value != 0,
                 b"initrd" => params.in_initrd = value != 0,
                 b"rate" => params.rate = value,

@@ -36,6 +36,12 @@ pub fn run(rounds: usize, gib: u64, profile: Profile) -> Result<()> {
             of(|it| it.read),
             "reading a volume",
         ),
+        (
+            "the same walk when all of it is there",
+            of(|it| it.walk_again),
+            of(|it| it.read),
+            "reading a volume",
+        ),
     ];
     line::print(
         lines
