@@ -5,8 +5,9 @@
 //!
 //! - [`product`]: daemons and the volume's process.    - [`ceph`]: the same with Ceph.    - [`fio`]: one job.
 //! - [`servers`]: the block store by itself, for what can't be seen from outside, and nbdkit.
-//! - [`engine`]: the store without a network.    - [`report`]: the table.
+//! - [`engine`]: the store without a network.    - [`report`]: the table.    - [`calm`]: the pause between two turns.
 
+mod calm;
 mod ceph;
 mod engine;
 pub(super) mod fio;
@@ -200,12 +201,11 @@ pub fn run(options: &Options) -> Result<()> {
 
 impl Bench<'_> {
     fn rows(&self, jobs: &[Job]) -> Result<Vec<Row>> {
-        println!("filling a volume and a file of {} MiB", self.options.mib);
+        println!("filling a volume of {} MiB", self.options.mib);
         // Never-written blocks would make both sides look better than they are.
         fio::fill(self.product.target(), self.bytes())?;
-        fio::fill(&self.raw(1), self.bytes())?;
-        let rows = jobs.iter().filter_map(|job| self.beside_disk(*job).transpose());
-        let mut rows = rows.collect::<Result<Vec<_>>>()?;
+        let mut rows = Vec::new();
+        // First: a virtual disk may be slow for minutes after all that the bare disk's writers give it.
         if self.options.beside == Some(Other::Ceph) {
             println!("starting Ceph and filling an image of {} MiB", self.options.mib);
             let ceph = Ceph::start(&self.folder.join("ceph"), self.options.mib)?;
@@ -213,6 +213,11 @@ impl Bench<'_> {
             for job in jobs {
                 rows.extend(self.beside_ceph(*job, &ceph.target())?);
             }
+        }
+        println!("filling a file of {} MiB", self.options.mib);
+        fio::fill(&self.raw(1), self.bytes())?;
+        for job in jobs {
+            rows.extend(self.beside_disk(*job)?);
         }
         Ok(rows)
     }
@@ -238,8 +243,9 @@ impl Bench<'_> {
         cache: Cache,
     ) -> Result<Vec<Pair>> {
         let time = Duration::from_secs(self.options.seconds);
-        let theirs = || fio::run(reference.0, reference.1, reference.2, time);
+        let theirs = || calm::wait().and_then(|()| fio::run(reference.0, reference.1, reference.2, time));
         let ours = || {
+            calm::wait()?;
             if cache == Cache::Cold {
                 self.product.forget_cached()?;
             }
