@@ -19,11 +19,13 @@ use pool_state::{Command, PoolState};
 use poold_core::auth::require_user;
 use poold_core::clock::{milliseconds, pool_ms};
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use poold_host::lease::LeaderHandle;
 use program::Program;
 use proto::v1::{self, ListAlertsRequest, ListAlertsResponse, alert_service_server::AlertService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::time::{Sleep, sleep};
 use tonic::{Request, Response, Status};
 
 /// Between two looks for what is wrong.
@@ -122,9 +124,9 @@ pub async fn watch(context: NodeContext, leader: LeaderHandle) {
 }
 
 /// Waits; false at a shutdown.
-async fn pause(context: &NodeContext, time: Duration) -> bool {
+async fn pause(context: &NodeContext, time: Sleep) -> bool {
     tokio::select! {
-        () = tokio::time::sleep(time) => true,
+        () = time => true,
         () = context.shutdown.cancelled() => false,
     }
 }
@@ -190,7 +192,7 @@ impl Seen {
 
 async fn find(context: &NodeContext, leader: &LeaderHandle, program: Option<&Program>) {
     let mut seen = Seen::default();
-    while pause(context, LOOK_INTERVAL).await {
+    while pause(context, looks::next(LOOK_INTERVAL)).await {
         let consensus = &context.consensus;
         let (state, now_ms) = (consensus.local(), pool_ms());
         let leads = consensus.may_accept() && state.has_feature(Feature::Alerts);
@@ -243,7 +245,7 @@ async fn tell(context: &NodeContext, program: Option<&Program>) {
     let Some(program) = program else { return };
     let mut told_cut_off: Option<Alert> = None;
     let mut wait = LOOK_INTERVAL;
-    while pause(context, wait).await {
+    while pause(context, sleep(wait)).await {
         wait = LOOK_INTERVAL;
         let consensus = &context.consensus;
         let state = consensus.local();

@@ -18,6 +18,7 @@ use poold_core::clock::unix_ms;
 use poold_core::consensus::{Consensus, ProposeMeta};
 use poold_core::context::NodeContext;
 use poold_core::identity::{end_of_der, end_of_pem};
+use poold_core::looks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -177,7 +178,7 @@ impl Shown {
 pub async fn watch(context: NodeContext) {
     loop {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = looks::next(LOOK_INTERVAL) => {}
             () = context.shutdown.cancelled() => return,
         }
         let state = context.consensus.local();

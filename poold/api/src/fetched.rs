@@ -11,6 +11,7 @@ use pool_state::{
 };
 use poold_core::auth::Principal;
 use poold_core::clock::pool_ms;
+use poold_core::looks;
 use poold_core::status::{detailed, found};
 use poold_host::transfers::{Copies, Downloads, Imported, Next, new_template};
 use proto::limits::volume_bytes;
@@ -187,7 +188,7 @@ pub async fn keep_updated(copies: Copies) {
     let context = copies.context.clone();
     let next_look = async || {
         context.consensus.elected().await;
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        looks::next(LOOK_INTERVAL).await;
     };
     loop {
         tokio::select! {

@@ -4,6 +4,7 @@
 //! - [`starts`]: whether a data folder is the newest one of its host.
 //! - [`identity`], [`auth`], [`sessions`]: certificates, logins, and who calls. [`status`]: refusals as callers see them.
 //! - [`config`], [`logs`], [`clock`], [`hardware`], [`addresses`]: this machine. [`record`]: the form of what it notes.
+//! - [`looks`]: when tasks look for something to do.
 //! - [`faults`]: what campaigns inject, and nobody else.
 
 pub mod addresses;
@@ -19,6 +20,7 @@ pub mod hardware;
 pub mod identity;
 pub mod loans;
 pub mod logs;
+pub mod looks;
 pub mod moved;
 mod new_host;
 pub mod progress;

@@ -12,6 +12,7 @@ use pool_state::{
 };
 use poold_core::config::HostConfig;
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use proto::{ByteCount, HostCpu, LaterFeatures};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -35,7 +36,6 @@ pub async fn run(context: NodeContext) {
     let me = context.host;
     let mut states = context.consensus.watch();
     let mut configured = HostConfig::load(&context.data_dir).ok().flatten().map(|config| config.host_name);
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
     loop {
         let state = states.borrow_and_update().clone();
         let known = state.hosts.get(&me);
@@ -56,7 +56,7 @@ pub async fn run(context: NodeContext) {
         }
         tokio::select! {
             changed = states.changed(), if !is_settled => if changed.is_err() { return },
-            _ = looks.tick() => {}
+            () = looks::next(LOOK_INTERVAL) => {}
             () = context.shutdown.cancelled() => return,
         }
     }

@@ -3,6 +3,7 @@
 use poold_api::access::services;
 use poold_api::metrics::Health;
 use poold_core::consensus::Consensus;
+use poold_core::looks;
 use std::convert::Infallible;
 use std::time::Duration;
 use tonic_health::ServingStatus;
@@ -35,13 +36,14 @@ pub async fn report(consensus: Consensus, reporter: HealthReporter) -> Infallibl
         }
         let wait = match status {
             // Without a change it fails only by silence.
-            ServingStatus::Serving => consensus.trust_left().clamp(INTERVAL, CALM_INTERVAL),
+            ServingStatus::Serving => consensus.trust_left().max(INTERVAL),
             _ => INTERVAL,
         };
         tokio::select! {
             Ok(()) = states.changed() => {}
             Ok(()) = raft.changed() => {}
             () = tokio::time::sleep(wait) => {}
+            () = looks::next(CALM_INTERVAL) => {}
         }
     }
 }

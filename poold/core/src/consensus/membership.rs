@@ -9,6 +9,7 @@
 //! can't do without the old voters; so the next leader completes it before anything else.
 
 use super::handle::Consensus;
+use crate::looks;
 use openraft::{BasicNode, ChangeMembers};
 use pool_state::PoolState;
 use pool_state::planner::voters::{VoterView, desired_voters};
@@ -61,7 +62,7 @@ impl MembershipTask {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 changed = state.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                () = looks::next(LOOK_INTERVAL) => {}
             }
         }
     }

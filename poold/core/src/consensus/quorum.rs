@@ -58,7 +58,12 @@ impl QuorumProof {
     /// Keeps the proof young while this host leads.
     pub async fn run(self, raft: PoolRaft, lease_renew: Duration, stop: CancellationToken) {
         let interval = lease_renew / PROOFS_PER_RENEWAL;
+        let mut role = raft.server_metrics();
         loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                leads = role.wait_for(|role| role.state == ServerState::Leader) => if leads.is_err() { return },
+            }
             let pause = tokio::select! {
                 () = stop.cancelled() => return,
                 pause = self.refresh(&raft, interval) => pause,

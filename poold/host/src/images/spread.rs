@@ -9,6 +9,7 @@ use pool_state::{
 };
 use poold_core::consensus::HostClients;
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use proto::{
     HostId,
     limits::CHUNK_BYTES,
@@ -202,7 +203,7 @@ pub async fn sync_task(context: NodeContext, store: ImageStore) {
         };
         tokio::select! {
             () = changed => {}
-            () = tokio::time::sleep(SYNC_INTERVAL) => {}
+            () = looks::next(SYNC_INTERVAL) => {}
             () = context.shutdown.cancelled() => return,
         }
     }

@@ -11,6 +11,7 @@ use pool_state::{
 use poold_core::clock::{boottime, milliseconds, unix_ms};
 use poold_core::consensus::Consensus;
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use proto::HostId;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +29,9 @@ const DECISIONS_AHEAD: usize = 128;
 
 /// The longest time between two plans without a change: deadlines and back-offs are seen this late at most.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The same while nobody is missing and nothing becomes due within that time.
+const CALM_PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Ticks of the lease table in one interval of renewals: a loss is noticed this much late, and VMs wait for it. While nobody is missing
 /// there are fewer.
@@ -257,25 +261,33 @@ fn publish_heard(table: &LeaseTable, state: &PoolState, leads: bool, heard: &wat
 }
 
 /// Waits for as long as a plan may be old, and while this host does not lead.
-async fn next_plan(consensus: &Consensus) {
+async fn next_plan(consensus: &Consensus, is_calm: bool, heard: &mut watch::Receiver<Heard>) {
     consensus.elected().await;
-    tokio::time::sleep(PLAN_INTERVAL).await;
+    if !is_calm {
+        return tokio::time::sleep(PLAN_INTERVAL).await;
+    }
+    tokio::select! {
+        () = looks::next(CALM_PLAN_INTERVAL) => {}
+        Ok(_) = heard.wait_for(|heard| !heard.suspects.is_empty()) => {}
+    }
 }
 
 async fn propose_task(
     context: &NodeContext,
     mut decided: mpsc::Receiver<Decision>,
-    heard: watch::Receiver<Heard>,
+    mut heard: watch::Receiver<Heard>,
 ) {
     let mut changes = context.consensus.watch();
+    let mut is_calm = false;
     loop {
+        let mut is_unchanged = false;
         tokio::select! {
             Some(Decision { term, command }) = decided.recv() => {
                 context.decree(term, command).await;
                 continue;
             }
             changed = changes.changed() => if changed.is_err() { return },
-            () = next_plan(&context.consensus) => {}
+            () = next_plan(&context.consensus, std::mem::take(&mut is_calm), &mut heard) => is_unchanged = true,
             () = context.shutdown.cancelled() => return,
         }
         let term = context.consensus.term();
@@ -286,7 +298,13 @@ async fn propose_task(
         let view =
             LeaderView { now_ms: poold_core::clock::pool_ms(), suspects: heard.borrow().suspects.clone() };
         // Together, so that many VMs of a lost host share the log's flushes; they were tried in this order.
-        let plan = planner::plan(&context.consensus.local(), &view);
+        let state = context.consensus.local();
+        let plan = planner::plan(&state, &view);
+        let later = LeaderView::at(view.now_ms + milliseconds(CALM_PLAN_INTERVAL));
+        is_calm = is_unchanged
+            && plan.is_empty()
+            && view.suspects.is_empty()
+            && planner::plan(&state, &later).is_empty();
         futures::future::join_all(plan.into_iter().map(|command| context.decree(term, command))).await;
     }
 }

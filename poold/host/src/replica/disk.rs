@@ -16,6 +16,7 @@ use super::stores::Stores;
 use crate::workloads::disk_socket;
 use pool_state::{Command, PoolState, command::DiskCommand};
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use proto::{DiskOperation, StoreId};
 use std::{
     collections::BTreeMap,
@@ -293,7 +294,7 @@ impl DiskTask {
     /// somebody has emptied the folder: what is written goes on into files that are gone with this process.
     async fn moved(&self, place: Place) -> DiskError {
         loop {
-            tokio::time::sleep(DUTY_INTERVAL).await;
+            looks::next(DUTY_INTERVAL).await;
             let folder = self.folder.clone();
             match spawn_blocking(move || Ok::<_, FolderError>((folder.place()?, folder.is_labelled()?))).await
             {

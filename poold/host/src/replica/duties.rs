@@ -14,6 +14,7 @@ use pool_state::{
     stored::{Present, Statement},
 };
 use poold_core::context::NodeContext;
+use poold_core::looks;
 use proto::{ByteCount, StoreId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use storage::{ReplicaServer, Usage};
@@ -76,7 +77,7 @@ impl Duties {
         let changed = states.wait_for(|state| self.interests(state) != seen);
         tokio::select! {
             changed = changed => changed.is_ok(),
-            () = tokio::time::sleep(DUTY_INTERVAL) => true,
+            () = looks::next(DUTY_INTERVAL) => true,
             () = self.context.shutdown.cancelled() => false,
         }
     }

@@ -39,6 +39,7 @@ use pool_state::{
     },
 };
 use poold_core::clock::pool_ms;
+use poold_core::looks;
 use schedule::{Finish, Schedule, Ticket, Verdict};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -66,12 +67,13 @@ pub async fn run(executor: Arc<Executor>) {
         processes.mark_unchanged();
         followers.keep(executor.supervisor());
         let next = pass(&executor, &state, &schedule, &finished);
-        let wait = next.map_or(PASS_INTERVAL, |at| at.duration_since(Instant::now()).min(PASS_INTERVAL));
+        let wait = next.map_or(Duration::MAX, |at| at.duration_since(Instant::now()));
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
             changed = processes.changed() => if changed.is_err() { return },
             () = finished.notified() => {}
-            () = tokio::time::sleep(wait) => {}
+            () = tokio::time::sleep(wait), if next.is_some() => {}
+            () = looks::next(PASS_INTERVAL) => {}
             () = context.shutdown.cancelled() => return,
         }
     }
