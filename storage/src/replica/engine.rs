@@ -111,10 +111,6 @@ impl<T> Engine<T> {
             tracing::error!(%damage, "the log is damaged; the replicas on it are copied anew from there");
         }
         reader.change(|catalog| catalog.merged.begin(TreeId::before_merged(found.end.lsn)));
-        must_save |= suspects.is_some();
-        if let Some(suspects) = suspects {
-            reader.change(|catalog| catalog.distrust(&suspects));
-        }
         for (volume, epoch) in promises.load().map_err(OpenError::Promises)? {
             match epoch {
                 Some(epoch) => reader.change(|catalog| catalog.volume(volume).replica.promise(epoch)),
@@ -127,6 +123,11 @@ impl<T> Engine<T> {
                     });
                 }
             }
+        }
+        // After the promises: of some volumes all records may have been in the gap.
+        must_save |= suspects.is_some();
+        if let Some(suspects) = suspects {
+            reader.change(|catalog| catalog.distrust(&suspects));
         }
         let segments = disk.list().map_err(LogError::List)?.into_iter().collect();
         let log = LogWriter::new(disk, found.end, found.next_segment.max(next_segment));
