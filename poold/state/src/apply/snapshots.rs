@@ -79,7 +79,9 @@ impl Change<'_> {
         let (volume, of_vm, delete_ms) = (id, None, 0);
         let taking = Snapshot { id: snapshot, name, volume, size, created_ms, state, of_vm, delete_ms };
         self.state.snapshots.insert(snapshot, taking);
-        self.volume_mut(id)?.snapshots.push(snapshot);
+        // One that was found in a chosen copy may be of a recovery that had got to higher ids.
+        let listed = &mut self.volume_mut(id)?.snapshots;
+        listed.insert(listed.partition_point(|other| *other < snapshot), snapshot);
         self.snapshot_event(snapshot, format!("to be taken, by {}", self.principal));
         Ok(Outcome::Task(task))
     }

@@ -170,10 +170,13 @@ fn snapshots_are_those_that_the_chosen_copy_has() {
     leaves_set(&mut pool, id, hosts[1]);
     serve(&mut pool, hosts[0], "new");
     let unknown = ChosenSnapshot { snapshot: SnapshotId(7), at: at(5) };
-    let chosen = ChosenCopy { snapshots: vec![taken[0], unknown], ..copy(&pool, id, hosts[1]) };
+    // Of a recovery that this pool knows nothing of.
+    let ahead = ChosenSnapshot { snapshot: SnapshotId(9_000), at: at(15) };
+    let chosen = ChosenCopy { snapshots: vec![taken[0], unknown, ahead], ..copy(&pool, id, hosts[1]) };
     pool.accept(recover(&pool, chosen, &[]));
+    pool.accept(VolumeCommand::TakeSnapshot { volume: id, name: "wed".into() }.into());
     let names: Vec<&str> = pool.state.snapshots_of(id).map(|snapshot| snapshot.name.as_str()).collect();
-    assert_eq!(names, ["found7", "mon"]);
+    assert_eq!(names, ["found7", "mon", "wed", "found9000"]);
 }
 
 fn report(volume: VolumeId, host: HostId) -> Command {
