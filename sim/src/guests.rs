@@ -210,6 +210,10 @@ impl World {
         let (Some(volume), Some(guest)) = (self.state.volumes.get(&id), self.guests.get(&id)) else {
             return Ok(());
         };
+        // The set is that of a backup, and counts for nothing yet.
+        if self.state.is_surveyed(id) {
+            return Ok(());
+        }
         let of_pool = |snapshot: &SnapshotId| {
             self.state.snapshots.get(snapshot).is_some_and(|snapshot| snapshot.taken_at().is_some())
         };

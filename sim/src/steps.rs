@@ -1,6 +1,6 @@
 //! What happens in a history, one step after the other.
 
-use crate::parts::{BLOCKS, End, Guest, Source};
+use crate::parts::{BLOCKS, Block, End, Guest, Source};
 use crate::vm::Victim;
 use crate::world::World;
 use pool_state::{
@@ -392,7 +392,12 @@ impl World {
                     if self.end_of_work(id)
                         && let Some(guest) = self.guests.get_mut(&id)
                     {
-                        guest.snapshots.insert(snapshot, content);
+                        // When it was opened for this, it may have turned out that nobody knows what it holds.
+                        let known =
+                            |(then, now): (Block, &Block)| if now.is_empty() { Block::new() } else { then };
+                        guest
+                            .snapshots
+                            .insert(snapshot, content.into_iter().zip(&guest.live).map(known).collect());
                     }
                 }
             }
