@@ -59,6 +59,26 @@ pub enum RecordKind {
 }
 
 impl RecordKind {
+    /// Whether it is a step of a resync, which counts on all steps before it.
+    #[must_use]
+    pub fn is_of_resync(&self) -> bool {
+        match self {
+            Self::Truncate
+            | Self::Rebase { .. }
+            | Self::Copy { .. }
+            | Self::CopyZero
+            | Self::Freeze { .. }
+            | Self::Forget { .. }
+            | Self::Complete => true,
+            Self::Write { .. }
+            | Self::Zero
+            | Self::Op(_)
+            | Self::Moved { .. }
+            | Self::Pages { .. }
+            | Self::Delete => false,
+        }
+    }
+
     /// Checksums of the blocks whose content follows in the batch.
     #[must_use]
     pub fn checksums(&self) -> &[u64] {

@@ -98,11 +98,17 @@ impl<T> Engine<T> {
         let checkpointed_at = from.segment;
         let reader = Reader::new(catalog, disk.clone());
         let mut must_save = reader.change(Catalog::take_out_entangled);
-        let mut suspects = None;
+        let mut suspects: Option<HashMap<VolumeId, Tail>> = None;
         let found = reader.change(|catalog| {
             let pages = reader.pages();
             replay(&*disk, from, |replayed| match replayed {
-                Replayed::Record(record) => catalog.apply(pages, record),
+                Replayed::Record(replayed) => {
+                    // Its resync may have begun in the gap: then it changes what was known before, in ways that no later one takes back.
+                    if let Some(known) = suspects.as_mut().filter(|_| replayed.record.kind.is_of_resync()) {
+                        known.remove(&replayed.record.volume);
+                    }
+                    catalog.apply(pages, replayed);
+                }
                 Replayed::Gap if !Rule::GapIsDistrusted.holds() => {}
                 Replayed::Gap => suspects = Some(catalog.least_positions(suspects.as_ref())),
             })
