@@ -369,11 +369,14 @@ impl<T> Engine<T> {
         };
         tracing::warn!(%volume, "a half-made replica counts from now on, since an operator has chosen it");
         let Tail { epoch, sequence } = self.replica(volume).last_write();
-        let (layer, first, count, sequence) = (TreeId(0), BlockIndex(0), 0, sequence.max(newest));
+        // Its content may have begun anew later than that, with a revert.
+        let lineage = self.reader.lineage(volume);
+        let (layer, first, count, sequence) =
+            (TreeId(0), BlockIndex(0), 0, sequence.max(newest).max(lineage.begun));
         let record = |kind| Record { volume, layer, epoch, sequence, first, count, kind };
         // Snapshots that were taken while it had gaps have these gaps for ever.
         let is_whole = |id: SnapshotId| copy.lineage.snapshots.iter().any(|whole| whole.snapshot == id);
-        let snapshots = self.reader.lineage(volume).snapshots.into_iter().map(|info| info.snapshot);
+        let snapshots = lineage.snapshots.into_iter().map(|info| info.snapshot);
         let partial = snapshots.filter(|id| !is_whole(*id)).map(|snapshot| RecordKind::Forget { snapshot });
         let records: Vec<Record> = partial.chain([RecordKind::Complete]).map(record).collect();
         let written = self.append(records.clone(), &[], Room::All, Survives::Power)?;

@@ -191,3 +191,15 @@ fn a_copy_without_gaps_is_completed_without_a_look_at_its_map() {
         assert!(!reader.position(VOLUME).0.is_incomplete());
     }
 }
+
+#[test]
+fn a_chosen_one_goes_on_behind_the_revert_with_which_its_content_began() {
+    let mut store = Store::new();
+    store.write(VOLUME, 0, 4, Some(1));
+    assert_eq!(store.operate(VOLUME, snapshot(4)), CUT);
+    store.op(VOLUME, OpKind::Truncate { cut: CUT });
+    store.op(VOLUME, OpKind::Rebase { parent: Some(SnapshotId(4)), begun: Sequence(9) });
+    assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenHalfMade));
+    let (replica, _) = store.engine.reader().position(VOLUME);
+    assert_eq!(replica.tail().sequence, Sequence(9), "the next truncation would void all that is written");
+}
