@@ -96,7 +96,9 @@ impl World {
         runs: impl Iterator<Item = Range<u64>>,
         zero: bool,
     ) -> Result<(), String> {
-        if !self.open_volume(id)? {
+        // A revert that waits for a process which is out of reach takes back what that one still writes.
+        let is_taken_back = self.state.volumes.get(&id).is_some_and(|volume| volume.rewriting.is_some());
+        if is_taken_back || !self.open_volume(id)? {
             return Ok(());
         }
         let is_done = |reply: Option<Reply>| match reply {
