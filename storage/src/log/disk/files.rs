@@ -9,24 +9,27 @@
 
 use super::access::{Access, reserve, sync_dir};
 use super::aligned::{aligned, is_aligned};
+use super::open_files::OpenFiles;
 use super::reads::{ReadDone, ReadQueue, ReadRequest};
 use super::spares::Spares;
 use super::{Disk, DiskUsage};
 use crate::log::{SEGMENT_BYTES, SegmentId};
 use crate::pinned::PinnedFolder;
 use bytes::BytesMut;
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Segments that are kept open for reading: a store may have more than a process may have descriptors.
 const OPEN_MAX: usize = 512;
+
+/// The same past the page cache: a scrub, cleaning and some resumes, each with the segment that it is in and the next.
+const UNCACHED_OPEN_MAX: usize = 16;
 
 /// Parts of one system call: what the kernel takes.
 const PARTS_MAX: usize = 1024;
@@ -41,15 +44,12 @@ pub struct FileDisk {
     access: Access,
     spares: Spares,
     reads: ReadQueue,
-    read: Mutex<BTreeMap<SegmentId, Arc<File>>>,
+    read: OpenFiles,
     /// The segment that is being written.
-    written: LastFile,
-    /// The one that is being read past the page cache.
-    uncached: LastFile,
+    written: OpenFiles,
+    /// Those that are being read past the page cache.
+    uncached: OpenFiles,
 }
-
-/// The segment that was opened last.
-type LastFile = Mutex<Option<(SegmentId, Arc<File>)>>;
 
 impl FileDisk {
     /// Opens or creates the folder. `limit`: bytes that segments may take; none: the file system's.
@@ -62,8 +62,8 @@ impl FileDisk {
         let access = Access::probe(pinned.path())?;
         tracing::info!(dir = %dir.display(), ?access, "segments");
         let spares = Spares::open(pinned.clone(), access)?;
-        let (reads, read) = (ReadQueue::new()?, Mutex::default());
-        let (written, uncached) = (Mutex::default(), Mutex::default());
+        let (reads, read) = (ReadQueue::new()?, OpenFiles::new(OPEN_MAX));
+        let (written, uncached) = (OpenFiles::new(1), OpenFiles::new(UNCACHED_OPEN_MAX));
         Ok(Self { dir: pinned, limit, access, spares, reads, read, written, uncached })
     }
 
@@ -72,33 +72,26 @@ impl FileDisk {
     }
 
     fn file_to_read(&self, segment: SegmentId) -> io::Result<Arc<File>> {
-        let mut files = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(file) = files.get(&segment) {
-            return Ok(file.clone());
-        }
-        let file = Arc::new(File::open(self.path(segment))?);
-        advise(&file, 0..0, libc::POSIX_FADV_RANDOM)?;
-        if files.len() >= OPEN_MAX {
-            // Any will do, but not the youngest, which is read the most.
-            files.pop_first();
-        }
-        files.insert(segment, file.clone());
-        Ok(file)
+        self.read.get(segment, || {
+            let file = File::open(self.path(segment))?;
+            advise(&file, 0..0, libc::POSIX_FADV_RANDOM)?;
+            Ok(file)
+        })
+    }
+
+    fn file_to_read_uncached(&self, segment: SegmentId) -> io::Result<Arc<File>> {
+        self.uncached.get(segment, || self.access.open(&self.path(segment)))
     }
 
     fn file_to_write(&self, segment: SegmentId) -> io::Result<Arc<File>> {
-        self.open_last(&self.written, segment)
+        self.written.get(segment, || self.access.open(&self.path(segment)))
     }
 
-    /// Opens a segment as it is written, unless it is the last one that was opened for this.
-    fn open_last(&self, last: &LastFile, segment: SegmentId) -> io::Result<Arc<File>> {
-        let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, file)) = last.as_ref().filter(|(current, _)| *current == segment) {
-            return Ok(file.clone());
+    fn queue_read(&self, file: io::Result<Arc<File>>, offset: u64, len: usize, done: ReadDone) {
+        match file {
+            Ok(file) => self.reads.read(ReadRequest { file, offset, len, done }),
+            Err(error) => done(Err(error)),
         }
-        let file = Arc::new(self.access.open(&self.path(segment))?);
-        *last = Some((segment, file.clone()));
-        Ok(file)
     }
 
     /// `flags`: those of `pwritev2`.
@@ -181,9 +174,8 @@ impl Disk for FileDisk {
     fn remove(&self, segment: SegmentId) -> io::Result<()> {
         let removed = self.spares.keep(&self.path(segment));
         // Now that nobody finds it by its name: a reader that comes late would open it again, and keep its space.
-        self.read.lock().unwrap_or_else(PoisonError::into_inner).remove(&segment);
-        for last in [&self.written, &self.uncached] {
-            last.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(current, _)| *current == segment);
+        for files in [&self.read, &self.written, &self.uncached] {
+            files.close(segment);
         }
         removed
     }
@@ -207,10 +199,7 @@ impl Disk for FileDisk {
     }
 
     fn read_later(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
-        match self.file_to_read(segment) {
-            Ok(file) => self.reads.read(ReadRequest { file, offset, len, done }),
-            Err(error) => done(Err(error)),
-        }
+        self.queue_read(self.file_to_read(segment), offset, len, done);
     }
 
     fn sync(&self, segment: SegmentId) -> io::Result<()> {
@@ -220,7 +209,7 @@ impl Disk for FileDisk {
     }
 
     fn read_device(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let file = self.open_last(&self.uncached, segment)?;
+        let file = self.file_to_read_uncached(segment)?;
         if self.access == Access::Cached {
             // The file system knows no other way past what it has cached than to let go of it.
             advise(&file, offset..offset + out.len() as u64, libc::POSIX_FADV_DONTNEED)?;
@@ -237,10 +226,7 @@ impl Disk for FileDisk {
     }
 
     fn read_device_later(&self, segment: SegmentId, offset: u64, len: usize, done: ReadDone) {
-        match self.open_last(&self.uncached, segment) {
-            Ok(file) => self.reads.read(ReadRequest { file, offset, len, done }),
-            Err(error) => done(Err(error)),
-        }
+        self.queue_read(self.file_to_read_uncached(segment), offset, len, done);
     }
 
     fn usage(&self) -> io::Result<DiskUsage> {
@@ -395,7 +381,10 @@ mod tests {
                 scope.spawn(|| while disk.read(segment, 0, &mut block(0)).is_ok() {});
                 disk.remove(segment).unwrap();
             });
-            assert!(!disk.read.lock().unwrap().contains_key(&segment));
+            assert!(
+                disk.read.get(segment, || Err(io::ErrorKind::NotFound.into())).is_err(),
+                "it is kept open"
+            );
         }
     }
 

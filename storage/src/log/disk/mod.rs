@@ -8,6 +8,7 @@ mod access;
 mod aligned;
 mod faulty;
 mod files;
+mod open_files;
 mod reads;
 mod spares;
 
