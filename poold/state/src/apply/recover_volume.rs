@@ -194,10 +194,7 @@ impl Change<'_> {
             let (volume, size, created_ms) = (copy.volume, volume.size, self.time_ms);
             let (state, of_vm, delete_ms) = (SnapshotState::Ready { at: *at }, None, 0);
             let found = Snapshot { id: *id, name, volume, size, created_ms, state, of_vm, delete_ms };
-            self.state.snapshots.insert(*id, found);
-            let snapshots = &mut self.volume_mut(copy.volume)?.snapshots;
-            snapshots.push(*id);
-            snapshots.sort_unstable();
+            self.add_snapshot(found)?;
             self.snapshot_event(*id, "found in the chosen copy".to_owned());
         }
         Ok(())

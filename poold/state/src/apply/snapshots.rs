@@ -78,10 +78,7 @@ impl Change<'_> {
         let state = SnapshotState::Taking { task };
         let (volume, of_vm, delete_ms) = (id, None, 0);
         let taking = Snapshot { id: snapshot, name, volume, size, created_ms, state, of_vm, delete_ms };
-        self.state.snapshots.insert(snapshot, taking);
-        // One that was found in a chosen copy may be of a recovery that had got to higher ids.
-        let listed = &mut self.volume_mut(id)?.snapshots;
-        listed.insert(listed.partition_point(|other| *other < snapshot), snapshot);
+        self.add_snapshot(taking)?;
         self.snapshot_event(snapshot, format!("to be taken, by {}", self.principal));
         Ok(Outcome::Task(task))
     }
@@ -153,6 +150,16 @@ impl Change<'_> {
         self.state.volumes.insert(clone, volume);
         self.event(EventKind::VolumeCreated, format!("volume {name}"), "created as a clone".into());
         self.rewrite(clone, RewriteKind::Clone, work)
+    }
+
+    /// Enters a snapshot, also in the list of its volume.
+    pub(super) fn add_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Rejection> {
+        let id = snapshot.id;
+        // One that was found in a chosen copy may be of a recovery that had got to higher ids.
+        let listed = &mut self.volume_mut(snapshot.volume)?.snapshots;
+        listed.insert(listed.partition_point(|other| *other < id), id);
+        self.state.snapshots.insert(id, snapshot);
+        Ok(())
     }
 
     fn rewrite(&mut self, volume: VolumeId, kind: RewriteKind, work: VolumeWork) -> Applied {
