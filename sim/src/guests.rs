@@ -2,7 +2,10 @@
 
 use crate::parts::{BLOCKS, Block};
 use crate::world::World;
-use pool_state::{command::VolumeCommand, state::Volume};
+use pool_state::{
+    command::VolumeCommand,
+    state::{Volume, VolumeWork},
+};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use storage::View;
@@ -97,7 +100,9 @@ impl World {
         zero: bool,
     ) -> Result<(), String> {
         // A revert that waits for a process which is out of reach takes back what that one still writes.
-        let is_taken_back = self.state.volumes.get(&id).is_some_and(|volume| volume.rewriting.is_some());
+        let rewriting = self.state.volumes.get(&id).and_then(|volume| volume.rewriting.as_ref());
+        let is_taken_back =
+            rewriting.is_some_and(|rewriting| matches!(rewriting.work, VolumeWork::Revert { .. }));
         if is_taken_back || !self.open_volume(id)? {
             return Ok(());
         }

@@ -77,6 +77,7 @@ pub fn run(seed: u64, steps: &[Step]) -> Result<(), String> {
     let run = || {
         let mut world = World::new(seed)?;
         for (at, step) in steps.iter().enumerate() {
+            tracing::debug!(at, ?step, "step");
             world.take(*step).map_err(|error| format!("step {at} {step:?}: {error}"))?;
         }
         world.finish()

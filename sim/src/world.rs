@@ -204,7 +204,9 @@ impl World {
         let (time_ms, seed) = (self.now_ms(), self.seed());
         let principal = principal.to_owned();
         let entry = Entry { form: EntryForm::Names, request_id: None, principal, time_ms, seed, command };
-        self.state.apply(self.state.revision + 1, &entry)
+        let applied = self.state.apply(self.state.revision + 1, &entry);
+        tracing::debug!(by = entry.principal, command = ?entry.command, refused = applied.is_err(), "entry");
+        applied
     }
 
     /// What the leader does, from the state alone.
