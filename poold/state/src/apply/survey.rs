@@ -8,6 +8,9 @@
 //! | a store that the state names for it | it has, its host is removed, or an operator chooses a copy |
 //! | any other one | as above, or it is away for as long as it takes until replicas are made anew elsewhere |
 //!
+//! A store on another disk than the state knows has not spoken for that disk. Volumes wait for it if it was in their in-sync set, or if nobody
+//! of that set has them any more: they have moved, perhaps there.
+//!
 //! Every member of an in-sync set has each acknowledged write. So of whole copies the one with the latest write has them all, unless none of
 //! that set has reported; then something half-made or damaged often shows that more was written, and an operator has to choose. So he has
 //! where stores have only let an owner in: an empty copy is none, unless nothing was ever written.
@@ -40,6 +43,8 @@ enum Obstacle {
     Silent(StoreId),
     /// This one is not the store that had the copy.
     Exchanged(StoreId),
+    /// This one is not the store that was known, and the volume may have moved there.
+    Unseen(StoreId),
     /// More was written than any whole copy has.
     Unfinished,
 }
@@ -108,7 +113,12 @@ impl PoolState {
         let mut survey = Survey::default();
         // One that has joined and never served holds nothing up.
         let counts = self.stores().filter(|it| it.host.state != HostState::Joining && !it.host.is_witness());
-        counts.for_each(|store| survey.stores.insert(store.id(), SurveyedStore::default()));
+        for store in counts {
+            // Since an earlier recovery the state may have got to know the disk that stands in.
+            let earlier = before.stores.get(&store.id()).and_then(|it| it.known_as.as_ref());
+            let known_as = earlier.or(store.incarnation()).cloned();
+            survey.stores.insert(store.id(), SurveyedStore { known_as, ..SurveyedStore::default() });
+        }
         let has_any = |volume: &Volume| volume.isr.iter().any(|it| *it != IsrMember::gone(it.store));
         let waits = |volume: &&Volume| {
             let is_open = stale.contains(&volume.id) || before.volumes.contains(&volume.id);
@@ -175,8 +185,7 @@ impl PoolState {
     /// What a volume waits for since a recovery; none: it does not.
     pub(crate) fn why_surveyed(&self, volume: &Volume) -> Option<String> {
         let copies = self.survey.volumes.get(&volume.id)?;
-        let describe = |obstacle: Obstacle| {
-            match obstacle {
+        let describe = |obstacle: Obstacle| match obstacle {
             Obstacle::Silent(store) if is_named(volume, store) => format!(
                 "host {} has not reported its copy since the pool was recovered, and may have newer data",
                 self.store_name(store)
@@ -189,22 +198,26 @@ impl PoolState {
                 "the block store of host {} is not the one with its copy: a disk is missing, or it was emptied",
                 self.store_name(store)
             ),
-            Obstacle::Unfinished => {
-                "the newest data is only in copies that are incomplete or damaged, or on a disk that was taken out since the pool was \
-                 recovered"
-                    .to_owned()
-            }
-        }
+            Obstacle::Unseen(store) => format!(
+                "the block store of host {} is not the one that the pool knew, which may have the newest copy: a \
+                 disk is missing, or it was emptied",
+                self.store_name(store)
+            ),
+            Obstacle::Unfinished => String::from(
+                "the newest data is only in copies that are incomplete or damaged, or on a disk that was taken \
+                 out since the pool was recovered",
+            ),
         };
         let missing: Vec<String> = self.survey_obstacles(volume, copies).into_iter().map(describe).collect();
         if missing.is_empty() {
             return Some("its copies are being compared since the pool was recovered".to_owned());
         }
-        Some(format!(
-            "{}. Bring back what is missing, or choose a copy with `poolctl volume recover {} --from HOST`",
-            missing.join("; "),
-            volume.name
-        ))
+        let have_all_reported = self.survey.stores.iter().all(|(_, store)| store.incarnation.is_some());
+        let otherwise = match copies.is_empty() && have_all_reported {
+            true => "delete the volume: no other store has a copy".to_owned(),
+            false => format!("choose a copy with `poolctl volume recover {} --from HOST`", volume.name),
+        };
+        Some(format!("{}. Bring back what is missing, or {otherwise}", missing.join("; ")))
     }
 
     fn survey_obstacles(&self, volume: &Volume, copies: &[SurveyedCopy]) -> Vec<Obstacle> {
@@ -221,6 +234,10 @@ impl PoolState {
             .filter(|member| self.is_exchanged(member) && !(has_one && self.disks.contains(&member.store)));
         let mut obstacles: Vec<Obstacle> =
             silent.chain(exchanged.map(|member| Obstacle::Exchanged(member.store))).collect();
+        if obstacles.is_empty() && !has_one && !self.stays_chosen(volume.id, copies) {
+            let unseen = self.survey.stores.iter().filter(|(id, store)| is_another(**id, store));
+            obstacles.extend(unseen.map(|(id, _)| Obstacle::Unseen(*id)));
+        }
         let best = self.furthest(volume, copies);
         let shows = |copy: &SurveyedCopy| best.first().is_none_or(|best| shows_more(copy, best));
         if obstacles.is_empty() && !self.stays_chosen(volume.id, copies) && copies.iter().any(shows) {
@@ -270,6 +287,12 @@ impl PoolState {
 /// Whether a copy is the one that a member of a set had.
 fn is_of(copy: &SurveyedCopy, member: &IsrMember) -> bool {
     copy.store == member.store && member.after_power_loss(&copy.incarnation).is_some()
+}
+
+/// Whether a store has reported from another disk than the one on which it was known.
+fn is_another(id: StoreId, store: &SurveyedStore) -> bool {
+    let (Some(known), Some(present)) = (&store.known_as, &store.incarnation) else { return false };
+    IsrMember { store: id, incarnation: known.clone() }.after_power_loss(present).is_none()
 }
 
 /// A copy that shows how much was written, and with which no volume can go on.

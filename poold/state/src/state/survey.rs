@@ -45,6 +45,9 @@ pub struct SurveyedStore {
     /// It was away for so long that only volumes which name it wait for it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_given_up: bool,
+    /// Its incarnation in the state from which the pool was recovered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub known_as: Option<Incarnation>,
 }
 
 /// A copy in a survey.

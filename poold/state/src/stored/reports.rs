@@ -79,7 +79,8 @@ mod tests {
         assert_eq!(reports.iter().map(|report| report.is_last).collect::<Vec<_>>(), [false, false, true]);
         let bytes = reports.iter().map(|report| rmp_serde::to_vec_named(report).unwrap().len()).max();
         assert!(bytes.unwrap() < types::limits::RAFT_ENTRY_BYTES_MAX - 1_024, "{bytes:?}");
-        let reported = SurveyedStore { incarnation: Some(present.incarnation.clone()), is_given_up: false };
+        let reported =
+            SurveyedStore { incarnation: Some(present.incarnation.clone()), ..SurveyedStore::default() };
         state.survey.stores.insert(ME, reported);
         assert_eq!(present.reports(&state, copy), []);
     }

@@ -91,6 +91,40 @@ fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_w
     assert_eq!(pool.state.survey, Survey::default());
 }
 
+/// It would begin empty, or with the old copy.
+#[test]
+fn a_volume_that_has_left_its_stores_since_the_backup_waits_for_a_disk_that_is_not_mounted() {
+    for (old_copies, remedy) in [(0, "delete the volume"), (1, "volume recover data")] {
+        for recoveries in [1, 2] {
+            let (mut pool, hosts, id) = pool_of(5, crate::features::NEWEST);
+            let stand_in = Incarnation("boot-1:empty".to_owned());
+            for _ in 0..recoveries {
+                recovered(&mut pool, &hosts);
+                pool.report(hosts[3], stand_in.clone(), Vec::new());
+                serve(&mut pool, hosts[3], stand_in.clone());
+            }
+            hosts[..3].iter().for_each(|host| reports(&mut pool, *host, Vec::new()));
+            reports(&mut pool, hosts[4], vec![copy(id, 2, 100); old_copies]);
+            let said = why(&pool, id);
+            assert!(
+                said.contains("host h4 is not the one that the pool knew") && said.contains(remedy),
+                "{said}"
+            );
+            reports(&mut pool, hosts[3], vec![copy(id, 9, 250)]);
+            assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[3]], String::new()));
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_is_not_mounted_holds_up_no_volume_that_is_where_it_was() {
+    let (mut pool, hosts, id) = pool();
+    recovered(&mut pool, &hosts);
+    pool.report(hosts[3], Incarnation("boot-1:empty".to_owned()), Vec::new());
+    hosts[..3].iter().for_each(|host| reports(&mut pool, *host, vec![copy(id, 1, 100)]));
+    assert_eq!((in_sync(&pool, id), why(&pool, id)), (hosts[..3].to_vec(), String::new()));
+}
+
 #[test]
 fn a_volume_that_has_moved_since_the_backup_goes_on_where_it_is() {
     let (mut pool, hosts, id) = pool();
