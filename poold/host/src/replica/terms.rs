@@ -178,6 +178,28 @@ mod tests {
     }
 
     #[test]
+    fn the_memory_of_a_vm_is_read_once_and_its_disks_are_not() {
+        use pool_state::state::{MemoryStage, Processor, StoredMemory, Vm};
+        let is_read_once = |volume: VolumeId| {
+            let (mut state, id) = (state(Epoch(4)), types::VmId(7));
+            let memory = StoredMemory {
+                volume,
+                stage: MemoryStage::Kept,
+                host: types::HostId(1),
+                disks: Vec::new(),
+                since_ms: 0,
+                snapshot: None,
+                processor: Processor::default(),
+            };
+            let vm = Vm::unused(id, "web", pool_state::spec::VmSpec::default());
+            state.vms.insert(id, Vm { memory: Some(memory), ..vm });
+            state.volumes.get_mut(&VOLUME).unwrap().attached_to = Some(id);
+            attachment(&state, ME, VOLUME, Epoch(4)).unwrap().is_read_once
+        };
+        assert_eq!([is_read_once(VOLUME), is_read_once(VolumeId(21))], [true, false]);
+    }
+
+    #[test]
     fn nobody_attaches_while_it_is_not_known_which_copy_got_furthest() {
         let mut state = state(Epoch(4));
         state.survey.volumes.insert(VOLUME, Vec::new());
