@@ -11,8 +11,35 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Waits for the next look of a task that makes one in each interval: no longer than that.
 pub fn next(interval: Duration) -> Sleep {
+    sleep_until(due(interval))
+}
+
+/// When that look is due.
+#[must_use]
+pub fn due(interval: Duration) -> Instant {
     let now = Instant::now();
-    sleep_until(now + time_to_next(now.saturating_duration_since(*ORIGIN), interval))
+    now + time_to_next(now.saturating_duration_since(*ORIGIN), interval)
+}
+
+/// The looks of a task that makes its first one at once.
+#[derive(Debug)]
+pub struct Looks {
+    interval: Duration,
+    due: Instant,
+}
+
+impl Looks {
+    /// One in each interval.
+    #[must_use]
+    pub fn every(interval: Duration) -> Self {
+        Self { interval, due: Instant::now() }
+    }
+
+    /// Waits for the next one. It is not lost when the wait is given up, and those that were missed count as one.
+    pub async fn next(&mut self) {
+        sleep_until(self.due).await;
+        self.due = due(self.interval);
+    }
 }
 
 fn time_to_next(passed: Duration, interval: Duration) -> Duration {

@@ -12,7 +12,7 @@ use pool_state::{
 };
 use poold_core::config::HostConfig;
 use poold_core::context::NodeContext;
-use poold_core::looks;
+use poold_core::looks::{self, Looks};
 use proto::{ByteCount, HostCpu, LaterFeatures};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -108,10 +108,10 @@ fn huge_memory_due(known: &Host) -> Option<Command> {
 /// Tells the pool what keeps VMs from running here, and lets them begin when nothing does.
 pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut ability: Ability) {
     let (mut said, mut is_caught_up) = (None, false);
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
+    let mut looks = Looks::every(LOOK_INTERVAL);
     loop {
         tokio::select! {
-            _ = looks.tick() => {}
+            () = looks.next() => {}
             () = context.shutdown.cancelled() => return,
         }
         if supervisor.is_closed() {
@@ -146,7 +146,7 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
         if let Some(report) = due_of_ability(&context, &supervisor, found.err()) {
             match context.try_report(report).await {
                 // The next one, or the gate, which opens when the pool knows.
-                Ok(()) => looks.reset_immediately(),
+                Ok(()) => looks = Looks::every(LOOK_INTERVAL),
                 Err(error) => tracing::warn!(%error, "the pool does not know yet whether VMs can run here"),
             }
         }

@@ -83,7 +83,7 @@ impl Default for Timing {
             voter_replace_ms: 30_000,
             election_min_ms: 1_000,
             election_max_ms: 2_000,
-            heartbeat_ms: 200,
+            heartbeat_ms: 500,
             brake_window_ms: 10_000,
             vm_start_ms: 120_000,
             vm_stop_ms: 120_000,

@@ -8,6 +8,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use poold_core::looks::Looks;
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,11 +37,11 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub async fn serve(listener: TcpListener, sources: Sources, shutdown: CancellationToken) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let refusals = Arc::new(Mutex::new(Refusals::default()));
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
+    let mut looks = Looks::every(LOOK_INTERVAL);
     loop {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let stream = tokio::select! {
-            _ = looks.tick() => {
+            () = looks.next() => {
                 lock(&refusals).count(&sources.supervisor.processes());
                 continue;
             }

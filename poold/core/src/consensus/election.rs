@@ -30,6 +30,9 @@ type Instant = <Runtime as openraft::AsyncRuntime>::Instant;
 /// A refused voter asks again after this part of an election timeout: soon enough that it costs nobody time, and not in a busy loop.
 const ASKS_PER_TIMEOUT: u32 = 4;
 
+/// A voter without a leader looks this often within the shortest election timeout whether it is time.
+const LOOKS_PER_TIMEOUT: u32 = 5;
+
 /// Syncs from a vote until the elected leader is heard: of the vote, of the leadership, of what its followers make of that.
 pub const SYNCS_UNTIL_LED: u32 = 4;
 
@@ -151,13 +154,13 @@ async fn is_wanted(raft: &PoolRaft, me: u64, own: &Standing, others: &impl Elect
 /// How long a voter may sleep that would have to be silent for `patience` before it stands. Whatever changes its vote or the voters
 /// wakes it sooner.
 fn time_to_sleep(own: &Standing, patience: Duration, timing: &Timing) -> Duration {
-    let heartbeat = Duration::from_millis(timing.heartbeat_ms);
-    if own.is_voter && !own.leads && !own.is_led {
+    let step = Duration::from_millis(timing.election_min_ms) / LOOKS_PER_TIMEOUT;
+    match (own.is_voter && !own.leads, own.is_led) {
         // The pace of the log is part of its patience, and may change at any time.
-        return heartbeat;
+        (true, false) => step,
+        (true, true) => patience.saturating_sub(own.silence).max(step),
+        (false, _) => loyalty(timing),
     }
-    let shortest = Duration::from_millis(timing.election_min_ms);
-    if own.is_voter && !own.leads { patience.saturating_sub(own.silence).max(heartbeat) } else { shortest }
 }
 
 /// Stands for election when it is time, until Raft stops.

@@ -300,12 +300,12 @@ impl Consensus {
     /// On the leader: how long ago at most a majority still followed it. `None` elsewhere.
     #[must_use]
     pub fn quorum_ack_age(&self) -> Option<Duration> {
-        if self.is_leader() { self.quorum.age(self.term()) } else { None }
+        if self.is_leader() { self.quorum.age(&self.raft) } else { None }
     }
 
     /// Whether this host leads, and has no reason to think that its majority is gone.
     pub fn may_accept(&self) -> bool {
-        let age = self.quorum.age(self.term());
+        let age = self.quorum.age(&self.raft);
         self.is_leader() && age.is_none_or(|age| age < self.quorum_silence_max)
     }
 
@@ -315,7 +315,7 @@ impl Consensus {
     /// stay unknown to the client. So one that is not sure asks the others first.
     pub(super) async fn is_followed(&self) -> bool {
         let renewed = Duration::from_millis(self.timing.lease_renew_ms);
-        let is_sure = self.quorum.age(self.term()).is_some_and(|age| age < renewed);
+        let is_sure = self.quorum.age(&self.raft).is_some_and(|age| age < renewed);
         self.is_leader() && (is_sure || self.read_index_here().await.is_ok())
     }
 

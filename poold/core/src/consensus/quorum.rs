@@ -12,15 +12,13 @@
 
 use super::PoolRaft;
 use crate::clock::boottime;
+use crate::looks;
 use openraft::ServerState;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-/// A proof is made this often within one renewal of the leases.
-const PROOFS_PER_RENEWAL: u32 = 2;
 
 /// The last proof; clones share it.
 #[derive(Debug, Clone, Default)]
@@ -43,8 +41,13 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl QuorumProof {
-    /// Age of the last proof that belongs to `term`.
-    pub fn age(&self, term: u64) -> Option<Duration> {
+    /// Age of the last proof that belongs to the present term.
+    pub fn age(&self, raft: &PoolRaft) -> Option<Duration> {
+        let term = self.count_answers(raft);
+        self.age_in(term)
+    }
+
+    fn age_in(&self, term: u64) -> Option<Duration> {
         let last = *lock(&self.last);
         last.filter(|proof| proof.term == term).map(|proof| boottime().saturating_sub(proof.asked))
     }
@@ -57,56 +60,50 @@ impl QuorumProof {
 
     /// Keeps the proof young while this host leads.
     pub async fn run(self, raft: PoolRaft, lease_renew: Duration, stop: CancellationToken) {
-        let interval = lease_renew / PROOFS_PER_RENEWAL;
         let mut role = raft.server_metrics();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 leads = role.wait_for(|role| role.state == ServerState::Leader) => if leads.is_err() { return },
             }
-            let pause = tokio::select! {
-                () = stop.cancelled() => return,
-                pause = self.refresh(&raft, interval) => pause,
-            };
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = self.refresh(&raft, lease_renew) => {}
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = looks::next(lease_renew) => {}
             }
         }
     }
 
-    /// Returns after how long the proof is too old again.
-    async fn refresh(&self, raft: &PoolRaft, interval: Duration) -> Duration {
-        let (me, term, voters) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow();
-            if metrics.state != ServerState::Leader {
-                return interval;
-            }
-            let voters = metrics.membership_config.membership().get_joint_config().clone();
-            (metrics.id, metrics.current_term, voters)
-        };
-        let now = boottime();
-        let heard = {
-            let answers = lock(&self.answers);
-            asked_of_majority(&voters, |host| match answers.get(&host) {
-                // It knows of no later leader now.
-                _ if host == me => Some(now),
-                answer => answer.filter(|answer| answer.term == term).map(|answer| answer.asked),
-            })
-        };
-        if let Some(asked) = heard {
-            let age = now.saturating_sub(asked);
-            if age < interval {
-                self.note(Proof { term, asked });
-                return interval - age;
-            }
-        }
+    /// Asks the voters, unless the proof is younger than this.
+    async fn refresh(&self, raft: &PoolRaft, age_max: Duration) {
+        let (term, asked) = (self.count_answers(raft), boottime());
+        let is_young = self.age_in(term).is_some_and(|age| age < age_max);
         // openraft bounds each question by the heartbeat interval.
-        if raft.get_read_log_id().await.is_ok() {
-            self.note(Proof { term, asked: now });
+        if !is_young && raft.get_read_log_id().await.is_ok() {
+            self.note(Proof { term, asked });
         }
-        interval
+    }
+
+    /// Makes a proof of the answers so far, if this host leads and they are enough. Returns the present term.
+    fn count_answers(&self, raft: &PoolRaft) -> u64 {
+        let (metrics, now) = (raft.metrics(), boottime());
+        let metrics = metrics.borrow();
+        let (term, answers) = (metrics.current_term, lock(&self.answers));
+        let asked = |host| match answers.get(&host) {
+            // It knows of no later leader now.
+            _ if host == metrics.id => Some(now),
+            answer => answer.filter(|answer| answer.term == term).map(|answer| answer.asked),
+        };
+        if metrics.state == ServerState::Leader
+            && let Some(asked) =
+                asked_of_majority(metrics.membership_config.membership().get_joint_config(), asked)
+        {
+            self.note(Proof { term, asked });
+        }
+        term
     }
 
     fn note(&self, proof: Proof) {
@@ -162,6 +159,6 @@ mod tests {
         }
         let last = lock(&proof.answers)[&3];
         assert_eq!(last, Proof { term: 2, asked: Duration::from_secs(9) });
-        assert_eq!(proof.age(2), None, "one host is no majority");
+        assert_eq!(proof.age_in(2), None, "one host is no majority");
     }
 }

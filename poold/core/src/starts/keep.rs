@@ -66,10 +66,10 @@ pub async fn keep(starts: Starts, consensus: Consensus, address: SocketAddr) -> 
             settle(&starts, host, &consensus).await?;
         }
         // What openraft says of a leader may be what it remembers from before the start.
-        let read = tokio::time::timeout(READ_LIMIT, consensus.read_linearizable()).await;
-        let has_leader = matches!(read, Ok(Ok(_)));
+        let read = async { tokio::time::timeout(READ_LIMIT, consensus.read_linearizable()).await };
+        let has_leader = is_heard(&consensus) || matches!(read.await, Ok(Ok(_)));
         if has_leader {
-            starts.note_leader();
+            starts.note_leader(consensus.silence());
         }
         let is_lost = |host: &Host| host.state == HostState::Lost;
         let is_cut_off = !has_leader || state.members().any(is_lost);
@@ -83,12 +83,19 @@ pub async fn keep(starts: Starts, consensus: Consensus, address: SocketAddr) -> 
         }
         let seen = interests(&state);
         let changed = states.wait_for(|state| interests(state) != seen);
+        let pause =
+            if is_heard(&consensus) { INTERVAL.saturating_sub(consensus.silence()) } else { INTERVAL };
         // An error: the daemon ends, and this task with it.
-        let is_over = matches!(tokio::time::timeout(INTERVAL, changed).await, Ok(Err(_)));
+        let is_over = matches!(tokio::time::timeout(pause, changed).await, Ok(Err(_)));
         if is_over {
             std::future::pending::<()>().await;
         }
     }
+}
+
+/// Whether a majority is known to have followed a leader since the last look was due. Leases tell that, and a read would ask all voters.
+fn is_heard(consensus: &Consensus) -> bool {
+    consensus.is_in_contact() && consensus.silence() < INTERVAL
 }
 
 /// Has the present start counted, and finds out whether another daemon was faster.

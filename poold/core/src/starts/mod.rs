@@ -133,9 +133,9 @@ impl Starts {
         self.record().peers.iter().map(|(host, peer)| (*host, peer.address.clone())).collect()
     }
 
-    /// Notes that this host's pool works now.
-    pub(super) fn note_leader(&self) {
-        *self.shared.led.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// Notes that this host's pool worked so long ago.
+    pub(super) fn note_leader(&self, ago: Duration) {
+        *self.shared.led.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_sub(ago);
     }
 
     /// Whether this host's pool has worked lately. A restart of the leader is no end of it.

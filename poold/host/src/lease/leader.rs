@@ -131,7 +131,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
     let mut table = LeaseTable::new(timing);
     // The term in which this host leads. Another term is another leadership, even if nobody else led in between.
     let mut leads = None;
-    let tick = (Duration::from_millis(timing.lease_renew_ms) / TICKS_PER_RENEWAL).max(TICK_MIN);
+    let renewal_interval = Duration::from_millis(timing.lease_renew_ms);
+    let tick = (renewal_interval / TICKS_PER_RENEWAL).max(TICK_MIN);
     let mut due = Instant::now();
     let mut states = context.consensus.watch();
     loop {
@@ -173,7 +174,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                 let calm = Duration::from_millis(table.calm_ms(now_ms(), &members, braked));
                 let event = LeaseEvent::Tick { members, braked };
                 decide(&mut table, event, leads, &context.consensus, &decisions);
-                due = Instant::now() + calm.max(tick);
+                due =
+                    if calm < renewal_interval { Instant::now() + calm.max(tick) } else { looks::due(calm) };
             }
             None => due = Instant::now() + tick,
         }
@@ -297,7 +299,6 @@ async fn propose_task(
         changes.mark_unchanged();
         let view =
             LeaderView { now_ms: poold_core::clock::pool_ms(), suspects: heard.borrow().suspects.clone() };
-        // Together, so that many VMs of a lost host share the log's flushes; they were tried in this order.
         let state = context.consensus.local();
         let plan = planner::plan(&state, &view);
         let later = LeaderView::at(view.now_ms + milliseconds(CALM_PLAN_INTERVAL));
@@ -305,6 +306,7 @@ async fn propose_task(
             && plan.is_empty()
             && view.suspects.is_empty()
             && planner::plan(&state, &later).is_empty();
+        // Together, so that many VMs of a lost host share the log's flushes; they were tried in this order.
         futures::future::join_all(plan.into_iter().map(|command| context.decree(term, command))).await;
     }
 }

@@ -43,6 +43,7 @@ use pool_state::{
     state::{HostNetwork, NetworkFault, Unready, Vm},
 };
 use poold_core::context::NodeContext;
+use poold_core::looks::Looks;
 use proto::{MacAddress, NetworkId};
 use std::{
     collections::BTreeMap,
@@ -166,10 +167,10 @@ impl Networks {
         let context = &self.shared.context;
         let mut steady = report::Steady::default();
         let (changes, mut last) = (Changes::listen(), None::<(Basis, HostNetwork)>);
-        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        let mut looks = Looks::every(LOOK_INTERVAL);
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
+                () = looks.next() => {}
                 () = context.shutdown.cancelled() => return,
             }
             let state = context.consensus.local();
