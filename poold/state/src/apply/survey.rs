@@ -109,14 +109,14 @@ impl PoolState {
         if !self.has_feature(Feature::FurthestCopies) || !Rule::FurthestCopiesCount.holds() {
             return;
         }
-        let Doubts { lost, stale, chosen, before } = doubts;
+        let Doubts { lost, stale, chosen, before, named } = doubts;
         let mut survey = Survey::default();
         // One that has joined and never served holds nothing up.
         let counts = self.stores().filter(|it| it.host.state != HostState::Joining && !it.host.is_witness());
         for store in counts {
             // Since an earlier recovery the state may have got to know the disk that stands in.
             let earlier = before.stores.get(&store.id()).and_then(|it| it.known_as.as_ref());
-            let known_as = earlier.or(store.incarnation()).cloned();
+            let known_as = earlier.or_else(|| named.store(store.id())?.incarnation()).cloned();
             survey.stores.insert(store.id(), SurveyedStore { known_as, ..SurveyedStore::default() });
         }
         let has_any = |volume: &Volume| volume.isr.iter().any(|it| *it != IsrMember::gone(it.store));

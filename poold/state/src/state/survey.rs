@@ -5,7 +5,7 @@
 //!                                     └─ away for too long ─▶ given up: only volumes that name the store wait for it
 //! ```
 
-use super::{Position, Table};
+use super::{PoolState, Position, Table};
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -35,6 +35,8 @@ pub(crate) struct Doubts<'a> {
     pub(crate) chosen: Table<VolumeId, Epoch>,
     /// A survey that has not come to its end.
     pub(crate) before: &'a Survey,
+    /// The state while it still knew the incarnations of its stores.
+    pub(crate) named: &'a PoolState,
 }
 
 /// A store in a survey.
