@@ -2,6 +2,7 @@
 //! target did not have before. Nothing is tracked, compared or sent twice. A goal that this misses, no program reaches on that machine.
 
 use super::super::memory::FreeMemory;
+use super::PAGE_BYTES;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use memmap2::{Advice, MmapMut};
 use nix::time::{ClockId, clock_gettime};
@@ -15,6 +16,9 @@ use std::time::{Duration, Instant};
 /// Bytes that are encrypted at once: they stay in the processor's cache until they are sent.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// Memory that was given back is lent within this time. A guest needs longer to boot, so no move finds what the one before has left.
+const LENT_AFTER: Duration = Duration::from_secs(5);
+
 /// What it took.
 #[derive(Debug, Clone, Copy)]
 pub struct Least {
@@ -23,17 +27,22 @@ pub struct Least {
     pub cpu_s: f64,
 }
 
-/// Moves `content` into small pages and into huge ones, and returns the cheaper of both: which one that is depends on the machine.
-pub fn measure(content: &[u8], memory: FreeMemory) -> Result<Least> {
+/// Moves `content` into small pages and into huge ones, and returns the cheaper of both: which one that is depends on the machine. The guest has
+/// `written_bytes` besides, which cost next to nothing on the wire, but need memory at the target.
+pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Result<Least> {
+    if memory == FreeMemory::AsItIs {
+        thread::sleep(LENT_AFTER);
+    }
+    let bytes = content.len() + written_bytes;
     // Both are held to the end, or the second would get what the first has brought back.
-    let mut targets = [MmapMut::map_anon(content.len())?, MmapMut::map_anon(content.len())?];
+    let mut targets = [MmapMut::map_anon(bytes)?, MmapMut::map_anon(bytes)?];
     let mut least = Least { total_ms: f64::MAX, cpu_s: f64::MAX };
-    memory.prepare(2 * content.len())?;
+    memory.prepare(2 * bytes)?;
     for (target, advice) in targets.iter_mut().zip([Advice::NoHugePage, Advice::HugePage]) {
         // A kernel without huge pages has only small ones.
         let _ = target.advise(advice);
         let took = beside_a_guest(|| transfer(content, target))?;
-        ensure!(**target == *content, "the target has another content");
+        ensure!(target.starts_with(content), "the target has another content");
         least = Least { total_ms: least.total_ms.min(took.total_ms), cpu_s: least.cpu_s.min(took.cpu_s) };
     }
     Ok(least)
@@ -61,7 +70,12 @@ fn transfer(content: &[u8], target: &mut [u8]) -> Result<Least> {
     let begun = Instant::now();
     let (sent, received) = thread::scope(|scope| {
         let sender = scope.spawn(|| cpu_of(|| send(content, out)));
-        let received = cpu_of(|| receive(into, target));
+        let (for_content, written) = target.split_at_mut(content.len());
+        let received = cpu_of(|| {
+            receive(into, for_content)?;
+            written.chunks_mut(PAGE_BYTES as usize).for_each(|page| page[0] = 1);
+            Ok(())
+        });
         (sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has panicked"))), received)
     });
     Ok(Least { total_ms: begun.elapsed().as_secs_f64() * 1e3, cpu_s: (sent? + received?).as_secs_f64() })
@@ -114,8 +128,10 @@ mod tests {
     #[test]
     fn all_of_a_content_arrives_whatever_its_length() {
         let content: Vec<u8> = (0..2 * PIECE_BYTES + 5).map(|at| (at % 251) as u8).collect();
-        let mut target = vec![0; content.len()];
+        let mut target = vec![0; content.len() + PAGE_BYTES as usize + 1];
         transfer(&content, &mut target).unwrap();
-        assert!(target == content);
+        let (arrived, written) = target.split_at(content.len());
+        assert!(arrived == content);
+        assert_eq!(written.iter().filter(|byte| **byte != 0).count(), 2, "one of each further page");
     }
 }

@@ -79,6 +79,11 @@ impl Busy {
         }
     }
 
+    /// Its memory besides the initrd.
+    fn written_bytes(self) -> usize {
+        if self == Self::Random { 0 } else { self.working_set() as usize }
+    }
+
     fn cmdline(self) -> &'static str {
         match self {
             Self::Small => "wss=16M light=1 disk=0",
@@ -213,7 +218,7 @@ impl<'a> Bench<'a> {
                     let ours = self.by_ours(&mut stage, &guest)?;
                     (self.by_qemu(&guest, mode)?, ours)
                 };
-                let least = least::measure(&random, self.memory)?;
+                let least = least::measure(&random, busy.written_bytes(), self.memory)?;
                 println!("unavoidable work: {:.0} ms, CPU {:.2} s", least.total_ms, least.cpu_s);
                 turns.push(Turn { theirs, there, back, least });
             }
