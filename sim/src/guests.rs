@@ -192,14 +192,15 @@ impl World {
         self.check_copies_at(id, |_| true)
     }
 
-    /// The same wherever a set of copies has changed, whether anybody has the volume open or not. What a damaged disk has lost shows only
-    /// when somebody opens it.
+    /// The same wherever a set of copies has changed, whether anybody has the volume open or not. What a damaged disk has lost of a volume
+    /// shows only when somebody opens it; a clone that is made there afterwards has no such excuse.
     pub(crate) fn watch_copies(&mut self) -> Result<(), String> {
         let has_changed = |volume: &&Volume| self.watched.get(&volume.id) != Some(&volume.isr_version);
         let changed = self.state.volumes.values().filter(has_changed);
         for (id, version) in changed.map(|volume| (volume.id, volume.isr_version)).collect::<Vec<_>>() {
             self.watched.insert(id, version);
-            self.check_copies_at(id, |store| self.rotten != Some(store) && self.has_whole_copy(store, id))?;
+            let is_doubted = |store| self.rotten == Some(store) && self.doubted.contains(&id);
+            self.check_copies_at(id, |store| !is_doubted(store) && self.has_whole_copy(store, id))?;
         }
         Ok(())
     }

@@ -58,7 +58,7 @@ use storage::simulation::histories::{NO_END, played, shorten, within};
 use storage::simulation::random::Random;
 
 /// Steps of a history at most, besides the first ten: most faults take a few, some hundreds.
-const LENGTHS: [u64; 10] = [30, 30, 60, 60, 60, 120, 120, 120, 400, 600];
+const LENGTHS: [u64; 20] = [5, 5, 5, 5, 5, 15, 15, 15, 15, 15, 30, 30, 30, 30, 60, 60, 60, 120, 120, 500];
 
 /// The steps of a seed.
 #[must_use]
@@ -66,7 +66,7 @@ pub fn steps_of(seed: u64) -> Vec<Step> {
     let mut random = Random::new(seed);
     let longest = *random.pick(&LENGTHS);
     let length = 10 + random.below(longest);
-    [Step::Create { replicas: 3 }].into_iter().chain(any_steps(&mut random, length)).collect()
+    any_steps(&mut random, length)
 }
 
 /// Does some steps, and looks at everything at the end; a broken assertion is an error, too.

@@ -1,14 +1,17 @@
 //! Which steps follow each other in a history, by chance.
 //!
 //! A fair mix of everything hardly ever gets anywhere: most states take a row of steps, none of which something else has undone. So a history
-//! has a part of what can happen, each kind more or less often; people have habits, which take several steps while other things go on; and
-//! in some pools it is always the same host that goes away. So the same states come again and again, each time a little different. Nothing
-//! here knows what is to be found.
+//! has a part of what can happen, each kind more or less often; people have habits, which take several steps while other things go on; mishaps
+//! strike in the middle of them; and in some pools it is always the same host that goes away. So the same states come again and again, each
+//! time a little different. Nothing here knows what is to be found.
+
+mod habits;
 
 use crate::parts::{BLOCKS, Source};
 use crate::steps::Step;
 use crate::vm::Victim;
 use crate::world::HOSTS;
+use habits::{DISK_HABITS, DRIVE_HABITS, HABITS, Habit, RECOVERY_HABITS, template};
 use pool_state::state::StopMode;
 use std::collections::VecDeque;
 use storage::simulation::random::Random;
@@ -29,10 +32,16 @@ const POST_COPY_MESSAGES: u64 = 35;
 const FILLS: [usize; 5] = [1, 1, 2, 4, 8];
 
 /// In so many of a hundred steps somebody without anything to do begins what takes several; another pool has other people.
-const HABITS_PERCENT: [u64; 4] = [5, 15, 40, 80];
+const HABITS_PERCENT: [u64; 4] = [10, 40, 80, 80];
 
 /// And goes on with it in so many.
 const GOES_ON_PERCENT: [u64; 3] = [50, 75, 95];
+
+/// So many of a hundred habits have a mishap in their middle.
+const MISHAPS_PERCENT: [u64; 4] = [0, 0, 50, 90];
+
+/// How much more often than usual something happens in a pool, or somebody has a habit.
+const LIKINGS: [u64; 4] = [0, 1, 1, 4];
 
 /// What happens to a host happens to the same one so often in a hundred.
 const SAME_HOST_PERCENT: [u64; 3] = [0, 60, 95];
@@ -40,11 +49,17 @@ const SAME_HOST_PERCENT: [u64; 3] = [0, 60, 95];
 /// In so many of a hundred pools the first volume is a template, and people work with clones of it.
 const TEMPLATE_PERCENT: u64 = 50;
 
+/// So many of a hundred habits are about the volume with which a pool does most of its work.
+const USUAL_VOLUME_PERCENT: u64 = 70;
+
 /// The oldest volume. Every second number from here on counts from it, so that it stays the same volume.
 const OLDEST: usize = 1;
 
 /// One of a kind by chance.
 type Any = fn(&mut Random) -> Step;
+
+/// Kinds of steps, each with how often it happens.
+type Kinds = &'static [(u64, Any)];
 
 /// What is done with volumes, and how often.
 static VOLUMES: [(u64, Any); 11] = [
@@ -53,7 +68,7 @@ static VOLUMES: [(u64, Any); 11] = [
         let first = random.below(BLOCKS - count + 1);
         Step::Write { volume: any(random), first, count, zero: random.percent(15) }
     }),
-    (4, |random| Step::Create { replicas: *random.pick(&[1, 2, 3, 3, 3]) }),
+    (4, create),
     (7, |random| Step::Clone { volume: any(random), snapshot: any(random) }),
     (2, |random| Step::Delete { volume: any(random) }),
     (3, |random| fill(random, any)),
@@ -123,108 +138,59 @@ static DRIVES: [(u64, Any); 4] = [
 static RECOVERIES: [(u64, Any); 3] = [
     (2, |random| Step::Choose { volume: any(random), copy: any(random) }),
     (2, |_| Step::Backup),
-    (2, |random| Step::Recover { from: *random.pick(&[Source::Newest, Source::Backup]) }),
+    (2, recover),
 ];
 
 /// Each of these happens in so many of a hundred pools.
 const SOMETIMES_PERCENT: u64 = 50;
 
-/// What happens in some pools and not in others.
-static SOMETIMES: [&[(u64, Any)]; 6] = [&VMS, &POWER, &DISKS, &DAMAGE, &DRIVES, &RECOVERIES];
-
-/// What people do in several steps with one volume.
-type Habit = fn(&mut Random, usize) -> Vec<Step>;
-
-static HABITS: [Habit; 5] = [
-    // Something is tried in some steps, does not work, and is taken back.
-    |random, volume| {
-        let snapshot = any(random);
-        let mut steps = Vec::new();
-        for _ in 0..=random.below(3) {
-            let first = random.below(BLOCKS);
-            steps.extend([Step::Snapshot { volume }, Step::Write { volume, first, count: 1, zero: false }]);
-        }
-        steps.extend([Step::Revert { volume, snapshot }, Step::Forget { volume, snapshot }]);
-        steps
-    },
-    // A volume becomes what others begin with.
-    template,
-    // The oldest snapshot goes when there is a new one.
-    |_, volume| {
-        let write = Step::Write { volume, first: 0, count: 2, zero: false };
-        vec![
-            Step::Snapshot { volume },
-            write,
-            Step::Snapshot { volume },
-            Step::Forget { volume, snapshot: 1 },
-        ]
-    },
-    // Space is saved for a while.
-    |random, volume| {
-        let replicas = 1 + random.below(2) as u32;
-        vec![
-            Step::SetReplicas { volume, replicas },
-            Step::Wait { long: false },
-            Step::SetReplicas { volume, replicas: 3 },
-        ]
-    },
-    // Work goes on while a host is upgraded, and it has everything again before anything else happens.
-    |random, volume| {
-        let host = random.below(HOSTS);
-        let work = match random.percent(50) {
-            true => random.pick(&HABITS)(random, volume),
-            false => (0..=random.below(3)).map(|_| any_work(random, volume)).collect(),
-        };
-        let away = [Step::Stop { host, steps: ABSENCE_MAX }];
-        away.into_iter().chain(work).chain([Step::Start { host: 0 }, Step::Wait { long: false }]).collect()
-    },
+/// What happens in some pools and not in others, and the habits that come with it.
+static SOMETIMES: [(Kinds, &[Habit]); 6] = [
+    (&VMS, &[]),
+    (&POWER, &[]),
+    (&DISKS, &DISK_HABITS),
+    (&DAMAGE, &[]),
+    (&DRIVES, &DRIVE_HABITS),
+    (&RECOVERIES, &RECOVERY_HABITS),
 ];
-
-/// A volume is filled and left alone, and its first clone is made.
-fn template(random: &mut Random, volume: usize) -> Vec<Step> {
-    vec![
-        fill(random, |_| volume),
-        Step::Snapshot { volume },
-        Step::Close { volume },
-        Step::Clone { volume, snapshot: 0 },
-    ]
-}
-
-/// What is done every day with a volume that is in use.
-fn any_work(random: &mut Random, volume: usize) -> Step {
-    let snapshot = any(random);
-    match random.below(6) {
-        0 => Step::Snapshot { volume },
-        1 => Step::Forget { volume, snapshot },
-        2 => Step::Revert { volume, snapshot },
-        _ => Step::Write { volume, first: random.below(BLOCKS - 1), count: 2, zero: false },
-    }
-}
 
 /// An object, counted among those that there are.
 fn any(random: &mut Random) -> usize {
     random.below(60) as usize
 }
 
+fn create(random: &mut Random) -> Step {
+    Step::Create { replicas: *random.pick(&[1, 2, 3, 3, 3]) }
+}
+
+fn recover(random: &mut Random) -> Step {
+    Step::Recover { from: *random.pick(&[Source::Newest, Source::Backup]) }
+}
+
 fn fill(random: &mut Random, volume: impl Fn(&mut Random) -> usize) -> Step {
     Step::Fill { volume: volume(random), times: *random.pick(&FILLS) }
 }
 
-fn any_of(kinds: &[(u64, Any)], random: &mut Random) -> Step {
-    let mut at = random.below(kinds.iter().map(|(often, _)| often).sum());
-    for (often, any) in kinds {
+/// One of several things, each as often as its number says; none if all are 0.
+fn one_of<T: Copy>(things: &[(u64, T)], random: &mut Random) -> Option<T> {
+    let mut at = random.below(things.iter().map(|(often, _)| often).sum::<u64>().max(1));
+    for (often, thing) in things {
         match at.checked_sub(*often) {
             Some(rest) => at = rest,
-            None => return any(random),
+            None => return Some(*thing),
         }
     }
-    Step::Backup
+    None
+}
+
+fn any_of(kinds: &[(u64, Any)], random: &mut Random) -> Step {
+    one_of(kinds, random).map_or(Step::Wait { long: false }, |any| any(random))
 }
 
 /// A step by chance, each kind as likely as it is in a pool's life.
 pub fn any_step(random: &mut Random) -> Step {
-    let all: Vec<(u64, Any)> =
-        [&VOLUMES[..], &HOST_STEPS].iter().chain(&SOMETIMES).copied().flatten().copied().collect();
+    let sometimes = SOMETIMES.iter().flat_map(|(kinds, _)| *kinds);
+    let all: Vec<(u64, Any)> = VOLUMES.iter().chain(&HOST_STEPS).chain(sometimes).copied().collect();
     any_of(&all, random)
 }
 
@@ -239,28 +205,66 @@ fn at_host(step: Step, host: u64) -> Step {
     }
 }
 
-/// So many steps by chance, whatever is to be found.
+/// What happens in one pool, and how often.
+struct Ways {
+    kinds: Vec<(u64, Any)>,
+    habits: Vec<(u64, Habit)>,
+    /// What strikes in the middle of a habit: one group of kinds after the other is as likely.
+    mishaps: Vec<Kinds>,
+    mishaps_percent: u64,
+}
+
+impl Ways {
+    fn any(random: &mut Random) -> Self {
+        let present: Vec<_> = SOMETIMES.iter().filter(|_| random.percent(SOMETIMES_PERCENT)).collect();
+        let groups = present.iter().map(|(kinds, _)| *kinds);
+        let mishaps: Vec<Kinds> = groups.chain([&HOST_STEPS[..]]).collect();
+        let kinds = VOLUMES[1..].iter().chain(mishaps.iter().copied().flatten());
+        let kinds = kinds.map(|(often, any)| (often * random.pick(&LIKINGS), *any));
+        // Something is written in every history.
+        let kinds = [VOLUMES[0]].into_iter().chain(kinds).collect();
+        let habits = HABITS.iter().chain(present.iter().flat_map(|(_, habits)| *habits));
+        let habits = habits.map(|habit| (*random.pick(&LIKINGS), *habit)).collect();
+        Self { kinds, habits, mishaps, mishaps_percent: *random.pick(&MISHAPS_PERCENT) }
+    }
+
+    /// The steps of a habit as they come about.
+    fn with_mishaps(&self, mut steps: Vec<Step>, random: &mut Random) -> Vec<Step> {
+        for _ in 0..steps.len() / 2 {
+            if random.percent(self.mishaps_percent) {
+                let at = 1 + random.below(steps.len() as u64 - 1) as usize;
+                let kinds = *random.pick(&self.mishaps);
+                steps.insert(at, any_of(kinds, random));
+            }
+        }
+        steps
+    }
+}
+
+/// A new volume and so many steps by chance, whatever is to be found.
 pub fn any_steps(random: &mut Random, length: u64) -> Vec<Step> {
-    let present: Vec<&[(u64, Any)]> =
-        SOMETIMES.into_iter().filter(|_| random.percent(SOMETIMES_PERCENT)).collect();
-    let kinds = VOLUMES[1..].iter().chain(&HOST_STEPS).chain(present.into_iter().flatten());
-    let kinds = kinds.map(|(often, any)| (often * random.pick(&[0, 1, 1, 4]), *any));
-    // Something is written in every history.
-    let kinds: Vec<(u64, Any)> = [VOLUMES[0]].into_iter().chain(kinds).collect();
+    let ways = Ways::any(random);
     let (habits, goes_on) = (*random.pick(&HABITS_PERCENT), *random.pick(&GOES_ON_PERCENT));
     let (same_host, host) = (*random.pick(&SAME_HOST_PERCENT), random.below(HOSTS));
     let mut begun = VecDeque::new();
-    if random.percent(TEMPLATE_PERCENT) {
-        begun.extend(template(random, OLDEST));
+    let has_template = random.percent(TEMPLATE_PERCENT);
+    if has_template {
+        begun.extend(ways.with_mishaps(template(random, OLDEST), random));
     }
+    let usual = if has_template { OLDEST + 2 } else { OLDEST };
     let mut step = |random: &mut Random| {
-        if begun.is_empty() && random.percent(habits) {
-            let volume = OLDEST + 2 * random.below(3) as usize;
-            begun.extend(random.pick(&HABITS)(random, volume));
+        if begun.is_empty()
+            && random.percent(habits)
+            && let Some(habit) = one_of(&ways.habits, random)
+        {
+            let other = OLDEST + 2 * random.below(3) as usize;
+            let volume = if random.percent(USUAL_VOLUME_PERCENT) { usual } else { other };
+            begun.extend(ways.with_mishaps(habit(random, volume), random));
         }
         let next = if random.percent(goes_on) { begun.pop_front() } else { None };
-        let next = next.unwrap_or_else(|| any_of(&kinds, random));
+        let next = next.unwrap_or_else(|| any_of(&ways.kinds, random));
         if random.percent(same_host) { at_host(next, host) } else { next }
     };
-    (0..length).map(|_| step(random)).collect()
+    let first = create(random);
+    [first].into_iter().chain((0..length).map(|_| step(random))).collect()
 }

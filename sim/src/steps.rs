@@ -134,18 +134,28 @@ impl World {
         self.hosts.keys().nth(at as usize % self.hosts.len()).copied().unwrap_or(HostId(1))
     }
 
+    /// Every other time one with a copy of the volume that was used last: disks break and are handled where the work is.
     fn store_at(&self, at: usize) -> StoreId {
-        let stores: Vec<StoreId> = self.state.stores().map(|store| store.id()).collect();
-        stores[at % stores.len()]
+        let in_hand =
+            self.in_hand.filter(|_| at.is_multiple_of(2)).and_then(|id| self.state.volumes.get(&id));
+        let stores: Vec<StoreId> = match in_hand.filter(|volume| !volume.replicas.is_empty()) {
+            Some(volume) => volume.replicas.iter().copied().collect(),
+            None => self.state.stores().map(|store| store.id()).collect(),
+        };
+        stores[at / 2 % stores.len()]
     }
 
-    /// Every other time the latest one.
+    /// In turns the latest one, the oldest one, and any.
     fn snapshot_at(&self, volume: VolumeId, at: usize) -> Option<SnapshotId> {
         let ready =
             self.state.snapshots_of(volume).filter(|it| matches!(it.state, SnapshotState::Ready { .. }));
         let ready: Vec<SnapshotId> = ready.map(|it| it.id).collect();
-        let latest = ready.last().filter(|_| at.is_multiple_of(2));
-        latest.or_else(|| ready.get(at / 2 % ready.len().max(1))).copied()
+        match at % 3 {
+            0 => ready.last(),
+            1 => ready.first(),
+            _ => ready.get(at / 3 % ready.len().max(1)),
+        }
+        .copied()
     }
 
     /// Asks for a change; one that is refused changes nothing.
@@ -299,6 +309,7 @@ impl World {
         let create = VolumeCommand::CreateVolume { name, size: SIZE, replicas: Some(replicas) };
         if let Some(Outcome::Volume(id)) = self.ask_pool(create) {
             self.guests.insert(id, Guest::blank());
+            self.in_hand = Some(id);
         }
     }
 
