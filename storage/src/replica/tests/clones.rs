@@ -83,6 +83,27 @@ fn a_clone_of_a_snapshot_that_a_hole_in_the_log_has_damaged_is_copied_from_elsew
     assert!(cloned.is_err(), "it counts as whole, and lacks blocks {:?}", lacks.collect::<Vec<_>>());
 }
 
+/// A resync deletes the snapshots behind its cut first, so only the clone still needs that layer.
+#[test]
+fn a_resync_from_before_a_snapshot_leaves_alone_what_a_clone_lies_on() {
+    let (mut store, clone) = (Store::new(), VolumeId(2));
+    store.write(VOLUME, 0, 1, Some(1));
+    store.write(VOLUME, 1, 1, Some(2));
+    let at = store.operate(VOLUME, snapshot(5));
+    store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(5), at });
+    store.op(VOLUME, OpKind::Forget { snapshot: SnapshotId(5) });
+    store.op(VOLUME, OpKind::Truncate { cut: Tail { sequence: Sequence(1), ..at } });
+    for is_replayed in [false, true] {
+        if is_replayed {
+            store.reopen();
+        }
+        store.settle();
+        assert_eq!([0, 1].map(|block| store.read(clone, block)), [Some(1), Some(2)]);
+        let origin = store.attach(VOLUME);
+        assert!(origin.incomplete && origin.tail == Tail::default(), "the next resync copies all of it");
+    }
+}
+
 #[test]
 fn a_damaged_layer_that_only_a_clone_needs_leaves_the_new_replica_of_its_origin_alone() {
     // With two of them, one is to be merged into the other.
