@@ -31,7 +31,7 @@ use crate::{
     safety::Rule,
     state::{
         CopyCondition, EpochStart, EventKind, HostState, IsrMember, PoolState, Survey, SurveyedCopy,
-        SurveyedStore, Table, Volume, survey::Doubts,
+        SurveyedStore, Table, Volume, is_same_log, survey::Doubts,
     },
 };
 use types::{Epoch, Incarnation, Sequence, StoreId, VolumeId, limits::WRITES_APART_MAX};
@@ -214,7 +214,7 @@ impl PoolState {
         }
         let have_all_reported = self.survey.stores.iter().all(|(_, store)| store.incarnation.is_some());
         let otherwise = match copies.is_empty() && have_all_reported {
-            true => "delete the volume: no other store has a copy".to_owned(),
+            true => "delete the volume if that disk is lost for good: no other store has a copy".to_owned(),
             false => format!("choose a copy with `poolctl volume recover {} --from HOST`", volume.name),
         };
         Some(format!("{}. Bring back what is missing, or {otherwise}", missing.join("; ")))
@@ -234,13 +234,16 @@ impl PoolState {
             .filter(|member| self.is_exchanged(member) && !(has_one && self.disks.contains(&member.store)));
         let mut obstacles: Vec<Obstacle> =
             silent.chain(exchanged.map(|member| Obstacle::Exchanged(member.store))).collect();
-        if obstacles.is_empty() && !has_one && !self.stays_chosen(volume.id, copies) {
-            let unseen = self.survey.stores.iter().filter(|(id, store)| is_another(**id, store));
+        if !obstacles.is_empty() || self.stays_chosen(volume.id, copies) {
+            return obstacles;
+        }
+        if !has_one {
+            let unseen = self.survey.stores.iter().filter(|(_, store)| is_another(store));
             obstacles.extend(unseen.map(|(id, _)| Obstacle::Unseen(*id)));
         }
         let best = self.furthest(volume, copies);
         let shows = |copy: &SurveyedCopy| best.first().is_none_or(|best| shows_more(copy, best));
-        if obstacles.is_empty() && !self.stays_chosen(volume.id, copies) && copies.iter().any(shows) {
+        if obstacles.is_empty() && copies.iter().any(shows) {
             obstacles.push(Obstacle::Unfinished);
         }
         obstacles
@@ -256,7 +259,7 @@ impl PoolState {
     fn is_exchanged(&self, member: &IsrMember) -> bool {
         let present =
             self.survey.stores.get(&member.store).and_then(|reported| reported.incarnation.as_ref());
-        present.is_some_and(|present| member.after_power_loss(present).is_none())
+        present.is_some_and(|present| !is_same_log(&member.incarnation, present))
             && *member != IsrMember::gone(member.store)
     }
 
@@ -286,13 +289,13 @@ impl PoolState {
 
 /// Whether a copy is the one that a member of a set had.
 fn is_of(copy: &SurveyedCopy, member: &IsrMember) -> bool {
-    copy.store == member.store && member.after_power_loss(&copy.incarnation).is_some()
+    copy.store == member.store && is_same_log(&member.incarnation, &copy.incarnation)
 }
 
 /// Whether a store has reported from another disk than the one on which it was known.
-fn is_another(id: StoreId, store: &SurveyedStore) -> bool {
+fn is_another(store: &SurveyedStore) -> bool {
     let (Some(known), Some(present)) = (&store.known_as, &store.incarnation) else { return false };
-    IsrMember { store: id, incarnation: known.clone() }.after_power_loss(present).is_none()
+    !is_same_log(known, present)
 }
 
 /// A copy that shows how much was written, and with which no volume can go on.

@@ -73,6 +73,7 @@ pub use unclaimed::{UnclaimedCopy, UnclaimedData};
 pub use user::{AccessToken, FOUNDER, Login, Role, Totp, User};
 pub use vm::{Desired, Intent, SeedUse, StartCause, StopMode, Vm, VmState};
 pub use vm_snapshot::{GuestFiles, VmRevert, VmRun, VmSnapshot, VmSnapshotDisk, VmSnapshotState};
+pub(crate) use volume::is_same_log;
 pub use volume::{EpochStart, Holder, IsrMember, Volume, VolumeLimits, VolumeOwner};
 
 pub use crate::spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, SeedText, VmSpec};

@@ -94,7 +94,9 @@ fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_w
 /// It would begin empty, or with the old copy.
 #[test]
 fn a_volume_that_has_left_its_stores_since_the_backup_waits_for_a_disk_that_is_not_mounted() {
-    for (old_copies, remedy) in [(0, "delete the volume"), (1, "volume recover data")] {
+    for (old_copies, remedy) in
+        [(0, "delete the volume if that disk is lost for good"), (1, "volume recover data")]
+    {
         for recoveries in [1, 2] {
             let (mut pool, hosts, id) = pool_of(5, crate::features::NEWEST);
             let stand_in = Incarnation("boot-1:empty".to_owned());
