@@ -41,7 +41,7 @@ pub const LOW_MEMORY_END: u64 = 3 << 30;
 /// Where memory goes on.
 pub const HIGH_MEMORY_START: u64 = 4 << 30;
 
-const PAGE: u64 = BLOCK_BYTES as u64;
+pub(crate) const PAGE: u64 = BLOCK_BYTES as u64;
 
 /// The room begins at a multiple of this, since Linux adds memory in blocks of up to that size.
 const ROOM_ALIGNMENT: u64 = 2 << 30;
@@ -111,7 +111,7 @@ impl Memory {
 
     fn allocate(size: ByteCount, boot: ByteCount) -> Result<Self, MemoryError> {
         let allocate = |source: io::Error| MemoryError::Allocate { size, source };
-        let file = match memory_file::take() {
+        let file = match memory_file::take(size) {
             Some(file) => file,
             None => File::from(
                 memfd_create("guest", MFdFlags::MFD_CLOEXEC).map_err(|errno| allocate(errno.into()))?,
