@@ -3,7 +3,7 @@
 //! What the caller may do is decided by the access table before a service sees the call. Joining hosts have no
 //! certificate; only the join calls and the health service answer them.
 
-use crate::identity::{CertificateName, holder_of};
+use crate::identity::{CertificateName, Holders};
 use crate::status::detailed;
 use pool_state::PoolState;
 use pool_state::state::Role;
@@ -89,6 +89,9 @@ pub fn principal_among(extensions: &http::Extensions) -> Result<Principal, Statu
     }
 }
 
+/// Of all connections to this process.
+static HOLDERS: Holders = Holders::new();
+
 /// Whose certificate the caller showed, and blake3 of its key, from what TLS has left in the extensions of a request.
 ///
 /// # Errors
@@ -103,28 +106,10 @@ pub fn principal_in(extensions: &http::Extensions) -> Result<(CertificateName, [
             "this call needs a client certificate of the pool, or an access token",
         )
     };
-    if let Some(Holder { name, key_hash }) = extensions.get() {
-        return Ok((name.clone(), *key_hash));
-    }
     let info = extensions.get::<TlsConnectInfo<TcpConnectInfo>>().ok_or_else(missing)?;
     let certificates = info.peer_certs().ok_or_else(missing)?;
-    let first = certificates.first().ok_or_else(missing)?;
-    holder_of(first).map_err(|error| Status::unauthenticated(error.to_string()))
-}
-
-/// Whose certificate the caller showed, as it was read first.
-#[derive(Debug, Clone)]
-struct Holder {
-    name: CertificateName,
-    key_hash: [u8; 32],
-}
-
-/// Reads the certificate that the caller showed, if any, so that whoever asks for the caller from here on need not: several do, for each of
-/// Raft's messages.
-pub fn read_certificate(extensions: &mut http::Extensions) {
-    if let Ok((name, key_hash)) = principal_in(extensions) {
-        extensions.insert(Holder { name, key_hash });
-    }
+    let holder = HOLDERS.of(&certificates).ok_or_else(missing)?;
+    holder.map_err(|error| Status::unauthenticated(error.to_string()))
 }
 
 /// The certificate (DER) that the caller showed; none: it showed none.

@@ -35,6 +35,11 @@ impl Looks {
         Self { interval, due: Instant::now() }
     }
 
+    /// The next one is due now.
+    pub fn hurry(&mut self) {
+        self.due = Instant::now();
+    }
+
     /// Waits for the next one. It is not lost when the wait is given up, and those that were missed count as one.
     pub async fn next(&mut self) {
         sleep_until(self.due).await;
@@ -50,6 +55,18 @@ fn time_to_next(passed: Duration, interval: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
+
+    #[tokio::test]
+    async fn only_the_first_look_and_a_hurried_one_are_due_at_once() {
+        let mut looks = Looks::every(Duration::from_hours(1_000));
+        looks.next().await;
+        let second = looks.due;
+        assert!(looks.next().now_or_never().is_none());
+        assert_eq!(looks.due, second, "the wait was given up, and the look is still to come");
+        looks.hurry();
+        assert!(looks.due <= Instant::now());
+    }
 
     #[test]
     fn looks_of_whole_seconds_fall_together_whenever_their_tasks_ask() {

@@ -146,7 +146,7 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
         if let Some(report) = due_of_ability(&context, &supervisor, found.err()) {
             match context.try_report(report).await {
                 // The next one, or the gate, which opens when the pool knows.
-                Ok(()) => looks = Looks::every(LOOK_INTERVAL),
+                Ok(()) => looks.hurry(),
                 Err(error) => tracing::warn!(%error, "the pool does not know yet whether VMs can run here"),
             }
         }

@@ -1,6 +1,6 @@
 //! Hosts that are out of the pool take no part in it any more.
 
-use poold_core::auth::{Principal, principal_of, read_certificate};
+use poold_core::auth::{Principal, principal_of};
 use poold_core::consensus::Consensus;
 use poold_core::status::detailed;
 use tonic::{Code, Request, Status};
@@ -10,9 +10,7 @@ use tonic::{Code, Request, Status};
 ///
 /// # Errors
 /// One of the two is out; clients go on to another host.
-pub fn refuse_removed_hosts<T>(consensus: &Consensus, mut request: Request<T>) -> Result<Request<T>, Status> {
-    // The first to ask who calls; others do, too.
-    read_certificate(request.extensions_mut());
+pub fn refuse_removed_hosts<T>(consensus: &Consensus, request: Request<T>) -> Result<Request<T>, Status> {
     let me = consensus.host_id();
     let (out, code) = match principal_of(&request) {
         Ok(Principal::Host(host)) if consensus.is_out(host) => (host, Code::PermissionDenied),

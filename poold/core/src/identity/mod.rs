@@ -5,6 +5,7 @@
 
 mod authority;
 mod files;
+mod holders;
 mod keep;
 mod names;
 mod shared;
@@ -13,10 +14,11 @@ mod web;
 
 pub use authority::{CaError, CertificateAuthority, generate_key, is_public_key};
 pub use files::{HostIdentity, IdentityDir, IdentityError, write_private};
+pub use holders::Holders;
 pub use keep::{IdentityTask, KeepError, shown_chain};
 pub use names::{
     ANY_HOST, CertificateName, NameError, end_of_der, end_of_pem, fingerprint_of_der, fingerprint_of_pem,
-    holder_of, host_domain, is_of_ca, key_hash_of, name_of, names_of_host,
+    host_domain, is_of_ca, key_hash_of, name_of, names_of_host,
 };
 pub use shared::SharedIdentity;
 pub use web::{WebIdentity, last_web_identity, web_identity};

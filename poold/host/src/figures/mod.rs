@@ -22,6 +22,7 @@ use crate::supervisor::Supervisor;
 use futures::StreamExt as _;
 use pool_state::limits::VM_NICS_MAX;
 use poold_core::clock::pool_ms;
+use poold_core::looks::Looks;
 use proto::v1::Figures;
 use proto::{ProcessKey, ProcessState, VmId};
 use rates::{Sums, of_host};
@@ -31,7 +32,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use store::Store;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// Between two looks.
@@ -89,14 +89,13 @@ impl Meter {
     /// Looks until the daemon shuts down.
     pub async fn run(self, shutdown: CancellationToken) {
         let start = Instant::now();
-        let mut looks = tokio::time::interval(INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut looks = Looks::every(INTERVAL);
         let (mut host, mut vms) = (system::host(start.elapsed()), BTreeMap::new());
         let store = Arc::new(Mutex::new(Store::new(self.folder.clone())));
         let mut has_failed = false;
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
+                () = looks.next() => {}
                 () = shutdown.cancelled() => return,
             }
             let now = (system::host(start.elapsed()), self.look().await);

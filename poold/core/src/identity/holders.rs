@@ -1,0 +1,64 @@
+//! Whose certificate each open connection has shown.
+//!
+//! Several layers ask for the caller of each request, and Raft's messages are requests, too. To read a certificate costs more than most
+//! of them, so it is read once for a connection. What its holder may do is not kept here: that is looked up each time.
+
+use super::names::{CertificateName, NameError, holder_of};
+use rustls_pki_types::CertificateDer;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+/// What the other end of a connection has shown, its own certificate first. All requests of the connection share it.
+type Chain = Vec<CertificateDer<'static>>;
+
+/// As [`holder_of`] says it.
+type Holder = Result<(CertificateName, [u8; 32]), NameError>;
+
+/// Holders by the address of their chain, which the weak reference keeps from being given to another one.
+#[derive(Debug, Default)]
+pub struct Holders(Mutex<BTreeMap<usize, (Weak<Chain>, Holder)>>);
+
+impl Holders {
+    /// Of no connection yet.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    /// Who holds the first certificate of a connection's chain; none: it is empty.
+    pub fn of(&self, chain: &Arc<Chain>) -> Option<Holder> {
+        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let address = Arc::as_ptr(chain).addr();
+        if let Some((_, holder)) = known().get(&address) {
+            return Some(holder.clone());
+        }
+        let holder = holder_of(chain.first()?);
+        let mut known = known();
+        known.retain(|_, (chain, _)| chain.strong_count() > 0);
+        known.insert(address, (Arc::downgrade(chain), holder.clone()));
+        Some(holder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chain_of(user: &str) -> Arc<Chain> {
+        let made = rcgen::generate_simple_self_signed([format!("user-{user}.pool")]).unwrap();
+        Arc::new(vec![made.cert.der().clone()])
+    }
+
+    #[test]
+    fn each_connection_has_its_own_holder_and_is_forgotten_when_it_has_ended() {
+        let (holders, lasting) = (Holders::new(), chain_of("lasting"));
+        let name = |chain| holders.of(&chain).unwrap().unwrap().0.to_string();
+        for number in 0..20 {
+            assert_eq!(name(chain_of(&format!("u{number}"))), format!("user-u{number}"));
+            assert_eq!(name(lasting.clone()), "user-lasting");
+        }
+        assert_eq!(holders.0.lock().unwrap().len(), 2, "the lasting one, and the last");
+        assert_eq!(holders.of(&Arc::default()), None);
+        assert!(holders.of(&Arc::new(vec![vec![1, 2, 3].into()])).unwrap().is_err());
+    }
+}
