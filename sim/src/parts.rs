@@ -119,6 +119,8 @@ pub struct Keepsakes {
     pub backup: Option<PoolState>,
     /// Volumes that a recovered state does not know: their data must stay.
     pub unknown: Vec<VolumeId>,
+    /// Volumes that an operator had go on with a copy, and the log of the disk that it is on.
+    pub chosen: Vec<(VolumeId, u64)>,
 }
 
 impl Keepsakes {

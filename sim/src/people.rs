@@ -1,12 +1,12 @@
 //! The faults that people make: with disks in their hands, and with the pool's backups.
 
-use crate::parts::{Drive, End, Source};
+use crate::parts::{Drive, End, Guest, Source};
 use crate::world::World;
 use pool_state::{
     PoolState,
     command::{ChosenCopy, ChosenSnapshot, RecoverVolume, VolumeCommand},
     recovery::{Recovery, recover},
-    state::{Position, Volume},
+    state::{IsrMember, Position, Volume},
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,12 +29,27 @@ impl World {
     pub(crate) fn replug(&mut self, store: StoreId) {
         let Some(drive) = self.keepsakes.drives.remove(&store) else { return };
         let host = self.home(store);
+        self.take_choices_back(store);
         self.with_power_off(host, |world| {
             if let Some(slot) = world.slot_mut(store) {
                 let other = std::mem::replace(&mut slot.drive, drive);
                 world.keepsakes.put_aside(other);
             }
         });
+    }
+
+    /// A disk with chosen copies is about to be taken out, before a recovered pool has heard of it. Where the state is from before the
+    /// choice, state and disks are then as they were together, and nothing tells that more was written.
+    fn take_choices_back(&mut self, store: StoreId) {
+        let log = self.slot(store).map(|slot| slot.drive.log);
+        let is_unheard = self.state.wants_report(store, &self.life(store));
+        for (id, _) in self.keepsakes.chosen.iter().filter(|(_, on)| is_unheard && Some(*on) == log) {
+            let counts = |member: &IsrMember| member.after_power_loss(&self.life(store)).is_some();
+            let is_known = self.state.volumes.get(id).is_some_and(|volume| volume.isr.iter().any(counts));
+            if self.state.is_surveyed(*id) && !is_known {
+                self.guests.get_mut(id).map(Guest::may_be_old);
+            }
+        }
     }
 
     /// Two hosts get each other's disks.
@@ -182,6 +197,7 @@ impl World {
         if self.ask_pool(VolumeCommand::RecoverVolume(choice)).is_none() {
             return;
         }
+        self.keepsakes.chosen.extend(self.slot(*store).map(|slot| (id, slot.drive.log)));
         let Some(guest) = self.guests.get_mut(&id) else { return };
         if is_damaged {
             return guest.may_be_old();

@@ -139,7 +139,7 @@ impl World {
         let in_hand =
             self.in_hand.filter(|_| at.is_multiple_of(2)).and_then(|id| self.state.volumes.get(&id));
         let stores: Vec<StoreId> = match in_hand.filter(|volume| !volume.replicas.is_empty()) {
-            Some(volume) => volume.replicas.iter().copied().collect(),
+            Some(volume) => volume.replicas.clone(),
             None => self.state.stores().map(|store| store.id()).collect(),
         };
         stores[at / 2 % stores.len()]
