@@ -99,8 +99,9 @@ fn a_resync_from_before_a_snapshot_leaves_alone_what_a_clone_lies_on() {
         }
         store.settle();
         assert_eq!([0, 1].map(|block| store.read(clone, block)), [Some(1), Some(2)]);
-        let origin = store.attach(VOLUME);
-        assert!(origin.incomplete && origin.tail == Tail::default(), "the next resync copies all of it");
+        let (origin, _) = store.engine.reader().position(VOLUME);
+        assert!(origin.is_incomplete());
+        assert_eq!(origin.tail(), Tail::default(), "the next resync copies all of it");
     }
 }
 
