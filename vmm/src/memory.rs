@@ -41,7 +41,7 @@ pub const LOW_MEMORY_END: u64 = 3 << 30;
 /// Where memory goes on.
 pub const HIGH_MEMORY_START: u64 = 4 << 30;
 
-pub(crate) const PAGE: u64 = BLOCK_BYTES as u64;
+const PAGE: u64 = BLOCK_BYTES as u64;
 
 /// The room begins at a multiple of this, since Linux adds memory in blocks of up to that size.
 const ROOM_ALIGNMENT: u64 = 2 << 30;

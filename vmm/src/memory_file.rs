@@ -12,7 +12,6 @@
 //! What the guest touches still comes page by page: [`crate::Memory`] tells the kernel so for its mapping. Without large pieces it is in a
 //! memfd, too.
 
-use crate::memory::PAGE;
 use nix::errno::Errno;
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -21,6 +20,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use types::ByteCount;
+use types::limits::BLOCK_BYTES;
 
 /// Commands of fsconfig(2), see linux/mount.h.
 const FSCONFIG_SET_STRING: libc::c_uint = 1;
@@ -67,7 +67,7 @@ pub(crate) fn take(size: ByteCount) -> Option<File> {
     };
     // With half of it in small pieces both ways take equally long.
     if not_lent.0 >= size.0 / 2 {
-        tracing::debug!(%not_lent, "large pieces of free memory are lent; guest memory is filled page by page");
+        tracing::debug!(%not_lent, "this machine's host has the large pieces of free memory; guest memory is filled page by page");
         return None;
     }
     Some(file)
@@ -91,7 +91,7 @@ fn in_small_pieces(free_blocks: &str) -> ByteCount {
             line.split_whitespace().skip(4).take(LARGE_ORDER).map(|count| count.parse().unwrap_or(0));
         counts
             .zip(0..)
-            .map(|(count, order): (u64, u32)| count.saturating_mul(PAGE << order))
+            .map(|(count, order): (u64, u32)| count.saturating_mul((BLOCK_BYTES as u64) << order))
             .fold(0, u64::saturating_add)
     };
     ByteCount(free_blocks.lines().map(of_zone).fold(0, u64::saturating_add))
