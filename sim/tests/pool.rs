@@ -5,7 +5,7 @@ use sim::{Rule, Step, explain, run, search};
 use std::time::Duration;
 
 /// Histories of an ordinary run.
-const HISTORIES: u64 = 20;
+const HISTORIES: u64 = 50;
 
 /// How long a search may take until it has found what a rule prevents.
 const PATIENCE: Duration = Duration::from_secs(60);
