@@ -8,6 +8,7 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -31,6 +32,8 @@ const _: () = assert!(DATAGRAM_BYTES_MAX <= DATAGRAM_BUFFER_BYTES);
 pub struct QuietUdp {
     incoming: AsyncFd<std::net::UdpSocket>,
     state: UdpSocketState,
+    /// The kernel has refused a datagram for want of room, and has not said since that there is some.
+    is_full: AtomicBool,
 }
 
 impl fmt::Debug for QuietUdp {
@@ -46,7 +49,14 @@ impl QuietUdp {
     /// The kernel does not know its options.
     pub fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { incoming: register(socket, Interest::READABLE)?, state })
+        Ok(Self { incoming: register(socket, Interest::READABLE)?, state, is_full: AtomicBool::new(false) })
+    }
+
+    /// One call of the kernel.
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.state.send(self.incoming.get_ref().into(), transmit).inspect_err(|error| {
+            self.is_full.fetch_or(error.kind() == io::ErrorKind::WouldBlock, Ordering::Relaxed);
+        })
     }
 }
 
@@ -56,14 +66,13 @@ impl AsyncUdpSocket for QuietUdp {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let socket = self.incoming.get_ref();
         let Some(segment) = transmit.segment_size.filter(|_| transmit.contents.len() > SEND_BYTES_MAX) else {
-            return self.state.send(socket.into(), transmit);
+            return self.send(transmit);
         };
         // As many whole datagrams as one call takes.
         for (index, contents) in transmit.contents.chunks(SEND_BYTES_MAX / segment * segment).enumerate() {
             let part = Transmit { contents, src_ip: transmit.src_ip, ..*transmit };
-            match self.state.send(socket.into(), &part) {
+            match self.send(&part) {
                 // Some are on their way; the others are lost, as any datagram may be, and sent again.
                 Err(error) if index > 0 && error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 sent => sent?,
@@ -117,23 +126,48 @@ struct UdpRoom {
 }
 
 impl UdpPoller for UdpRoom {
+    /// quinn asks before each datagram, and to ask the kernel costs more than to send a small one.
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { socket, room } = self.get_mut();
-        room.poll(socket.incoming.get_ref(), cx)
+        if socket.is_full.load(Ordering::Relaxed) {
+            ready!(room.poll(socket.incoming.get_ref(), cx))?;
+            socket.is_full.store(false, Ordering::Relaxed);
+        } else {
+            // Another connection of the socket may have found the room first.
+            *room = Room::default();
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::task::Waker;
+
+    fn socket() -> QuietUdp {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        QuietUdp::new(socket).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_sender_only_waits_for_room_after_it_has_found_none() {
+        let socket = Arc::new(socket());
+        let (mut one, mut other) = (socket.clone().create_io_poller(), socket.clone().create_io_poller());
+        let may_send = |poller: &mut Pin<Box<dyn UdpPoller>>| {
+            poller.as_mut().poll_writable(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert!(may_send(&mut one) && may_send(&mut one));
+        // Loopback has room for everything.
+        socket.is_full.store(true, Ordering::Relaxed);
+        assert!(!may_send(&mut one) && !may_send(&mut other), "the kernel is asked first");
+        std::future::poll_fn(|cx| one.as_mut().poll_writable(cx)).await.unwrap();
+        assert!(may_send(&mut one) && may_send(&mut other));
+    }
 
     #[tokio::test]
     async fn more_than_one_call_takes_is_sent_by_several() {
-        let socket = || {
-            let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-            socket.set_nonblocking(true).unwrap();
-            QuietUdp::new(socket).unwrap()
-        };
         let (ours, theirs) = (socket(), socket());
         let sent: Vec<u8> = (0..5 * 25_000_u32).map(|index| (index / 257) as u8).collect();
         let transmit = Transmit {
