@@ -19,16 +19,17 @@ use std::{
     time::Duration,
 };
 use types::{ByteCount, MigrationId, PageIndex, VmId};
-use vmm::Memory;
+use vmm::{Memory, MemoryAhead};
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// A machine without vCPUs.
-struct OnlyMemory(Memory);
+struct OnlyMemory(Arc<Memory>, Option<MemoryAhead>);
 
 impl OnlyMemory {
     fn new(mib: u64) -> Result<Self> {
-        Ok(Self(Memory::new(ByteCount(mib << 20))?))
+        let memory = Arc::new(Memory::new(ByteCount(mib << 20))?);
+        Ok(Self(memory.clone(), MemoryAhead::of(memory)))
     }
 
     fn fill(&self) -> Result<()> {
@@ -80,6 +81,11 @@ impl SourceVm for OnlyMemory {
 impl TargetVm for OnlyMemory {
     fn page_count(&self) -> u64 {
         self.0.page_count()
+    }
+    fn take_memory(&self, pages: Range<PageIndex>) {
+        if let Some(ahead) = &self.1 {
+            ahead.take(pages);
+        }
     }
     fn write_pages(&self, first: PageIndex, data: &[u8]) -> Result<(), VmError> {
         self.0.fill_pages(first, data).map_err(|error| VmError::new("write", error))

@@ -158,6 +158,12 @@ pub trait TargetVm: Send + Sync + 'static {
     /// Pages of guest memory; constant.
     fn page_count(&self) -> u64;
 
+    /// These pages are about to be written for the first time: the machine may get memory for them now. Several threads call it, also
+    /// while other pages are written. It changes no content, and does nothing outside of guest memory or after [`Self::begin_on_demand`].
+    fn take_memory(&self, pages: Range<PageIndex>) {
+        let _ = pages;
+    }
+
     /// Writes whole pages.
     ///
     /// # Errors

@@ -9,6 +9,7 @@
 //!           ├─ boot     PVH ELF, bzImage; or what the disk has in its own /boot
 //!           ├─ dirty    KVM's log, cleared range by range
 //!           ├─ activity what each vCPU has done
+//!           ├─ ahead    memory is taken before a migration fills it
 //!           ├─ demand   missing pages, brought when they are touched
 //!           ├─ host     /dev/kvm and userfaultfd, opened before a process gives up its rights
 //!           └─ state    everything but memory, as bytes
@@ -19,6 +20,7 @@
 //! Absent on purpose: networks of hosts, volumes, leases (only the deadline is looked at), migration.
 
 pub mod activity;
+mod ahead;
 pub mod boot;
 pub mod bus;
 mod cmos;
@@ -44,6 +46,7 @@ mod vcpu;
 pub mod virtio;
 
 pub use activity::VcpuActivity;
+pub use ahead::MemoryAhead;
 pub use boot::{BootConfig, BootError, DiskBootError};
 pub use config::{MachineBus, MachineConfig, Places, Seed};
 pub use console::ConsoleRing;

@@ -65,6 +65,8 @@ pub struct Memory {
     size: ByteCount,
     boot: ByteCount,
     pages: MemoryPages,
+    /// Its file was made here, by [`memory_file`].
+    takes_large_pieces: bool,
     /// A stretch of the file that held data when it was last looked at, in bytes. The kernel walks page by page to the end
     /// of a stretch; asked anew for each chunk of a large one, it would do that for most of the time of a migration.
     known_data: Mutex<Range<u64>>,
@@ -111,14 +113,16 @@ impl Memory {
 
     fn allocate(size: ByteCount, boot: ByteCount) -> Result<Self, MemoryError> {
         let allocate = |source: io::Error| MemoryError::Allocate { size, source };
-        let file = match memory_file::take(size) {
+        let large = memory_file::take();
+        let takes_large_pieces = large.is_some();
+        let file = match large {
             Some(file) => file,
             None => File::from(
                 memfd_create("guest", MFdFlags::MFD_CLOEXEC).map_err(|errno| allocate(errno.into()))?,
             ),
         };
         file.set_len(size.0).map_err(allocate)?;
-        Self::map(file, size, boot)
+        Ok(Self { takes_large_pieces, ..Self::map(file, size, boot)? })
     }
 
     /// Memory in small pages in a file that was made by [`Self::new`], perhaps in another process; its content stays.
@@ -155,7 +159,16 @@ impl Memory {
             keep_faults_small(region);
         }
         let (known_data, holds) = (Mutex::new(0..0), Arc::default());
-        Ok(Self { ram, file, size, boot, pages: MemoryPages::Small, known_data, holds })
+        Ok(Self {
+            ram,
+            file,
+            size,
+            boot,
+            pages: MemoryPages::Small,
+            takes_large_pieces: false,
+            known_data,
+            holds,
+        })
     }
 
     /// The memory for devices and loaders.
@@ -202,6 +215,11 @@ impl Memory {
     #[must_use]
     pub fn pages(&self) -> MemoryPages {
         self.pages
+    }
+
+    /// Whether the kernel is known to fill its file in large pieces.
+    pub(crate) fn takes_large_pieces(&self) -> bool {
+        self.takes_large_pieces
     }
 
     /// Number of pages of 4 KiB, whatever it is made of.

@@ -5,22 +5,15 @@
 //! itself, so one is made that nobody sees: it is attached nowhere, and goes with its only file. That needs a right which a confined
 //! process has given up, so its file is made before.
 //!
-//! A machine that is virtual itself and reports its free memory to its host (virtio-balloon's free page reporting) has lent just those
-//! pieces: it reports none that are smaller. There a large piece costs five milliseconds until it is back. So memory is in a memfd,
-//! which takes the small ones first, if there are enough of them. Beyond those it would break up lent pieces, and pay for both.
-//!
 //! What the guest touches still comes page by page: [`crate::Memory`] tells the kernel so for its mapping. Without large pieces it is in a
 //! memfd, too.
 
 use nix::errno::Errno;
 use std::ffi::CStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::path::Path;
 use std::sync::{Mutex, OnceLock, PoisonError};
-use types::ByteCount;
-use types::limits::BLOCK_BYTES;
 
 /// Commands of fsconfig(2), see linux/mount.h.
 const FSCONFIG_SET_STRING: libc::c_uint = 1;
@@ -31,82 +24,24 @@ const MOUNT_ATTR_NOEXEC: libc::c_uint = 8;
 
 const MODE: libc::mode_t = 0o600;
 
-/// The devices that this machine is shown by its host.
-const VIRTIO_DEVICES: &str = "/sys/bus/virtio/devices";
-
-/// The balloon's number, and its bit for reporting free pages: virtio 1.2, section 5.5.
-const BALLOON: &str = "0x0005";
-const BALLOON_F_PAGE_REPORTING: usize = 5;
-
-/// Free blocks of memory: a line for each zone, with a number for each order.
-const FREE_BLOCKS: &str = "/proc/buddyinfo";
-
-/// Blocks of a lower order than this are not reported.
-const LARGE_ORDER: usize = 9;
-
-/// What a process has looked at before it gave up its rights; taken by its machine.
-static EARLY: OnceLock<Mutex<Option<Offer>>> = OnceLock::new();
-
-/// A file, and what speaks against it.
-struct Offer {
-    file: File,
-    /// Free memory in small pieces, on a machine that has lent the large ones.
-    not_lent: ByteCount,
-}
+/// What a process has made before it gave up its rights; taken by its machine.
+static EARLY: OnceLock<Mutex<Option<File>>> = OnceLock::new();
 
 /// Makes the file now.
 pub(crate) fn make_early() {
     EARLY.get_or_init(|| Mutex::new(offer()));
 }
 
-/// An empty file for so much memory; `None` where the kernel or this process can't have one, or a memfd is filled faster.
-pub(crate) fn take(size: ByteCount) -> Option<File> {
-    let Offer { file, not_lent } = match EARLY.get() {
-        Some(early) => early.lock().unwrap_or_else(PoisonError::into_inner).take()?,
-        None => offer()?,
-    };
-    // With half of it in small pieces both ways take equally long.
-    if not_lent.0 >= size.0 / 2 {
-        tracing::debug!(%not_lent, "this machine's host has the large pieces of free memory; guest memory is filled page by page");
-        return None;
+/// An empty file; `None` where the kernel or this process can't have one.
+pub(crate) fn take() -> Option<File> {
+    match EARLY.get() {
+        Some(early) => early.lock().unwrap_or_else(PoisonError::into_inner).take(),
+        None => offer(),
     }
-    Some(file)
 }
 
-fn offer() -> Option<Offer> {
-    let file =
-        make().inspect_err(|error| tracing::debug!(%error, "guest memory is filled page by page")).ok()?;
-    let not_lent = match lends_free_memory(Path::new(VIRTIO_DEVICES)) {
-        true => in_small_pieces(&fs::read_to_string(FREE_BLOCKS).unwrap_or_default()),
-        false => ByteCount(0),
-    };
-    Some(Offer { file, not_lent })
-}
-
-/// How much of the [free blocks](FREE_BLOCKS) is too small to be reported.
-fn in_small_pieces(free_blocks: &str) -> ByteCount {
-    let of_zone = |line: &str| {
-        // "Node 0, zone Normal", then the numbers.
-        let counts =
-            line.split_whitespace().skip(4).take(LARGE_ORDER).map(|count| count.parse().unwrap_or(0));
-        counts
-            .zip(0..)
-            .map(|(count, order): (u64, u32)| count.saturating_mul((BLOCK_BYTES as u64) << order))
-            .fold(0, u64::saturating_add)
-    };
-    ByteCount(free_blocks.lines().map(of_zone).fold(0, u64::saturating_add))
-}
-
-/// Whether this machine reports its free memory to a host of its own.
-fn lends_free_memory(devices: &Path) -> bool {
-    let reports = |device: &Path| {
-        let number = fs::read_to_string(device.join("device")).unwrap_or_default();
-        // A digit for each bit, the lowest first.
-        let features = fs::read(device.join("features")).unwrap_or_default();
-        number.trim() == BALLOON && features.get(BALLOON_F_PAGE_REPORTING) == Some(&b'1')
-    };
-    // A machine without such devices has no such folder.
-    fs::read_dir(devices).is_ok_and(|found| found.flatten().any(|device| reports(&device.path())))
+fn offer() -> Option<File> {
+    make().inspect_err(|error| tracing::debug!(%error, "guest memory is filled page by page")).ok()
 }
 
 fn make() -> io::Result<File> {
@@ -146,33 +81,6 @@ fn owned(returned: libc::c_long) -> io::Result<OwnedFd> {
 mod tests {
     use super::*;
     use std::os::unix::fs::{FileExt, MetadataExt};
-
-    #[test]
-    fn a_machine_lends_memory_when_its_balloon_reports_free_pages() {
-        let devices = tempfile::tempdir().unwrap();
-        assert!(!lends_free_memory(&devices.path().join("absent")));
-        for (name, number, features) in [
-            ("virtio0", "0x0002\n", "1111111\n"),
-            ("virtio1", "0x0005\n", "0110101\n"),
-            ("virtio2", "0x0005\n", ""),
-        ] {
-            let device = devices.path().join(name);
-            fs::create_dir(&device).unwrap();
-            fs::write(device.join("device"), number).unwrap();
-            fs::write(device.join("features"), features).unwrap();
-        }
-        assert!(!lends_free_memory(devices.path()));
-        fs::write(devices.path().join("virtio1/features"), "0110010\n").unwrap();
-        assert!(lends_free_memory(devices.path()));
-    }
-
-    #[test]
-    fn only_blocks_below_2_mib_count_as_small_pieces() {
-        let zones = "Node 0, zone      DMA      1      0      0      0      0      0      0      0      1      1      3 \n\
-                     Node 0, zone   Normal      2      3      0      0      0      0      0      0      0    144   2535 \n";
-        assert_eq!(in_small_pieces(zones), ByteCount((1 << 20) + (1 + 2 + 3 * 2) * 4096));
-        assert_eq!(in_small_pieces("something else"), ByteCount(0));
-    }
 
     /// Where this process may have one, which root may.
     #[test]

@@ -10,6 +10,7 @@
 //!                └──────▶ Source ──────────┘                       └─────▶ Target ◀─────────┘
 //! ```
 
+mod ahead;
 mod cpu;
 pub(crate) mod endpoint;
 pub(crate) mod identity;

@@ -2,6 +2,7 @@
 
 use super::{
     LinkEvents, LinkNumber, OF_NO_LINK, QUEUE_BATCHES, QUEUE_EVENTS, SpawnError,
+    ahead::Ahead,
     cpu::CpuMeter,
     endpoint,
     identity::Identity,
@@ -141,6 +142,7 @@ impl TargetTask {
         let (jobs, queued) = mpsc::channel(QUEUE_BATCHES * usize::from(BULK_STREAMS_MAX));
         let (urgent, queued_urgent) = mpsc::channel(QUEUE_URGENT);
         let meter = Arc::new(CpuMeter::default());
+        let ahead = config.kept.is_none().then(|| Ahead::of(vm.clone(), meter.clone()));
         let driver = Driver {
             vm,
             identity: identity.clone(),
@@ -155,7 +157,7 @@ impl TargetTask {
             waits: Arc::default(),
             origin: Instant::now(),
             events,
-            batches: Batches { jobs, urgent },
+            batches: Batches { jobs, urgent, ahead },
             queued: Some((queued, queued_urgent)),
             published,
             link: None,

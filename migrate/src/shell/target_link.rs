@@ -2,6 +2,7 @@
 
 use super::{
     CLOSE_TIMEOUT, LinkEvents, QUEUE_MESSAGES,
+    ahead::Ahead,
     cpu::CpuMeter,
     endpoint::{self, Ports},
     identity::Identity,
@@ -120,6 +121,8 @@ pub(super) struct Batches {
     pub(super) jobs: mpsc::Sender<ApplyJob>,
     /// Batches with pages that are waited for; they pass the jobs that stand in line.
     pub(super) urgent: mpsc::Sender<Pieces>,
+    /// None: the machine has its memory from an earlier stay.
+    pub(super) ahead: Option<Ahead>,
 }
 
 /// Where pages go, whatever connection they come on.
@@ -249,7 +252,7 @@ impl From<ReadExactError> for StreamError {
 async fn serve_stream(
     mut stream: RecvStream,
     events: &LinkEvents<TargetEvent>,
-    batches: Batches,
+    mut batches: Batches,
     taken: &AtomicU32,
 ) -> Result<(), StreamError> {
     let mut kind = [0];
@@ -266,6 +269,9 @@ async fn serve_stream(
             }
             loop {
                 let batch = read_batch(&mut stream).await?;
+                if let Some(ahead) = &mut batches.ahead {
+                    ahead.prepare(&batch).await;
+                }
                 if batches.jobs.send(ApplyJob::Batch { stream: index, batch }).await.is_err() {
                     return Ok(());
                 }

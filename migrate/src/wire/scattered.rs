@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use types::PageIndex;
 
 /// Bytes in the pieces in which they came.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Pieces {
     pieces: VecDeque<Bytes>,
     length: usize,

@@ -8,20 +8,23 @@ use bytes::Bytes;
 use migrate::{FaultSink, PageBitmap, Supply, TargetVm, VmError};
 use proto::PageIndex;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use vmm::{Demand, Machine, MachineState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use vmm::{Demand, Machine, MachineState, MemoryAhead};
 
 /// The machine that is filled.
 pub struct IncomingVm {
     machine: Arc<Machine>,
     gate: SharedGate<Machine>,
+    /// Until pages come on demand.
+    ahead: RwLock<Option<MemoryAhead>>,
     demand: Mutex<Option<Demand>>,
 }
 
 impl IncomingVm {
     /// Fills this machine, which has never run and is behind this gate.
     pub fn new(machine: Arc<Machine>, gate: SharedGate<Machine>) -> Self {
-        Self { machine, gate, demand: Mutex::new(None) }
+        let ahead = RwLock::new(MemoryAhead::of(machine.memory().clone()));
+        Self { machine, gate, ahead, demand: Mutex::new(None) }
     }
 
     fn demand(&self) -> MutexGuard<'_, Option<Demand>> {
@@ -33,6 +36,12 @@ impl IncomingVm {
 impl TargetVm for IncomingVm {
     fn page_count(&self) -> u64 {
         self.machine.memory().page_count()
+    }
+
+    fn take_memory(&self, pages: Range<PageIndex>) {
+        if let Some(ahead) = &*self.ahead.read().unwrap_or_else(PoisonError::into_inner) {
+            ahead.take(pages);
+        }
     }
 
     fn write_pages(&self, first: PageIndex, data: &[u8]) -> Result<(), VmError> {
@@ -55,6 +64,8 @@ impl TargetVm for IncomingVm {
     }
 
     fn begin_on_demand(&self, missing: &PageBitmap, faults: FaultSink) -> Result<(), VmError> {
+        // It waits for whoever takes memory now: a missing page that was taken would read as zero.
+        drop(self.ahead.write().unwrap_or_else(PoisonError::into_inner).take());
         let runs = missing.runs(0..missing.words().len());
         let demand = Demand::begin(self.machine.memory().clone(), &runs, faults)
             .map_err(|error| VmError::new("wait for pages of its memory", error))?;
