@@ -1,13 +1,14 @@
 //! When tasks look for something to do: all at the same instants.
 //!
 //! To wake an idle daemon costs more than any of these looks. So each is due at the multiples of its interval, counted from one origin, and
-//! one waking serves all whose intervals are whole seconds.
+//! one waking serves all whose intervals are whole seconds. The origin is a whole second of the time of day, so hosts whose clocks agree
+//! wake together, and the leader answers all renewals of leases in that one waking. Nothing but that cost depends on the clocks.
 
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+static ORIGIN: LazyLock<Instant> = LazyLock::new(|| last_whole_second(Instant::now(), SystemTime::now()));
 
 /// Waits for the next look of a task that makes one in each interval: no longer than that.
 pub fn next(interval: Duration) -> Sleep {
@@ -47,6 +48,11 @@ impl Looks {
     }
 }
 
+fn last_whole_second(now: Instant, time_of_day: SystemTime) -> Instant {
+    let past = time_of_day.duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
+    now.checked_sub(Duration::from_nanos(past.into())).unwrap_or(now)
+}
+
 fn time_to_next(passed: Duration, interval: Duration) -> Duration {
     let into = passed.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);
     interval.saturating_sub(Duration::from_nanos_u128(into))
@@ -66,6 +72,14 @@ mod tests {
         assert_eq!(looks.due, second, "the wait was given up, and the look is still to come");
         looks.hurry();
         assert!(looks.due <= Instant::now());
+    }
+
+    #[test]
+    fn daemons_look_together_whenever_they_have_started() {
+        let (now, time_of_day) = (Instant::now(), UNIX_EPOCH + Duration::from_millis(1_800_000_000_250));
+        let later = Duration::from_millis(7_900);
+        let apart = last_whole_second(now + later, time_of_day + later) - last_whole_second(now, time_of_day);
+        assert_eq!(apart, Duration::from_secs(8));
     }
 
     #[test]

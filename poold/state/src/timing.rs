@@ -20,7 +20,7 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election timeout.
     pub election_max_ms: u64,
-    /// Interval of the Raft leader's heartbeats.
+    /// Time that a heartbeat of the Raft leader may take; it sends one in twice that time.
     pub heartbeat_ms: u64,
     /// Losses that lie at most this far apart count as one event for the recovery hold against false alarms.
     pub brake_window_ms: u64,
@@ -111,7 +111,11 @@ impl Timing {
             ("voter_replace_ms", self.voter_replace_ms, "A voter that is silent this long is replaced."),
             ("election_min_ms", self.election_min_ms, "Shortest election timeout."),
             ("election_max_ms", self.election_max_ms, "Longest election timeout."),
-            ("heartbeat_ms", self.heartbeat_ms, "Interval of the Raft leader's heartbeats."),
+            (
+                "heartbeat_ms",
+                self.heartbeat_ms,
+                "A heartbeat of the Raft leader may take this long; it sends one in twice that time.",
+            ),
             (
                 "brake_window_ms",
                 self.brake_window_ms,

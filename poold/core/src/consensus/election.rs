@@ -74,6 +74,7 @@ pub fn raft_config(timing: &Timing) -> Config {
         election_timeout_min: loyalty_ms - 1,
         election_timeout_max: loyalty_ms,
         enable_elect: false,
+        enable_heartbeat: false,
         ..Config::default()
     }
 }

@@ -6,11 +6,13 @@ use super::clients::HostClients;
 use super::contact::Contact;
 use super::durability::{Durability, Received};
 use super::election::{self, PreVote, raft_config};
+use super::heartbeats;
 use super::log_store::{LogOpenError, LogOwner, LogStore};
 use super::network::Network;
 use super::quorum::QuorumProof;
 use super::snapshot_file::SnapshotError;
 use super::state_store::StateStore;
+use crate::looks;
 use openraft::raft::AppendEntriesResponse;
 use openraft::{BasicNode, Config, ServerState, SnapshotPolicy, StoredMembership};
 use pool_state::state::HostState;
@@ -158,8 +160,8 @@ impl Consensus {
             durability.clone(),
             clients.clone(),
         ));
-        let renew = Duration::from_millis(options.timing.lease_renew_ms);
-        tokio::spawn(quorum.clone().run(raft.clone(), renew, stop.clone()));
+        tokio::spawn(heartbeats::run(raft.clone(), options.timing, looks::next));
+        tokio::spawn(quorum.clone().run(raft.clone(), options.timing, stop.clone()));
         // Two elections: if a majority had followed somebody else meanwhile, it would have spoken.
         let quorum_silence_max = Duration::from_millis(options.timing.election_max_ms) * 2;
         let consensus = Self {
@@ -301,6 +303,11 @@ impl Consensus {
     #[must_use]
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         if self.is_leader() { self.quorum.age(&self.raft) } else { None }
+    }
+
+    /// Waits a moment if a heartbeat is about to be answered: a lease is shorter by [the age of the last one](Self::quorum_ack_age).
+    pub async fn await_heartbeat(&self) {
+        self.quorum.await_heartbeat(&self.raft, &self.timing).await;
     }
 
     /// Whether this host leads, and has no reason to think that its majority is gone.

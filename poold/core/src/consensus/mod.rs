@@ -20,6 +20,7 @@ mod election;
 mod flusher;
 mod fresh;
 mod handle;
+mod heartbeats;
 mod log_store;
 mod majority;
 mod membership;

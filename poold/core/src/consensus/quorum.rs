@@ -10,15 +10,20 @@
 //! asked: at that time or later a majority knew no later leader. Heartbeats are such questions; they stop while a host gets many entries or
 //! a snapshot, so the task asks by itself whenever they have brought nothing for too long.
 
-use super::PoolRaft;
+use super::{PoolRaft, heartbeats};
 use crate::clock::boottime;
 use crate::looks;
 use openraft::ServerState;
+use pool_state::Timing;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+
+/// The part of their interval by which heartbeats are early or late: clocks of two hosts differ, and an answer takes its time.
+const SLACK_PART: u32 = 20;
 
 /// The last proof; clones share it.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +31,7 @@ pub struct QuorumProof {
     last: Arc<Mutex<Option<Proof>>>,
     /// The last question that each host has answered.
     answers: Arc<Mutex<BTreeMap<u64, Proof>>>,
+    new_answer: Arc<Notify>,
 }
 
 /// A question of the leader of a term. The later one is the larger one.
@@ -56,10 +62,32 @@ impl QuorumProof {
     pub fn answered(&self, host: u64, term: u64, asked: Duration) {
         let proof = Proof { term, asked };
         lock(&self.answers).entry(host).and_modify(|last| *last = proof.max(*last)).or_insert(proof);
+        self.new_answer.notify_waiters();
+    }
+
+    /// Waits for the answers to a heartbeat that is due just now; not for longer than they usually take.
+    pub async fn await_heartbeat(&self, raft: &PoolRaft, timing: &Timing) {
+        self.await_younger(|| self.age(raft), heartbeats::interval(timing)).await;
+    }
+
+    async fn await_younger(&self, age: impl Fn() -> Option<Duration>, interval: Duration) {
+        let slack = interval / SLACK_PART;
+        let answered = async {
+            loop {
+                let new_answer = self.new_answer.notified();
+                if age().is_none_or(|age| age.abs_diff(interval) > slack) {
+                    return;
+                }
+                new_answer.await;
+            }
+        };
+        // Whoever asks next gets the age as it is.
+        let _ = tokio::time::timeout(slack, answered).await;
     }
 
     /// Keeps the proof young while this host leads.
-    pub async fn run(self, raft: PoolRaft, lease_renew: Duration, stop: CancellationToken) {
+    pub async fn run(self, raft: PoolRaft, timing: Timing, stop: CancellationToken) {
+        let lease_renew = Duration::from_millis(timing.lease_renew_ms);
         let mut role = raft.server_metrics();
         loop {
             tokio::select! {
@@ -68,7 +96,7 @@ impl QuorumProof {
             }
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.refresh(&raft, lease_renew) => {}
+                () = self.refresh(&raft, &timing) => {}
             }
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -77,8 +105,10 @@ impl QuorumProof {
         }
     }
 
-    /// Asks the voters, unless the proof is younger than this.
-    async fn refresh(&self, raft: &PoolRaft, age_max: Duration) {
+    /// Asks the voters, unless the proof is younger than the last renewal of leases.
+    async fn refresh(&self, raft: &PoolRaft, timing: &Timing) {
+        self.await_heartbeat(raft, timing).await;
+        let age_max = Duration::from_millis(timing.lease_renew_ms);
         let (term, asked) = (self.count_answers(raft), boottime());
         let is_young = self.age_in(term).is_some_and(|age| age < age_max);
         // openraft bounds each question by the heartbeat interval.
@@ -149,6 +179,26 @@ mod tests {
         let asked = [(1, 9), (2, 8), (3, 3), (4, 2)];
         assert_eq!(seconds(&asked, &[&[1, 2, 3], &[1, 3, 4]]), Some(3));
         assert_eq!(seconds(&asked[..2], &[&[1, 2, 3], &[1, 3, 4]]), None);
+    }
+
+    #[tokio::test]
+    async fn a_heartbeat_is_waited_for_when_it_is_due_until_a_majority_has_answered() {
+        use futures::FutureExt as _;
+        let (proof, hours) = (QuorumProof::default(), Duration::from_hours);
+        let age = std::cell::Cell::new(None);
+        let wait = || Box::pin(proof.await_younger(|| age.get(), hours(100)));
+        for not_due in [None, Some(hours(94)), Some(hours(106))] {
+            age.set(not_due);
+            assert!(wait().now_or_never().is_some(), "{not_due:?}");
+        }
+        age.set(Some(hours(99)));
+        let mut waiting = wait();
+        assert!((&mut waiting).now_or_never().is_none());
+        proof.answered(2, 1, Duration::ZERO);
+        assert!((&mut waiting).now_or_never().is_none(), "one host is no majority");
+        age.set(Some(Duration::ZERO));
+        proof.answered(3, 1, Duration::ZERO);
+        assert!(waiting.now_or_never().is_some());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
 use pool_state::lease::{HostLease, HostLeaseCommand, HostLeaseEvent};
 use poold_core::clock::{boottime_ns, unix_ms};
 use poold_core::context::NodeContext;
+use poold_core::looks::Looks;
 use proto::{
     Incarnation, ProcessState,
     v1::{ExtendLeaseRequest, RenewLeaseRequest, RenewLeaseResponse},
@@ -78,11 +79,15 @@ async fn renew_task(
 ) {
     let Some(timing) = context.timing().await else { return };
     let mut lease = HostLease::new(&timing);
+    let mut looks = Looks::every(Duration::from_millis(timing.lease_renew_ms));
     let (answers, mut answered) = mpsc::channel(RENEWALS_MAX);
     loop {
         let event = tokio::select! {
             Some(event) = answered.recv() => event,
-            () = sleep_until_ns(lease.next_tick_ns()) => HostLeaseEvent::Tick,
+            () = looks.next() => {
+                lease.hurry();
+                HostLeaseEvent::Tick
+            }
             () = context.shutdown.cancelled() => return,
         };
         for command in lease.handle(boottime_ns(), event) {
@@ -112,11 +117,6 @@ async fn renew_task(
     }
 }
 
-async fn sleep_until_ns(boottime_at_ns: Option<u64>) {
-    let wait_ns = boottime_at_ns.unwrap_or(0).saturating_sub(boottime_ns());
-    tokio::time::sleep(Duration::from_nanos(wait_ns)).await;
-}
-
 /// What a leader answers.
 struct Granted {
     /// 0: nothing.
@@ -137,6 +137,7 @@ impl Granted {
 async fn renew(context: &NodeContext, leader: &LeaderHandle, request: RenewLeaseRequest) -> Option<Granted> {
     let leading = context.consensus.leader()?;
     if leading == context.host {
+        context.consensus.await_heartbeat().await;
         let ttl_ms = leader.renew(context.host).await;
         return Some(Granted { ttl_ms, applied: 0 });
     }

@@ -35,6 +35,7 @@ impl LeaseService for LeaseApi {
             return Err(Status::permission_denied(format!("{caller} asked for the lease of {host}")));
         }
         self.leader.note_clock(host, request.get_ref().clock_ms);
+        self.context.consensus.await_heartbeat().await;
         let ttl_ms = self.leader.renew(host).await;
         let leader_id = self.context.consensus.leader().map_or(0, |leader| leader.0);
         let applied_index = self.context.consensus.complete_revision();

@@ -43,7 +43,7 @@ use pool_state::{
     state::{HostNetwork, NetworkFault, Unready, Vm},
 };
 use poold_core::context::NodeContext;
-use poold_core::looks::Looks;
+use poold_core::looks::{self, Looks};
 use proto::{MacAddress, NetworkId};
 use std::{
     collections::BTreeMap,
@@ -143,12 +143,12 @@ impl Networks {
             let keys: Vec<_> = supervisor.processes().iter().map(|process| process.key).collect();
             let wanted = Wanted::of(&state, &keys);
             let is_due = match &last {
-                Some((known, at)) if *known == wanted => !wanted.is_empty() && at.elapsed() >= PASS_INTERVAL,
+                Some((known, due)) if *known == wanted => !wanted.is_empty() && *due <= Instant::now(),
                 _ => true,
             };
             if is_due {
                 match self.converge(&state, &keys).await {
-                    Ok(()) => last = Some((wanted, Instant::now())),
+                    Ok(()) => last = Some((wanted, looks::due(PASS_INTERVAL).into_std())),
                     Err(error) => {
                         tracing::warn!(%error, "the networks of this host are not as the pool wants them");
                     }
@@ -156,7 +156,7 @@ impl Networks {
             }
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(PASS_INTERVAL) => {}
+                () = looks::next(PASS_INTERVAL) => {}
                 () = context.shutdown.cancelled() => return,
             }
         }

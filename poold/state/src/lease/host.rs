@@ -83,9 +83,8 @@ impl HostLease {
         self.deadline_ns
     }
 
-    /// When the next tick is due; none: now.
-    #[must_use]
-    pub fn next_tick_ns(&self) -> Option<u64> {
-        self.next_send_ns
+    /// The next tick renews, however recent the last renewal is: for a shell that keeps the interval itself.
+    pub fn hurry(&mut self) {
+        self.next_send_ns = None;
     }
 }

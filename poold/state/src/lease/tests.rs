@@ -30,9 +30,10 @@ fn a_host_renews_at_its_interval_whether_or_not_it_is_answered() {
     let mut lease = HostLease::new(&Timing::default());
     assert!(sent(&mut lease, 5_000));
     assert!(!sent(&mut lease, 5_999));
-    assert_eq!(lease.next_tick_ns(), Some(6_000 * MS));
     assert!(sent(&mut lease, 6_000));
     assert!(sent(&mut lease, 90_000), "after a sleep at once");
+    lease.hurry();
+    assert!(sent(&mut lease, 90_001) && !sent(&mut lease, 90_002));
 }
 
 #[test]

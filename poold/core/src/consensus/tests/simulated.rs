@@ -20,7 +20,7 @@ use crate::consensus::durability::{Durability, Received};
 use crate::consensus::election::{self, Electorate, PreVote, raft_config};
 use crate::consensus::handle::ANSWER_TIMEOUT;
 use crate::consensus::state_store::StateStore;
-use crate::consensus::{Applied, PoolRaft, TypeConfig};
+use crate::consensus::{Applied, PoolRaft, TypeConfig, heartbeats};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -307,6 +307,7 @@ impl World {
         let (config, others) = (self.config.clone(), network.clone());
         let raft = PoolRaft::new(id, config, network, host.log.clone(), store).await.unwrap();
         TestRuntime::spawn(election::run(raft.clone(), id, Timing::default(), log.clone(), others));
+        TestRuntime::spawn(heartbeats::run(raft.clone(), Timing::default(), TestRuntime::sleep));
         TestRuntime::spawn(follow(id, state, raft.clone(), self.checks.clone()));
         self.net.nodes.lock().unwrap().insert(id, Node { raft, log });
     }
