@@ -1,5 +1,8 @@
 //! What no encrypted migration can leave out: the guest's random bytes are encrypted, pass a socket, and are decrypted in memory that the
 //! target did not have before. Nothing is tracked, compared or sent twice. A goal that this misses, no program reaches on that machine.
+//!
+//! It is done in the place of a move, beside a guest that has just booted. That guest takes a processor, and it has taken the free memory
+//! that was cheapest to get.
 
 use super::super::memory::FreeMemory;
 use super::PAGE_BYTES;
@@ -9,15 +12,14 @@ use nix::time::{ClockId, clock_gettime};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, Tag, UnboundKey};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Bytes that are encrypted at once: they stay in the processor's cache until they are sent.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Memory that was given back is lent within this time. A guest needs longer to boot, so no move finds what the one before has left.
-const LENT_AFTER: Duration = Duration::from_secs(5);
+/// Connections, each with a thread at either end: as many as a move has on two processors.
+const LANES: usize = 2;
 
 /// What it took.
 #[derive(Debug, Clone, Copy)]
@@ -30,9 +32,6 @@ pub struct Least {
 /// Moves `content` into small pages and into huge ones, and returns the cheaper of both: which one that is depends on the machine. The guest has
 /// `written_bytes` besides, which cost next to nothing on the wire, but need memory at the target.
 pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Result<Least> {
-    if memory == FreeMemory::AsItIs {
-        thread::sleep(LENT_AFTER);
-    }
     let bytes = content.len() + written_bytes;
     // Both are held to the end, or the second would get what the first has brought back.
     let mut targets = [MmapMut::map_anon(bytes)?, MmapMut::map_anon(bytes)?];
@@ -41,44 +40,38 @@ pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Resu
     for (target, advice) in targets.iter_mut().zip([Advice::NoHugePage, Advice::HugePage]) {
         // A kernel without huge pages has only small ones.
         let _ = target.advise(advice);
-        let took = beside_a_guest(|| transfer(content, target))?;
+        let took = transfer(content, target)?;
         ensure!(target.starts_with(content), "the target has another content");
+        println!("unavoidable work, {advice:?}: {:.0} ms, CPU {:.2} s", took.total_ms, took.cpu_s);
         least = Least { total_ms: least.total_ms.min(took.total_ms), cpu_s: least.cpu_s.min(took.cpu_s) };
     }
     Ok(least)
 }
 
-/// Does something while a thread takes a processor, as the guest of a migration does.
-fn beside_a_guest<T>(work: impl FnOnce() -> T) -> T {
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
-                std::hint::spin_loop();
-            }
-        });
-        let result = work();
-        is_over.store(true, Ordering::Relaxed);
-        result
-    })
-}
-
 fn transfer(content: &[u8], target: &mut [u8]) -> Result<Least> {
     let listener = TcpListener::bind(("127.0.0.1", 0))?;
-    let out = TcpStream::connect(listener.local_addr()?)?;
-    let (into, _) = listener.accept()?;
+    let (for_content, written) = target.split_at_mut(content.len());
+    let share = |bytes: usize| bytes.div_ceil(LANES).next_multiple_of(PAGE_BYTES as usize).max(1);
+    let mut written = written.chunks_mut(share(written.len()));
+    let shares = content.chunks(share(content.len())).zip(for_content.chunks_mut(share(content.len())));
     let begun = Instant::now();
-    let (sent, received) = thread::scope(|scope| {
-        let sender = scope.spawn(|| cpu_of(|| send(content, out)));
-        let (for_content, written) = target.split_at_mut(content.len());
-        let received = cpu_of(|| {
-            receive(into, for_content)?;
-            written.chunks_mut(PAGE_BYTES as usize).for_each(|page| page[0] = 1);
-            Ok(())
-        });
-        (sender.join().unwrap_or_else(|_| Err(anyhow!("the sender has panicked"))), received)
-    });
-    Ok(Least { total_ms: begun.elapsed().as_secs_f64() * 1e3, cpu_s: (sent? + received?).as_secs_f64() })
+    let cpu = thread::scope(|scope| {
+        let mut ends = Vec::new();
+        for (content, target) in shares {
+            let out = TcpStream::connect(listener.local_addr()?)?;
+            let (into, written) = (listener.accept()?.0, written.next().unwrap_or_default());
+            ends.push(scope.spawn(|| cpu_of(|| send(content, out))));
+            ends.push(scope.spawn(|| cpu_of(|| receive(into, target).map(|()| touch(written)))));
+        }
+        let spent =
+            ends.into_iter().map(|end| end.join().unwrap_or_else(|_| Err(anyhow!("a lane has panicked"))));
+        spent.sum::<Result<Duration>>()
+    })?;
+    Ok(Least { total_ms: begun.elapsed().as_secs_f64() * 1e3, cpu_s: cpu.as_secs_f64() })
+}
+
+fn touch(memory: &mut [u8]) {
+    memory.chunks_mut(PAGE_BYTES as usize).for_each(|page| page[0] = 1);
 }
 
 /// Processor time that this thread needs for something.

@@ -21,6 +21,7 @@ use ::tests::build_probe;
 use ::tests::leftovers::{RUNS_DIR, Run, remove_run};
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
+use least::Least;
 use serde_json::Value;
 use stage::{Stage, number};
 use std::fs;
@@ -218,8 +219,7 @@ impl<'a> Bench<'a> {
                     let ours = self.by_ours(&mut stage, &guest)?;
                     (self.by_qemu(&guest, mode)?, ours)
                 };
-                let least = least::measure(&random, busy.written_bytes(), self.memory)?;
-                println!("unavoidable work: {:.0} ms, CPU {:.2} s", least.total_ms, least.cpu_s);
+                let least = self.by_least(&mut stage, busy, &random)?;
                 turns.push(Turn { theirs, there, back, least });
             }
             turns::compare(&mut self.report, busy.name(), mode, &turns, busy.goals());
@@ -247,6 +247,15 @@ impl<'a> Bench<'a> {
         let back = stage.measure(0, speed)?;
         stage.end()?;
         Ok((there, back))
+    }
+
+    /// What no move of this guest can leave out, at the moment at which its move would begin.
+    fn by_least(&self, stage: &mut Stage, busy: Busy, random: &[u8]) -> Result<Least> {
+        stage.boot(&self.busy_guest(busy))?;
+        Walked::speed(stage.pid()?)?;
+        let least = least::measure(random, busy.written_bytes(), self.memory)?;
+        stage.end()?;
+        Ok(least)
     }
 
     /// A link that carries less than the guest writes; nothing of it compresses.

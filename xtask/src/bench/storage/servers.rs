@@ -126,13 +126,8 @@ pub fn forget_cached(dir: &Path) -> Result<()> {
 
 /// User and system time of a process.
 pub fn cpu_of(pid: i32) -> Result<Duration> {
-    let stat =
-        fs::read_to_string(format!("/proc/{pid}/stat")).context("a process of the volume has ended")?;
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let ticks = |index: usize| fields.split_whitespace().nth(index).and_then(|text| text.parse::<u64>().ok());
-    let (Some(user), Some(system)) = (ticks(11), ticks(12)) else { bail!("/proc/{pid}/stat: `{stat}`") };
-    let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("a clock tick")?;
-    Ok(Duration::from_secs_f64((user + system) as f64 / per_second as f64))
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid));
+    Ok(clock.and_then(nix::time::clock_gettime).with_context(|| format!("process {pid} has ended"))?.into())
 }
 
 /// Bytes that a process has written to disks.
