@@ -1,7 +1,7 @@
 //! Sockets, threads and clocks around the state machines.
 //!
 //! Each side of a migration is one thread with its own single-threaded runtime and its own UDP socket, so that neither the
-//! vCPUs nor the API of the process wait for it. Work that blocks (reading pages, hashing, applying) runs on further
+//! vCPUs nor the API of the process wait for it. Work that blocks (reading pages, hashing, taking memory, applying) runs on further
 //! threads, one for each kind, connected by short bounded queues:
 //!
 //! ```text

@@ -66,6 +66,20 @@ async fn a_mostly_empty_guest_moves_without_its_empty_memory() {
 }
 
 #[tokio::test]
+async fn the_target_takes_memory_once_for_what_has_content_before_it_is_written() {
+    let pair = Pair::new(5000, Rehash::Full);
+    for page in (0..1500).chain([3100, 4999]) {
+        pair.source.fill(page, page as u64);
+    }
+    let outgoing = pair.start(SourceConfig { connections: 2, ..pair.config() });
+    pair.commit(&outgoing).await;
+    assert_eq!(pair.source.first_difference(&pair.target), None);
+    let mut taken = pair.target.taken.lock().unwrap().clone();
+    taken.sort_by_key(|(pages, _)| pages.start);
+    assert_eq!(taken, [0..512, 512..1024, 1024..1536, 3072..3584, 4608..5000].map(|pages| (pages, false)));
+}
+
+#[tokio::test]
 async fn several_connections_share_the_pages_and_end_with_the_migration() {
     let pair = Pair::new(20_000, Rehash::Full);
     for page in 0..20_000 {

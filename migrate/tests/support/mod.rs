@@ -47,6 +47,8 @@ pub struct ModelGuest {
     /// Pages that the engine has read out of it as a source.
     pub pages_read: AtomicU64,
     pub throttled: AtomicU8,
+    /// Pages for which it was to take memory as a target, and whether one of them was written by then.
+    pub taken: Mutex<Vec<(Range<u64>, bool)>>,
     pub state: Mutex<Vec<u8>>,
     pub sabotage: Sabotage,
     pub is_restored: AtomicBool,
@@ -80,6 +82,7 @@ impl ModelGuest {
             arrived_by: Mutex::default(),
             pages_read: AtomicU64::new(0),
             throttled: AtomicU8::new(0),
+            taken: Mutex::default(),
             state: Mutex::default(),
             sabotage: Sabotage::default(),
             is_restored: AtomicBool::new(false),
@@ -254,6 +257,14 @@ impl SourceVm for ModelGuest {
 impl TargetVm for ModelGuest {
     fn page_count(&self) -> u64 {
         self.pages() as u64
+    }
+
+    fn take_memory(&self, pages: Range<PageIndex>) {
+        let pages = pages.start.0..pages.end.0.min(self.pages() as u64);
+        let is_written =
+            |page: u64| self.resident[page as usize / 64].load(Ordering::SeqCst) >> (page % 64) & 1 == 1;
+        let is_late = pages.clone().any(is_written);
+        self.taken.lock().unwrap().push((pages, is_late));
     }
 
     fn write_pages(&self, first: PageIndex, data: &[u8]) -> Result<(), VmError> {
