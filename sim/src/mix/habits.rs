@@ -9,6 +9,9 @@ use storage::simulation::random::Random;
 /// A host that is upgraded is back after so many steps at the latest.
 const UPGRADE_STEPS: u64 = 20;
 
+/// How much of the work between other steps is a habit; the rest is single steps.
+const HABIT_PERCENT: u64 = 75;
+
 /// The volume that was used last.
 const IN_HAND: usize = 0;
 
@@ -91,7 +94,7 @@ pub static RECOVERY_HABITS: [Habit; 2] = [
 
 /// Some work with a volume between other steps.
 fn around_work(random: &mut Random, volume: usize, before: Step, after: &[Step]) -> Vec<Step> {
-    let work = match random.percent(75) {
+    let work = match random.percent(HABIT_PERCENT) {
         true => random.pick(&HABITS)(random, volume),
         false => (0..=random.below(3)).map(|_| any_work(random, volume)).collect(),
     };
