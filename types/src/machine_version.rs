@@ -18,8 +18,11 @@ impl MachineVersion {
     /// The same with a port for a guest agent.
     pub const AGENT: Self = Self(2);
 
+    /// The same with a consistent CPU model, and with NICs that report the MTU of their network.
+    pub const CONSISTENT_CPU: Self = Self(3);
+
     /// The newest one that this release can build; it builds all before it, too.
-    pub const NEWEST: Self = Self::AGENT;
+    pub const NEWEST: Self = Self::CONSISTENT_CPU;
 
     /// As messages have it: releases that know the first version only leave it out.
     #[must_use]

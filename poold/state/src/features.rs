@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The newest level that this version supports. It is open: it gains features until the next tagged release.
-pub const NEWEST: u32 = 5;
+pub const NEWEST: u32 = 6;
 
 /// The oldest one.
 pub const OLDEST: u32 = 4;
@@ -116,6 +116,14 @@ pub enum Feature {
     ImportedVms,
     /// Replicas go to disks that their volumes do not outgrow, if there are any.
     WholeDisks,
+    /// Guests boot with a CPU model whose features are consistent: machine version 3.
+    ConsistentCpus,
+    /// A NIC can change its network and MAC address, and cloud-init settings follow changes to the VM.
+    GuestSettings,
+    /// NAT networks isolate their guests from the pool's hosts.
+    NatIsolation,
+    /// Access tokens can lack the right to create credentials, and the pool records which token created a credential.
+    TokenOrigins,
 }
 
 impl Feature {
@@ -159,6 +167,7 @@ impl Feature {
             | Self::PciBus
             | Self::ImportedVms
             | Self::WholeDisks => 5,
+            Self::ConsistentCpus | Self::GuestSettings | Self::NatIsolation | Self::TokenOrigins => 6,
         }
     }
 }

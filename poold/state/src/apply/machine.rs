@@ -9,8 +9,11 @@ use crate::{features, rejection::Rejection};
 use types::{MachineVersion, VmId};
 
 /// The feature level from which on all hosts can build a version.
-const SINCE: [(u32, MachineVersion); 2] =
-    [(features::OLDEST, MachineVersion::FIRST), (5, MachineVersion::AGENT)];
+const SINCE: [(u32, MachineVersion); 3] = [
+    (features::OLDEST, MachineVersion::FIRST),
+    (5, MachineVersion::AGENT),
+    (6, MachineVersion::CONSISTENT_CPU),
+];
 
 // A new version names its level here.
 const _: () = assert!(SINCE[SINCE.len() - 1].1.0 == MachineVersion::NEWEST.0);
