@@ -101,6 +101,11 @@ impl Link {
         self.alias == ours.alias() || is_new
     }
 
+    /// Whether an IPv4 default route leads through it.
+    pub fn has_ipv4_gateway(&self) -> bool {
+        self.gateways.iter().any(IpAddr::is_ipv4)
+    }
+
     /// Its addresses as the pool is told of them. What only this host can reach is left out.
     pub fn told_addresses(&self) -> impl Iterator<Item = HostAddress> {
         let v4 = self.addresses.iter().map(|(ip, prefix_len)| (IpAddr::V4(*ip), *prefix_len));

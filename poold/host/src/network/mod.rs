@@ -16,6 +16,7 @@
 
 mod arp;
 mod changes;
+mod forward;
 mod kernel;
 mod link;
 mod link_name;
@@ -23,9 +24,14 @@ mod nat;
 mod neighbours;
 mod overlap;
 mod plan;
+mod programs;
 mod report;
+mod ruleset;
+#[cfg(test)]
+mod sandbox;
 mod tap;
 
+pub use forward::forward_drops;
 pub use overlap::check_subnet_here;
 pub use plan::Problem;
 pub use tap::{TapError, name as tap_name};

@@ -1,0 +1,220 @@
+//! The host's nftables ruleset, as `nft --json` lists it (libnftables-json(5)), and the chains in it that drop a given packet.
+//!
+//! A packet must pass every base chain of its hook, so an accept in the pool's table can't undo a drop in another table. The evaluation
+//! knows interfaces, connection state and the guest's address. A rule with any other condition selects special traffic, such as one port,
+//! and is skipped.
+
+use super::programs;
+use serde_json::Value;
+use std::{collections::HashMap, fmt, io, net::Ipv4Addr};
+
+/// Nested jumps: the kernel's limit.
+const JUMPS_MAX: usize = 16;
+
+/// Rules that are evaluated for one packet and base chain. Chains that are entered many times could otherwise take exponential time.
+const RULES_MAX: usize = 100_000;
+
+/// The names of the pools' own tables begin with this.
+pub const TABLE_PREFIX: &str = "pool_";
+
+/// Identifies a chain.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ChainName {
+    /// `ip`, `inet`, `bridge` and so on.
+    pub family: String,
+    /// The table.
+    pub table: String,
+    /// The chain in it.
+    pub name: String,
+}
+
+impl fmt::Display for ChainName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.family, self.table, self.name)
+    }
+}
+
+/// An ordinary IPv4 packet at a forward hook.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Packet<'a> {
+    /// The bridge that it crosses, at the hook of the family `bridge`. None: it is at the hook of `ip` and `inet`.
+    pub bridge: Option<&'a str>,
+    /// The input interface.
+    pub input: &'a str,
+    /// The output interface.
+    pub output: &'a str,
+    /// Its state in connection tracking.
+    pub state: &'a str,
+    /// The source address, if it is known.
+    pub source: Option<Ipv4Addr>,
+    /// The destination address, if it is known.
+    pub destination: Option<Ipv4Addr>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Accept,
+    Drop,
+    Return,
+}
+
+/// All tables of this network namespace.
+#[derive(Debug, Default)]
+pub struct Ruleset {
+    /// The statements of each rule, by chain.
+    rules: HashMap<ChainName, Vec<Vec<Value>>>,
+    /// Active base chains of the forward hooks, with their policies.
+    forward: Vec<(ChainName, Verdict)>,
+}
+
+impl Ruleset {
+    /// Lists the ruleset, without the elements of named sets. Blocks.
+    ///
+    /// # Errors
+    /// `nft` is missing or fails.
+    pub fn list() -> io::Result<Self> {
+        Self::parse(&programs::run("nft", &["--json", "--terse", "list", "ruleset"], "")?)
+    }
+
+    fn parse(json: &str) -> io::Result<Self> {
+        let listing: Value = serde_json::from_str(json)?;
+        let (mut ruleset, mut dormant) = (Self::default(), Vec::new());
+        for object in listing["nftables"].as_array().into_iter().flatten() {
+            let name = |object: &Value, key: &str| {
+                let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
+                ChainName { family: text("family"), table: text("table"), name: text(key) }
+            };
+            if let Some(table) = object.get("table").filter(|table| is_dormant(&table["flags"])) {
+                dormant.push((&table["family"], &table["name"]));
+            } else if let Some(chain) = object.get("chain") {
+                ruleset.rules.entry(name(chain, "name")).or_default();
+                if chain["hook"] == "forward" && !dormant.contains(&(&chain["family"], &chain["table"])) {
+                    let policy = if chain["policy"] == "drop" { Verdict::Drop } else { Verdict::Accept };
+                    ruleset.forward.push((name(chain, "name"), policy));
+                }
+            } else if let Some(rule) = object.get("rule") {
+                let statements = rule["expr"].as_array().cloned().unwrap_or_default();
+                ruleset.rules.entry(name(rule, "chain")).or_default().push(statements);
+            }
+        }
+        Ok(ruleset)
+    }
+
+    /// The base chains of other programs that drop a packet.
+    pub fn dropping<'a>(&'a self, packet: Packet<'a>) -> impl Iterator<Item = &'a ChainName> {
+        let families: &[&str] = if packet.bridge.is_some() { &["bridge"] } else { &["ip", "inet"] };
+        self.forward.iter().filter_map(move |(chain, policy)| {
+            if !families.contains(&chain.family.as_str()) || chain.table.starts_with(TABLE_PREFIX) {
+                return None;
+            }
+            let verdict = Walk { ruleset: self, packet, rules_left: RULES_MAX }.chain(chain, 0);
+            let verdict = if verdict == Verdict::Return { *policy } else { verdict };
+            (verdict == Verdict::Drop).then_some(chain)
+        })
+    }
+}
+
+/// Whether the flags of a table switch it off. nft 1.0.6 prints arbitrary text for a single flag.
+fn is_dormant(flags: &Value) -> bool {
+    match flags {
+        Value::String(flag) => flag != "owner" && flag != "persist",
+        Value::Array(flags) => flags.iter().any(|flag| flag == "dormant"),
+        _ => false,
+    }
+}
+
+/// One packet on its way through a table.
+struct Walk<'a> {
+    ruleset: &'a Ruleset,
+    packet: Packet<'a>,
+    rules_left: usize,
+}
+
+impl Walk<'_> {
+    fn chain(&mut self, chain: &ChainName, depth: usize) -> Verdict {
+        let ruleset = self.ruleset;
+        for rule in ruleset.rules.get(chain).into_iter().flatten() {
+            if depth > JUMPS_MAX || self.rules_left == 0 {
+                return Verdict::Accept;
+            }
+            self.rules_left -= 1;
+            let Some((action, argument)) = self.packet.action(rule) else { continue };
+            let name = argument["target"].as_str().unwrap_or_default().to_owned();
+            let target = ChainName { name, ..chain.clone() };
+            match action {
+                "accept" | "queue" => return Verdict::Accept,
+                "drop" | "reject" => return Verdict::Drop,
+                "return" => return Verdict::Return,
+                "goto" => return self.chain(&target, depth + 1),
+                "jump" => match self.chain(&target, depth + 1) {
+                    Verdict::Return => {}
+                    verdict => return verdict,
+                },
+                _ => {}
+            }
+        }
+        Verdict::Return
+    }
+}
+
+/// A statement is an object with one key.
+fn statement(value: &Value) -> Option<(&str, &Value)> {
+    value.as_object()?.iter().next().map(|(kind, argument)| (kind.as_str(), argument))
+}
+
+impl Packet<'_> {
+    /// The statement that decides about this packet, if the rule matches it.
+    fn action<'r>(&self, rule: &'r [Value]) -> Option<(&'r str, &'r Value)> {
+        for (kind, argument) in rule.iter().filter_map(statement) {
+            match kind {
+                "counter" | "log" | "mangle" => {}
+                "match" => {
+                    if self.matches(&argument["left"], &argument["right"])? == (argument["op"] == "!=") {
+                        return None;
+                    }
+                }
+                "vmap" => {
+                    let mut entries = argument["data"]["set"].as_array()?.iter();
+                    let entry = entries.find(|entry| self.matches(&argument["key"], &entry[0]) == Some(true));
+                    return statement(&entry?[1]);
+                }
+                // Extensions of iptables are listed by name only.
+                "xt" if argument["name"] == "comment" => {}
+                "xt" if argument["name"] == "REJECT" => return Some(("reject", argument)),
+                _ => return Some((kind, argument)),
+            }
+        }
+        None
+    }
+
+    /// Whether a property of the packet has one of some values; none if the property is unknown.
+    fn matches(&self, property: &Value, values: &Value) -> Option<bool> {
+        if let Some(values) = values.as_array().or_else(|| values["set"].as_array()) {
+            return values.iter().try_fold(false, |any, value| Some(any | self.matches(property, value)?));
+        }
+        let (kind, selector) = statement(property)?;
+        let text = match (kind, selector["key"].as_str().or_else(|| selector["field"].as_str())?) {
+            ("meta", "iifname" | "iif") => self.input,
+            ("meta", "oifname" | "oif") => self.output,
+            ("meta", "ibrname" | "obrname") => self.bridge?,
+            ("meta", "nfproto") => "ipv4",
+            ("meta", "protocol") => "ip",
+            ("ct", "state") => self.state,
+            ("payload", "type") if selector["protocol"] == "ether" => "ip",
+            ("payload", "saddr") if selector["protocol"] == "ip" => return contains(values, self.source?),
+            ("payload", "daddr") if selector["protocol"] == "ip" => {
+                return contains(values, self.destination?);
+            }
+            _ => return None,
+        };
+        let pattern = values.as_str().filter(|pattern| !pattern.starts_with('@'))?;
+        Some(pattern.strip_suffix('*').map_or(pattern == text, |prefix| text.starts_with(prefix)))
+    }
+}
+
+/// Whether a prefix has an address. A single address selects one guest, which is special traffic.
+fn contains(value: &Value, address: Ipv4Addr) -> Option<bool> {
+    let network: Ipv4Addr = value["prefix"]["addr"].as_str()?.parse().ok()?;
+    let shared_bits = (network.to_bits() ^ address.to_bits()).leading_zeros();
+    Some(u64::from(shared_bits) >= value["prefix"]["len"].as_u64()?)
+}
