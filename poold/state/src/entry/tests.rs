@@ -1,12 +1,13 @@
-//! What hosts of level 4 write is read, and is written for them as they would: `form/promised/level-4.written` has an entry with each of
-//! their commands, its hash, and each of their refusals. That file never changes.
+//! Entries and rejections keep the bytes that released versions gave them. `form/promised/level-N.written` has an entry for each command
+//! of that level with its hash, and each rejection. These files never change.
 
 use super::{Command, Entry, EntryForm, NAMED};
 use crate::{
     Rejection,
     command::{
-        ClusterCommand, Govern, GroupCommand, HostCommand, ImageCommand, MigrationCommand, NetworkCommand,
-        PoolCommand, UserCommand, VmCommand, VolumeCommand,
+        AlertCommand, ClusterCommand, DiskCommand, Govern, GroupCommand, HostCommand, ImageCommand,
+        MigrationCommand, NetworkCommand, PoolCommand, TemplateCommand, UnclaimedCommand, UserCommand,
+        VmCommand, VolumeCommand,
     },
     features::{self, OLDEST},
     fixture::Pool,
@@ -18,11 +19,15 @@ use serde_reflection::{Samples, Tracer, TracerConfig};
 use std::collections::BTreeSet;
 use types::{CpuProfile, VmId};
 
-const WRITTEN: &str = include_str!("../form/promised/level-4.written");
+const LEVEL_4: &str = include_str!("../form/promised/level-4.written");
+const LEVEL_5: &str = include_str!("../form/promised/level-5.written");
 
 /// Lines of a kind: name, bytes, and what is told of them.
-fn written(kind: &'static str) -> impl Iterator<Item = (&'static str, Vec<u8>, &'static str)> {
-    WRITTEN.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(move |line| line[0] == kind).map(
+fn written(
+    file: &'static str,
+    kind: &'static str,
+) -> impl Iterator<Item = (&'static str, Vec<u8>, &'static str)> {
+    file.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(move |line| line[0] == kind).map(
         |line| {
             let digits = |at: usize| u8::from_str_radix(&line[2][at..at + 2], 16).unwrap();
             (line[1], (0..line[2].len()).step_by(2).map(digits).collect(), line[3])
@@ -36,8 +41,8 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn entries_of_level_4_are_read_and_written_as_hosts_of_that_level_do() {
-    assert_eq!(written("entry").count(), 107, "as many commands as there were");
-    for (name, bytes, hash) in written("entry") {
+    assert_eq!(written(LEVEL_4, "entry").count(), 107, "as many commands as there were");
+    for (name, bytes, hash) in written(LEVEL_4, "entry") {
         let entry = Entry::decode(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(entry.form, EntryForm::Positions);
         assert_eq!(hex(&entry.encode().unwrap()), hex(&bytes), "{name}");
@@ -51,8 +56,18 @@ fn entries_of_level_4_are_read_and_written_as_hosts_of_that_level_do() {
 }
 
 #[test]
-fn refusals_are_sent_as_hosts_of_level_4_read_them() {
-    for (name, bytes, reason) in written("refusal") {
+fn entries_of_level_5_are_read_and_written_as_hosts_of_that_level_do() {
+    assert!(written(LEVEL_5, "entry").count() > written(LEVEL_4, "entry").count());
+    for (name, bytes, hash) in written(LEVEL_5, "entry") {
+        let entry = Entry::decode(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert_eq!(hex(&entry.encode().unwrap()), hex(&bytes), "{name}");
+        assert_eq!(hex(&entry.command_hash()), hash, "{name}: it is part of the state");
+    }
+}
+
+#[test]
+fn refusals_are_sent_as_released_hosts_read_them() {
+    for (name, bytes, reason) in written(LEVEL_4, "refusal").chain(written(LEVEL_5, "refusal")) {
         let refusal: Rejection =
             postcard::from_bytes(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(postcard::to_stdvec(&refusal).unwrap(), bytes, "{name}");
@@ -137,10 +152,9 @@ fn name(command: &Command) -> String {
     text.split(|letter: char| !letter.is_alphanumeric()).nth(1).unwrap_or_default().to_owned()
 }
 
-#[test]
-fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
-    let known: BTreeSet<&str> = written("entry").map(|(name, ..)| name).collect();
-    let commands = samples::<PoolCommand>()
+/// One sample of each command.
+fn all_commands() -> impl Iterator<Item = Command> {
+    samples::<PoolCommand>()
         .chain(samples::<HostCommand>())
         .chain(samples::<ImageCommand>())
         .chain(samples::<VolumeCommand>())
@@ -150,9 +164,27 @@ fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
         .chain(samples::<NetworkCommand>())
         .chain(samples::<UserCommand>())
         .chain(samples::<Govern>())
-        .chain(samples::<ClusterCommand>());
+        .chain(samples::<ClusterCommand>())
+        .chain(samples::<DiskCommand>())
+        .chain(samples::<UnclaimedCommand>())
+        .chain(samples::<TemplateCommand>())
+        .chain(samples::<AlertCommand>())
+}
+
+#[test]
+fn a_command_that_level_5_lacks_needs_a_later_level() {
+    let known: BTreeSet<&str> = written(LEVEL_5, "entry").map(|(name, ..)| name).collect();
+    for command in all_commands() {
+        let (name, level) = (name(&command), features::of(&command).level());
+        assert_eq!(level <= 5, known.contains(name.as_str()), "{name}: name its feature in `features::of`");
+    }
+}
+
+#[test]
+fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
+    let known: BTreeSet<&str> = written(LEVEL_4, "entry").map(|(name, ..)| name).collect();
     let mut seen = BTreeSet::new();
-    for command in commands {
+    for command in all_commands() {
         let name = name(&command);
         let is_old = known.contains(name.as_str());
         let entry = Entry { form: EntryForm::Positions, ..Pool::new(1).entry(command.clone()) };

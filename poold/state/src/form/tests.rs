@@ -18,7 +18,7 @@ use types::HostId;
 const WRITER: &str = "0.1.0";
 
 /// The newest level of a tagged release. Those above it may still change.
-const RELEASED: u32 = 4;
+const RELEASED: u32 = 5;
 
 /// The file of a promise; one that is missing is written where whoever adds a level takes it from.
 fn kept(name: &str, now: &[u8]) -> Vec<u8> {
@@ -159,10 +159,12 @@ fn no_name_that_was_promised_has_changed() {
     let now = Promise { state, entry };
     let text = serde_json::to_string_pretty(&now).unwrap();
     // Copies were named by host before a host had several disks. Both are numbers, and the first disk has that of its host.
-    let now: Promise = serde_json::from_str(&text.replace("\"StoreId\"", "\"HostId\"")).unwrap();
+    let parse =
+        |text: &str| serde_json::from_str::<Promise>(&text.replace("\"StoreId\"", "\"HostId\"")).unwrap();
+    let now = parse(&text);
     for level in OLDEST..=RELEASED {
         let promised = kept(&format!("level-{level}.json"), text.as_bytes());
-        let promised: Promise = serde_json::from_slice(&promised).unwrap();
+        let promised = parse(str::from_utf8(&promised).unwrap());
         for (name, format) in &promised.state {
             let kept = now.state.get(name).is_some_and(|now| keeps_names(format, now));
             assert!(kept, "{name} in states was promised otherwise: add a field with a default, change none");
