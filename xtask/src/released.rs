@@ -1,8 +1,8 @@
-//! What a released version left behind, and its programs beside today's: `tests/released/`.
+//! Compatibility with released versions: `tests/released/`.
 //!
-//! - `check`: a pool that its hosts left when they were killed opens whole.
-//! - `mixed`: its hosts and today's work in one pool, as during an upgrade.
-//! - `interface`: what was written against its commands, values, metrics and settings still works.
+//! - `check`: a pool that a release left when its hosts were killed opens whole.
+//! - `mixed`: hosts of a release and today's work in one pool, as during an upgrade.
+//! - `interface`: programs written against a release's commands, values, metrics and settings still work.
 
 use crate::build;
 use ::tests::binaries::workspace_dir;
@@ -10,15 +10,27 @@ use anyhow::Result;
 use std::path::Path;
 use std::process::Command;
 
+/// Commits of versions 0.1 and 0.2.
+const OLDER: &str = "c9ed305";
+const NEWEST: &str = "d682a4e8";
+
 /// The scripts that start VMs.
 const NEED_KVM: [&str; 2] = ["mixed", "interface"];
 
-/// Runs the scripts with the programs in a folder; those that need a KVM only where there is one.
+/// Opens the pools of all releases with the programs in a folder. With KVM, also runs them beside the newest release.
 pub fn run(programs: &Path, has_kvm: bool) -> Result<()> {
-    let scripts = ["check"].into_iter().chain(NEED_KVM.into_iter().filter(|_| has_kvm));
-    for script in scripts {
-        let path = workspace_dir().join("tests/released").join(script);
-        build::run(Command::new(path).arg(programs))?;
+    for release in [OLDER, NEWEST] {
+        script("check", release, programs)?;
     }
-    Ok(())
+    NEED_KVM.iter().filter(|_| has_kvm).try_for_each(|name| script(name, NEWEST, programs))
+}
+
+/// Runs the programs in a folder beside the older release.
+pub fn run_older(programs: &Path) -> Result<()> {
+    NEED_KVM.iter().try_for_each(|name| script(name, OLDER, programs))
+}
+
+fn script(name: &str, release: &str, programs: &Path) -> Result<()> {
+    let path = workspace_dir().join("tests/released").join(name);
+    build::run(Command::new(path).arg(programs).env("RELEASE", release))
 }

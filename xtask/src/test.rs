@@ -113,6 +113,7 @@ fn check_at_length(steps: &mut Steps) -> Result<()> {
     machine::prepare_long_tests()?;
     let but_sim = ["--exclude", "sim", "--lib", "--test", "*", "--", "--ignored"];
     steps.step("long tests", || build::run_tests(&but_sim))?;
+    steps.step("older release", || released::run_older(&folder))?;
     steps.step("packages at length", || package::at_length(&folder))?;
     steps.step("web console at length", web::visit_at_length)?;
     // Optimised, since it searches against the clock.
