@@ -17,7 +17,7 @@ use pool_state::features::Feature;
 use pool_state::state::{Alert, AlertKind};
 use pool_state::{Command, PoolState};
 use poold_core::auth::require_user;
-use poold_core::clock::{milliseconds, pool_ms};
+use poold_core::clock::{milliseconds, pool_ms, unix_ms};
 use poold_core::context::NodeContext;
 use poold_core::looks;
 use poold_host::lease::LeaderHandle;
@@ -190,6 +190,17 @@ impl Seen {
     }
 }
 
+/// The leader's time of day was stepped, and no other host confirms it: the pool's clock takes ten times the step to follow.
+fn stepped_clock(state: &PoolState, host: proto::HostId, difference_ms: u64) -> Option<Condition> {
+    (difference_ms > pool_state::alerts::CLOCK_MS_MAX).then(|| {
+        let message = format!(
+            "its clock differs by {} s from the pool's time; if its clock is right, restart poold there",
+            difference_ms / 1000
+        );
+        Condition::new(AlertKind::ClockOff, host, format!("host {}", state.host_name(host)), message)
+    })
+}
+
 async fn find(context: &NodeContext, leader: &LeaderHandle, program: Option<&Program>) {
     let mut seen = Seen::default();
     while pause(context, looks::next(LOOK_INTERVAL)).await {
@@ -205,6 +216,10 @@ async fn find(context: &NodeContext, leader: &LeaderHandle, program: Option<&Pro
         let view = AlertView { now_ms, voters: consensus.voters(), clocks_ms };
         let mut found = conditions(&state, &view);
         found.extend(certificates::conditions(&state));
+        let own_clock = stepped_clock(&state, context.host, now_ms.abs_diff(unix_ms()));
+        // Where other hosts disagree with this one, that is the finding.
+        let own_clock = own_clock.filter(|own| found.iter().all(|other| other.key() != own.key()));
+        found.extend(own_clock);
         found.extend(program.and_then(Program::problem).map(|problem| {
             let object = format!("host {}", state.host_name(context.host));
             Condition::new(AlertKind::ProgramFailed, context.host, object, problem)

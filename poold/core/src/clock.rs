@@ -1,15 +1,14 @@
-//! The time of day as the pool counts it: it never jumps.
+//! The pool's clock: the time of day that the hosts agree on.
 //!
-//! Entries are stamped with it, and deadlines, back-offs and ends of tokens are counted from those stamps. The machine's own time
-//! of day jumps: somebody sets it, or a daemon corrects it after a boot. Then every deadline would be over at once, or never.
+//! Log entries are stamped with it, and deadlines, back-offs and the expiry of tokens are compared with it. One machine's time of day
+//! can be wrong or be stepped, which must neither end all deadlines at once nor keep expired tokens valid.
 //!
-//! ```text
-//!  machine   ──────╮                 pool   ──────────────╮ follows, a tenth faster or slower
-//!                  ╰── jumps ───            (start: equal) ╰────────
-//! ```
-//! Invariants: between two readings at least nine tenths and at most eleven tenths of the time passes that has passed; so a deadline is
-//! off by a tenth at most. The leader stamps all entries, and compares with the same clock.
-//! Absent on purpose: agreement of hosts. A new leader whose clock was wrong when its daemon started counts from there.
+//! | source | effect |
+//! |---|---|
+//! | the machine's time of day | followed by slewing, at most a tenth faster or slower than real time |
+//! | an agreed time ([`agree`]) | replaces the machine's time if they differ by more than [`TOLERANCE`]; the clock steps to it |
+//!
+//! The lease tasks supply the agreed time. Leases themselves use [`boottime`] only.
 
 use crate::faults;
 use std::sync::{Mutex, PoisonError};
@@ -17,6 +16,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The part of the time that passes by which the pool's time may differ from it, to get to the machine's.
 const SLEW: u32 = 10;
+
+/// Clocks that differ by no more than this agree.
+pub const TOLERANCE: Duration = Duration::from_secs(5);
+
+/// A change of the agreed time counts once it has been reported for this long: a delayed message looks like a clock that is behind.
+const CONFIRMATION: Duration = Duration::from_millis(1_500);
+
+/// An agreed time that is not reported again is used for this long, which outlasts an election.
+const AGREEMENT_LIFE: Duration = Duration::from_secs(60);
 
 static CLOCK: Mutex<Option<PoolClock>> = Mutex::new(None);
 
@@ -40,10 +48,28 @@ pub fn unix_ms() -> u64 {
 
 /// Unix time in milliseconds as the pool counts it.
 pub fn pool_ms() -> u64 {
-    let wall = wall();
+    milliseconds(with_clock(|clock, running, wall| clock.read(running, wall)))
+}
+
+/// Reports the Unix time in milliseconds that the hosts agree on at this moment.
+pub fn agree(agreed_ms: u64) {
+    let step = with_clock(|clock, running, wall| {
+        let before = clock.read(running, wall);
+        clock.agree(running, Duration::from_millis(agreed_ms));
+        clock.time.as_secs_f64() - before.as_secs_f64()
+    });
+    if step != 0.0 {
+        tracing::warn!(
+            seconds = step.round(),
+            "the pool's clock was stepped to the time that the hosts agree on"
+        );
+    }
+}
+
+fn with_clock<T>(work: impl FnOnce(&mut PoolClock, Duration, Duration) -> T) -> T {
     let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let now = clock.get_or_insert(PoolClock { read_at: boottime(), time: wall }).read(boottime(), wall);
-    milliseconds(now)
+    let (running, wall) = (boottime(), wall());
+    work(clock.get_or_insert(PoolClock::new(running, wall)), running, wall)
 }
 
 fn wall() -> Duration {
@@ -55,23 +81,68 @@ pub fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A clock that follows another one without its jumps.
+/// A time of day, and when it was valid on the clock that only runs.
+#[derive(Debug, Clone, Copy)]
+struct Reading {
+    running: Duration,
+    time: Duration,
+}
+
+impl Reading {
+    /// The time of day at a later moment.
+    fn at(self, running: Duration) -> Duration {
+        self.time + running.saturating_sub(self.running)
+    }
+
+    fn agrees_with(self, other: Self) -> bool {
+        self.at(other.running).abs_diff(other.time) <= TOLERANCE
+    }
+}
+
+/// A clock that slews towards the machine's time, and steps only to an agreed time.
 #[derive(Debug)]
 struct PoolClock {
     /// When it was read last, on a clock that only runs.
     read_at: Duration,
     /// What it showed then.
     time: Duration,
+    /// The last agreed time.
+    agreed: Option<Reading>,
+    /// The first report of another agreed time, which is not confirmed yet.
+    candidate: Option<Reading>,
 }
 
 impl PoolClock {
+    fn new(running: Duration, time: Duration) -> Self {
+        Self { read_at: running, time, agreed: None, candidate: None }
+    }
+
     fn read(&mut self, running: Duration, wall: Duration) -> Duration {
+        let agreed = self.agreed.filter(|agreed| running.saturating_sub(agreed.running) < AGREEMENT_LIFE);
+        let overruling = agreed.filter(|agreed| !agreed.agrees_with(Reading { running, time: wall }));
+        let target = overruling.map_or(wall, |agreed| agreed.at(running));
         let passed = running.saturating_sub(self.read_at);
         let expected = self.time + passed;
         let slew = passed / SLEW;
-        self.time = wall.clamp(expected.saturating_sub(slew), expected + slew);
+        self.time = target.clamp(expected.saturating_sub(slew), expected + slew);
         self.read_at = running.max(self.read_at);
         self.time
+    }
+
+    /// Takes an agreed time. The clock has just been read at `running`.
+    fn agree(&mut self, running: Duration, time: Duration) {
+        let reported = Reading { running, time };
+        if self.agreed.is_some_and(|agreed| !agreed.agrees_with(reported)) {
+            let first = self.candidate.filter(|first| first.agrees_with(reported)).unwrap_or(reported);
+            self.candidate = Some(first);
+            if running.saturating_sub(first.running) < CONFIRMATION {
+                return;
+            }
+        }
+        (self.agreed, self.candidate) = (Some(reported), None);
+        if self.time.abs_diff(time) > TOLERANCE {
+            self.time = time;
+        }
     }
 }
 
@@ -85,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_right_is_followed() {
-        let mut clock = PoolClock { read_at: s(5), time: s(1_000) };
+        let mut clock = PoolClock::new(s(5), s(1_000));
         for second in 1..100 {
             assert_eq!(clock.read(s(5 + second), s(1_000 + second)), s(1_000 + second));
         }
@@ -94,12 +165,41 @@ mod tests {
     #[test]
     fn a_jump_is_followed_by_a_tenth_in_either_direction() {
         let day = 24 * 3600;
-        let mut clock = PoolClock { read_at: s(0), time: s(10 * day) };
+        let mut clock = PoolClock::new(s(0), s(10 * day));
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
         // Read twice at one instant: no time has passed.
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
         assert_eq!(clock.read(s(200), s(7 * day)), s(10 * day + 200));
         // Small differences are gone soon, and then it is right.
         assert_eq!(clock.read(s(300), s(10 * day + 305)), s(10 * day + 305));
+    }
+
+    /// Reads the clock and reports an agreed time; returns what the clock shows then.
+    fn told(clock: &mut PoolClock, running: u64, wall: u64, agreed: u64) -> Duration {
+        clock.read(s(running), s(wall));
+        clock.agree(s(running), s(agreed));
+        clock.read(s(running), s(wall))
+    }
+
+    #[test]
+    fn a_wrong_start_steps_to_the_agreed_time_and_stays_there() {
+        for wrong in [2_800, 17_200] {
+            let mut clock = PoolClock::new(s(0), s(wrong));
+            for second in 1..100 {
+                assert_eq!(told(&mut clock, second, wrong + second, 10_000 + second), s(10_000 + second));
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_agreed_time_needs_confirmation() {
+        let mut clock = PoolClock::new(s(0), s(1_000));
+        assert_eq!(told(&mut clock, 1, 1_001, 1_001), s(1_001));
+        // Messages that waited while the daemon was stopped.
+        assert_eq!(told(&mut clock, 30, 1_030, 1_002), s(1_030));
+        assert_eq!(told(&mut clock, 31, 1_031, 1_031), s(1_031));
+        // All hosts are corrected.
+        assert_eq!(told(&mut clock, 32, 8_032, 8_032), s(1_032));
+        assert_eq!(told(&mut clock, 34, 8_034, 8_034), s(8_034));
     }
 }

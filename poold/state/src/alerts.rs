@@ -213,7 +213,7 @@ const FULL_PERCENT: u64 = 90;
 const SNAPSHOTS_LEFT_MAX: usize = 16;
 
 /// A clock may differ by this much from the others. Half of what keeps a host from joining is far too much for certificates and logs.
-const CLOCK_MS_MAX: u64 = 10_000;
+pub const CLOCK_MS_MAX: u64 = 10_000;
 
 /// How long a move whose memory differed is told of.
 const MEMORY_MS: u64 = 24 * 3_600_000;

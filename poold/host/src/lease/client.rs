@@ -3,7 +3,7 @@
 use super::LeaderHandle;
 use crate::supervisor::{ProcessKey, ProcessStatus, ProcessView, Supervisor};
 use pool_state::lease::{HostLease, HostLeaseCommand, HostLeaseEvent};
-use poold_core::clock::{boottime_ns, unix_ms};
+use poold_core::clock::{self, boottime, boottime_ns, unix_ms};
 use poold_core::context::NodeContext;
 use poold_core::looks::Looks;
 use proto::{
@@ -139,11 +139,19 @@ async fn renew(context: &NodeContext, leader: &LeaderHandle, request: RenewLease
     if leading == context.host {
         context.consensus.await_heartbeat().await;
         let ttl_ms = leader.renew(context.host).await;
+        leader.clocks.lead(context.consensus.local().members().filter(|host| host.is_up()).count());
         return Some(Granted { ttl_ms, applied: 0 });
     }
+    let sent = boottime();
     match context.clients.lease(leading).ok()?.renew(request).await {
         Ok(response) => {
-            let RenewLeaseResponse { ttl_ms, applied_index: applied, .. } = response.into_inner();
+            let RenewLeaseResponse { ttl_ms, applied_index: applied, pool_ms, .. } = response.into_inner();
+            if pool_ms == 0 {
+                // The leader runs an older version.
+                leader.clocks.trust_own();
+            } else if ttl_ms > 0 && boottime().saturating_sub(sent) < clock::TOLERANCE / 2 {
+                clock::agree(pool_ms);
+            }
             Some(Granted { ttl_ms, applied })
         }
         Err(status) => {

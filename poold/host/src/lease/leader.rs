@@ -2,20 +2,21 @@
 //!
 //! One task owns the `LeaseTable`; a second one proposes, so that a slow commit never delays an answer to a renewal.
 
+use super::clocks::Clocks;
 use pool_state::{
     Command, PoolState,
     features::Feature,
     lease::{LeaseCommand, LeaseEvent, LeaseTable},
     planner::{self, LeaderView},
 };
-use poold_core::clock::{boottime, milliseconds, unix_ms};
+use poold_core::clock::{boottime, milliseconds};
 use poold_core::consensus::Consensus;
 use poold_core::context::NodeContext;
 use poold_core::looks;
 use proto::HostId;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -63,8 +64,7 @@ struct Heard {
 pub struct LeaderHandle {
     renewals: mpsc::Sender<Renewal>,
     heard: Arc<watch::Sender<Heard>>,
-    /// How far the clocks of other hosts are ahead of this one's, in milliseconds, when they last asked for a lease here.
-    clocks_ms: Arc<Mutex<BTreeMap<HostId, i64>>>,
+    pub(super) clocks: Clocks,
 }
 
 /// The other end of a [`LeaderHandle`].
@@ -79,7 +79,7 @@ impl LeaderHandle {
         let (sender, receiver) = mpsc::channel(RENEWALS_AHEAD);
         let heard = Arc::new(watch::Sender::new(Heard::default()));
         (
-            Self { renewals: sender, heard: heard.clone(), clocks_ms: Arc::default() },
+            Self { renewals: sender, heard: heard.clone(), clocks: Clocks::new() },
             LeaderQueue { renewals: receiver, heard },
         )
     }
@@ -95,18 +95,9 @@ impl LeaderHandle {
         answered.await.unwrap_or(0)
     }
 
-    /// Notes the time of day that a host has sent; hosts of older versions send none.
-    pub fn note_clock(&self, host: HostId, clock_ms: u64) {
-        let ahead_ms = i128::from(clock_ms) - i128::from(unix_ms());
-        if clock_ms != 0 {
-            let ahead_ms = i64::try_from(ahead_ms).unwrap_or(i64::MAX);
-            self.clocks_ms.lock().unwrap_or_else(PoisonError::into_inner).insert(host, ahead_ms);
-        }
-    }
-
     /// How far the clocks of other hosts are ahead of this one's, in milliseconds.
     pub fn clocks_ms(&self) -> BTreeMap<HostId, i64> {
-        self.clocks_ms.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.clocks.offsets_ms()
     }
 
     /// Milliseconds since each host was last heard of; empty when this host does not lead.

@@ -7,6 +7,7 @@
 //!  passer ──ExtendLease──▶ each VM process
 //! ```
 //! - [`client`]: renews this host's lease and passes its deadline on to the VM processes.
+//! - [`clocks`]: agreement on the time of day, which renewals carry.
 //! - [`leader`]: the duties of the leading host.
 //! - [`service`]: gRPC `LeaseService`.
 //!
@@ -15,6 +16,7 @@
 //! All decisions are in `pool_state::lease`; here are only clocks, connections and processes.
 
 mod client;
+mod clocks;
 mod leader;
 mod service;
 

@@ -2,6 +2,7 @@
 
 use super::LeaderHandle;
 use poold_core::auth::require_host;
+use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
 use proto::{
     HostId,
@@ -34,11 +35,11 @@ impl LeaseService for LeaseApi {
         if caller != host {
             return Err(Status::permission_denied(format!("{caller} asked for the lease of {host}")));
         }
-        self.leader.note_clock(host, request.get_ref().clock_ms);
+        self.leader.clocks.note(host, request.get_ref().clock_ms);
         self.context.consensus.await_heartbeat().await;
         let ttl_ms = self.leader.renew(host).await;
         let leader_id = self.context.consensus.leader().map_or(0, |leader| leader.0);
         let applied_index = self.context.consensus.complete_revision();
-        Ok(Response::new(RenewLeaseResponse { ttl_ms, leader_id, applied_index }))
+        Ok(Response::new(RenewLeaseResponse { ttl_ms, leader_id, applied_index, pool_ms: pool_ms() }))
     }
 }

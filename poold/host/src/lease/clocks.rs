@@ -1,0 +1,104 @@
+//! Agreement on the time of day. Hosts send their time with each lease renewal; the leader finds the time that most of them share, and
+//! returns the pool's time with its answers.
+
+use nix::libc;
+use poold_core::clock::{self, TOLERANCE, boottime, milliseconds, unix_ms};
+use proto::HostId;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// A host's time counts for this long after its last renewal.
+const SAMPLE_LIFE: Duration = Duration::from_secs(10);
+
+/// NTP usually steps a wrong hardware clock within this time after the boot.
+const STARTUP: Duration = Duration::from_secs(300);
+
+/// The time of day of a host, and when it arrived on CLOCK_BOOTTIME.
+#[derive(Clone, Copy)]
+struct Sample {
+    received: Duration,
+    unix_ms: u64,
+}
+
+/// The clocks of the hosts that renew their leases here; clones share them.
+#[derive(Clone)]
+pub struct Clocks {
+    /// When this daemon started, on CLOCK_BOOTTIME.
+    started: Duration,
+    samples: Arc<Mutex<BTreeMap<HostId, Sample>>>,
+}
+
+impl Clocks {
+    pub(super) fn new() -> Self {
+        Self { started: boottime(), samples: Arc::default() }
+    }
+
+    /// Records the time of day that a host has sent; hosts of older versions send none.
+    pub(super) fn note(&self, host: HostId, unix_ms: u64) {
+        if unix_ms != 0 {
+            let sample = Sample { received: boottime(), unix_ms };
+            self.samples.lock().unwrap_or_else(PoisonError::into_inner).insert(host, sample);
+        }
+    }
+
+    /// How far the clocks of other hosts are ahead of this machine's, in milliseconds.
+    pub(super) fn offsets_ms(&self) -> BTreeMap<HostId, i64> {
+        let (running, own_ms) = (boottime(), unix_ms());
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let offset = |(host, sample): (&HostId, &Sample)| {
+            let age = running.saturating_sub(sample.received);
+            let ahead_ms = i128::from(sample.unix_ms) + i128::from(milliseconds(age)) - i128::from(own_ms);
+            (age < SAMPLE_LIFE).then(|| (*host, i64::try_from(ahead_ms).unwrap_or(i64::MAX)))
+        };
+        samples.iter().filter_map(offset).collect()
+    }
+
+    /// At the leader of a pool with this many hosts up: gives the pool's clock the time of their majority.
+    pub(super) fn lead(&self, hosts: usize) {
+        if hosts <= 1 {
+            return self.trust_own();
+        }
+        let offsets = self.offsets_ms().into_values().chain([0]).collect();
+        if let Some(offset_ms) = majority_offset(offsets, hosts) {
+            clock::agree(unix_ms().saturating_add_signed(offset_ms));
+        }
+    }
+
+    /// Without another host to compare with: follows a step of the machine's clock if NTP made it, or if it comes soon after the start.
+    pub(super) fn trust_own(&self) {
+        if boottime().saturating_sub(self.started) < STARTUP || is_synchronised() {
+            clock::agree(unix_ms());
+        }
+    }
+}
+
+/// The median offset, if more than half of all hosts agree with it.
+fn majority_offset(mut offsets_ms: Vec<i64>, hosts: usize) -> Option<i64> {
+    offsets_ms.sort_unstable();
+    let median = *offsets_ms.get(offsets_ms.len() / 2)?;
+    let agreeing = offsets_ms.iter().filter(|ms| ms.abs_diff(median) <= milliseconds(TOLERANCE)).count();
+    (agreeing * 2 > hosts.max(offsets_ms.len())).then_some(median)
+}
+
+/// Whether the kernel's clock is disciplined by NTP. Setting the time by hand clears that state.
+fn is_synchronised() -> bool {
+    // SAFETY: all fields of `timex` are integers, and `adjtimex` only fills the structure in while `modes` is 0.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    state >= 0 && state != libc::TIME_ERROR
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_decides_the_time() {
+        let hour = 3_600_000;
+        assert_eq!(majority_offset(vec![0, hour, hour + 20], 3), Some(hour), "the leader is wrong");
+        assert_eq!(majority_offset(vec![0, -hour, 20], 3), Some(0), "a follower is wrong");
+        assert_eq!(majority_offset(vec![0, hour], 2), None);
+        assert_eq!(majority_offset(vec![0, hour, -hour], 3), None);
+        assert_eq!(majority_offset(vec![0], 3), None, "a new leader has heard from no host yet");
+    }
+}
