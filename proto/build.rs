@@ -16,6 +16,7 @@ const SHOWN: &[&str] = &[
     "Event",
     "Figures",
     "FiguresPoint",
+    "Grant",
     "Group",
     "HaPlanResponse",
     "Host",

@@ -68,6 +68,13 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// The host that answered has ignored an option that its version does not know.
+    #[must_use]
+    pub fn host_too_old(option: &str) -> Self {
+        Self::new(Exit::Blocked, "HOST_TOO_OLD", option, "the host that answered does not know this option")
+            .with_remedy("upgrade poold on all hosts; `poolctl upgrade status` shows which ones are behind")
+    }
+
     /// A failure with a reason of our own.
     #[must_use]
     pub fn new(exit: Exit, reason: &str, object: impl Into<String>, cause: impl Into<String>) -> Self {

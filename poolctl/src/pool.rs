@@ -42,6 +42,7 @@ pub enum PoolCommand {
     ///   scrub-interval=DURATION  Time between scrubs of a volume, such as 7d, or never
     ///   scrub-rate=SIZE          Bytes per second to read from each replica, such as 32MiB
     ///   unclaimed-keep=DURATION  Time after which data that no volume claims is deleted, such as 28d, or never
+    ///   nbd-listen=FOLDER,PORTS  Where operators may serve NBD, such as /run/nbd,10809-10899, or any, or none
     #[command(verbatim_doc_comment)]
     Set {
         /// Setting to change, as KEY=VALUE; may be repeated
@@ -112,13 +113,18 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
             Setting::ScrubInterval(interval) => {
                 request.scrub_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
             }
+            Setting::NbdListen(policy) => request.nbd_listen = policy,
             Setting::ScrubRate(rate) => request.scrub_bytes_per_s = rate.0,
             Setting::UnclaimedKeep(time) => {
                 request.unclaimed_keep_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             }
         }
     }
+    let sets_nbd = !request.nbd_listen.is_empty();
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
+    if sets_nbd && pool.nbd_listen.is_empty() {
+        return Err(Failure::host_too_old("setting nbd-listen"));
+    }
     let sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",
         pool.name, pool.replicas_default, pool.cpu_overcommit, pool.cpu_profile

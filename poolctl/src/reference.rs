@@ -53,7 +53,8 @@ pub enum ValueError {
     /// No setting of the pool.
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
-         scrub-interval=DURATION (or never), scrub-rate=BYTES or unclaimed-keep=DURATION (or never)"
+         scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never) or \
+         nbd-listen=FOLDER,PORTS (or any)"
     )]
     Setting {
         /// What was given.
@@ -309,6 +310,8 @@ pub enum Setting {
     ScrubRate(ByteCount),
     /// `unclaimed-keep=DURATION`, `unclaimed-keep=never`
     UnclaimedKeep(Duration),
+    /// `nbd-listen=FOLDER,FIRST-LAST`, which the pool checks
+    NbdListen(String),
 }
 
 impl Setting {
@@ -323,6 +326,7 @@ impl Setting {
             Self::ScrubInterval(_) => "scrub-interval",
             Self::ScrubRate(_) => "scrub-rate",
             Self::UnclaimedKeep(_) => "unclaimed-keep",
+            Self::NbdListen(_) => "nbd-listen",
         }
     }
 }
@@ -351,6 +355,7 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
         "scrub-interval" => duration_s(value).map(Setting::ScrubInterval),
         "unclaimed-keep" if value == "never" => Ok(Setting::UnclaimedKeep(Duration::ZERO)),
         "unclaimed-keep" => duration_s(value).map(Setting::UnclaimedKeep),
+        "nbd-listen" => Ok(Setting::NbdListen(value.to_owned())),
         "scrub-rate" => some_rate(value)
             .map(Setting::ScrubRate)
             .map_err(|_| wrong("write bytes per second, such as 64MiB")),

@@ -42,6 +42,7 @@ fn pool() {
         unclaimed_keep_ms: 5,
         warnings: vec!["renew".into()],
         ca_ends_ms: 6,
+        nbd_listen: "any".into(),
     };
     let upgrade = UpgradeView::new(&pool, Vec::new());
     assert_eq!(
@@ -54,7 +55,7 @@ fn pool() {
             "ha_braked": false, "ca_fingerprint": "ab", "ha_disarmed": false, "feature_level": 1,
             "replicas_default": 3, "cpu_overcommit": 4, "ca_rotating": true, "ca_pending": ["h2"],
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
-            "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6})
+            "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any"})
     );
 }
 
@@ -516,7 +517,7 @@ fn groups_users_audit_and_plans() {
         ..v1::AccessToken::default()
     };
     let shown = json!({"id": "token-7", "user": "ann", "role": "viewer", "created_ms": 1, "expires_ms": 2,
-        "state": "valid"});
+        "state": "valid", "restricted": false});
     assert_eq!(shape(&token), shown);
     let record = v1::AuditRecord {
         revision: 9,

@@ -32,6 +32,7 @@ const MANUAL: &[&str] = &[
     "pool set scrub-interval=never",
     "pool set unclaimed-keep=28d",
     "pool set unclaimed-keep=never",
+    "pool set nbd-listen=/run/nbd,10809-10899",
     "pool ca rotate",
     "pool ca finish",
     "upgrade status -o json",

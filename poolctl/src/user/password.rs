@@ -4,11 +4,12 @@ use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
     input::reading,
+    output::hint,
     reference,
     session::Session,
 };
 use clap::Args;
-use proto::v1::{SetPasswordRequest, user_service_client::UserServiceClient};
+use proto::v1::{SetPasswordRequest, SetTotpRequest, user_service_client::UserServiceClient};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 
 /// Longest line that is read: more than any password may have.
@@ -23,6 +24,9 @@ pub struct PasswordArguments {
     /// Remove the password, so that the user can't log in to the web console with one
     #[arg(long)]
     pub remove: bool,
+    /// Keep the password and remove the second factor, for a user who has lost the authenticator app
+    #[arg(long, conflicts_with = "remove")]
+    pub remove_second_factor: bool,
 }
 
 /// Sets or removes a password.
@@ -30,7 +34,15 @@ pub struct PasswordArguments {
 /// # Errors
 /// It can't be read, both entries differ, or the pool refuses it.
 pub async fn run(arguments: PasswordArguments, session: &mut Session) -> Result<(), Failure> {
-    let PasswordArguments { name, remove } = arguments;
+    let PasswordArguments { name, remove, remove_second_factor } = arguments;
+    if remove_second_factor {
+        let request =
+            SetTotpRequest { meta: new_meta(), user: name.unwrap_or_default(), ..Default::default() };
+        let user = call!(session.client, UserServiceClient, set_totp, request).await?;
+        let sentence =
+            format!("second factor of user {} removed; its password alone is enough now", user.name);
+        return session.output.changed(&user, &sentence);
+    }
     let password = if remove { String::new() } else { read("to remove the password use --remove").await? };
     let (user, current_password) = (name.unwrap_or_default(), String::new());
     let request = SetPasswordRequest { meta: new_meta(), user, password, current_password };
@@ -39,6 +51,9 @@ pub async fn run(arguments: PasswordArguments, session: &mut Session) -> Result<
         true => format!("password of user {} set; other sessions of the user have ended", user.name),
         false => format!("password of user {} removed; its sessions have ended", user.name),
     };
+    if user.has_totp {
+        hint("the user still needs a code of its authenticator app; --remove-second-factor ends that");
+    }
     session.output.changed(&user, &sentence)
 }
 

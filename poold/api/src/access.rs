@@ -20,9 +20,12 @@ use tonic::codegen::http;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
+mod granting;
 mod lasting;
 #[cfg(test)]
 mod tests;
+
+pub use granting::check_grant;
 
 /// The names of all services.
 pub fn services() -> impl Iterator<Item = &'static str> {
@@ -294,6 +297,15 @@ pub enum Caller {
     User(Role),
 }
 
+/// Left in the extensions of a request whose credentials the table has accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Authenticated {
+    /// A host of the pool.
+    Host,
+    /// A user or one of its tokens, by the name of the principal.
+    User(String),
+}
+
 /// Whether a caller may do what needs this.
 #[must_use]
 pub fn permits(access: Access, caller: Caller) -> bool {
@@ -318,28 +330,6 @@ const DATA_CALLS: &[&str] = &[
     "/pool.v1.VolumeService/Import",
     "/pool.v1.VolumeService/ServeNbd",
 ];
-
-/// Calls that make what lets somebody in later: keys, tokens, rights. Whoever finds an open browser must not be able to keep the pool, and a
-/// logout or another password ends sessions alone. In the console they work for whoever has opened it with `poolctl web`.
-const CERTIFICATE_CALLS: &[&str] = &[
-    "/pool.v1.HostService/CreateJoinToken",
-    "/pool.v1.HostService/Rekey",
-    "/pool.v1.PoolService/Backup",
-    "/pool.v1.UserService/Create",
-    "/pool.v1.UserService/CreateToken",
-    "/pool.v1.UserService/Rotate",
-    "/pool.v1.UserService/SetRole",
-    // It sets passwords and keys in guests.
-    "/pool.v1.VmService/ChangeGuest",
-    // It serves a volume without asking who comes.
-    "/pool.v1.VolumeService/ServeNbd",
-];
-
-/// Whether a call is refused to those who have logged in with a password.
-#[must_use]
-pub fn needs_certificate(path: &str) -> bool {
-    CERTIFICATE_CALLS.contains(&path)
-}
 
 /// Whether a page from elsewhere makes the browser of its reader ask. Browsers always say so, and nobody else does.
 fn is_of_another_page(headers: &http::HeaderMap) -> bool {
@@ -389,9 +379,6 @@ fn check<A>(
             }
             let session = session_in(request.headers(), &state, now_ms).filter(|_| !is_program);
             if let Some(session) = session {
-                if needs_certificate(path) {
-                    return Err(certificate_needed());
-                }
                 shown.use_session(consensus, session, now_ms);
             } else if !is_program {
                 return Err(session_ended());
@@ -402,6 +389,7 @@ fn check<A>(
             };
             match bearer {
                 Some(bearer) => {
+                    check_grant(&state, &bearer.principal, path)?;
                     let found = (bearer.principal.to_string(), Caller::User(bearer.role));
                     request.extensions_mut().insert::<Bearer>(bearer);
                     found
@@ -410,8 +398,13 @@ fn check<A>(
             }
         }
     };
+    if !permits(access, caller) {
+        return Err(refusal(access, caller, &object));
+    }
+    let holder =
+        if caller == Caller::Host { Authenticated::Host } else { Authenticated::User(object.clone()) };
+    request.extensions_mut().insert(holder);
     match caller {
-        _ if !permits(access, caller) => Err(refusal(access, caller, &object)),
         // Those that leave the pool are refused by all others anyhow, and Raft's messages are many.
         Caller::Host => Ok(None),
         _ => Ok(Admitted::of(request.extensions()).map(|admitted| Reader { admitted, access, object })),
@@ -423,12 +416,6 @@ fn check<A>(
 pub fn session_ended() -> Status {
     let message = "the session has ended, or the request comes from another page";
     detailed(Code::Unauthenticated, "SESSION_ENDED", "the session", "log in again", message)
-}
-
-fn certificate_needed() -> Status {
-    let message = "a login with a password is not enough for what gives lasting access";
-    let remedy = "use `poolctl`, which shows your certificate";
-    detailed(Code::PermissionDenied, "CERTIFICATE_NEEDED", "the session", remedy, message)
 }
 
 fn refusal(access: Access, caller: Caller, object: &str) -> Status {

@@ -15,6 +15,7 @@ pub mod events;
 pub mod fetched;
 pub mod figures;
 pub mod freshness;
+mod grants;
 pub mod groups;
 mod guests;
 pub mod host_views;

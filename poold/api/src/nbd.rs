@@ -1,14 +1,16 @@
 //! What `VolumeService` does about volumes without a VM: serving them over NBD.
 
 use crate::views;
-use pool_state::{Command, Outcome, command::VolumeCommand};
+use pool_state::state::Role;
+use pool_state::{Command, Outcome, PoolState, command::VolumeCommand};
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
+use poold_core::status::detailed;
 use proto::{
     ListenAddress,
     v1::{ServeNbdRequest, Task, VolumeChangeRequest},
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Serves a volume by a process of a host.
 pub async fn serve(
@@ -25,6 +27,7 @@ pub async fn serve(
     if let Some(Outcome::Task(task)) = views::answered(&before, meta.as_ref()) {
         return Ok(views::task(&before, views::found(before.task(task))?));
     }
+    check_policy(&before, principal, &listen)?;
     let volume = views::found(before.resolve_volume(&volume))?.id;
     let host = match host.as_str() {
         "" => context.host,
@@ -33,6 +36,26 @@ pub async fn serve(
     let command = Command::Volume(VolumeCommand::ServeVolume { volume, host, listen });
     let (outcome, state) = context.change(principal, meta, command).await?;
     views::task_begun(&state, outcome)
+}
+
+/// Checks that an operator stays within the addresses that the admins allow.
+fn check_policy(state: &PoolState, principal: &Principal, listen: &ListenAddress) -> Result<(), Status> {
+    let is_admin = |name: &str| state.user(name).is_ok_and(|user| user.role == Some(Role::Admin));
+    let is_exempt = match principal {
+        Principal::Host(_) => true,
+        Principal::User(name) => is_admin(name),
+        Principal::Token { user, token } => {
+            is_admin(user) && state.access_tokens.get(token).is_some_and(|token| token.role == Role::Admin)
+        }
+    };
+    let policy = &state.settings.nbd_policy;
+    if is_exempt || policy.permits(listen) {
+        return Ok(());
+    }
+    let message =
+        format!("operators may not serve NBD at this address: the pool's setting nbd-listen is {policy}");
+    let remedy = "choose an address that the setting allows, or ask an admin of the pool";
+    Err(detailed(Code::PermissionDenied, "NBD_ADDRESS_DENIED", &listen.to_string(), remedy, &message))
 }
 
 /// Ends that.

@@ -2,6 +2,7 @@
 
 use crate::{certificates, views};
 use pool_state::command::{Govern, NewCa, PoolChange, PoolCommand};
+use pool_state::features::Feature;
 use pool_state::{Command, Outcome, PoolState, balance, capacity, majority};
 use poold_core::auth::{require_user, shows_certificate_of};
 use poold_core::consensus::Consensus;
@@ -72,6 +73,7 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         unclaimed_keep_ms: state.unclaimed_keep_ms().unwrap_or_default(),
         warnings: [certificates::warnings(state), majority::warnings(state, &consensus.voters())].concat(),
         ca_ends_ms: end_of_pem(&state.settings.ca_cert_pem).unwrap_or_default(),
+        nbd_listen: state.settings.nbd_policy.to_string(),
     }
 }
 
@@ -157,8 +159,12 @@ impl PoolService for PoolApi {
     }
 
     async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<BackupStream>, Status> {
-        require_user(&request)?;
-        let state = self.read().await?;
+        let principal = require_user(&request)?;
+        let mut state = self.read().await?;
+        // A revocation of the token must be able to tell that the key of the CA has left the pool.
+        if state.has_feature(Feature::TokenOrigins) && !state.origins_of(&principal.to_string()).is_empty() {
+            (_, state) = self.change(&principal, None, Govern::NoteBackup.into()).await?;
+        }
         let bytes = backup::encode(&state).map_err(|error| Status::internal(error.to_string()))?;
         let pieces: Vec<_> =
             bytes.chunks(CHUNK_BYTES).map(|piece| Ok(v1::BackupChunk { data: piece.to_vec() })).collect();
@@ -176,7 +182,11 @@ impl PoolService for PoolApi {
             scrub_bytes_per_s,
             cpu_profile,
             unclaimed_keep_ms,
+            nbd_listen,
         } = request.into_inner();
+        let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
+        let nbd_policy =
+            nbd_policy.map_err(|error| Status::invalid_argument(format!("nbd-listen: {error}")))?;
         let number = |value: u32| (value != 0).then_some(value);
         let change = PoolChange {
             name: (!name.is_empty()).then_some(name),
@@ -186,11 +196,12 @@ impl PoolService for PoolApi {
             scrub_interval_ms,
             scrub_bytes_per_s: (scrub_bytes_per_s != 0).then_some(scrub_bytes_per_s),
             unclaimed_keep_ms,
+            nbd_policy,
         };
         if change == PoolChange::default() {
             return Err(Status::invalid_argument(
-                "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate or \
-                 unclaimed-keep",
+                "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate, \
+                 unclaimed-keep or nbd-listen",
             ));
         }
         let command = Command::Govern(Govern::SetPool(change));

@@ -1,8 +1,8 @@
 //! Service `UserService`. Keys are made by those who use them; the pool sees and signs public keys only.
 
-use crate::access::{Caller, calls_of, needs_certificate};
+use crate::access::{Caller, calls_of, check_grant};
 use crate::attempts::{Attempts, WRONG_MAX};
-use crate::{certificates, logins, pages, sessions, views};
+use crate::{certificates, grants, logins, pages, sessions, views};
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{Govern, UserCommand},
@@ -14,14 +14,11 @@ use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
 use poold_core::identity::{CertificateAuthority, CertificateName};
 use poold_core::status::detailed;
+use proto::limits::{NAME_BYTES_MAX, is_valid_name};
 use proto::v1::{
     self, CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, RotateUserRequest,
     SetPasswordRequest, SetTotpRequest, SetUserRoleRequest, User, UserCertificate, WhoAmIRequest,
     user_service_server::UserService,
-};
-use proto::{
-    TokenId,
-    limits::{NAME_BYTES_MAX, is_valid_name},
 };
 use tonic::{Code, Request, Response, Status};
 
@@ -78,6 +75,7 @@ fn token_view(token: &AccessToken) -> v1::AccessToken {
         created_ms: token.created_ms,
         expires_ms: token.expires_ms,
         state,
+        restricted: token.restricted,
         ..v1::AccessToken::default()
     }
 }
@@ -186,12 +184,9 @@ impl UserService for UserApi {
     async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Result<Response<User>, Status> {
         let principal = principal_of(&request)?;
         let state = self.context.fresh().await;
-        let is_session = sessions::token_of(&principal)
-            .and_then(|id| state.access_tokens.get(&id))
-            .is_some_and(AccessToken::is_session);
-        let (user, caller) = match principal {
+        let (user, caller) = match &principal {
             Principal::User(name) | Principal::Token { user: name, .. } => {
-                let user = views::found(state.user(&name))?;
+                let user = views::found(state.user(name))?;
                 // A token may do less than its user.
                 let role = request.extensions().get::<Bearer>().map(|bearer| bearer.role).or(user.role);
                 (view(&user), role.map_or(Caller::Void, Caller::User))
@@ -201,7 +196,7 @@ impl UserService for UserApi {
             }
         };
         let mut calls = calls_of(caller);
-        calls.retain(|call| !(is_session && needs_certificate(&format!("/{call}"))));
+        calls.retain(|call| check_grant(&state, &principal, &format!("/{call}")).is_ok());
         Ok(Response::new(User { calls, ..user }))
     }
 
@@ -254,7 +249,8 @@ impl UserService for UserApi {
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> Result<Response<v1::AccessToken>, Status> {
         let principal = require_user(&request)?;
-        let v1::CreateAccessTokenRequest { meta, user, role: word, ttl_seconds } = request.into_inner();
+        let v1::CreateAccessTokenRequest { meta, user, role: word, ttl_seconds, restricted } =
+            request.into_inner();
         let request_id = meta.map(|meta| meta.request_id).filter(|id| !id.is_empty());
         let request_id = request_id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
         let state = self.context.read().await?;
@@ -265,6 +261,7 @@ impl UserService for UserApi {
             role: role(&word)?,
             secret_hash: *blake3::hash(&secret).as_bytes(),
             ttl_ms: ttl_seconds.saturating_mul(1000),
+            restricted,
         });
         let meta = v1::RequestMeta { request_id };
         let (outcome, state) = self.context.change(&principal, Some(meta), command).await?;
@@ -299,9 +296,6 @@ impl UserService for UserApi {
         request: Request<v1::RevokeAccessTokenRequest>,
     ) -> Result<Response<v1::RevokeAccessTokenResponse>, Status> {
         let principal = require_user(&request)?;
-        let v1::RevokeAccessTokenRequest { meta, id } = request.into_inner();
-        let command = Command::Govern(Govern::DeleteAccessToken { token: TokenId(id) });
-        self.context.change(&principal, meta, command).await?;
-        Ok(Response::new(v1::RevokeAccessTokenResponse {}))
+        Ok(Response::new(grants::revoke(&self.context, &principal, request.into_inner()).await?))
     }
 }

@@ -126,6 +126,7 @@ mod tests {
             created_ms: 0,
             expires_ms: 1_000,
             session_ends_ms,
+            restricted: false,
         };
         state.access_tokens.insert(TokenId(31), session(31, Some(5_000)));
         state.access_tokens.insert(TokenId(32), session(32, None));

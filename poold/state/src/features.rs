@@ -124,6 +124,8 @@ pub enum Feature {
     NatIsolation,
     /// Access tokens can lack the right to create credentials, and the pool records which token created a credential.
     TokenOrigins,
+    /// Admins can confine the NBD servers of operators to a folder and a port range.
+    NbdPolicy,
 }
 
 impl Feature {
@@ -167,7 +169,11 @@ impl Feature {
             | Self::PciBus
             | Self::ImportedVms
             | Self::WholeDisks => 5,
-            Self::ConsistentCpus | Self::GuestSettings | Self::NatIsolation | Self::TokenOrigins => 6,
+            Self::ConsistentCpus
+            | Self::GuestSettings
+            | Self::NatIsolation
+            | Self::TokenOrigins
+            | Self::NbdPolicy => 6,
         }
     }
 }
@@ -214,7 +220,11 @@ impl PoolState {
             }
             Command::Govern(Govern::SetPool(set)) => {
                 let of_profile = set.cpu_profile.and_then(level_of);
-                set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()).max(of_profile)
+                let of_nbd = set.nbd_policy.as_ref().map(|_| Feature::NbdPolicy.level());
+                set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()).max(of_profile).max(of_nbd)
+            }
+            Command::Govern(Govern::CreateAccessToken { restricted: true, .. }) => {
+                Some(Feature::TokenOrigins.level())
             }
             Command::Host(HostCommand::SetHostCpu { cpu, .. }) if !cpu.features.later.is_none() => {
                 Some(Feature::LaterCpus.level())
@@ -236,7 +246,7 @@ impl PoolState {
     }
 }
 
-/// The feature that a command belongs to. A test finds each command that c9ed305 does not know and that is not named here.
+/// The feature that a command belongs to. A test finds each command that a released version does not know and that is not named here.
 #[must_use]
 pub fn of(command: &Command) -> Feature {
     match command {
@@ -295,6 +305,7 @@ pub fn of(command: &Command) -> Feature {
             | UserCommand::OpenSession { .. }
             | UserCommand::UseSession { .. },
         ) => Feature::Sessions,
+        Command::Govern(Govern::RevokeWithGrants { .. } | Govern::NoteBackup) => Feature::TokenOrigins,
         Command::Template(_) => Feature::Templates,
         Command::Network(NetworkCommand::HostNetwork { .. } | NetworkCommand::AddressInUse { .. }) => {
             Feature::HostNetworks

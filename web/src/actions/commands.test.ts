@@ -238,6 +238,8 @@ test("all commands are on the page that poolctl parses", async () => {
     user.commandOf({ name: "ann", role: "operator" }),
     user.replaceKey.command(create(UserSchema, { name: "ann" })),
     user.tokenCommandOf({ user: "ann", role: "viewer", time: "12 hours" }),
+    user.tokenCommandOf({ user: "ann", role: "admin", time: "12 hours", restricted: true }),
+    user.revokeWithGrants.command(create(AccessTokenSchema, { id: 9n })),
     host.revokeToken.command(create(JoinTokenSchema, { id: 9n })),
     host.rekeyCommandOf("h2"),
     ...[ca.rotate, ca.finish].map(action => action.command(create(PoolSchema))),

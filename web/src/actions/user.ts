@@ -1,3 +1,4 @@
+import { Code, ConnectError } from "@connectrpc/connect";
 import { client } from "../api/client.ts";
 import { type AccessToken, type User, UserService } from "../api/gen/pool/v1/pool_pb.ts";
 import { parseSpan, span } from "../ui/format.ts";
@@ -88,7 +89,7 @@ export const remove: Action<User> = {
   command: user => ["user", "delete", user.name],
 };
 
-export const revoke: Action<AccessToken> = {
+const revokeAlone: Action<AccessToken> = {
   name: "Revoke",
   call: "UserService/RevokeToken",
   role: "admin",
@@ -105,24 +106,50 @@ export const revoke: Action<AccessToken> = {
   command: token => ["user", "token", "revoke", `token-${token.id}`],
 };
 
+export const revokeWithGrants: Action<AccessToken> = {
+  ...revokeAlone,
+  confirm: token => ({
+    title: `Revoke token-${token.id} and the access that it granted?`,
+    effects: [
+      "Users and tokens that were created with it are deleted, and so is what those created.",
+      "Roles that it raised are restored. Keys and passwords that it set stop working.",
+    ],
+  }),
+  run: async (token, meta) => {
+    const { remaining } = await client(UserService).revokeToken({ meta, id: token.id, cascade: true });
+    const left = remaining.map(grant => `${grant.object} (${grant.remedy})`).join("; ");
+    if (left) throw new ConnectError(`the token is revoked, but this is still valid: ${left}`, Code.FailedPrecondition);
+    return {};
+  },
+  command: token => [...revokeAlone.command(token), "--cascade"],
+};
+
+export const revoke: Action<AccessToken> = {
+  ...revokeAlone,
+  overrule: { label: "It has leaked: also revoke the access that it granted", by: revokeWithGrants },
+};
+
 /** A token to be, as the form holds it. */
 export interface NewToken {
   user: string;
   role: string;
   /** How long it is good, such as 30d. */
   time: string;
+  /** It can't grant lasting access. */
+  restricted?: boolean;
 }
 
 export const timeMistake = ({ time }: NewToken): string =>
   parseSpan(time) ? "" : "A time such as 30d or 12h";
 
 /** Resolves with its secret, which the pool never tells again. */
-export function createToken({ user, role, time }: NewToken, meta: Meta): Promise<AccessToken> {
+export function createToken({ user, role, time, restricted }: NewToken, meta: Meta): Promise<AccessToken> {
   const ttlSeconds = BigInt((parseSpan(time) ?? 0) / 1000);
-  return client(UserService).createToken({ meta, user, role, ttlSeconds });
+  return client(UserService).createToken({ meta, user, role, ttlSeconds, restricted });
 }
 
-export const tokenCommandOf = ({ user, role, time }: NewToken): string[] => [
+export const tokenCommandOf = ({ user, role, time, restricted }: NewToken): string[] => [
   ...["user", "token", "create", user || "USER"],
   ...["--role", role, "--ttl", span(parseSpan(time) ?? 0)],
+  ...(restricted ? ["--restricted"] : []),
 ];

@@ -1,8 +1,7 @@
 //! The table: every call × every caller.
 
 use crate::access::{
-    Access, Admitted, CERTIFICATE_CALLS, Caller, DATA_CALLS, PUBLIC, Reader, WHOLE, access_of, caller_of,
-    permits,
+    Access, Admitted, Caller, DATA_CALLS, PUBLIC, Reader, WHOLE, access_of, caller_of, granting, permits,
 };
 use pool_state::state::Role;
 use pool_state::{
@@ -35,7 +34,7 @@ fn every_call_is_in_the_table_and_nothing_else_is() {
             assert!(all.contains(&((*service).to_owned(), (*method).to_owned())), "{service}/{method}");
         }
     }
-    for path in CERTIFICATE_CALLS.iter().chain(DATA_CALLS) {
+    for path in granting::CALLS.iter().chain(DATA_CALLS) {
         assert!(access_of(path).is_some(), "{path}");
     }
     assert_eq!(access_of("/upload/disk-0001"), Some(Access::User(Role::Operator)));

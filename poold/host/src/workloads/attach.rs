@@ -69,7 +69,13 @@ pub fn machine_config(
         },
         Kind::Volume(_, service) => {
             let nbd_listen = service.nbd.as_ref().map(|nbd| nbd.listen.to_string()).unwrap_or_default();
-            MachineConfig { service: Some(v1::VolumeServiceConfig { nbd_listen }), ..common }
+            let disks = state.disks.values().filter(|disk| disk.host == context.host);
+            let reserved_folders =
+                disks.map(|disk| disk.path.clone()).chain([context.data_dir.display().to_string()]).collect();
+            MachineConfig {
+                service: Some(v1::VolumeServiceConfig { nbd_listen, reserved_folders }),
+                ..common
+            }
         }
     }
 }

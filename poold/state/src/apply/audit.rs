@@ -12,7 +12,7 @@ use crate::{
 use types::{HostId, SnapshotId, TaskId, VmId, VolumeId};
 
 /// Principals whose changes are recorded; those of hosts are reports, which the events show.
-const USER_PREFIX: &str = "user-";
+pub(super) const USER_PREFIX: &str = "user-";
 
 impl PoolState {
     /// What a change is called, e.g. `vm.start`, and what it is about, as this state knows it; none for reports of hosts.
@@ -260,6 +260,8 @@ fn describe_governance(state: &PoolState, change: &Govern) -> Option<(&'static s
         Govern::FinishCaRotation => ("ca.finish", pool()),
         Govern::CreateAccessToken { user, .. } => ("token.access", format!("user {user}")),
         Govern::DeleteAccessToken { token } => ("token.revoke", token.to_string()),
+        Govern::RevokeWithGrants { token } => ("token.revoke-cascade", token.to_string()),
+        Govern::NoteBackup => ("pool.backup", pool()),
         Govern::CreateKeyToken { host: id, .. } => ("host.rekey", host(state, *id)),
         Govern::ReplaceHostKey { host: id, .. } => ("host.key", host(state, *id)),
         Govern::SetHostVersion { .. }

@@ -62,9 +62,21 @@ impl Change<'_> {
             Govern::RotateCa(ca) => self.rotate_ca(ca),
             Govern::HostTrusts { host, ca } => self.host_trusts(*host, *ca),
             Govern::FinishCaRotation => self.finish_ca_rotation(),
-            Govern::CreateAccessToken { user, role, secret_hash, ttl_ms } => {
-                self.create_access_token(user, *role, *secret_hash, *ttl_ms)
+            Govern::CreateAccessToken { user, role, secret_hash, ttl_ms, restricted } => {
+                let token = AccessToken {
+                    id: TokenId(self.index),
+                    user: user.clone(),
+                    role: *role,
+                    secret_hash: *secret_hash,
+                    created_ms: self.time_ms,
+                    expires_ms: self.time_ms.saturating_add(*ttl_ms),
+                    session_ends_ms: None,
+                    restricted: *restricted,
+                };
+                self.create_access_token(token, *ttl_ms)
             }
+            Govern::RevokeWithGrants { token } => self.revoke_with_grants(*token),
+            Govern::NoteBackup => Ok(Outcome::Done),
             Govern::DeleteAccessToken { token } => self.delete_access_token(*token),
             Govern::CreateKeyToken { host, secret_hash, ttl_ms } => {
                 self.create_key_token(*host, *secret_hash, *ttl_ms)
@@ -161,6 +173,10 @@ impl Change<'_> {
             self.state.settings.unclaimed_keep_ms = Some(ms);
             told.push(format!("unclaimed-keep is {}", types::units::duration::show_ms(ms)));
         }
+        if let Some(policy) = &change.nbd_policy {
+            self.state.settings.nbd_policy = policy.clone();
+            told.push(format!("nbd-listen is {policy}"));
+        }
         self.pool_event(format!("{}, by {}", told.join(", "), self.principal));
         Ok(Outcome::Done)
     }
@@ -200,8 +216,9 @@ impl Change<'_> {
         Ok(Outcome::Done)
     }
 
-    fn create_access_token(&mut self, name: &str, role: Role, secret_hash: [u8; 32], ttl_ms: u64) -> Applied {
-        let user = self.state.user(name)?;
+    fn create_access_token(&mut self, token: AccessToken, ttl_ms: u64) -> Applied {
+        let (id, role) = (token.id, token.role);
+        let user = self.state.user(&token.user)?;
         check_range(Field::TokenTtl, ttl_ms, 1, ACCESS_TOKEN_TTL_MS_MAX)?;
         if let Some(most) = user.role.filter(|most| role > *most) {
             let (user, role) = (user.name, most.as_str().to_owned());
@@ -210,19 +227,8 @@ impl Change<'_> {
         let now_ms = self.time_ms;
         self.forget_access_tokens(|token| token.expires_ms <= now_ms);
         self.check_token_room()?;
-        let id = TokenId(self.index);
-        let expires_ms = now_ms.saturating_add(ttl_ms);
-        let token = AccessToken {
-            id,
-            user: user.name,
-            role,
-            secret_hash,
-            created_ms: now_ms,
-            expires_ms,
-            session_ends_ms: None,
-        };
         self.state.access_tokens.insert(id, token);
-        let message = format!("made for user {name} as {}, by {}", role.as_str(), self.principal);
+        let message = format!("made for user {} as {}, by {}", user.name, role.as_str(), self.principal);
         self.event(EventKind::Token, format!("access token {id}"), message);
         Ok(Outcome::Token(id))
     }
@@ -232,7 +238,7 @@ impl Change<'_> {
         check_room(ObjectKind::Token, self.state.access_tokens.len(), ACCESS_TOKENS_MAX)
     }
 
-    fn delete_access_token(&mut self, id: TokenId) -> Applied {
+    pub(super) fn delete_access_token(&mut self, id: TokenId) -> Applied {
         find_mut(&mut self.state.access_tokens, &id, ObjectKind::Token)?;
         self.state.access_tokens.remove(&id);
         self.event(EventKind::Token, format!("access token {id}"), format!("revoked by {}", self.principal));

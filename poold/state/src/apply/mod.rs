@@ -19,7 +19,7 @@
 //! - `templates`: what new VMs are made from. `making`: templates, and VMs from them, one step an entry. `template_copies`: the same on further
 //!   hosts. `template_updates`: newer images of distributors.
 //! - `placement`: what keeps a VM from a host, and the choice among the others. `emptying`: the same in words, for whoever can't choose.
-//! - `clusters`: which hosts a VM is placed among. `govern`: settings, feature level, CA and access tokens. `cpu`, `machine`: what guests see. `ownership`: placements and epochs, which always change together. `audit`: who changed what. `requests`: requests that come again.
+//! - `clusters`: which hosts a VM is placed among. `govern`: settings, feature level, CA and access tokens. `grants`: access that tokens have created. `cpu`, `machine`: what guests see. `ownership`: placements and epochs, which always change together. `audit`: who changed what. `requests`: requests that come again.
 
 mod addresses;
 mod alerts;
@@ -32,6 +32,7 @@ mod dispatch;
 mod duty;
 mod emptying;
 mod govern;
+mod grants;
 mod groups;
 mod host_networks;
 mod hosts;
@@ -159,7 +160,12 @@ impl PoolState {
             request_id: entry.request_id.as_deref().unwrap_or_default(),
             ordinal: 0,
         };
-        change.dispatch(&entry.command)
+        let grant = change.prepare_grant(&entry.command)?;
+        let outcome = change.dispatch(&entry.command)?;
+        if let Some(grant) = grant {
+            change.record_grant(grant);
+        }
+        Ok(outcome)
     }
 
     /// Moves the revision past an entry that carries no command (blank, membership).

@@ -6,7 +6,7 @@ use crate::{
     limits::{CPU_OVERCOMMIT, PEM_BYTES_MAX, REPLICAS_DEFAULT, SCRUB_BYTES_PER_S, SCRUB_INTERVAL_MS},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection},
-    state::{EventKind, FIRST_HOST, Settings},
+    state::{EventKind, FIRST_HOST, NbdPolicy, Settings},
 };
 
 use types::CpuProfile;
@@ -42,6 +42,7 @@ impl Change<'_> {
             unclaimed_keep_ms: None,
             ca_end_warned_ms: None,
             predates_pci: false,
+            nbd_policy: NbdPolicy::Any,
         };
         self.event(EventKind::PoolCreated, format!("pool {}", init.name), "the pool was founded".into());
         self.add_host(FIRST_HOST, &init.first_host)?;

@@ -81,6 +81,7 @@ impl Change<'_> {
             created_ms: now_ms,
             expires_ms: now_ms.saturating_add(SESSION_IDLE_MS),
             session_ends_ms: Some(now_ms.saturating_add(SESSION_LIFE_MS)),
+            restricted: false,
         };
         self.state.access_tokens.insert(id, session);
         self.event(EventKind::User, format!("user {name}"), "has logged in".to_owned());

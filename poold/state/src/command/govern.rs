@@ -1,6 +1,9 @@
 //! Changes of what governs the pool: versions of its daemons, its settings, its certificate authority, tokens of its users.
 
-use crate::{form::is_default, state::Role};
+use crate::{
+    form::is_default,
+    state::{NbdPolicy, Role},
+};
 use serde::{Deserialize, Serialize};
 use types::{CpuProfile, HostId, TokenId};
 
@@ -45,6 +48,9 @@ pub enum Govern {
         secret_hash: [u8; 32],
         /// Lifetime in milliseconds from the entry's time.
         ttl_ms: u64,
+        /// It can't make the calls that grant lasting access.
+        #[serde(default, skip_serializing_if = "is_default")]
+        restricted: bool,
     },
     /// Makes an access token void.
     DeleteAccessToken {
@@ -79,6 +85,13 @@ pub enum Govern {
         /// Unix time of its end.
         ends_ms: u64,
     },
+    /// Revokes an access token, if it still exists, and the access that goes back to it.
+    RevokeWithGrants {
+        /// The token.
+        token: TokenId,
+    },
+    /// Records that the entry's principal downloads a backup of the pool.
+    NoteBackup,
 }
 
 /// Settings to change; none leaves one as it is.
@@ -99,6 +112,9 @@ pub struct PoolChange {
     /// Data that no volume names is deleted after this long; 0: never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclaimed_keep_ms: Option<u64>,
+    /// Where operators may serve volumes over NBD.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub nbd_policy: Option<NbdPolicy>,
 }
 
 /// A certificate authority that takes the present one's place.

@@ -14,11 +14,11 @@ use crate::{
     named,
     outcome::Outcome,
     state::{
-        AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning, DiskDuty, EventKind, GroupRule,
-        GroupStrength, GuestFiles, HaPolicy, Holder, HostDuty, HostState, Ipv6Mode, LoanPurpose, MemoryStage,
-        MigrationOutcome, MigrationPhase, MigrationPolicy, MoveCause, NetworkFault, NetworkLink, Product,
-        RewriteKind, Role, SeedUse, ServiceWanted, SnapshotState, StartCause, StopMode, TargetChoice,
-        TaskKind, TaskState, TokenState, VmSnapshotState, VolumeWork, WhenMade,
+        AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning, DiskDuty, EventKind, Granted,
+        GroupRule, GroupStrength, GuestFiles, HaPolicy, Holder, HostDuty, HostState, Ipv6Mode, LoanPurpose,
+        MemoryStage, MigrationOutcome, MigrationPhase, MigrationPolicy, MoveCause, NbdPolicy, NetworkFault,
+        NetworkLink, Product, RewriteKind, Role, SeedUse, ServiceWanted, SnapshotState, StartCause, StopMode,
+        TargetChoice, TaskKind, TaskState, TokenState, VmSnapshotState, VolumeWork, WhenMade,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -141,6 +141,8 @@ fn shared() -> Shapes {
         DiskCloning,
         DiskDuty,
         EventKind,
+        Granted,
+        NbdPolicy,
         GroupRule,
         GroupStrength,
         GuestFiles,

@@ -45,7 +45,13 @@ fn sample(level: u32) -> PoolState {
         key_hash: [6; 32],
     }));
     let (user, role) = ("ann".to_owned(), Role::Viewer);
-    pool.accept(Command::Govern(Govern::CreateAccessToken { user, role, secret_hash: [7; 32], ttl_ms }));
+    pool.accept(Command::Govern(Govern::CreateAccessToken {
+        user,
+        role,
+        secret_hash: [7; 32],
+        ttl_ms,
+        restricted: false,
+    }));
     let volume = pool.volume("data");
     pool.accept(VolumeCommand::TakeSnapshot { volume, name: "monday".into() }.into());
     let cpu_profile = types::CpuProfile::default();

@@ -10,11 +10,13 @@ pub mod cloning;
 pub mod cluster;
 pub mod disk;
 pub mod event;
+pub mod grant;
 pub mod group;
 pub mod host;
 pub mod image;
 mod index;
 pub mod migration;
+pub mod nbd_policy;
 pub mod network;
 pub mod record;
 pub mod request;
@@ -40,6 +42,7 @@ pub use cloning::{ClonedDisk, DiskCloning, VmCloning};
 pub use cluster::{Cluster, DEFAULT_CLUSTER};
 pub use disk::{DiskProblem, HostDisk, Store};
 pub use event::{Event, EventKind, EventLog};
+pub use grant::{Grant, Granted};
 pub use group::{Group, GroupRule, GroupStrength};
 pub use host::{
     Counted, DiskDuty, FIRST_HOST, Host, HostAddresses, HostDuty, HostState, Silence, StoreSpace, Token,
@@ -51,6 +54,7 @@ pub use migration::{
     HandedVolume, Migration, MigrationOptions, MigrationOutcome, MigrationPhase, MigrationPolicy, MoveCause,
     MoveDirection, TargetChoice, TargetEndpoint,
 };
+pub use nbd_policy::NbdPolicy;
 pub use network::{
     HostAddress, HostNetwork, HostRoute, Ipv6Mode, Neighbour, Network, NetworkAddressing, NetworkFault,
     NetworkLink, Unready,
@@ -153,6 +157,9 @@ pub struct PoolState {
     pub users: Table<String, User>,
     /// Access tokens of users.
     pub access_tokens: Table<TokenId, AccessToken>,
+    /// Lasting access that goes back to access tokens, by the index of the entry that granted it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grants: Table<u64, Grant>,
     /// What users changed lately.
     pub audit: AuditLog,
     /// What happened lately.
@@ -207,6 +214,9 @@ pub struct Settings {
     /// The pool is older than the PCI bus of VMs, and so may be its disks, kernels and scripts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub predates_pci: bool,
+    /// Where operators may serve volumes over NBD.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub nbd_policy: NbdPolicy,
 }
 
 /// A CA that is trusted but signs no more.

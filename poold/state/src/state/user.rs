@@ -80,6 +80,9 @@ pub struct AccessToken {
     /// Unix time after which a session is void although it is used; none: it is no session.
     #[serde(default, skip_serializing_if = "is_default")]
     pub session_ends_ms: Option<u64>,
+    /// It can't make the calls that grant lasting access, whatever its role.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restricted: bool,
 }
 
 impl AccessToken {
@@ -87,6 +90,12 @@ impl AccessToken {
     #[must_use]
     pub fn is_session(&self) -> bool {
         self.session_ends_ms.is_some()
+    }
+
+    /// Whether it may make the calls that grant lasting access, such as creating users and tokens.
+    #[must_use]
+    pub fn may_grant(&self) -> bool {
+        !self.is_session() && !self.restricted
     }
 }
 

@@ -7,7 +7,7 @@ use sockets::QuietStream;
 use std::fs::{self, Permissions};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,6 +52,30 @@ impl Drop for SocketFile {
             tracing::warn!(path = %self.0.display(), %error, "the socket stays");
         }
     }
+}
+
+/// Ports below this one belong to system services, which could not start while a volume is served there.
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
+
+/// Checks that an address is neither a privileged port nor in one of the `reserved` folders, by whatever path.
+///
+/// # Errors
+/// It is; in words for an operator.
+pub fn check_address(listen: &ListenAddress, reserved: &[PathBuf]) -> Result<(), String> {
+    let cause = match listen {
+        ListenAddress::Tcp(address) => (1..UNPRIVILEGED_PORT_MIN)
+            .contains(&address.port())
+            .then(|| format!("ports below {UNPRIVILEGED_PORT_MIN} are reserved for system services")),
+        ListenAddress::Unix(path) => {
+            // By inode, which also sees through bind mounts. A folder that can't be resolved can't be bound in either.
+            let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+            let folder = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).unwrap_or_default();
+            let above: Vec<_> = folder.ancestors().filter_map(inode).collect();
+            let owner = reserved.iter().find(|it| inode(it).is_some_and(|it| above.contains(&it)));
+            owner.map(|owner| format!("{} holds the pool's data", owner.display()))
+        }
+    };
+    cause.map_or(Ok(()), |cause| Err(format!("can't listen on {listen}: {cause}; choose another address")))
 }
 
 /// Binds an address. A unix socket can be reached by this user only, and is listed in `directory` before it exists.

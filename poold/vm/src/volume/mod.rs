@@ -107,13 +107,17 @@ impl Workload for VolumeProcess {
     fn begin_start(&mut self) -> Result<BoxFuture<'static, Result<Option<Listener>, String>>, Refusal> {
         let service = self.service.as_ref().ok_or_else(|| self.wrong_state("Start"))?;
         let listen = service.spec.nbd_listen.clone();
+        let reserved = service.spec.reserved_folders.clone();
         let name = service.spec.volume.name.clone();
         let (volumes, valve) = (service.volumes.clone(), service.valve.clone());
         let directory = self.directory.clone();
         Ok(Box::pin(async move {
             // The address first: it fails at once, and the volume costs an epoch's start.
             let bound = match listen {
-                Some(listen) => Some(listener::bind(&listen, &directory).await?),
+                Some(listen) => {
+                    listener::check_address(&listen, &reserved)?;
+                    Some(listener::bind(&listen, &directory).await?)
+                }
                 None => None,
             };
             volumes.recover().await.map_err(|error| error.to_string())?;

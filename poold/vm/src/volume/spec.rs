@@ -11,6 +11,7 @@ use std::path::PathBuf;
 pub struct VolumeSpec {
     pub volume: Attachment,
     pub nbd_listen: Option<ListenAddress>,
+    pub reserved_folders: Vec<PathBuf>,
     pub fence_exit_ns: u64,
     pub replica_socket: PathBuf,
 }
@@ -41,6 +42,7 @@ impl VolumeSpec {
         Ok(Self {
             volume,
             nbd_listen,
+            reserved_folders: service.iter().flat_map(|it| &it.reserved_folders).map(PathBuf::from).collect(),
             fence_exit_ns: config.fence_exit_ms * 1_000_000,
             replica_socket: PathBuf::from(&config.replica_socket),
         })
@@ -57,7 +59,10 @@ mod tests {
             epoch: 4,
             fence_exit_ms: 500,
             replica_socket: "/run/replica.sock".to_owned(),
-            service: Some(v1::VolumeServiceConfig { nbd_listen: "127.0.0.1:0".to_owned() }),
+            service: Some(v1::VolumeServiceConfig {
+                nbd_listen: "127.0.0.1:0".to_owned(),
+                ..Default::default()
+            }),
             ..v1::MachineConfig::default()
         }
     }
@@ -79,7 +84,8 @@ mod tests {
             ("fence_exit_ms", |config| config.fence_exit_ms = u64::MAX),
             ("epoch", |config| config.epoch = 3),
             ("service.nbd_listen", |config| {
-                config.service = Some(v1::VolumeServiceConfig { nbd_listen: "here".to_owned() });
+                config.service =
+                    Some(v1::VolumeServiceConfig { nbd_listen: "here".to_owned(), ..Default::default() });
             }),
         ];
         for (expected, spoil) in cases {

@@ -238,7 +238,10 @@ impl Host {
             replica_socket: self.replica_dir().join("replica.sock").display().to_string(),
             epoch: volume.epoch,
             volumes: vec![volume],
-            service: Some(v1::VolumeServiceConfig { nbd_listen: format!("unix:{}", socket.display()) }),
+            service: Some(v1::VolumeServiceConfig {
+                nbd_listen: format!("unix:{}", socket.display()),
+                ..Default::default()
+            }),
             ..v1::MachineConfig::default()
         }
     }

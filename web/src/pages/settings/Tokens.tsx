@@ -11,7 +11,7 @@ import { ROLES } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command, Secret } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
-import { Select, TextField } from "../../ui/Form.tsx";
+import { Check, Select, TextField } from "../../ui/Form.tsx";
 import { moment } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
@@ -31,7 +31,7 @@ export function Tokens() {
         {tokens.map(token => (
           <li key={String(token.id)} className="row">
             <span>
-              token-{String(token.id)} of <Text>{token.user}</Text>, {token.role}{" "}
+              token-{String(token.id)} of <Text>{token.user}</Text>, {token.role}{token.restricted && ", restricted"}{" "}
               <span className="soft">
                 {token.state === "expired" ? "expired" : `until ${moment(token.expiresMs)}`}
               </span>
@@ -63,6 +63,7 @@ export function Tokens() {
 function Create({ onClose }: { onClose: () => void }) {
   const answer = useAnswer(signal => client(UserService).list({}, { signal }), []);
   const [chosen, setChosen] = useState({ user: "", role: "viewer", time: "30d" });
+  const [restricted, setRestricted] = useState(false);
   const [made, setMade] = useState<AccessToken>();
   const run = useRun();
   if (made) return <Made token={made} onClose={onClose} />;
@@ -71,10 +72,10 @@ function Create({ onClose }: { onClose: () => void }) {
   // A token may do what its user may, at most.
   const roles = ROLES.slice(0, ROLES.indexOf(user?.role ?? "viewer") + 1);
   const role = roles.includes(chosen.role) ? chosen.role : "viewer";
-  const draft = { user: user?.name ?? "", role, time: chosen.time };
+  const draft = { user: user?.name ?? "", role, time: chosen.time, restricted };
   const mistake = timeMistake(draft);
   const isReady = user !== undefined && !mistake && !run.isBusy;
-  const field = (key: keyof typeof draft) => ({
+  const field = (key: keyof typeof chosen) => ({
     value: draft[key],
     onChange: (value: string) => setChosen(now => ({ ...now, [key]: value })),
   });
@@ -100,6 +101,11 @@ function Create({ onClose }: { onClose: () => void }) {
           />
           <Select label="Role" options={roles.map(value => ({ value, label: value }))} {...field("role")} />
           <TextField label="Valid for" why={mistake || undefined} {...field("time")} />
+          <Check
+            label="Restricted: it can't create users, tokens or backups"
+            value={restricted}
+            onChange={setRestricted}
+          />
           {isReady && <Command line={quoted(["poolctl", ...tokenCommandOf(draft)])} />}
           <FaultText fault={answer.fault ?? run.fault} />
         </div>

@@ -149,7 +149,13 @@ fn an_access_token_can_do_no_more_than_its_user_and_not_for_ever() {
     let mut pool = Pool::new(1);
     let token = |role, secret: u8, ttl_ms| {
         let user = "ann".to_owned();
-        Command::Govern(Govern::CreateAccessToken { user, role, secret_hash: [secret; 32], ttl_ms })
+        Command::Govern(Govern::CreateAccessToken {
+            user,
+            role,
+            secret_hash: [secret; 32],
+            ttl_ms,
+            restricted: false,
+        })
     };
     assert_eq!(pool.reject(token(Role::Viewer, 1, 1_000)), "USER_NOT_FOUND");
     pool.accept(Command::User(UserCommand::CreateUser {

@@ -8,6 +8,7 @@ mod disks;
 mod duty;
 mod endings;
 mod govern;
+mod grants;
 mod groups;
 mod hosts;
 mod leaving;

@@ -1,0 +1,137 @@
+//! Access that goes back to an access token.
+
+use crate::{
+    Command, Entry, Outcome, Rejection,
+    command::{Govern, HostCommand, JoinHost, PoolChange, PoolCommand, Secret, UserCommand, VolumeCommand},
+    fixture::{Pool, facts},
+    state::{FIRST_HOST, Granted, NbdPolicy, Role},
+};
+use types::TokenId;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn apply_as(pool: &mut Pool, principal: &str, command: impl Into<Command>) -> Result<Outcome, Rejection> {
+    pool.apply_entry(&Entry { principal: principal.to_owned(), ..pool.entry(command.into()) })
+}
+
+fn new_token(user: &str, ttl_ms: u64) -> Govern {
+    let user = user.to_owned();
+    Govern::CreateAccessToken { user, role: Role::Admin, secret_hash: [1; 32], ttl_ms, restricted: false }
+}
+
+/// Creates an admin's token, and returns it with its principal.
+fn token(pool: &mut Pool, by: &str, user: &str, ttl_ms: u64) -> (TokenId, String) {
+    let Ok(Outcome::Token(id)) = apply_as(pool, by, new_token(user, ttl_ms)) else { panic!("no token") };
+    (id, format!("user-{user}/{id}"))
+}
+
+fn new_user(name: &str, role: Role) -> UserCommand {
+    UserCommand::CreateUser { name: name.into(), role, key_hash: [2; 32] }
+}
+
+fn cascade(pool: &mut Pool, token: TokenId) {
+    apply_as(pool, "user-admin", Govern::RevokeWithGrants { token }).unwrap();
+}
+
+#[test]
+fn a_cascade_undoes_what_a_token_granted_and_nothing_else() {
+    let mut pool = Pool::new(1);
+    let volume = pool.volume("data");
+    for name in ["eve", "kim"] {
+        pool.accept(new_user(name, Role::Viewer).into());
+    }
+    let (other, _) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+    let (leaked, thief) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+    let hash = Some(Secret("$argon2id$".to_owned()));
+    let listen = "127.0.0.1:10809".parse().unwrap();
+    let steps: [(&str, Command); 9] = [
+        (&thief, new_user("bob", Role::Admin).into()),
+        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Operator }.into()),
+        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Admin }.into()),
+        (&thief, UserCommand::RotateUser { name: "kim".into(), key_hash: [3; 32] }.into()),
+        (&thief, VolumeCommand::ServeVolume { volume, host: FIRST_HOST, listen }.into()),
+        ("user-bob", UserCommand::SetPassword { name: "admin".into(), hash, keep: None }.into()),
+        ("user-bob", PoolCommand::CreateToken { secret_hash: [4; 32], ttl_ms: HOUR_MS }.into()),
+        ("user-eve", new_token("eve", HOUR_MS).into()),
+        ("user-eve", Govern::NoteBackup.into()),
+    ];
+    for (principal, command) in steps {
+        apply_as(&mut pool, principal, command).unwrap();
+    }
+    assert_eq!(pool.state.grants_of(leaked, pool.now_ms).len(), 8);
+    assert_eq!(pool.state.grants_of(other, pool.now_ms), []);
+    cascade(&mut pool, leaked);
+    let state = &pool.state;
+    assert!(state.user("bob").is_err());
+    assert_eq!(state.user("eve").unwrap().role, Some(Role::Viewer));
+    assert_eq!(state.role_of("kim", &[3; 32]), None);
+    assert!(state.user("admin").unwrap().login.is_none());
+    assert_eq!(state.access_tokens.keys().collect::<Vec<_>>(), [&other]);
+    assert_eq!(state.grants_of(leaked, pool.now_ms), [Granted::Backup(state.settings.ca_hash())]);
+}
+
+#[test]
+fn deleted_links_and_an_expired_token_hide_nothing() {
+    let mut pool = Pool::new(1);
+    let (leaked, thief) = token(&mut pool, "user-admin", "admin", 1_000);
+    apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).unwrap();
+    let (mut last, mut principal) = token(&mut pool, "user-bob", "admin", HOUR_MS);
+    apply_as(&mut pool, &principal, UserCommand::DeleteUser { name: "bob".into() }).unwrap();
+    // Another user of that name has nothing to do with the token.
+    apply_as(&mut pool, "user-admin", new_user("bob", Role::Viewer)).unwrap();
+    pool.now_ms += 2_000;
+    for _ in 0..50 {
+        let next = token(&mut pool, &principal, "admin", HOUR_MS);
+        apply_as(&mut pool, &next.1, Govern::DeleteAccessToken { token: last }).unwrap();
+        (last, principal) = next;
+    }
+    assert!(!pool.state.access_tokens.contains(&leaked));
+    assert_eq!(pool.state.grants_of(leaked, pool.now_ms), [Granted::AccessToken(last)]);
+    assert!(pool.state.grants.len() <= 2 && pool.state.grants.values().all(|it| it.origins.len() <= 32));
+    cascade(&mut pool, leaked);
+    assert!(pool.state.access_tokens.is_empty() && pool.state.grants.is_empty());
+    assert!(pool.state.user("bob").is_ok());
+    assert_eq!(pool.reject(Govern::RevokeWithGrants { token: leaked }.into()), "TOKEN_NOT_FOUND");
+}
+
+#[test]
+fn a_call_that_is_overtaken_by_the_revocation_grants_nothing() {
+    let mut pool = Pool::new(1);
+    let (leaked, thief) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+    cascade(&mut pool, leaked);
+    assert!(apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).is_err());
+}
+
+#[test]
+fn a_joined_host_stays_listed_and_a_key_that_an_admin_replaced_is_kept() {
+    let mut pool = Pool::new(1);
+    pool.accept(new_user("kim", Role::Viewer).into());
+    let (leaked, thief) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+    let secret_hash = [4; 32];
+    let made = apply_as(&mut pool, &thief, PoolCommand::CreateToken { secret_hash, ttl_ms: HOUR_MS });
+    let Ok(Outcome::Token(join)) = made else { panic!("{made:?}") };
+    pool.accept(HostCommand::JoinHost(JoinHost { secret_hash, facts: facts(2) }).into());
+    for (principal, key) in [(thief.as_str(), 3), ("user-admin", 4)] {
+        let rotate = UserCommand::RotateUser { name: "kim".into(), key_hash: [key; 32] };
+        apply_as(&mut pool, principal, rotate).unwrap();
+    }
+    cascade(&mut pool, leaked);
+    assert_eq!(pool.state.grants_of(leaked, pool.now_ms), [Granted::JoinToken(join)]);
+    assert_eq!(pool.state.role_of("kim", &[4; 32]), Some(Role::Viewer));
+}
+
+#[test]
+fn level_5_records_no_grants_and_refuses_the_new_options() {
+    let mut pool = Pool::at_level(1, 5);
+    let (leaked, thief) = token(&mut pool, "user-admin", "admin", HOUR_MS);
+    apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).unwrap();
+    assert!(pool.state.grants.is_empty());
+    let (user, role) = ("admin".to_owned(), Role::Admin);
+    for command in [
+        Govern::CreateAccessToken { user, role, secret_hash: [1; 32], ttl_ms: 1, restricted: true },
+        Govern::RevokeWithGrants { token: leaked },
+        Govern::SetPool(PoolChange { nbd_policy: Some(NbdPolicy::Any), ..PoolChange::default() }),
+    ] {
+        assert_eq!(pool.reject(command.into()), "LEVEL_TOO_LOW");
+    }
+}

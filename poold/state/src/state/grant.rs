@@ -1,0 +1,57 @@
+//! Lasting access that was granted with an access token, so that it can be revoked together with a leaked token.
+
+use super::Role;
+use serde::{Deserialize, Serialize};
+use types::{TokenId, VmId, VolumeId};
+
+/// Access that goes back to access tokens, directly or through credentials that they created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The access.
+    pub granted: Granted,
+    /// The tokens that it goes back to, oldest first. They may have expired or been revoked since.
+    pub origins: Vec<TokenId>,
+}
+
+/// A kind of lasting access, with its object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Granted {
+    /// A user was created.
+    User(String),
+    /// A user's key was replaced.
+    Key(String),
+    /// A user's role was raised.
+    Role {
+        /// The user.
+        user: String,
+        /// The role that it had before.
+        before: Role,
+    },
+    /// A user's password was set.
+    Password(String),
+    /// An access token was created.
+    AccessToken(TokenId),
+    /// A token was created with which a host joins or replaces its key.
+    JoinToken(TokenId),
+    /// A volume is served over NBD, which has no authentication.
+    Nbd(VolumeId),
+    /// A password or SSH key was set in a guest.
+    GuestLogin(VmId),
+    /// A backup was downloaded. It contains the key of the CA whose certificate has this hash.
+    Backup([u8; 32]),
+}
+
+impl Granted {
+    /// The user whose credentials or rights it changed.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::User(user) | Self::Key(user) | Self::Role { user, .. } | Self::Password(user) => Some(user),
+            Self::AccessToken(_)
+            | Self::JoinToken(_)
+            | Self::Nbd(_)
+            | Self::GuestLogin(_)
+            | Self::Backup(_) => None,
+        }
+    }
+}
