@@ -4,6 +4,7 @@
 //! health and reflection demands one, and the table in [`access`](poold_api::access) says whose. A host that was removed is refused by all of them: its certificate lives on, but
 //! counts no more. Garbage on the port ends its own connection and nothing else.
 
+mod connections;
 mod health;
 mod incoming;
 mod removed;
@@ -17,8 +18,9 @@ mod session_tests;
 #[cfg(test)]
 mod tests;
 
-use incoming::{CONNECTIONS_MAX, incoming};
-use poold_api::access::AccessLayer;
+use connections::{CONNECTIONS_MAX, Connections};
+use incoming::incoming;
+use poold_api::access::{AccessLayer, Authenticated};
 use poold_api::agent::Agents;
 use poold_api::errors::ErrorLayer;
 use poold_api::freshness::AgeLayer;
@@ -40,9 +42,13 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic_web::GrpcWebLayer;
+use tower::util::MapRequestLayer;
 
 /// A peer that is silent this long is gone.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -122,6 +128,20 @@ impl RunningServer {
     }
 }
 
+/// A layer that tells the table of each request. Behind the access layer it also knows the caller.
+fn note_requests(
+    connections: &Connections,
+) -> MapRequestLayer<impl Fn(Request<Body>) -> Request<Body> + Clone + Send + Sync + use<>> {
+    let connections = connections.clone();
+    MapRequestLayer::new(move |request: Request<Body>| {
+        let info = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
+        if let Some(peer) = info.and_then(|info| info.get_ref().remote_addr()) {
+            connections.note_request(peer, request.extensions().get::<Authenticated>());
+        }
+        request
+    })
+}
+
 /// Starts the server.
 ///
 /// # Errors
@@ -156,13 +176,17 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let health = health::report(consensus.clone(), reporter);
     let access = AccessLayer::new(consensus.clone());
     let refusals = RefusalLayer::new(consensus.clone());
+    let connections = Connections::new(CONNECTIONS_MAX);
     let server = Server::builder()
+        .accept_http1(true)
+        .layer(note_requests(&connections))
         .layer(WebLayer::new(consensus.clone()))
         .layer(GrpcWebLayer::new())
         .layer(ErrorLayer)
         .layer(AgeLayer)
         .layer(InterceptorLayer::new(move |request| refuse_removed_hosts(&consensus, request)))
         .layer(access)
+        .layer(note_requests(&connections))
         .layer(CallFaultsLayer::new(poold_core::faults::present()))
         .layer(refusals)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
@@ -170,7 +194,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
         .max_concurrent_streams(STREAMS_MAX)
         .tcp_nodelay(true)
         .add_routes(routes);
-    let (incoming, doorman) = tls::secured(incoming(options.listener, CONNECTIONS_MAX), &options.identity)?;
+    let (incoming, doorman) = tls::secured(incoming(options.listener, connections), &options.identity)?;
     let task = tokio::spawn(async move {
         tokio::select! {
             ended = server.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()) => ended,

@@ -1,33 +1,49 @@
 //! What browsers find at the port.
 
-use crate::test_pool::{TestPool, eventually};
+use super::connections::CONNECTIONS_MAX;
+use crate::test_pool::{SOON, TestPool, by_admin, eventually};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use pool_state::{command::Govern, state::Role};
 use poold_api::errors::RpcStatus;
 use prost::Message as _;
+use proto::v1::pool_service_client::PoolServiceClient;
 use proto::v1::{ErrorDetail, LoginRequest, Pool, PoolShowRequest};
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use std::io;
 use std::sync::Arc;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{Bytes, Service as _};
 use tonic::transport::{Channel, Endpoint};
 
-/// A connection as a browser makes it, which trusts what the host shows to browsers alone, and shows nothing.
-pub(super) async fn browser(pool: &TestPool) -> io::Result<Channel> {
+/// A TLS client that trusts the host's certificate for browsers alone, shows none, and offers these protocols.
+fn stranger(pool: &TestPool, offers: &[&str]) -> io::Result<TlsConnector> {
     let pem = std::fs::read(pool.hosts[0].data_dir.join("identity/web-own.pem"))?;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&pem).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let (config, address) = (Arc::new(config), pool.hosts[0].address);
+    config.alpn_protocols = offers.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    Ok(TlsConnector::from(Arc::new(config)))
+}
+
+async fn connect(pool: &TestPool, client: &TlsConnector) -> TlsStream<TcpStream> {
+    let address = pool.hosts[0].address;
+    client.connect(ServerName::from(address.ip()), TcpStream::connect(address).await.unwrap()).await.unwrap()
+}
+
+/// A connection as a browser makes it.
+pub(super) async fn browser(pool: &TestPool) -> io::Result<Channel> {
+    let (connector, address) = (stranger(pool, &["h2", "http/1.1"])?, pool.hosts[0].address);
     let connect = tower::service_fn(move |_: Uri| {
-        let connector = tokio_rustls::TlsConnector::from(config.clone());
+        let connector = connector.clone();
         async move {
             let tcp = TcpStream::connect(address).await?;
             let tls = connector.connect(ServerName::from(address.ip()), tcp).await?;
@@ -130,4 +146,58 @@ async fn an_image_comes_in_pieces_also_across_a_restart() {
     let whole = asked(pool.admin_channel(0).await, piece(5, b"- end")).await;
     assert_eq!(told(&whole), (204, "10".to_owned()));
     assert_eq!(std::fs::read(pool.hosts[0].data_dir.join("uploads/disk-0001/10")).unwrap(), b"begin- end");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_strangers_lock_no_user_out_and_are_closed() {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
+    let pool = TestPool::new(1).await;
+    eventually("the host has a certificate for browsers", async || browser(&pool).await.is_ok()).await;
+    let mut before = PoolServiceClient::new(pool.admin_channel(0).await);
+    before.show(PoolShowRequest {}).await.unwrap();
+    let client = stranger(&pool, &["h2", "http/1.1"]).unwrap();
+    let flood = async {
+        let mut silent = Vec::new();
+        for _ in 0..CONNECTIONS_MAX + 10 {
+            silent.push(connect(&pool, &client).await);
+        }
+        silent
+    };
+    let mut silent = tokio::time::timeout(SOON, flood).await.expect("the port keeps accepting");
+    PoolServiceClient::new(pool.admin_channel(0).await).show(PoolShowRequest {}).await.unwrap();
+    before.show(PoolShowRequest {}).await.unwrap();
+    // The newest one was not displaced. It ends without a TLS alert.
+    let mut newest = silent.pop().unwrap();
+    assert!(tokio::time::timeout(SOON, newest.read_to_end(&mut Vec::new())).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_http_1_gets_health_checks_and_uploads() {
+    let pool = TestPool::new(1).await;
+    eventually("the host has a certificate for browsers", async || browser(&pool).await.is_ok()).await;
+    let (user, secret_hash) = ("admin".to_owned(), *blake3::hash(&[5; 32]).as_bytes());
+    let token = Govern::CreateAccessToken {
+        user,
+        role: Role::Admin,
+        secret_hash,
+        ttl_ms: 3_600_000,
+        restricted: true,
+    };
+    pool.hosts[0].consensus().propose(token.into(), by_admin()).await.unwrap();
+    let ask = async |offers: &[&str], line: &str, rest: &str| {
+        let mut stream = connect(&pool, &stranger(&pool, offers).unwrap()).await;
+        let request = format!("{line} HTTP/1.1\r\nhost: h1\r\nconnection: close\r\n{rest}");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        String::from_utf8_lossy(&status).into_owned()
+    };
+    for offers in [&["http/1.1"][..], &[]] {
+        eventually("/alive", async || ask(offers, "GET /alive", "\r\n").await == "HTTP/1.1 200").await;
+    }
+    let (put, body) = ("PUT /upload/disk-0001?size=5&offset=0", "content-length: 5\r\n\r\nwhole");
+    assert_eq!(ask(&["http/1.1"], put, body).await, "HTTP/1.1 401");
+    let authorised = format!("authorization: Bearer pooltoken-{}\r\n{body}", "05".repeat(32));
+    assert_eq!(ask(&["http/1.1"], put, &authorised).await, "HTTP/1.1 204");
 }

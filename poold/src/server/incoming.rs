@@ -1,21 +1,22 @@
 //! Connections as they are accepted: never more than a set number at a time, and never in a busy loop.
 
+use super::connections::{ConnectionId, Connections};
 use futures::StreamExt;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::{Connected, TcpConnectInfo, TcpIncoming};
 
-/// Open connections: a few of each host of the largest pool, and many clients. Each costs a file descriptor and some
-/// buffers, also when its other end never says anything.
-pub const CONNECTIONS_MAX: usize = 1024;
+/// TCP keepalive: a peer that has vanished is dropped after a minute. HTTP/2 has pings, but only after its preface, and HTTP/1.1 has none.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Pause after a connection could not be accepted, e.g. since all file descriptors are in use: trying at once again would
 /// only burn the CPU that could close some.
@@ -26,23 +27,35 @@ pub struct Counted {
     stream: TcpStream,
     /// Cancelled when it counts no more, since what it was admitted by is void.
     admission: CancellationToken,
-    _place: OwnedSemaphorePermit,
+    connections: Connections,
+    id: ConnectionId,
 }
 
-/// The connections of a listener, at most `connections_max` at a time; more wait in the kernel's queue.
+impl Drop for Counted {
+    /// Runs before the socket is closed.
+    fn drop(&mut self) {
+        self.connections.remove(self.id);
+    }
+}
+
+/// The connections of a listener, each entered into the table.
 pub fn incoming(
     listener: TcpListener,
-    connections_max: usize,
+    connections: Connections,
 ) -> impl Stream<Item = io::Result<Counted>> + Send + 'static {
-    let places = Arc::new(Semaphore::new(connections_max));
-    let accepted = TcpIncoming::from(listener).with_nodelay(Some(true));
+    let accepted = TcpIncoming::from(listener)
+        .with_nodelay(Some(true))
+        .with_keepalive(Some(KEEPALIVE_IDLE))
+        .with_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .with_keepalive_retries(Some(KEEPALIVE_PROBES));
     Box::pin(accepted.then(move |accepted| {
-        let places = places.clone();
+        let connections = connections.clone();
         async move {
             match accepted {
                 Ok(stream) => {
-                    let place = places.acquire_owned().await.map_err(io::Error::other)?;
-                    Ok(Counted { stream, admission: CancellationToken::new(), _place: place })
+                    let id = connections.add(stream.peer_addr()?, stream.as_raw_fd());
+                    let id = id.ok_or(io::ErrorKind::ConnectionRefused)?;
+                    Ok(Counted { stream, admission: CancellationToken::new(), connections, id })
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -59,6 +72,15 @@ impl Counted {
     pub fn under(mut self, admission: CancellationToken) -> Self {
         self.admission = admission;
         self
+    }
+
+    /// Closes the connection after a time, unless a request has come on it by then.
+    pub fn expect_request_within(&self, time: Duration) {
+        let (connections, id) = (self.connections.clone(), self.id);
+        tokio::spawn(async move {
+            tokio::time::sleep(time).await;
+            connections.close_if_silent(id);
+        });
     }
 }
 
@@ -113,23 +135,21 @@ impl AsyncWrite for Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
+    use tokio::io::AsyncReadExt as _;
 
     #[tokio::test]
-    async fn a_full_house_lets_the_next_one_in_when_somebody_leaves() {
+    async fn a_full_port_closes_a_silent_connection_for_a_new_one() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut connections = incoming(listener, 2);
-        let mut clients = Vec::new();
+        let mut connections = incoming(listener, Connections::new(2));
+        let (mut clients, mut accepted) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             clients.push(TcpStream::connect(address).await.unwrap());
+            let next = tokio::time::timeout(Duration::from_secs(10), connections.next()).await;
+            accepted.push(next.unwrap().unwrap().unwrap());
         }
-        let first = connections.next().await.unwrap().unwrap();
-        let _second = connections.next().await.unwrap().unwrap();
-        // The third is complete in the kernel's queue, so only its place is missing.
-        assert!(connections.next().now_or_never().is_none());
-        drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(10), connections.next()).await;
-        assert!(third.is_ok_and(|third| third.is_some_and(|third| third.is_ok())));
+        assert_eq!(clients[0].read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(accepted[0].read(&mut [0]).await.unwrap(), 0, "the task that serves it ends, too");
+        assert_eq!(clients[1].try_read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! After a power cut all hosts ask each other at the same time, and none serves before it has asked.
 
-use super::{DRAIN, ServerError, incoming::incoming, tls};
+use super::{DRAIN, ServerError, connections::Connections, incoming::incoming, tls};
 use futures::future::{Either, Ready, ready};
 use poold_core::{
     identity::SharedIdentity,
@@ -45,10 +45,13 @@ pub async fn answer_starts<T>(
 ) -> Result<(TcpListener, T), ServerError> {
     let listener = listener.into_std().map_err(ServerError::Port)?;
     let lent = TcpListener::from_std(listener.try_clone().map_err(ServerError::Port)?);
+    let table = Connections::new(CONNECTIONS_MAX);
     let (connections, doorman) =
-        tls::secured(incoming(lent.map_err(ServerError::Port)?, CONNECTIONS_MAX), identity)?;
+        tls::secured(incoming(lent.map_err(ServerError::Port)?, table.clone()), identity)?;
     let ended = CancellationToken::new();
     let server = Server::builder()
+        .accept_http1(true)
+        .layer(super::note_requests(&table))
         .layer(OnlyStarts)
         .add_service(StartServiceServer::new(StartApi::new(starts, None)))
         .serve_with_incoming_shutdown(connections, ended.clone().cancelled_owned());

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!  accepted ─▶ hello ─┬─ offers h2 alone: the pool's certificate; asked for one ──▶ handshake ─▶ gRPC server
-//!                     └─ also http/1.1, a browser: that of the web; asked for none ─┘
+//!                     └─ anything else, a browser: that of the web; asked for none ─┘
 //!             several at a time, each bounded; certificates and trust as of now
 //! ```
-//! Browsers would ask their user which certificate to show, and would warn of the pool's. Both speak HTTP/2 from then on. Programs that offer
-//! HTTP/1.1, such as curl, are taken for browsers and can use an access token, unless they call the host by a name of the pool.
+//! Browsers would ask their user which certificate to show, and would warn of the pool's. Programs that offer HTTP/1.1 or no protocol, such
+//! as curl, are taken for browsers and can use an access token, unless they call the host by a name of the pool. HTTP/2 is preferred.
 //!
 //! Invariants: a new connection shows and trusts what is present; when an authority is trusted no more, the connections that were
 //! made while it was are closed, since somebody may have come in by it.
@@ -30,6 +30,12 @@ use tokio_util::sync::CancellationToken;
 
 /// A handshake that takes longer is no client of ours.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client without a certificate must send a request within this time after the handshake. Others may connect long before they call.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The application protocols, in the order of preference.
+const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Connections that are ready and not yet taken by the server, which takes each at once.
 const READY_MAX: usize = 64;
@@ -71,7 +77,7 @@ pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> 
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain?, key)?;
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(config)
 }
 
@@ -83,7 +89,7 @@ fn browser_config(identity: &WebIdentity) -> Result<ServerConfig, TlsError> {
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain?, key)?;
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(config)
 }
 
@@ -104,7 +110,7 @@ pub fn secured(
 /// Browsers offer HTTP/1.1, too; clients of gRPC don't. Programs that do both say by the name of the host that they know the pool.
 fn is_browser(hello: &ClientHello<'_>) -> bool {
     let knows_pool = hello.server_name().is_some_and(|name| name.to_ascii_lowercase().ends_with(".pool"));
-    !knows_pool && hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == b"http/1.1"))
+    !knows_pool && hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == b"http/1.1"))
 }
 
 struct Doorman {
@@ -198,8 +204,14 @@ impl Doorman {
         };
         tokio::spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                // A server that has ended takes no connection any more.
-                Ok(Ok(secured)) => drop(ready.send(Ok(secured)).await),
+                Ok(Ok(secured)) => {
+                    let (connection, session) = secured.get_ref();
+                    if session.peer_certificates().is_none() {
+                        connection.expect_request_within(FIRST_REQUEST_TIMEOUT);
+                    }
+                    // A server that has ended takes no connection any more.
+                    drop(ready.send(Ok(secured)).await);
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),
                 Err(_) => tracing::debug!("a handshake took too long"),
             }

@@ -27,7 +27,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::codegen::http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
 };
 use tower::{Layer, Service};
 
@@ -200,9 +200,13 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<A>) -> Self::Future {
+    fn call(&mut self, mut request: Request<A>) -> Self::Future {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             let is_upload = is_upload(request.uri().path());
+            if is_upload {
+                // The gRPC-web layer refuses every HTTP/1.1 request that is not gRPC-web.
+                *request.version_mut() = Version::HTTP_2;
+            }
             let answer = self.inner.call(request);
             return match is_upload {
                 true => Either::Right(Box::pin(async move { answer.await.map(refused::plainly) })),
