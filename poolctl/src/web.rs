@@ -2,12 +2,15 @@
 //!
 //! ```text
 //!  browser ──HTTP/1.1, loopback──▶ poolctl web ──HTTP/2, mTLS──▶ any host
-//!     1. the address with its key, good once ─▶ a cookie
-//!     2. everything else needs the cookie
+//!     1. the address with its key, valid once ─▶ a cookie, and a secret in the page's storage
+//!     2. GET, which only yields the console's public files ─▶ needs the cookie
+//!     3. every call ─▶ needs the secret in a header
 //! ```
-//! Whoever gets through may do all that the operator may. So the port is on loopback; the key, which others could read from the terminal's
-//! history, is good once; the cookie is of this run alone. A page from elsewhere that makes the browser call this port is refused by the names
-//! that browsers put into `Host` (a name that somebody has pointed here) and `Origin`.
+//! A request that gets through has all rights of the user, so the port is on loopback. The key could be read from the terminal's history,
+//! and is therefore valid once. Browsers send cookies to every port of an address (RFC 6265, 8.5), while storage is separate for each
+//! port; so the cookie alone permits no call. Requests of other pages are refused by their `Host` and `Origin`.
+//!
+//! A script that this proxy adds to the page sends the secret, so the pages of older hosts work, too.
 
 use crate::{
     client::{Client, call},
@@ -51,6 +54,14 @@ const HOP: [HeaderName; 6] = [
     header::UPGRADE,
     header::CONTENT_LENGTH,
 ];
+
+/// The script that stores and sends the secret, where the page loads it from, and the header that it sets.
+const SCRIPT: &str = include_str!("../../web/proxy/secret.js");
+const SCRIPT_PATH: &str = "/poolctl-web.js";
+const SECRET_HEADER: &str = "poolctl-web-secret";
+
+/// Largest HTML page of a host; the console's has a kilobyte.
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// `poolctl web …`
 #[derive(Debug, Args)]
@@ -105,13 +116,21 @@ async fn converse(stream: TcpStream, door: &Door, client: &Client) {
 }
 
 async fn answer(request: Request<Incoming>, door: &Door, client: &Client) -> Response<Body> {
+    if request.uri().path() == SCRIPT_PATH {
+        let mut answer = page(StatusCode::OK, SCRIPT);
+        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/javascript"));
+        return answer;
+    }
     match door.admit(request.method(), request.uri().query(), request.headers()) {
         Admission::In => pass_on(request, client).await,
-        Admission::Welcome { cookie } => {
+        Admission::Welcome { cookie, secret } => {
             // Not by a redirect: after a click on a link elsewhere, browsers would leave the cookie out.
             let mut answer = page(
                 StatusCode::OK,
-                "<!doctype html><meta charset=\"utf-8\"><meta http-equiv=\"refresh\" content=\"0;url=/\"><title>Pool</title>",
+                &format!(
+                    "<!doctype html><meta charset=\"utf-8\"><script src=\"{SCRIPT_PATH}\" data-secret=\"{secret}\"></script>\
+                     <meta http-equiv=\"refresh\" content=\"0;url=/\"><title>Pool</title>"
+                ),
             );
             if let Ok(cookie) = HeaderValue::from_str(&cookie) {
                 answer.headers_mut().insert(header::SET_COOKIE, cookie);
@@ -136,7 +155,7 @@ fn page(status: StatusCode, text: &str) -> Response<Body> {
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(
         header::CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'"),
+        HeaderValue::from_static("default-src 'none'; script-src 'self'; frame-ancestors 'none'"),
     );
     answer
 }
@@ -151,14 +170,40 @@ async fn pass_on(request: Request<Incoming>, client: &Client) -> Response<Body> 
     }
     // What the host would see in it is a login of its own.
     head.headers.remove(header::COOKIE);
+    head.headers.remove(SECRET_HEADER);
+    if !head.uri.path().starts_with("/assets/") {
+        // It may be the page, which must come whole and uncompressed to get the script.
+        head.headers.remove(header::ACCEPT_ENCODING);
+        head.headers.remove(header::IF_NONE_MATCH);
+    }
     let mut copy = Request::new(body.to_bytes());
     *copy.method_mut() = head.method;
     *copy.uri_mut() = head.uri;
     *copy.headers_mut() = head.headers;
     match client.forward(&copy).await {
-        Ok(answer) => answer,
+        Ok(answer) => with_script(answer).await,
         Err(failure) => page(StatusCode::BAD_GATEWAY, &escaped(&failure.to_string())),
     }
+}
+
+/// Adds the script to an HTML page, before the page's own; other answers stay as they are.
+async fn with_script(answer: Response<Body>) -> Response<Body> {
+    if !answer
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"))
+    {
+        return answer;
+    }
+    let (mut head, body) = answer.into_parts();
+    let Ok(body) = Limited::new(body, PAGE_BYTES_MAX).collect().await else {
+        return page(StatusCode::BAD_GATEWAY, "the host's page is too large, or broke off");
+    };
+    let script = format!("<head><script src=\"{SCRIPT_PATH}\"></script>");
+    let text = String::from_utf8_lossy(&body.to_bytes()).replacen("<head>", &script, 1);
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.remove(header::ETAG);
+    Response::from_parts(head, Body::new(Full::new(Bytes::from(text))))
 }
 
 fn escaped(text: &str) -> String {
@@ -170,17 +215,20 @@ struct Door {
     port: u16,
     /// In the address; none: it was used.
     key: Cell<Option<String>>,
-    /// What the browser shows afterwards.
+    /// Admits requests for files afterwards.
     cookie: String,
+    /// Admits calls.
+    secret: String,
 }
 
 /// What becomes of a request.
 #[derive(Debug, PartialEq, Eq)]
 enum Admission {
     In,
-    /// With the key: the browser gets the cookie.
+    /// With the key: the browser gets the cookie and the secret.
     Welcome {
         cookie: String,
+        secret: String,
     },
     Out(&'static str),
 }
@@ -189,7 +237,12 @@ impl Door {
     fn new(port: u16) -> Self {
         let secret = || uuid::Uuid::new_v4().simple().to_string();
         // Cookies ignore ports, so that of another run has another name.
-        Self { port, key: Cell::new(Some(secret())), cookie: format!("poolctl-{port}={}", secret()) }
+        Self {
+            port,
+            key: Cell::new(Some(secret())),
+            cookie: format!("poolctl-{port}={}", secret()),
+            secret: secret(),
+        }
     }
 
     fn address(&self) -> String {
@@ -211,14 +264,22 @@ impl Door {
             return Admission::Out("Another page has asked for this.");
         }
         let mut cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-        if cookies.any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie))) {
+        let is_admitted = if reads {
+            cookies.any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie)))
+        } else {
+            text(HeaderName::from_static(SECRET_HEADER)).is_some_and(|given| is_same(given, &self.secret))
+        };
+        if is_admitted {
             return Admission::In;
         }
         let given = query.and_then(|query| query.strip_prefix("key="));
         let key = self.key.take();
         match (given, key) {
             (Some(given), Some(key)) if *method == Method::GET && is_same(given, &key) => {
-                Admission::Welcome { cookie: format!("{}; Path=/; HttpOnly; SameSite=Strict", self.cookie) }
+                Admission::Welcome {
+                    cookie: format!("{}; Path=/; HttpOnly; SameSite=Strict", self.cookie),
+                    secret: self.secret.clone(),
+                }
             }
             (_, key) => {
                 self.key.set(key);
@@ -245,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_opens_once_and_then_only_the_cookie_counts() {
+    fn the_key_opens_once_and_then_calls_need_the_secret() {
         let door = Door::new(8000);
         let host = (header::HOST, "127.0.0.1:8000");
         let address = door.address();
@@ -253,7 +314,7 @@ mod tests {
         let bare = headers(std::slice::from_ref(&host));
         assert!(matches!(door.admit(&Method::GET, None, &bare), Admission::Out(_)));
         assert!(matches!(door.admit(&Method::GET, Some("key=wrong"), &bare), Admission::Out(_)));
-        let Admission::Welcome { cookie } = door.admit(&Method::GET, Some(key), &bare) else {
+        let Admission::Welcome { cookie, secret } = door.admit(&Method::GET, Some(key), &bare) else {
             panic!("{key}")
         };
         assert!(cookie.ends_with("HttpOnly; SameSite=Strict"));
@@ -262,6 +323,11 @@ mod tests {
         let mut known = vec![host, (header::COOKIE, shown.as_str())];
         assert_eq!(door.admit(&Method::GET, None, &headers(&known)), Admission::In);
         known.push((header::ORIGIN, "http://127.0.0.1:8000"));
+        for method in [Method::POST, Method::PUT, Method::DELETE] {
+            let with_cookie = door.admit(&method, None, &headers(&known));
+            assert!(matches!(with_cookie, Admission::Out(_)), "every local server gets the cookie");
+        }
+        known.push((HeaderName::from_static(SECRET_HEADER), &secret));
         assert_eq!(door.admit(&Method::POST, None, &headers(&known)), Admission::In);
     }
 
@@ -271,6 +337,7 @@ mod tests {
         let cookie = door.cookie.clone();
         let asked = |method: Method, host: &str, origin: Option<&str>| {
             let mut all = vec![(header::HOST, host), (header::COOKIE, cookie.as_str())];
+            all.push((HeaderName::from_static(SECRET_HEADER), &door.secret));
             all.extend(origin.map(|origin| (header::ORIGIN, origin)));
             door.admit(&method, None, &headers(&all))
         };

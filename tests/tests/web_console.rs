@@ -18,6 +18,8 @@ struct Browser {
     _program: Running,
     address: SocketAddr,
     cookie: String,
+    /// What the page keeps in its storage.
+    secret: String,
 }
 
 /// An answer whose body is still coming.
@@ -33,10 +35,18 @@ impl Browser {
         BufReader::new(program.0.stdout.take().context("it was piped")?).read_line(&mut printed)?;
         let place = printed.trim().strip_prefix("http://").context("an address")?;
         let (address, path) = place.split_once('/').context("a path")?;
-        let mut browser = Self { _program: program, address: address.parse()?, cookie: String::new() };
-        let welcome = browser.get(&format!("/{path}"))?;
+        let mut browser = Self {
+            _program: program,
+            address: address.parse()?,
+            cookie: String::new(),
+            secret: String::new(),
+        };
+        let mut welcome = browser.get(&format!("/{path}"))?;
         let cookie = welcome.header("set-cookie").context("a cookie")?;
         browser.cookie = cookie.split(';').next().unwrap_or_default().to_owned();
+        let text = welcome.text()?;
+        let secret = text.split("data-secret=\"").nth(1).and_then(|rest| rest.split('"').next());
+        browser.secret = secret.context("a secret")?.to_owned();
         Ok(browser)
     }
 
@@ -44,8 +54,10 @@ impl Browser {
         let mut stream = TcpStream::connect(self.address)?;
         stream.set_read_timeout(Some(SOON))?;
         let (address, cookie, length) = (self.address, &self.cookie, body.len());
+        let secret = &self.secret;
         let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {address}\r\ncookie: {cookie}\r\ncontent-length: {length}\r\n{headers}\r\n"
+            "{method} {path} HTTP/1.1\r\nhost: {address}\r\ncookie: {cookie}\r\npoolctl-web-secret: {secret}\r\n\
+             content-length: {length}\r\n{headers}\r\n"
         );
         stream.write_all(&[head.as_bytes(), body].concat())?;
         let mut body = BufReader::new(stream);
@@ -82,6 +94,13 @@ impl Answer {
 
     fn is_ok(&self) -> bool {
         self.head.starts_with("http/1.1 200")
+    }
+
+    /// A body whose length is in the head.
+    fn text(&mut self) -> Result<String> {
+        let mut body = vec![0; self.header("content-length").context("a length")?.parse()?];
+        self.body.read_exact(&mut body)?;
+        Ok(String::from_utf8(body)?)
     }
 
     /// The next piece of a chunked body.
@@ -121,8 +140,14 @@ impl Answer {
 fn a_browser_sees_the_pool_live_and_goes_on_when_its_host_dies() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(3).timing(Timing::Fast).start()?;
-    let browser = Browser::open(&pool)?;
-    let page = browser.get("/volumes/data")?;
+    let mut browser = Browser::open(&pool)?;
+    // Every other server on 127.0.0.1 gets the cookie.
+    let secret = std::mem::take(&mut browser.secret);
+    let with_cookie = browser.watch()?;
+    ensure!(with_cookie.head.starts_with("http/1.1 403"), "{}", with_cookie.head);
+    browser.secret = secret;
+    let mut page = browser.get("/volumes/data")?;
+    ensure!(page.text()?.contains("<head><script src=\"/poolctl-web.js\">"), "the page sends no secret");
     ensure!(
         page.header("content-security-policy").is_some_and(|it| it.contains("default-src 'none'")),
         "{}",

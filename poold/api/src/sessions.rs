@@ -19,6 +19,7 @@ use proto::v1::{
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
+use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
@@ -63,6 +64,7 @@ impl SessionApi {
         name: &str,
         shown: &Login,
         step: Option<u64>,
+        headers: &HeaderMap,
     ) -> Result<Response<Session>, Status> {
         let mut nonce = [0; 32];
         for half in nonce.chunks_exact_mut(16) {
@@ -84,7 +86,7 @@ impl SessionApi {
             self.context.change(&principal, None, command).await?;
             return Err(failed(name));
         }
-        with_cookie(&state, session)
+        with_cookie(&state, session, headers)
     }
 
     /// Ends the session by which somebody calls, if it is one.
@@ -163,9 +165,13 @@ fn view(session: &AccessToken, current: Option<TokenId>) -> Session {
 }
 
 /// The answer with the cookie of its session.
-fn with_cookie(state: &PoolState, session: &AccessToken) -> Result<Response<Session>, Status> {
+fn with_cookie(
+    state: &PoolState,
+    session: &AccessToken,
+    request: &HeaderMap,
+) -> Result<Response<Session>, Status> {
     let mut answer = Response::new(view(session, Some(session.id)));
-    put_cookie(answer.metadata_mut(), &set_cookie(state, session))?;
+    put_cookie(answer.metadata_mut(), &set_cookie(state, session, request))?;
     Ok(answer)
 }
 
@@ -199,6 +205,7 @@ impl SessionService for SessionApi {
     async fn login(&self, request: Request<LoginRequest>) -> Result<Response<Session>, Status> {
         let from =
             origin_of(request.remote_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |from| from.ip()));
+        let headers = request.metadata().clone().into_headers();
         let LoginRequest { user: name, password, code } = request.into_inner();
         // What is no name or password at all must not fill memory, answers or time.
         if !is_valid_name(&name) || password.len() > PASSWORD_BYTES_MAX {
@@ -225,7 +232,7 @@ impl SessionService for SessionApi {
         let step = match &login.totp {
             None => None,
             Some(_) if code.is_empty() => {
-                let remedy = "enter the code that your authenticator app shows";
+                let remedy = "enter the code that your authenticator app shows; if you have lost it, an admin can run `poolctl user password USER --remove-second-factor`";
                 return Err(refused("CODE_MISSING", &name, remedy, "a code is needed, too"));
             }
             Some(totp) => {
@@ -233,7 +240,7 @@ impl SessionService for SessionApi {
                 Some(step_of_code(&totp.secret, &code, unix_ms() / 1000).ok_or_else(wrong)?)
             }
         };
-        let answer = self.open(&name, &login, step).await?;
+        let answer = self.open(&name, &login, step, &headers).await?;
         if step.is_some() {
             self.codes.was_right(&name);
         }
@@ -249,7 +256,7 @@ impl SessionService for SessionApi {
         let is_known = session_in(&headers, &state, now_ms).is_some_and(|known| known.id == session.id);
         // A link may come from anybody: it must not put its reader into somebody else's account.
         if is_known {
-            return with_cookie(&state, session);
+            return with_cookie(&state, session, &headers);
         }
         if !request.get_ref().confirmed {
             return Ok(Response::new(view(session, None)));
@@ -258,7 +265,7 @@ impl SessionService for SessionApi {
             let message = "another browser has gone on with this login at this host";
             return Err(refused("PASS_USED", &session.user, "log in again", message));
         }
-        with_cookie(&state, session)
+        with_cookie(&state, session, &headers)
     }
 
     async fn logout(&self, request: Request<LogoutRequest>) -> Result<Response<LogoutResponse>, Status> {

@@ -1,44 +1,51 @@
 //! How a browser shows that its user has logged in, at every host.
 //!
 //! ```text
-//!  cookie  ID.MAC(session)          set by whoever logs the user in; goes to that host alone
+//!  cookie  ID.MAC(session, binding) set at the login; goes to that host alone
 //!  pass    ID.END.MAC(session, end) in the page, good for minutes: another host makes a cookie of it
 //! ```
 //! Both are made with keys that every host has from the pool's state, and count as long as the session is there. So nothing but the session is
 //! stored, and a host needs no other one to know it. A new certificate authority ends all sessions, since the keys come from its own.
+//!
+//! Browsers send a cookie to every port of its host (RFC 6265, 8.5). So the page keeps a random *binding* in its own storage, which is
+//! separate for each port, and sends it in a header. The cookie is valid only with the binding that the login had. Programs may send none.
 
 use crate::auth::{Bearer, Principal};
 use blake3::Hash;
 use pool_state::PoolState;
 use pool_state::state::{AccessToken, Role};
 use proto::TokenId;
-use tonic::codegen::http::{HeaderMap, header};
+use tonic::codegen::http::{HeaderMap, HeaderValue, header};
 
 /// Browsers take a cookie of such a name only over TLS, and give it to no other host.
 pub const COOKIE: &str = "__Host-pool-session";
 
+/// The header with the binding.
+pub const BINDING_HEADER: &str = "pool-session-binding";
+
 /// How long a pass is good: a page gets another one each minute.
 pub const PASS_MS: u64 = 3 * 60_000;
 
-fn mac(state: &PoolState, purpose: &str, session: &AccessToken, ends_ms: u64) -> Hash {
+fn mac(state: &PoolState, purpose: &str, session: &AccessToken, ends_ms: u64, binding: &[u8]) -> Hash {
     let key = blake3::derive_key(purpose, state.settings.ca_key_pem.as_bytes());
     let mut hasher = blake3::Hasher::new_keyed(&key);
     hasher.update(&session.id.0.to_le_bytes()).update(&session.secret_hash).update(&ends_ms.to_le_bytes());
-    hasher.finalize()
+    hasher.update(binding).finalize()
 }
 
-fn cookie_mac(state: &PoolState, session: &AccessToken) -> Hash {
-    mac(state, "pool 2026 session cookie", session, 0)
+fn cookie_mac(state: &PoolState, session: &AccessToken, request: &HeaderMap) -> Hash {
+    let binding = request.get(BINDING_HEADER).map_or(&[][..], HeaderValue::as_bytes);
+    mac(state, "pool 2026 session cookie", session, 0, binding)
 }
 
 fn pass_mac(state: &PoolState, session: &AccessToken, ends_ms: u64) -> Hash {
-    mac(state, "pool 2026 session pass", session, ends_ms)
+    mac(state, "pool 2026 session pass", session, ends_ms, &[])
 }
 
-/// What sets the cookie of a session, as a value of `set-cookie`.
+/// The value of `set-cookie` for a session, bound to the headers of the request that logs in.
 #[must_use]
-pub fn set_cookie(state: &PoolState, session: &AccessToken) -> String {
-    let value = format!("{:x}.{}", session.id.0, cookie_mac(state, session).to_hex());
+pub fn set_cookie(state: &PoolState, session: &AccessToken, request: &HeaderMap) -> String {
+    let value = format!("{:x}.{}", session.id.0, cookie_mac(state, session, request).to_hex());
     // The browser forgets it when it is void at the latest.
     let seconds =
         session.session_ends_ms.map_or(0, |ends_ms| ends_ms.saturating_sub(session.created_ms) / 1000);
@@ -81,7 +88,7 @@ pub fn session_in<'s>(headers: &HeaderMap, state: &'s PoolState, now_ms: u64) ->
         let (id, given) = value.split_once('.')?;
         let session = session(state, u64::from_str_radix(id, 16).ok()?, now_ms)?;
         // Hashes are compared in a time that tells nothing of them.
-        (Hash::from_hex(given).ok()? == cookie_mac(state, session)).then_some(session)
+        (Hash::from_hex(given).ok()? == cookie_mac(state, session, headers)).then_some(session)
     })
 }
 
@@ -113,7 +120,6 @@ pub fn session_of_pass<'s>(state: &'s PoolState, pass: &str, now_ms: u64) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tonic::codegen::http::HeaderValue;
 
     fn state() -> PoolState {
         let mut state = PoolState::default();
@@ -146,7 +152,7 @@ mod tests {
     fn a_cookie_counts_for_pages_of_its_host_while_the_session_does() {
         let state = state();
         let session = state.access_tokens.get(&TokenId(31)).unwrap();
-        let set = set_cookie(&state, session);
+        let set = set_cookie(&state, session, &HeaderMap::new());
         assert!(set.contains("; Secure; HttpOnly; SameSite=Strict; Max-Age=5"), "{set}");
         let cookie = set.split(';').next().unwrap();
         let found = |headers: &HeaderMap, now_ms| session_in(headers, &state, now_ms).map(|it| it.id.0);
@@ -167,6 +173,21 @@ mod tests {
             Role::Operator,
             "at most what it was opened with"
         );
+    }
+
+    #[test]
+    fn a_cookie_that_reached_another_port_is_useless_without_its_binding() {
+        let state = state();
+        let bound = |mut headers: HeaderMap, binding: &'static str| {
+            headers.insert(BINDING_HEADER, HeaderValue::from_static(binding));
+            headers
+        };
+        let session = state.access_tokens.get(&TokenId(31)).unwrap();
+        let set = set_cookie(&state, session, &bound(HeaderMap::new(), "of the page"));
+        let stolen = request(&[set.split(';').next().unwrap()], "same-origin");
+        assert!(session_in(&stolen, &state, 1).is_none());
+        assert!(session_in(&bound(stolen.clone(), "guessed"), &state, 1).is_none());
+        assert!(session_in(&bound(stolen, "of the page"), &state, 1).is_some());
     }
 
     #[test]

@@ -69,7 +69,7 @@ fn service(pool: &TestPool) -> SessionApi {
 
 /// What the browser of a session sends with each request of its page.
 fn cookie_of(state: &PoolState, session: &AccessToken) -> String {
-    set_cookie(state, session).split(';').next().unwrap().to_owned()
+    set_cookie(state, session, &HeaderMap::new()).split(';').next().unwrap().to_owned()
 }
 
 fn by_browser(cookie: &str, mut request: Request<Body>) -> Request<Body> {
@@ -138,9 +138,9 @@ async fn a_login_with_a_password_that_was_changed_meanwhile_is_refused() {
     let service = service(&pool);
     set_password(&pool, "$argon2id$old").await;
     let shown = pool.hosts[0].consensus().local().user(FOUNDER).unwrap().login.unwrap();
-    service.open(FOUNDER, &shown, None).await.unwrap();
+    service.open(FOUNDER, &shown, None, &HeaderMap::new()).await.unwrap();
     set_password(&pool, "$argon2id$new").await;
-    let refused = service.open(FOUNDER, &shown, None).await.unwrap_err();
+    let refused = service.open(FOUNDER, &shown, None, &HeaderMap::new()).await.unwrap_err();
     assert_eq!(reason(&refused), "LOGIN_FAILED");
     assert!(pool.hosts[0].consensus().local().access_tokens.is_empty());
 }

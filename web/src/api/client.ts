@@ -1,6 +1,12 @@
 import type { DescService } from "@bufbuild/protobuf";
-import { type Client, createClient, type Transport } from "@connectrpc/connect";
+import { type Client, createClient, type Interceptor, type Transport } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
+import { BINDING, binding } from "./binding.ts";
+
+const bind: Interceptor = next => request => {
+  request.header.set(BINDING, binding());
+  return next(request);
+};
 
 /** Speaks to the host that the page came from; the session is in a cookie that no script can read. */
 let transport: Transport | undefined;
@@ -15,7 +21,7 @@ export function use(other: Transport): void {
 export function client<Service extends DescService>(service: Service): Client<Service> {
   let found = clients.get(service.typeName);
   if (!found) {
-    transport ??= createGrpcWebTransport({ baseUrl: location.origin });
+    transport ??= createGrpcWebTransport({ baseUrl: location.origin, interceptors: [bind] });
     found = createClient(service, transport);
     clients.set(service.typeName, found);
   }

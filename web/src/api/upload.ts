@@ -1,4 +1,5 @@
 import { Code, ConnectError } from "@connectrpc/connect";
+import { BINDING, binding } from "./binding.ts";
 import { ErrorDetailSchema } from "./gen/pool/v1/common_pb.ts";
 
 /** Of one request; a host takes no larger piece. */
@@ -112,11 +113,12 @@ const sendByBrowser: Send = (path, piece, tell, signal) =>
       });
     };
     request.open("PUT", path);
+    request.setRequestHeader(BINDING, binding());
     request.send(piece);
   });
 
 const removeByBrowser: Remove = async path =>
-  (await fetch(path, { method: "DELETE", signal: AbortSignal.timeout(REMOVAL_MS) })).status;
+  (await fetch(path, { method: "DELETE", headers: { [BINDING]: binding() }, signal: AbortSignal.timeout(REMOVAL_MS) })).status;
 
 let sender = sendByBrowser;
 let remover = removeByBrowser;
