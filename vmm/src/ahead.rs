@@ -7,7 +7,7 @@
 //!  large   one touch through a mapping of its own    the kernel takes the piece whole
 //!  small   each page through the guest's mapping     the kernel takes its scraps of free memory first
 //! ```
-//! A large piece costs a tenth of the small pages in it. But a machine that is virtual itself may have given its large free pieces to its own
+//! A large piece costs a fifth of the small pages in it. But a machine that is virtual itself may have given its large free pieces to its own
 //! host and kept the scraps; then it costs several times as much. Nothing tells which memory is there, so both ways are timed.
 //!
 //! Invariant: no content changes. A page that was missing is there afterwards, though, so none of this may follow [`crate::Demand::begin`].
@@ -18,11 +18,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::PageIndex;
-use types::limits::BLOCK_BYTES;
+use types::limits::{BLOCK_BYTES, HUGE_PAGE_BYTES};
 use vm_memory::{Bytes as _, FileOffset, MmapRegion, VolatileMemory as _};
 
 /// A large piece.
-const PIECE_BYTES: usize = 2 << 20;
+const PIECE_BYTES: usize = HUGE_PAGE_BYTES as usize;
 const PIECE_PAGES: u64 = (PIECE_BYTES / BLOCK_BYTES) as u64;
 
 /// Small pages never make a piece in less time than this.
@@ -46,10 +46,13 @@ impl MemoryAhead {
         if !memory.takes_large_pieces() {
             return None;
         }
-        let file = FileOffset::new(memory.file().try_clone().ok()?, 0);
+        let no_prefault =
+            |error: &dyn std::error::Error| tracing::debug!(%error, "guest memory is not prefaulted");
+        let file =
+            FileOffset::new(memory.file().try_clone().inspect_err(|error| no_prefault(error)).ok()?, 0);
         let size = usize::try_from(memory.size().0).ok()?;
         let large = MmapRegion::build(Some(file), size, libc::PROT_READ, libc::MAP_SHARED)
-            .inspect_err(|error| tracing::debug!(%error, "guest memory is taken as it is filled"))
+            .inspect_err(|error| no_prefault(error))
             .ok()?;
         Some(Self { memory, large, prices: Mutex::default() })
     }
@@ -120,7 +123,9 @@ impl Prices {
         }
         self.chosen = (self.chosen + 1) % TRIAL_EVERY;
         let is_trial = self.chosen == 0;
-        if (self.large <= self.small) == is_trial { Way::Small } else { Way::Large }
+        let (cheaper, dearer) =
+            if self.large <= self.small { (Way::Large, Way::Small) } else { (Way::Small, Way::Large) };
+        if is_trial { dearer } else { cheaper }
     }
 
     fn note(&mut self, way: Way, took: Duration) {

@@ -9,10 +9,10 @@ use crate::{
     wire::{PageFrame, Pieces, ScatteredFrame, ScatteredReader, batch::Round},
 };
 use std::{ops::Range, sync::Arc};
-use types::PageIndex;
+use types::{PageIndex, limits::HUGE_PAGE_BYTES};
 
 /// Pages that are taken at once: a large page of the kernel, and so a part of one stream's chunk.
-const PIECE_PAGES: u64 = (2 << 20) / PAGE_BYTES as u64;
+const PIECE_PAGES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES as u64;
 
 /// Of one stream; each has a clone.
 #[derive(Clone)]

@@ -2,7 +2,8 @@
 //!
 //! To wake an idle daemon costs more than any of these looks. So each is due at the multiples of its interval, counted from one origin, and
 //! one waking serves all whose intervals are whole seconds. The origin is a whole second of the time of day, so hosts whose clocks agree
-//! wake together, and the leader answers all renewals of leases in that one waking. Nothing but that cost depends on the clocks.
+//! wake together, and the leader answers all renewals of leases in that one waking. Where clocks differ, it wakes
+//! more often, and a lease can be up to one interval shorter.
 
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -20,7 +20,7 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election timeout.
     pub election_max_ms: u64,
-    /// Time that a heartbeat of the Raft leader may take; it sends one in twice that time.
+    /// Time that a heartbeat of the Raft leader may take; it sends one at least once in twice that time.
     pub heartbeat_ms: u64,
     /// Losses that lie at most this far apart count as one event for the recovery hold against false alarms.
     pub brake_window_ms: u64,
@@ -114,7 +114,7 @@ impl Timing {
             (
                 "heartbeat_ms",
                 self.heartbeat_ms,
-                "A heartbeat of the Raft leader may take this long; it sends one in twice that time.",
+                "A heartbeat of the Raft leader may take this long; it sends one at least once in twice that time.",
             ),
             (
                 "brake_window_ms",

@@ -1,5 +1,6 @@
 //! What no encrypted migration can leave out: the guest's random bytes are encrypted, pass a socket, and are decrypted in memory that the
-//! target did not have before. Nothing is tracked, compared or sent twice. A goal that this misses, no program reaches on that machine.
+//! target did not have before. Nothing is tracked, compared or sent twice. It is a reference, not a lower bound:
+//! a program that starved the guest could be faster.
 //!
 //! It is done in the place of a move, beside a guest that has just booted. That guest takes a processor, and it has taken the free memory
 //! that was cheapest to get.
