@@ -158,7 +158,10 @@ impl Seen {
     /// Whether this host has led for long enough to judge.
     fn may_judge(&mut self, term: Option<u64>, now_ms: u64) -> bool {
         match (term, self.leads) {
-            (Some(term), Some((other, since_ms))) if term == other => now_ms >= since_ms + HEAR_MS,
+            // After the clock was stepped back, the count starts again.
+            (Some(term), Some((other, since_ms))) if term == other && since_ms <= now_ms => {
+                now_ms >= since_ms + HEAR_MS
+            }
             (term, _) => {
                 *self = Self { leads: term.map(|term| (term, now_ms)), ..Self::default() };
                 false
