@@ -11,6 +11,7 @@ const SHOWN: &[&str] = &[
     "AuditRecord",
     "BlackoutParts",
     "BootInspection",
+    "CheckFinding",
     "Cluster",
     "Disk",
     "Event",
@@ -20,6 +21,7 @@ const SHOWN: &[&str] = &[
     "Group",
     "HaPlanResponse",
     "Host",
+    "HostCheck",
     "HostVerdict",
     "Image",
     "JoinToken",
@@ -72,6 +74,7 @@ const KEYS: &[(&str, &str)] = &[
     ("Group.id", "serialize_with = \"crate::json::group\""),
     ("Host.id", "serialize_with = \"crate::json::host\""),
     ("Host.labels", "serialize_with = \"crate::json::ordered\""),
+    ("HostCheck.system", "serialize_with = \"crate::json::ordered\""),
     ("Image.id", "serialize_with = \"crate::json::image\""),
     ("JoinToken.id", "serialize_with = \"crate::json::token\""),
     ("LostFound.id", "serialize_with = \"crate::json::volume\""),
@@ -109,7 +112,7 @@ const KEYS: &[(&str, &str)] = &[
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
         "alert", "common", "figures", "live", "network", "pool", "recovery", "session", "template", "upload",
-        "internal", "machine",
+        "internal", "machine", "check",
     ]
     .map(|name| format!("proto/pool/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");

@@ -1,5 +1,6 @@
 //! `poolctl host`.
 
+mod check;
 mod token;
 
 use crate::{
@@ -43,6 +44,12 @@ pub enum HostCommand {
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
         hosts: Vec<String>,
     },
+    /// Test a host: boot Linux, migrate it, and measure network, disks and clock
+    ///
+    /// A temporary VM boots the host's own kernel, and migrates to each other host and back with full memory verification. The command
+    /// also tests the speed of KVM, path MTU, UDP buffers, disk sync time, the clock and firewall rules. Each finding names its remedy.
+    /// The report contains no secrets, so it can be attached to a bug report. The exit code is 1 if a test failed.
+    Check(check::CheckArgs),
     /// Set or remove labels of a host
     ///
     /// The label `zone` says where the host stands. The pool spreads replicas and Raft voters across zones.
@@ -152,6 +159,7 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
             };
             several::each(session, hosts, show).await
         }
+        HostCommand::Check(arguments) => check::run(arguments, session).await,
         HostCommand::Label { host, labels } => label(host, labels, session).await,
         HostCommand::Cordon { hosts } => {
             let cordon = async |session: &mut Session, host: String| {

@@ -7,6 +7,7 @@
 //!       ├─ workloads         state → processes
 //!       ├─ fetched           newer images of templates, while this host leads
 //!       ├─ uploads           end after a day without progress
+//!       ├─ check             deletes what interrupted host checks have left
 //!       └─ images            state → image store
 //! ```
 //! Invariant: when the node stops, VM processes go on; the next daemon finds them.
@@ -15,6 +16,7 @@ use poold_api::agent::{AgentApi, Agents, LocalFacts};
 use poold_api::alerts;
 use poold_api::alerts::AlertApi;
 use poold_api::certificates;
+use poold_api::check::{self, CheckAgentApi, CheckApi};
 use poold_api::clusters::ClusterApi;
 use poold_api::consoles::ConsoleApi;
 use poold_api::disks::DiskApi;
@@ -53,9 +55,10 @@ use poold_host::transfers::{Copies, Uploads};
 use poold_host::workloads::Executor;
 use poold_host::{evacuation, images, lease, replica, workloads};
 use proto::{
-    limits::GRPC_MESSAGE_BYTES_MAX,
+    limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX},
     v1::{
         agent_service_server::AgentServiceServer, alert_service_server::AlertServiceServer,
+        check_agent_service_server::CheckAgentServiceServer, check_service_server::CheckServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         disk_service_server::DiskServiceServer, event_service_server::EventServiceServer,
         figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
@@ -178,7 +181,11 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     let reporter = Reporter::new(sources.clone());
     let uploads = Uploads::new(context.data_dir.join("uploads"));
     let copies = Copies { context: context.clone(), supervisor: supervisor.clone() };
+    let checks = check::Runs::default();
+    let check = CheckApi::new(context.clone(), agents.clone(), images.clone(), checks.clone());
     let routes = routes(&context, &supervisor, &images, (&agents, &facts, &reporter), &leader)
+        .add_service(CheckServiceServer::new(check).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
+        .add_service(CheckAgentServiceServer::new(CheckAgentApi::new(context.clone())))
         .add_service(Pieces::new(uploads.clone()))
         .add_service(UploadServiceServer::new(UploadApi::new(copies.clone(), uploads.clone())));
 
@@ -194,6 +201,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(evacuation::come_back(context.clone()));
     tasks.spawn(moved::forget(context.clone()));
     tasks.spawn(alerts::watch(context.clone(), leader.clone()));
+    tasks.spawn(check::sweep(context.clone(), checks));
     tasks.spawn(meter.run(context.shutdown.clone()));
     // A witness changes nothing of its machine for VMs, and keeps no data.
     if !context.witness {

@@ -3,13 +3,10 @@
 //! The kernel has one time of day for all namespaces, so a small library stands between a program and the C library. Clocks that only run,
 //! which leases and timeouts are counted on, stay as they are: nobody can set those.
 
-use anyhow::{Context as _, Result};
-use std::fs;
+use anyhow::Result;
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
-use crate::output;
+use crate::preload;
 
 /// What Rust, and everything that it builds on, asks for the time of day.
 const LIBRARY: &str = r#"
@@ -28,28 +25,19 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }
 "#;
 
-/// Compiling a few lines takes a fraction of a second.
-const COMPILE_DEADLINE: Duration = Duration::from_secs(60);
-
 /// Environment of a program on a machine whose clock is so many seconds ahead, or behind. `run`: the folder of the run.
 ///
 /// # Errors
 /// There is no C compiler.
 pub fn wrong_by(seconds: i64, run: &Path) -> Result<[(String, String); 2]> {
-    let (source, library) = (run.join("clock.c"), run.join("clock.so"));
-    if !library.exists() {
-        fs::write(&source, LIBRARY)?;
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source);
-        output::run(&mut compiler, COMPILE_DEADLINE)?.ok()?;
-    }
-    let library = library.to_str().context("the path of the library is text")?.to_owned();
-    Ok([("LD_PRELOAD".to_owned(), library), ("WRONG_CLOCK_S".to_owned(), seconds.to_string())])
+    Ok([preload::library("clock", LIBRARY, run)?, ("WRONG_CLOCK_S".to_owned(), seconds.to_string())])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{output, wait::PATIENCE};
+    use std::process::Command;
 
     #[test]
     fn a_program_gets_the_wrong_time_of_day() {
@@ -57,7 +45,7 @@ mod tests {
         let year = |seconds| {
             let clock = wrong_by(seconds, run.path()).unwrap();
             let mut date = Command::new("date");
-            let said = output::run(date.args(["-u", "+%s"]).envs(clock), COMPILE_DEADLINE).unwrap();
+            let said = output::run(date.args(["-u", "+%s"]).envs(clock), PATIENCE).unwrap();
             said.stdout.trim().parse::<i64>().unwrap()
         };
         let (now, then) = (year(0), year(-400 * 24 * 3600));

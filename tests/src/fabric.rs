@@ -302,7 +302,10 @@ fn host_address(index: usize) -> Result<String> {
 }
 
 /// Gives nftables of a namespace a text.
-fn nft(namespace: &str, text: &str) -> Result<()> {
+///
+/// # Errors
+/// When it is missing or refuses.
+pub fn nft(namespace: &str, text: &str) -> Result<()> {
     let mut command = in_namespace(namespace, std::path::Path::new("nft"));
     command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().context("start `nft`; is nftables installed?")?;

@@ -37,6 +37,7 @@ pub mod noise;
 pub mod output;
 pub mod pool;
 pub mod pool_disks;
+pub mod preload;
 pub mod probe;
 pub mod process;
 pub mod resumes;

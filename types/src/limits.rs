@@ -62,6 +62,12 @@ pub fn is_valid_name(name: &str) -> bool {
         && !is_id_form
 }
 
+/// A kernel that `host check` sends in one message, in bytes: distributions' kernels have 8 to 16 MiB.
+pub const CHECK_KERNEL_BYTES_MAX: usize = 64 << 20;
+
+/// Such a message.
+pub const CHECK_MESSAGE_BYTES_MAX: usize = CHECK_KERNEL_BYTES_MAX + (64 << 10);
+
 /// A name by which programs find a computer (RFC 1123, 2.1). One with digits alone at its end is taken for an address.
 #[must_use]
 pub fn is_host_name(name: &str) -> bool {

@@ -18,6 +18,7 @@ mod lab;
 mod machine;
 mod package;
 mod released;
+#[path = "../../poold/host/src/check/speed.rs"]
 mod speed;
 mod test;
 mod tidy;

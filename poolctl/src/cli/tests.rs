@@ -51,6 +51,8 @@ const MANUAL: &[&str] = &[
     "host token revoke token-9",
     "host list -o yaml",
     "host show h1",
+    "host check",
+    "host check h1 --kernel /boot/vmlinuz --within 2m -o json",
     "host remove h1 --force",
     "host remove h1",
     "host remove h1 --fewer-copies --async",

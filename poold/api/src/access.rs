@@ -67,6 +67,7 @@ const WHOLE: &[(&str, Access)] = &[
     ("pool.v1.StartService", HOST),
     ("pool.v1.LeaseService", HOST),
     ("pool.v1.AgentService", HOST),
+    ("pool.v1.CheckAgentService", HOST),
     ("grpc.health.v1.Health", OPEN),
     ("grpc.reflection.v1.ServerReflection", OPEN),
     ("grpc.reflection.v1alpha.ServerReflection", OPEN),
@@ -237,6 +238,7 @@ const PUBLIC: &[(&str, Methods)] = &[
     ),
     // Logs name everything that happens.
     ("pool.v1.SupportService", &[("Reports", ADMIN)]),
+    ("pool.v1.CheckService", &[("Run", ADMIN)]),
     (
         "pool.v1.NetworkService",
         &[("Create", OPERATE), ("List", VIEW), ("Show", VIEW), ("Set", OPERATE), ("Delete", OPERATE)],
@@ -318,6 +320,7 @@ pub fn permits(access: Access, caller: Caller) -> bool {
 
 /// Calls whose host takes or gives the data itself. A witness has none, and no room for any: the client asks another host.
 const DATA_CALLS: &[&str] = &[
+    "/pool.v1.CheckService/Run",
     "/pool.v1.ImageService/Import",
     // It looks at the disk of the VM.
     "/pool.v1.TemplateService/Create",

@@ -63,7 +63,7 @@ impl HostViews {
             store_capacity_bytes: host.store.map_or(0, |store| store.capacity.0),
             huge_memory_bytes: host.huge_memory.0,
             huge_memory_reserved_bytes: reserved.huge_memory.0,
-            problem: host.problem().filter(|_| !host.is_witness()).unwrap_or_default().to_owned(),
+            problem: problem(host),
             witness: host.is_witness(),
             disks: state.stores_of(host.id).map(|store| store.name()).collect(),
             storage_address: host.storage_address().to_owned(),
@@ -87,6 +87,18 @@ impl HostViews {
         let hosts = state.members().map(|host| self.view(state, host, &reserved)).collect();
         v1::ListHostsResponse { revision: state.revision, hosts, ..Default::default() }
     }
+}
+
+/// Why no VM can run on a host; empty: VMs can, or it is a witness that serves.
+fn problem(host: &Host) -> String {
+    if host.state == HostState::Joining {
+        let name = &host.name;
+        return format!(
+            "it has not served yet: start poold on it, or run `poolctl host check {name}` if poold runs; if `poold join` failed, run \
+             that again"
+        );
+    }
+    host.problem().filter(|_| !host.is_witness()).unwrap_or_default().to_owned()
 }
 
 /// The IP that VMs move by.

@@ -6,6 +6,7 @@ pub mod agent;
 pub mod alerts;
 mod attempts;
 pub mod certificates;
+pub mod check;
 pub mod clusters;
 pub mod consoles;
 mod copies;

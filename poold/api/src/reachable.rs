@@ -8,6 +8,7 @@ use pool_state::{
     state::{Host, Vm},
 };
 use poold_core::consensus::Consensus;
+use poold_core::mtu;
 use poold_core::reach::{Port, Protocol, Reach, Way, reach};
 use proto::{
     HostId,
@@ -28,8 +29,8 @@ pub async fn from_pool(
     let me = consensus.host_id();
     let asked = state.members().filter(|host| host.is_up()).map(|host| {
         let udp = if is_witness || host.is_witness() { Vec::new() } else { vec![address.to_owned()] };
-        let (ports, clients) =
-            (AgentReachRequest { tcp: vec![address.to_owned()], udp }, consensus.clients());
+        let ports = AgentReachRequest { tcp: vec![address.to_owned()], udp, mtu: vec![address.to_owned()] };
+        let clients = consensus.clients();
         async move {
             let reached = match host.id == me {
                 true => try_ports(&ports).await,
@@ -51,7 +52,8 @@ pub async fn from_pool(
         let sentence = |(protocol, address): (_, String)| {
             Way { protocol, from: &from, to: &to, address: &address }.blocked()
         };
-        tcp.chain(udp).map(sentence).collect::<Vec<_>>()
+        let stalls = reached.paths.iter().filter_map(|path| mtu::stall(path, &from, &to));
+        tcp.chain(udp).map(sentence).chain(stalls).collect::<Vec<_>>()
     });
     told.collect()
 }
@@ -87,8 +89,9 @@ pub async fn obstacles_of_move(
     let name = |host: HostId| format!("host {}", state.host_name(host));
     let to_target = async {
         let address = agents.open_port(target).await?;
-        let reached =
-            agents.reach(source, AgentReachRequest { tcp: Vec::new(), udp: vec![address.clone()] }).await?;
+        let reached = agents
+            .reach(source, AgentReachRequest { udp: vec![address.clone()], ..Default::default() })
+            .await?;
         let ports = state.hosts.get(&target).and_then(|host| host.addresses.migration_ports);
         let ports = ports.map_or_else(
             || "; `migration_ports` in poold.toml limits the ports".to_owned(),
@@ -112,7 +115,7 @@ pub async fn obstacles_of_move(
     let to_stores = async {
         let udp = holders.iter().map(|host| host.storage_address().to_owned()).collect();
         let tcp = holders.iter().map(|host| host.address.clone()).collect();
-        let reached = agents.reach(target, AgentReachRequest { tcp, udp }).await?;
+        let reached = agents.reach(target, AgentReachRequest { tcp, udp, mtu: Vec::new() }).await?;
         let told = holders.iter().filter_map(|host| {
             let (from, to, address) = (name(target), name(host.id), host.storage_address());
             let way = Way { protocol: Protocol::Udp, from: &from, to: &to, address };

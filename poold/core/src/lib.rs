@@ -22,6 +22,7 @@ pub mod loans;
 pub mod logs;
 pub mod looks;
 pub mod moved;
+pub mod mtu;
 mod new_host;
 pub mod progress;
 pub mod reach;

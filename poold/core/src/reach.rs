@@ -21,8 +21,8 @@ const UDP_TRIES: u32 = 4;
 /// Bytes of a first datagram that a QUIC server answers.
 const DATAGRAM_BYTES: usize = 1_200;
 
-/// Answers of a stand-in at most: some for each host of a pool.
-const ANSWERS_MAX: usize = 1_024;
+/// Answers of a stand-in at most: some of each size for each host of a pool.
+const ANSWERS_MAX: usize = 16_384;
 
 /// What is sent to a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,10 +126,16 @@ async fn tcp(address: SocketAddr) -> io::Result<()> {
     tokio::time::timeout(TCP_TIMEOUT, TcpStream::connect(address)).await?.map(drop)
 }
 
-async fn udp(address: SocketAddr) -> io::Result<()> {
+/// A UDP socket that is connected to an address.
+pub(crate) async fn socket_to(address: SocketAddr) -> io::Result<UdpSocket> {
     let any: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(address).await?;
+    Ok(socket)
+}
+
+async fn udp(address: SocketAddr) -> io::Result<()> {
+    let socket = socket_to(address).await?;
     let mut answer = [0; 64];
     for _ in 0..UDP_TRIES {
         socket.send(&question()).await?;
@@ -141,7 +147,7 @@ async fn udp(address: SocketAddr) -> io::Result<()> {
 }
 
 /// The beginning of a QUIC connection of a version that is reserved for this (RFC 9000, 15): nobody knows it.
-fn question() -> [u8; DATAGRAM_BYTES] {
+pub(crate) fn question() -> [u8; DATAGRAM_BYTES] {
     let mut datagram = [0; DATAGRAM_BYTES];
     // Long header; version; two connection ids of eight bytes.
     datagram[..6].copy_from_slice(&[0xC0, 0x1A, 0x2A, 0x3A, 0x4A, 8]);

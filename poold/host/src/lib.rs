@@ -8,6 +8,7 @@
 //!  replica: block store server        images: files that VMs boot from        figures: how busy all of it is
 //! ```
 
+pub mod check;
 pub mod evacuation;
 pub mod facts;
 pub mod figures;

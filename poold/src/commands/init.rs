@@ -130,6 +130,8 @@ fn print_next(name: &str, args: &HostArgs) {
     }
     eprintln!("Next:");
     eprintln!("  poold serve --data {}", quoted(&args.data));
-    eprintln!("  poolctl --config {} host token create", quoted(&args.data.join("admin.toml")));
+    let config = quoted(&args.data.join("admin.toml"));
+    eprintln!("  poolctl --config {config} host check {}", args.host_name);
+    eprintln!("  poolctl --config {config} host token create");
     eprintln!("Then run `poold join` with that token on the next host.");
 }

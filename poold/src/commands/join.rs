@@ -46,6 +46,7 @@ pub async fn run(args: HostArgs, witness: bool, token: &[String]) -> Result<(), 
         warn_unable();
     }
     eprintln!("Next:\n  poold serve --data {data}");
+    eprintln!("Then test this host with `poolctl host check {}`.", config.host_name);
     Ok(())
 }
 

@@ -17,12 +17,13 @@ use poold_core::hardware::local_facts;
 use poold_core::identity::token::JoinToken;
 use poold_core::identity::{IdentityDir, IdentityError, generate_key, write_private};
 use proto::HostId;
+use proto::v1::host_service_client::HostServiceClient;
 use proto::v1::{HostStats, JoinRequest, JoinResponse, ListHostsRequest};
 use rcgen::{KeyPair, PublicKeyData};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tonic::transport::Identity;
+use tonic::transport::{Channel, Identity};
 use tonic::{Code, Status};
 
 /// How long a pool without a leader is asked again, and a host whose daemon may just be starting: some elections fit in.
@@ -33,6 +34,10 @@ const RETRY: Duration = Duration::from_millis(250);
 
 /// The same where each attempt makes all hosts of the pool try the way here.
 const RETRY_WAYS: Duration = Duration::from_secs(1);
+
+/// Size of a message that needs full packets at any usual MTU, and the wait for its echo: less than the limit of a call.
+const ECHO_BYTES: usize = 20 << 10;
+const ECHO_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What the operator asked for.
 pub struct JoinOptions {
@@ -172,7 +177,10 @@ async fn redeem(
     request: &JoinRequest,
     save: impl Fn() -> Result<(), JoinError>,
 ) -> Result<JoinResponse, JoinError> {
-    let mut client = connect(token, None).await?;
+    let mut client = match connect(token, None).await {
+        Err(error @ JoinError::Unreachable { .. }) => return Err(explain_unreachable(token, error).await),
+        connected => connected?,
+    };
     let preflight = client.preflight_join(request.clone()).await.map_err(refused)?.into_inner();
     let (mut problems, token_refused) = (preflight.problems, preflight.token_refused);
     let obstacles = reach::obstacles(&preflight.peers, request.witness).await;
@@ -181,8 +189,36 @@ async fn redeem(
     if !problems.is_empty() {
         return Err(JoinError::Problems { problems, token_refused, may_pass });
     }
+    check_large_messages(&mut client, request).await?;
     save()?;
     Ok(client.join(request.clone()).await.map_err(refused)?.into_inner())
+}
+
+/// A path with a very small MTU already loses the TLS handshake.
+async fn explain_unreachable(token: &JoinToken, error: JoinError) -> JoinError {
+    let stalls = token.addresses.iter().map(|address| reach::stall(address, "the pool"));
+    let problems: Vec<String> = futures::future::join_all(stalls).await.into_iter().flatten().collect();
+    if problems.is_empty() {
+        error
+    } else {
+        JoinError::Problems { problems, token_refused: false, may_pass: false }
+    }
+}
+
+/// Checks that this connection carries a large answer, such as that of the join itself; if that one were lost, the pool would keep a host
+/// that has no certificate. Hosts of older releases don't measure their path here, and UDP may be closed to a witness. But every release
+/// returns the local problems in the answer of a preflight.
+async fn check_large_messages(
+    client: &mut HostServiceClient<Channel>,
+    request: &JoinRequest,
+) -> Result<(), JoinError> {
+    let padded = JoinRequest { local_problems: vec![" ".repeat(ECHO_BYTES)], ..request.clone() };
+    if let Ok(answer) = tokio::time::timeout(ECHO_TIMEOUT, client.preflight_join(padded)).await {
+        return answer.map(drop).map_err(refused);
+    }
+    let problem = "the pool answers small messages but no large one, so the path probably loses large packets: set the same MTU on both \
+                   hosts and on every NIC, bridge and switch port between them";
+    Err(JoinError::Problems { problems: vec![problem.to_owned()], token_refused: false, may_pass: false })
 }
 
 fn request(options: &JoinOptions, token: &JoinToken, public_key: Vec<u8>) -> JoinRequest {

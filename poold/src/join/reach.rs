@@ -1,5 +1,6 @@
 //! Whether a new host and those of the pool reach each other, tried before it joins.
 
+use poold_core::mtu;
 use poold_core::reach::{Port, Protocol, Reach, Way, answer_for, reach};
 use proto::v1::HostAddress;
 use std::{net::SocketAddr, time::Duration};
@@ -47,6 +48,11 @@ pub async fn obstacles(peers: &[HostAddress], is_witness: bool) -> Vec<Obstacle>
     found.into_iter().flatten().collect()
 }
 
+/// The problem of a path on which TCP stalls, since it loses large packets. `to` is such as `host h1`.
+pub async fn stall(address: &str, to: &str) -> Option<String> {
+    mtu::stall(&mtu::measure_control(address.parse().ok()?).await, "this host", to)
+}
+
 async fn obstacles_to(peer: &HostAddress, is_witness: bool) -> Vec<Obstacle> {
     let storage = if peer.storage_address.is_empty() { &peer.address } else { &peer.storage_address };
     let ports = [(Protocol::Tcp, &peer.address), (Protocol::Udp, storage)];
@@ -54,11 +60,11 @@ async fn obstacles_to(peer: &HostAddress, is_witness: bool) -> Vec<Obstacle> {
     let parsed =
         ports.filter_map(|(protocol, address)| Some(Port { protocol, address: address.parse().ok()? }));
     let ports: Vec<Port> = parsed.collect();
-    let reached = reach(ports.iter().copied()).await;
+    let to = format!("host {}", peer.name);
+    let (reached, stall) = tokio::join!(reach(ports.iter().copied()), stall(&peer.address, &to));
     let results = ports.iter().zip(reached);
     let daemon =
         results.clone().find(|(port, _)| port.protocol == Protocol::Tcp).map_or(Reach::Open, |(_, tcp)| tcp);
-    let to = format!("host {}", peer.name);
     let told = results.filter_map(|(port, reach)| {
         let address = port.address.to_string();
         let way = Way { protocol: port.protocol, from: "this host", to: &to, address: &address };
@@ -70,7 +76,7 @@ async fn obstacles_to(peer: &HostAddress, is_witness: bool) -> Vec<Obstacle> {
             Reach::Refused => Some(Obstacle { sentence: way.refused(daemon), may_pass: true }),
         }
     });
-    told.collect()
+    told.chain(stall.map(|sentence| Obstacle { sentence, may_pass: false })).collect()
 }
 
 #[cfg(test)]

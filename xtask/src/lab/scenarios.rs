@@ -62,7 +62,7 @@ pub const STAND_IN: [&str; 7] = ["machine", "process", "linux", "bus", "hops", "
 pub const QUICK_SECONDS_MAX: u64 = 600;
 
 /// In the order in which they run.
-pub static SCENARIOS: [Scenario; 24] = [
+pub static SCENARIOS: [Scenario; 25] = [
     Scenario {
         name: "machine",
         about: "the machine's own tests, with the probe guest under a true KVM",
@@ -94,6 +94,14 @@ pub static SCENARIOS: [Scenario; 24] = [
         seconds: 420,
         needs: &[Need::Pool],
         script: "exec /lab/target/debug/xtask demo",
+        ..SCENARIO
+    },
+    Scenario {
+        name: "host-check",
+        about: "`poolctl host check` in a pool of two hosts: it boots the machine's own kernel, migrates it, and passes",
+        seconds: 900,
+        needs: &[Need::Pool],
+        script: include_str!("host-check.sh"),
         ..SCENARIO
     },
     Scenario {

@@ -1,5 +1,6 @@
 //! Ports as this host reaches them.
 
+use poold_core::mtu;
 use poold_core::reach::{Port, Protocol, Reach, reach};
 use proto::v1::{AgentReachRequest, AgentReached};
 use std::net::SocketAddr;
@@ -12,7 +13,8 @@ pub async fn try_ports(request: &AgentReachRequest) -> AgentReached {
     };
     let all: Vec<Port> =
         ports(Protocol::Tcp, &request.tcp).chain(ports(Protocol::Udp, &request.udp)).collect();
-    let reached = reach(all.iter().copied()).await;
+    let measured = request.mtu.iter().filter_map(|text| text.parse().ok()).map(mtu::measure_control);
+    let (reached, paths) = tokio::join!(reach(all.iter().copied()), futures::future::join_all(measured));
     let of = |protocol, result| {
         let those =
             all.iter().zip(&reached).filter(|(port, reach)| port.protocol == protocol && **reach == result);
@@ -23,5 +25,6 @@ pub async fn try_ports(request: &AgentReachRequest) -> AgentReached {
         blocked_udp: of(Protocol::Udp, Reach::Blocked),
         refused_tcp: of(Protocol::Tcp, Reach::Refused),
         refused_udp: of(Protocol::Udp, Reach::Refused),
+        paths,
     }
 }

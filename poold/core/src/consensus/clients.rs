@@ -12,8 +12,9 @@
 use crate::identity::{HostIdentity, SharedIdentity, end_of_pem};
 use pool_state::PoolState;
 use proto::HostId;
-use proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use proto::limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
 use proto::v1::agent_service_client::AgentServiceClient;
+use proto::v1::check_agent_service_client::CheckAgentServiceClient;
 use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::v1::raft_service_client::RaftServiceClient;
 use proto::v1::start_service_client::StartServiceClient;
@@ -198,6 +199,15 @@ impl HostClients {
     pub fn transfer(&self, host: HostId) -> Result<AgentServiceClient<Channel>, ClientError> {
         let identity = self.shared.identity.present();
         Ok(agent_client(Self::connect(host, &self.address(host)?, &identity)?))
+    }
+
+    /// The service of a host for checks, on a connection of its own.
+    ///
+    /// # Errors
+    /// As [`agent`](Self::agent).
+    pub fn check_agent(&self, host: HostId) -> Result<CheckAgentServiceClient<Channel>, ClientError> {
+        let channel = Self::connect(host, &self.address(host)?, &self.shared.identity.present())?;
+        Ok(CheckAgentServiceClient::new(channel).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
     }
 
     /// The lease service of a host.

@@ -5,6 +5,7 @@ use super::{
     error::ActionError,
     execute::Executor,
 };
+use crate::check::RunName;
 use crate::supervisor::{MachineError, ProcessError, Subject, status::fingerprint};
 use pool_state::{
     Command, PoolState,
@@ -89,7 +90,8 @@ impl Executor {
             downtime_ms: migration.options.downtime_ms,
             prove_memory: true,
             connections: migration.options.connections.into(),
-            prove_all_memory: self.context.memory_proof == MemoryProof::Full,
+            prove_all_memory: self.context.memory_proof == MemoryProof::Full
+                || RunName::of_object(&migration.vm_name).is_some(),
             target_cpu: state.hosts.get(&migration.target).and_then(features),
         };
         let started = machine.start_outgoing(request).await;

@@ -59,7 +59,7 @@ impl Process {
         let source = Arc::new(OutgoingVm::new(machine, vm.gate.clone(), leaving, arrived_by));
         let handle = SourceTask::spawn(vm.identity.clone(), config, source);
         let handle = handle.map_err(|error| failed("StartOutgoing", &error))?;
-        tracing::info!(%migration, target = %request.address, "a migration begins");
+        tracing::info!(%migration, target = %request.address, verifies_all = request.prove_all_memory, "a migration begins");
         let progress = handle.progress();
         self.forward(progress.clone(), || Event::MigrationMoved);
         let last_sequences = Vec::new();

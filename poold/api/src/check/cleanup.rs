@@ -1,0 +1,120 @@
+//! Deletes the temporary VMs and images of checks.
+//!
+//! A check deletes its own at its end. The rest is found by name: each host deletes those of its checks that no longer run, and the leader
+//! those of hosts that are not up.
+
+use pool_state::command::{ImageCommand, VmCommand};
+use pool_state::state::{Desired, Host, StopMode};
+use pool_state::{Command, PoolState};
+use poold_core::{context::NodeContext, looks};
+use poold_host::check::RunName;
+use proto::HostId;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Checks that one host coordinates at a time: each holds a kernel in memory and runs a VM.
+const RUNS_MAX: usize = 4;
+
+/// Between two searches for leftovers.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Between two steps of a check's own cleanup.
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The checks that this daemon coordinates; clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Runs(Arc<Mutex<BTreeSet<RunName>>>);
+
+/// A check that runs until this is dropped.
+pub struct Registered {
+    runs: Runs,
+    name: RunName,
+}
+
+impl Runs {
+    /// Registers a check; none if too many run.
+    pub(super) fn begin(&self, coordinator: HostId) -> Option<Registered> {
+        let name = RunName { coordinator, number: uuid::Uuid::new_v4().as_fields().0 };
+        let mut names = self.lock();
+        (names.len() < RUNS_MAX && names.insert(name)).then(|| Registered { runs: self.clone(), name })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<RunName>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Registered {
+    pub fn name(&self) -> RunName {
+        self.name
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        self.runs.lock().remove(&self.name);
+    }
+}
+
+/// The next commands that delete the objects of the chosen checks; none if no object is left.
+fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<Vec<Command>> {
+    let is_due = |name: &str| RunName::of_object(name).is_some_and(&is_chosen);
+    let vms: Vec<_> = state.vms.values().filter(|vm| is_due(&vm.name)).collect();
+    if vms.is_empty() {
+        // An image that an operator has given to another VM stays.
+        let is_used = |id| state.vms.values().any(|vm| [vm.spec.kernel, vm.spec.initrd].contains(&Some(id)));
+        let images = state.images.values().filter(|image| is_due(&image.name) && !is_used(image.id));
+        let steps: Vec<_> =
+            images.map(|image| Command::Image(ImageCommand::DeleteImage { image: image.id })).collect();
+        return (!steps.is_empty()).then_some(steps);
+    }
+    let steps = vms.into_iter().filter_map(|vm| {
+        let stop = VmCommand::StopVm { vm: vm.id, mode: StopMode::Force };
+        let Some(host) = vm.placement else {
+            return Some(if vm.is_suspended() { stop } else { VmCommand::DeleteVm { vm: vm.id } });
+        };
+        // A stop at a lost host ends at once.
+        let is_stopping =
+            vm.desired == Desired::Stopped && vm.stop_mode == StopMode::Force && is_up(state, host);
+        (!is_stopping).then_some(stop)
+    });
+    Some(steps.map(Command::Vm).collect())
+}
+
+fn is_up(state: &PoolState, host: HostId) -> bool {
+    state.hosts.get(&host).is_some_and(Host::is_up)
+}
+
+/// Returns when the objects of a check are deleted.
+pub async fn remove(context: &NodeContext, name: RunName) {
+    while let Some(steps) = next_steps(&context.consensus.local(), |run| run == name) {
+        for step in steps {
+            context.report(step).await;
+        }
+        tokio::time::sleep(STEP_INTERVAL).await;
+    }
+}
+
+/// Deletes the objects of checks that no longer run, until the daemon stops.
+pub async fn sweep(context: NodeContext, runs: Runs) {
+    if !context.caught_up().await {
+        return;
+    }
+    loop {
+        let state = context.consensus.local();
+        let is_over = |run: RunName| match run.coordinator == context.host {
+            true => !runs.lock().contains(&run),
+            false => {
+                !is_up(&state, run.coordinator) && context.consensus.confirmed_leader() == Some(context.host)
+            }
+        };
+        for step in next_steps(&state, is_over).unwrap_or_default() {
+            context.report(step).await;
+        }
+        tokio::select! {
+            () = looks::next(SWEEP_INTERVAL) => {}
+            () = context.shutdown.cancelled() => return,
+        }
+    }
+}

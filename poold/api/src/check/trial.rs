@@ -1,0 +1,357 @@
+//! The tests with a temporary VM. It is created, started and migrated by the same commands as any other.
+//!
+//! If Linux can't be tried or does not boot, the small built-in guest takes its place, so that migrations are still tested.
+
+use super::run::{REPORT_IT, Run, is_too_old};
+use super::survey::Survey;
+use super::watch::{self, Silence};
+use crate::agent::{image_status, spread_status};
+use pool_state::command::{CreateVm, ImageCommand, MigrationCommand, VmCommand};
+use pool_state::state::{
+    HaPolicy, Host, HostDuty, Migration, MigrationOptions, MigrationOutcome, StopMode, VmSpec,
+};
+use pool_state::{Command, Outcome};
+use poold_core::status::unexpected;
+use poold_host::check::{Grade, Topic, guest};
+use poold_host::images;
+use prost::Message as _;
+use proto::v1::{CheckFinding, ErrorDetail, KernelFile, ReadKernelRequest};
+use proto::{ByteCount, ImageId, MigrationId, VmId};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status};
+
+/// Memory of the two guests: a distribution's kernel unpacks itself into about 100 MiB.
+const LINUX_MEMORY: ByteCount = ByteCount(256 << 20);
+const SMALL_MEMORY: ByteCount = ByteCount(64 << 20);
+
+/// A second vCPU tests the start of further processors, and interrupts between them.
+const LINUX_VCPUS: u32 = 2;
+
+/// Shares of the check's time for the two boots, and for one migration. No migration begins with less than the last one left.
+const BOOT_SHARE: f64 = 0.4;
+const SMALL_BOOT_SHARE: f64 = 0.2;
+const MIGRATION_SHARE: f64 = 0.3;
+const RESERVE_SHARE: f64 = 0.1;
+
+const MORE_TIME: &str = "give the check more time with --within";
+
+/// The kernel to boot.
+pub enum Kernel {
+    /// The one that the checked host runs.
+    OfHost,
+    Image {
+        id: ImageId,
+        name: String,
+    },
+    File(Vec<u8>),
+}
+
+/// Runs the tests and reports their findings.
+pub async fn run(run: &Run, kernel: Kernel, survey: &Survey) {
+    if let Some((cause, remedy)) = obstacle(run, survey) {
+        for check in ["boot", "migration"] {
+            run.report(Topic::new(check).found(Grade::Skipped, &cause, &remedy));
+        }
+        return;
+    }
+    let vm = match boot_linux(run, kernel, survey).await {
+        Some(vm) => Some(vm),
+        None => boot_small(run).await,
+    };
+    let skip =
+        |cause: &str, remedy: &str| run.report(Topic::new("migration").found(Grade::Skipped, cause, remedy));
+    let peers: Vec<&Host> = run.peers.iter().filter(|peer| !peer.is_witness()).collect();
+    let Some(vm) = vm else { return skip("no guest runs", "see the findings of the boot") };
+    if peers.is_empty() {
+        return skip("the pool has no other host for VMs", "run the check again when one has joined");
+    }
+    for peer in peers {
+        let topic = Topic::of("migration", format!("{} to {}", run.host.name, peer.name));
+        let is_home =
+            run.context.consensus.local().vms.get(&vm).is_some_and(|vm| vm.placement == Some(run.host.id));
+        if !is_home {
+            run.report(topic.found(
+                Grade::Skipped,
+                "the VM no longer runs on this host",
+                "see the findings above",
+            ));
+        } else if survey.unreachable.contains(&peer.id) {
+            run.report(topic.found(
+                Grade::Skipped,
+                "a path between these hosts is broken",
+                "repair it first",
+            ));
+        } else if migrate(run, vm, (&run.host, peer), survey).await {
+            migrate(run, vm, (peer, &run.host), survey).await;
+        }
+    }
+}
+
+/// Why no VM is tried on the host, and the remedy.
+fn obstacle(run: &Run, survey: &Survey) -> Option<(String, String)> {
+    let Host { name, duty, .. } = &run.host;
+    if run.host.is_witness() {
+        Some(("a witness runs no VMs".to_owned(), String::new()))
+    } else if survey.is_cut_off || !run.host.is_up() || run.host.problem().is_some() {
+        Some(("the host or its network has a problem".to_owned(), "repair what has failed above".to_owned()))
+    } else if *duty != HostDuty::Active {
+        let verb = if *duty == HostDuty::Cordoned { "uncordon" } else { "restore" };
+        let remedy = format!("run `poolctl host {verb} {name}`, then the check again");
+        Some((format!("the host takes no VMs in the state {}", duty.as_str()), remedy))
+    } else {
+        None
+    }
+}
+
+/// Returns the VM if its guest runs.
+async fn boot_linux(run: &Run, kernel: Kernel, survey: &Survey) -> Option<VmId> {
+    let skip = |cause: &str, remedy: &str| {
+        run.report(Topic::of("boot", "Linux").found(Grade::Skipped, cause, remedy));
+        None
+    };
+    let (subject, image, data) = match kernel {
+        Kernel::Image { id, name } => (format!("image {name}"), Some(id), Vec::new()),
+        Kernel::File(data) => ("given kernel".to_owned(), None, data),
+        Kernel::OfHost if survey.kvm_is_slow => {
+            return skip("KVM is too slow for it", "see the finding of KVM");
+        }
+        Kernel::OfHost => match own_kernel(run).await {
+            Ok(file) => (file.path, None, file.data),
+            Err(status) => {
+                let cause = if is_too_old(&status) {
+                    "the host runs an older version of poold"
+                } else {
+                    status.message()
+                };
+                return skip(
+                    &format!("the host's own kernel is not available: {cause}"),
+                    "name one with --kernel",
+                );
+            }
+        },
+    };
+    let spec = async {
+        let kernel = match image {
+            Some(image) => image,
+            None => import_kernel(run, "kernel", data).await?,
+        };
+        let initrd = import(run, "initrd", &guest::initrd(&run.name.to_string())).await?;
+        let (vcpus, cmdline) = (run.host.cpus.clamp(1, LINUX_VCPUS), guest::CMDLINE.to_owned());
+        Ok(VmSpec { vcpus, memory: LINUX_MEMORY, initrd: Some(initrd), cmdline, ..spec(run, kernel) })
+    };
+    let remedy = match survey.kvm_is_slow {
+        true => "see the finding of KVM".to_owned(),
+        false => format!("if the kernel is an x86-64 Linux with a built-in serial console, {REPORT_IT}"),
+    };
+    boot(run, &Topic::of("boot", subject), ("vm", BOOT_SHARE), spec, &remedy).await
+}
+
+/// Fetches the kernel that the checked host runs. It is large, so its limit grows with the time for the check.
+async fn own_kernel(run: &Run) -> Result<KernelFile, Status> {
+    let (mut agent, limit) = (run.agent(run.host.id)?, run.within.mul_f64(SMALL_BOOT_SHARE));
+    match timeout(limit, agent.read_kernel(ReadKernelRequest {})).await {
+        Ok(file) => file.map(tonic::Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded(format!("it did not arrive within {limit:.0?}"))),
+    }
+}
+
+async fn boot_small(run: &Run) -> Option<VmId> {
+    let spec = async { Ok(spec(run, import_kernel(run, "small-kernel", guest::small_kernel()).await?)) };
+    boot(run, &Topic::of("boot", "built-in guest"), ("small-vm", SMALL_BOOT_SHARE), spec, REPORT_IT).await
+}
+
+/// The settings of the small guest, which are otherwise those of any new VM on this host.
+fn spec(run: &Run, kernel: ImageId) -> VmSpec {
+    let new = run.context.consensus.local().new_vm_spec();
+    VmSpec {
+        vcpus: 1,
+        memory: SMALL_MEMORY,
+        kernel: Some(kernel),
+        ha: HaPolicy::None,
+        cluster: run.host.cluster,
+        ..new
+    }
+}
+
+/// Images are stored by content. Trailing bytes, which loaders ignore, keep one check from deleting the file that another has just written.
+async fn import_kernel(run: &Run, word: &str, mut data: Vec<u8>) -> Result<ImageId, Status> {
+    data.extend(run.name.to_string().bytes());
+    import(run, word, &data).await
+}
+
+async fn import(run: &Run, word: &str, data: &[u8]) -> Result<ImageId, Status> {
+    let size = ByteCount(data.len() as u64);
+    let stored = async {
+        let mut writer = run.images.begin(size.0).await?;
+        writer.write(data).await?;
+        writer.finish(None).await
+    };
+    let blake3 = stored.await.map_err(|error| image_status(&error))?;
+    let (context, state) = (&run.context, run.context.consensus.local());
+    let pushed = images::push(&run.images, &context.clients, &state, context.host, blake3).await;
+    let holders = pushed.map_err(|error| spread_status(&error))?;
+    match change(
+        run,
+        Command::Image(ImageCommand::CreateImage { name: run.name.object(word), blake3, size, holders }),
+    )
+    .await?
+    {
+        Outcome::Image(image) => Ok(image),
+        outcome => Err(unexpected(outcome)),
+    }
+}
+
+async fn change(run: &Run, command: Command) -> Result<Outcome, Status> {
+    Ok(run.context.change(&run.principal, None, command).await?.0)
+}
+
+/// The finding of a command that the pool did not accept. A refusal, such as for lack of memory, is no fault of the host.
+fn refused(topic: &Topic, status: &Status) -> CheckFinding {
+    let grade = if status.code() == Code::FailedPrecondition { Grade::Skipped } else { Grade::Failed };
+    let remedy = ErrorDetail::decode(status.details()).map(|detail| detail.remedy).unwrap_or_default();
+    topic.found(grade, status.message(), if remedy.is_empty() { "see `poolctl alert list`" } else { &remedy })
+}
+
+fn silent(topic: &Topic, context: &str, silence: Silence, remedy: &str) -> CheckFinding {
+    CheckFinding {
+        console: silence.console,
+        ..topic.found(Grade::Failed, format!("{context}: {}", silence.cause), remedy)
+    }
+}
+
+/// Starts a VM on the checked host. Returns it if its guest runs.
+async fn boot(
+    run: &Run,
+    topic: &Topic,
+    (word, share): (&str, f64),
+    spec: impl Future<Output = Result<VmSpec, Status>>,
+    remedy: &str,
+) -> Option<VmId> {
+    let limit = run.within.mul_f64(share);
+    if run.time_left() < limit {
+        run.report(topic.found(Grade::Skipped, "the time for the check is over", MORE_TIME));
+        return None;
+    }
+    let start = async {
+        let create = CreateVm { name: run.name.object(word), spec: spec.await? };
+        let outcome = change(run, Command::Vm(VmCommand::CreateVm(Box::new(create)))).await?;
+        let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
+        change(run, Command::Vm(VmCommand::StartVm { vm, host: Some(run.host.id) })).await?;
+        Ok(vm)
+    };
+    let late = |_| Err(Status::deadline_exceeded("the pool did not create the VM in time"));
+    let started = timeout(run.time_left(), start).await.unwrap_or_else(late);
+    let vm = started.map_err(|status| run.report(refused(topic, &status))).ok()?;
+    let began = Instant::now();
+    match watch::alive(run, vm, run.host.id, limit).await {
+        Ok(()) => {
+            run.report(topic.passed(format!("the guest runs after {:.1?}", began.elapsed())));
+            Some(vm)
+        }
+        Err(silence) => {
+            run.report(silent(topic, "the guest does not boot", silence, remedy));
+            stop(run, vm).await;
+            None
+        }
+    }
+}
+
+/// Stops a VM whose guest has failed, so that it takes no CPU from the next tests. The cleanup repeats this if it fails.
+async fn stop(run: &Run, vm: VmId) {
+    let stop = run.context.report(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
+    let _ = timeout(run.time_left(), stop).await;
+}
+
+/// Migrates the VM. Returns whether its guest runs at the target.
+async fn migrate(run: &Run, vm: VmId, (from, to): (&Host, &Host), survey: &Survey) -> bool {
+    let topic = Topic::of("migration", format!("{} to {}", from.name, to.name));
+    let finding = match try_migration(run, vm, to, &topic).await {
+        Ok(migration) => match watch::alive(run, vm, to.id, run.within.mul_f64(RESERVE_SHARE)).await {
+            Ok(()) => migrated(&topic, &migration, survey),
+            Err(silence) => {
+                stop(run, vm).await;
+                silent(&topic, "the guest does not continue after the migration", silence, REPORT_IT)
+            }
+        },
+        Err(finding) => {
+            run.report(*finding);
+            return false;
+        }
+    };
+    let has_failed = Grade::Failed.is_of(&finding);
+    run.report(finding);
+    !has_failed
+}
+
+/// Returns the migration if it is done.
+async fn try_migration(
+    run: &Run,
+    vm: VmId,
+    to: &Host,
+    topic: &Topic,
+) -> Result<Migration, Box<CheckFinding>> {
+    let share = run.within.mul_f64(MIGRATION_SHARE);
+    let limit = share.min(run.time_left());
+    let too_late = || topic.found(Grade::Skipped, "the time for the check is over", MORE_TIME);
+    if limit < run.within.mul_f64(RESERVE_SHARE) {
+        return Err(too_late().into());
+    }
+    let deadline = Instant::now() + limit;
+    let start =
+        MigrationCommand::StartMigration { vm, target: Some(to.id), options: MigrationOptions::default() };
+    let started = timeout(limit, change(run, Command::Migration(start))).await;
+    let id = match started
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the pool did not accept it in time")))
+    {
+        Ok(Outcome::Migration { migration, .. }) => migration,
+        Ok(outcome) => return Err(refused(topic, &unexpected(outcome)).into()),
+        Err(status) => return Err(refused(topic, &status).into()),
+    };
+    let remedy = format!("see `poolctl migration show {id}`; {REPORT_IT}");
+    let Some(migration) = ended(run, id, deadline).await else {
+        return Err(topic.found(Grade::Failed, "the pool has no record of it", REPORT_IT).into());
+    };
+    let finding = match migration.outcome {
+        MigrationOutcome::Done => return Ok(migration),
+        MigrationOutcome::Failed => topic.found(Grade::Failed, migration.error.unwrap_or_default(), remedy),
+        MigrationOutcome::Cancelled => topic.found(Grade::Skipped, "it was cancelled", "run the check again"),
+        MigrationOutcome::Running => {
+            let cancel =
+                run.context.report(Command::Migration(MigrationCommand::CancelMigration { migration: id }));
+            let _ = timeout(run.within.mul_f64(RESERVE_SHARE), cancel).await;
+            if migration.is_queued() {
+                topic.found(Grade::Skipped, "other migrations keep it waiting", "run the check again later")
+            } else if limit < share {
+                too_late()
+            } else {
+                topic.found(
+                    Grade::Failed,
+                    format!("it is still in the phase {} after {limit:.0?}", migration.phase),
+                    remedy,
+                )
+            }
+        }
+    };
+    Err(finding.into())
+}
+
+/// A migration at its end, or at the deadline.
+async fn ended(run: &Run, id: MigrationId, deadline: Instant) -> Option<Migration> {
+    let mut states = run.context.consensus.watch();
+    let end = states.wait_for(|state| !state.migrations.get(&id).is_some_and(Migration::is_running));
+    drop(tokio::time::timeout_at(deadline, end).await);
+    run.context.consensus.local().migrations.get(&id).cloned()
+}
+
+fn migrated(topic: &Topic, migration: &Migration, survey: &Survey) -> CheckFinding {
+    let Some(record) = migration.record.as_ref().filter(|record| record.memory_proved) else {
+        return topic.found(Grade::Failed, "the guest continues, but its memory was not verified", REPORT_IT);
+    };
+    // An older source does not recognise the VM of a check, and verifies as its poold.toml says.
+    let verified =
+        if survey.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
+    let (total_ms, downtime_ms) = (record.total_ms, record.blackout_ms);
+    topic.passed(format!(
+        "{total_ms:.0} ms, downtime {downtime_ms:.0} ms, {verified} verified, the guest continues"
+    ))
+}

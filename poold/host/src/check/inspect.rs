@@ -1,0 +1,203 @@
+//! The tests that a host runs on itself. They change nothing and end within seconds, also on a disk that hangs.
+
+use super::{Grade, Topic, speed, system};
+use crate::{network, supervisor::ability};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, getsockopt, setsockopt, socket, sockopt};
+use pool_state::state::Store;
+use poold_core::{context::NodeContext, faults};
+use proto::v1::{CheckFinding, Inspection};
+use proto::{ByteCount, DiskFaults};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Limit of each test.
+const TEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The socket buffers that both ends of a migration request.
+const UDP_BUFFER_BYTES: usize = 4 << 20;
+
+/// A disk is synced this often, or for this long.
+const SYNCS_MAX: usize = 32;
+const SYNCS_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Median sync times. Every flush of a guest and every Raft entry waits for one; from the second limit on, heartbeats come too late.
+const SYNC_SLOW: Duration = Duration::from_millis(20);
+const SYNC_TOO_SLOW: Duration = Duration::from_millis(250);
+
+/// Runs all tests at once.
+pub async fn run(context: &NodeContext) -> Inspection {
+    let mut inspection =
+        Inspection { system: blocking(system::describe).await.unwrap_or_default(), ..Inspection::default() };
+    let state = context.consensus.local();
+    let disks = state.stores_of(context.host).map(|store| disk(context, store));
+    let disks = futures::future::join_all(disks);
+    if context.witness {
+        inspection.findings.extend(disks.await);
+    } else {
+        let ((kvm, is_slow), disks, firewall) = tokio::join!(kvm(), disks, firewall());
+        inspection.kvm_is_slow = is_slow;
+        inspection.findings.extend([kvm, udp_buffers()].into_iter().chain(disks).chain(firewall));
+    }
+    inspection.findings.push(clock_synchronisation());
+    inspection
+}
+
+/// Runs a test on a thread; none if it does not end in time.
+async fn blocking<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::time::timeout(TEST_TIMEOUT, tokio::task::spawn_blocking(test)).await.ok()?.ok()
+}
+
+/// The finding, and whether KVM is slow.
+async fn kvm() -> (CheckFinding, bool) {
+    let topic = Topic::new("kvm");
+    if let Err(problem) = ability::kvm() {
+        return (topic.of_sentence(Grade::Failed, &problem, ""), false);
+    }
+    match blocking(speed::is_interpreted).await {
+        Some(Ok(false)) => (topic.passed("KVM runs guests on the processor"), false),
+        Some(Ok(true)) | None => {
+            let message = "KVM interprets guest instructions, which is too slow to run Linux";
+            let remedy =
+                "use a physical server, or enable nested virtualisation (VT-x or AMD-V) for this machine";
+            (topic.found(Grade::Failed, message, remedy), true)
+        }
+        Some(Err(error)) => {
+            let remedy = "stop other hypervisors on this host, and look for messages of KVM in `dmesg`";
+            (topic.found(Grade::Failed, format!("KVM does not run a minimal guest: {error}"), remedy), false)
+        }
+    }
+}
+
+fn udp_buffers() -> CheckFinding {
+    let topic = Topic::new("udp-buffers");
+    // Requested as a VM's process does: older kernels have no such sysctl files inside a network namespace.
+    let granted = || -> nix::Result<[usize; 2]> {
+        let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
+        setsockopt(&socket, sockopt::RcvBuf, &UDP_BUFFER_BYTES)?;
+        setsockopt(&socket, sockopt::SndBuf, &UDP_BUFFER_BYTES)?;
+        // The kernel reports twice the size, for its own records.
+        Ok([getsockopt(&socket, sockopt::RcvBuf)? / 2, getsockopt(&socket, sockopt::SndBuf)? / 2])
+    };
+    let sizes = match granted() {
+        Ok(sizes) => sizes,
+        Err(error) => {
+            return topic.found(Grade::Skipped, format!("no UDP socket can be opened: {error}"), "");
+        }
+    };
+    let [receive, send] = sizes.map(|bytes| ByteCount(bytes as u64));
+    let message = format!("a socket gets {receive} to receive and {send} to send");
+    let small =
+        ["rmem_max", "wmem_max"].into_iter().zip(sizes).filter(|(_, bytes)| *bytes < UDP_BUFFER_BYTES);
+    let settings: Vec<String> =
+        small.map(|(name, _)| format!("net.core.{name}={UDP_BUFFER_BYTES}")).collect();
+    if settings.is_empty() {
+        return topic.passed(message);
+    }
+    let remedy =
+        format!("run `sysctl -w {}`, and put the same into a file in /etc/sysctl.d", settings.join(" "));
+    topic.found(Grade::Warning, format!("{message}, so migrations lose packets and take longer"), remedy)
+}
+
+async fn disk(context: &NodeContext, store: Store<'_>) -> CheckFinding {
+    let name = store.name();
+    let topic = Topic::of("disk-sync", &name);
+    if let Some(problem) = store.problem() {
+        return topic.found(
+            Grade::Failed,
+            &problem.text,
+            format!("repair the disk, or run `poolctl disk replace {name}`"),
+        );
+    }
+    let folder = store.disk.map_or_else(|| context.data_dir.clone(), |disk| PathBuf::from(&disk.path));
+    let faults = faults::present().map(|faults| match store.disk {
+        Some(_) => faults.disk_at(&folder),
+        None => faults.disk.clone(),
+    });
+    let broken = "check the free space of the disk, `dmesg` and `smartctl`";
+    let times = match blocking(move || sync_times(&folder, &faults.unwrap_or_default())).await {
+        Some(Ok(times)) => times,
+        Some(Err(error)) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+            return topic.found(
+                Grade::Skipped,
+                "its file system has no unnamed temporary files",
+                "use ext4 or XFS",
+            );
+        }
+        Some(Err(error)) => {
+            return topic.found(Grade::Failed, format!("a write or sync fails: {error}"), broken);
+        }
+        None => {
+            return topic.found(
+                Grade::Failed,
+                format!("a sync does not end within {TEST_TIMEOUT:?}"),
+                broken,
+            );
+        }
+    };
+    let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
+    let message = format!("a sync takes {median:.1?} (median of {}, at most {longest:.1?})", times.len());
+    let remedy = "use an SSD with power-loss protection, or take other load off this disk";
+    if median >= SYNC_TOO_SLOW {
+        topic.found(Grade::Failed, format!("{message}, which stalls guests and the pool"), remedy)
+    } else if median >= SYNC_SLOW {
+        topic.found(Grade::Warning, format!("{message}, and every flush of a guest waits for one"), remedy)
+    } else {
+        topic.passed(message)
+    }
+}
+
+/// Times of writing and syncing one block, sorted; at least one. The file has no name, so a crash leaves nothing.
+fn sync_times(folder: &Path, faults: &DiskFaults) -> io::Result<Vec<Duration>> {
+    let file = File::options().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
+    let block = [0x5a; 4096];
+    // The block store also writes into allocated space.
+    file.write_all_at(&block.repeat(SYNCS_MAX), 0)?;
+    file.sync_all()?;
+    let (began, mut times) = (Instant::now(), Vec::new());
+    while times.is_empty() || times.len() < SYNCS_MAX && began.elapsed() < SYNCS_TIME_MAX {
+        let start = Instant::now();
+        file.write_all_at(&block, (times.len() * block.len()) as u64)?;
+        faults.around_sync(|| file.sync_data())?;
+        times.push(start.elapsed());
+    }
+    times.sort_unstable();
+    Ok(times)
+}
+
+async fn firewall() -> Vec<CheckFinding> {
+    let topic = Topic::new("firewall");
+    let unread = |cause: String| {
+        let message = format!("the firewall rules can't be read: {cause}");
+        vec![topic.found(Grade::Skipped, message, "install nftables, and run poold as root")]
+    };
+    match blocking(network::forward_drops).await {
+        Some(Ok(drops)) if drops.is_empty() => vec![topic.passed("no firewall rule drops forwarded frames")],
+        Some(Ok(drops)) => {
+            let remedy = "allow forwarding for the bridges of the pool";
+            drops.iter().map(|sentence| topic.of_sentence(Grade::Failed, sentence, remedy)).collect()
+        }
+        Some(Err(error)) => unread(error.to_string()),
+        None => unread(format!("no answer within {TEST_TIMEOUT:?}")),
+    }
+}
+
+fn clock_synchronisation() -> CheckFinding {
+    let topic = Topic::of("clock", "synchronisation");
+    // SAFETY: the structure consists of numbers, and with `modes` 0 the call only fills it.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    match state {
+        -1 => topic.found(
+            Grade::Skipped,
+            format!("its state can't be read: {}", io::Error::last_os_error()),
+            "",
+        ),
+        libc::TIME_ERROR => {
+            let remedy = "enable chrony or systemd-timesyncd (`timedatectl set-ntp true`)";
+            topic.found(Grade::Warning, "no time service keeps the clock synchronised", remedy)
+        }
+        _ => topic.passed("a time service keeps the clock synchronised"),
+    }
+}

@@ -1,0 +1,66 @@
+//! The names of a check's temporary VM and images.
+//!
+//! They are ordinary objects, so hosts of older releases run them too. Only the name marks them: it says which host must delete them, and
+//! makes their migrations verify all memory.
+
+use proto::HostId;
+use std::fmt;
+
+const PREFIX: &str = "host-check.";
+
+/// Identifies one check: `host-check.HOST.NUMBER`. Its objects are called that, a dot, and a word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RunName {
+    /// The host that runs the check.
+    pub coordinator: HostId,
+    /// Random.
+    pub number: u32,
+}
+
+impl RunName {
+    /// The name of one of its objects.
+    #[must_use]
+    pub fn object(self, word: &str) -> String {
+        format!("{self}.{word}")
+    }
+
+    /// The check that an object of this name belongs to.
+    #[must_use]
+    pub fn of_object(name: &str) -> Option<Self> {
+        let mut parts = name.strip_prefix(PREFIX)?.split('.');
+        let coordinator = HostId(parts.next()?.parse().ok()?);
+        let run = Self { coordinator, number: u32::from_str_radix(parts.next()?, 16).ok()? };
+        let word = parts
+            .next()
+            .filter(|word| ["vm", "kernel", "initrd", "small-vm", "small-kernel"].contains(word))?;
+        (run.object(word) == name).then_some(run)
+    }
+}
+
+impl fmt::Display for RunName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}.{:08x}", self.coordinator.0, self.number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_generated_names_belong_to_a_check() {
+        let run = RunName { coordinator: HostId(u64::MAX), number: 0xab };
+        let name = run.object("small-kernel");
+        assert!(proto::limits::is_valid_name(&name), "{name}");
+        assert_eq!(RunName::of_object(&name), Some(run));
+        for other in [
+            "host-check",
+            "host-check.1.ab.vm",
+            "host-check.1.000000ab",
+            "host-check.1.000000ab.vm.copy",
+            "host-check.1.000000ab.vm-copy",
+        ] {
+            assert_eq!(RunName::of_object(other), None, "{other}");
+        }
+    }
+}
