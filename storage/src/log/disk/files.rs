@@ -10,6 +10,7 @@
 use super::access::{Access, reserve, sync_dir};
 use super::aligned::{aligned, is_aligned};
 use super::open_files::OpenFiles;
+use super::overwrite::Overwrite;
 use super::reads::{ReadDone, ReadQueue, ReadRequest};
 use super::spares::Spares;
 use super::{Disk, DiskUsage};
@@ -59,9 +60,14 @@ impl FileDisk {
     pub fn open(dir: &Path, limit: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let pinned = PinnedFolder::open(dir)?;
+        let overwrite = Overwrite::arrange(pinned.path())?;
         let access = Access::probe(pinned.path())?;
-        tracing::info!(dir = %dir.display(), ?access, "segments");
-        let spares = Spares::open(pinned.clone(), access)?;
+        tracing::info!(dir = %dir.display(), ?access, ?overwrite, "segments");
+        if overwrite == Overwrite::CopyOnWrite {
+            let dir = dir.display();
+            tracing::warn!(%dir, "the file system copies on write and can't reserve space; XFS or ext4 is recommended");
+        }
+        let spares = Spares::open(pinned.clone(), access, overwrite)?;
         let (reads, read) = (ReadQueue::new()?, OpenFiles::new(OPEN_MAX));
         let (written, uncached) = (OpenFiles::new(1), OpenFiles::new(UNCACHED_OPEN_MAX));
         Ok(Self { dir: pinned, limit, access, spares, reads, read, written, uncached })

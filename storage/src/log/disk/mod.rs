@@ -2,6 +2,7 @@
 //!
 //! - [`files`]: segments as files, written without the page cache.   - [`spares`]: files that are ready to become segments.
 //! - [`reads`]: many reads at once.   - [`access`]: how files are created and made durable.
+//! - [`overwrite`]: file systems that copy on write.
 //! - [`aligned`]: memory that a device can take data from directly.   - [`faulty`]: faults, for campaigns.
 
 mod access;
@@ -9,6 +10,7 @@ mod aligned;
 mod faulty;
 mod files;
 mod open_files;
+mod overwrite;
 mod reads;
 mod spares;
 

@@ -8,13 +8,14 @@
 //! ```
 //! A file whose space was only reserved costs a journal commit at each sync of a place that is written for the first time. Whoever
 //! syncs often is better served with zeros; everybody else with a disk that writes nothing twice. Zeros are written while no write of
-//! the log waits for the disk.
+//! the log waits for the disk. A file system that [copies on write](super::overwrite) gains from neither, and has no spares.
 //!
 //! Names: `N.spare` is whole, `N.tmp` is not and is removed at the next start. What was only reserved counts as written after a start:
 //! then some syncs are slower, and nothing else differs.
 
 use super::access::{Access, reserve, sync_dir};
 use super::aligned::aligned;
+use super::overwrite::Overwrite;
 use crate::log::SEGMENT_BYTES;
 use crate::pinned::PinnedFolder;
 use std::fs::{self, File};
@@ -81,6 +82,7 @@ impl Drop for Spares {
 struct Shared {
     dir: PinnedFolder,
     access: Access,
+    overwrite: Overwrite,
     state: Mutex<State>,
     /// Syncs of the segment that is written.
     syncs: AtomicU32,
@@ -135,24 +137,25 @@ impl Drop for Writing<'_> {
 
 impl Spares {
     /// Takes over what an earlier run has left, and starts the thread.
-    pub(super) fn open(dir: PinnedFolder, access: Access) -> io::Result<Self> {
+    pub(super) fn open(dir: PinnedFolder, access: Access, overwrite: Overwrite) -> io::Result<Self> {
         let mut state = State::default();
         for entry in fs::read_dir(dir.path())? {
             let path = entry?.path();
             let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
             let Some(number) = number else { continue };
             match path.extension().and_then(|extension| extension.to_str()) {
-                Some("spare") => {
+                Some("spare") if overwrite.can_reuse(&path) => {
                     state.next = state.next.max(number) + 1;
                     state.ready.push(path);
                 }
-                Some("tmp") => fs::remove_file(&path)?,
+                Some("spare" | "tmp") => fs::remove_file(&path)?,
                 _ => {}
             }
         }
         let shared = Arc::new(Shared {
             dir,
             access,
+            overwrite,
             state: Mutex::new(state),
             syncs: AtomicU32::new(0),
             traffic: Traffic::default(),
@@ -203,6 +206,9 @@ impl Spares {
 
     /// Keeps the file of a removed segment, or removes it when there are enough.
     pub(super) fn keep(&self, path: &Path) -> io::Result<()> {
+        if !self.shared.overwrite.can_reuse(path) {
+            return fs::remove_file(path);
+        }
         let enough =
             if self.shared.state().demand_ends.is_some() { SPARES_IN_DEMAND_MAX } else { SPARES_MAX };
         let Some(spare) = self.shared.next_path(enough, "spare") else { return fs::remove_file(path) };
@@ -274,6 +280,9 @@ impl Shared {
     }
 
     fn prepare(&self) -> io::Result<()> {
+        if self.overwrite == Overwrite::CopyOnWrite {
+            return Ok(());
+        }
         self.reserve()?;
         if self.syncs.load(Ordering::Relaxed) >= SYNCS_MANY { self.write_reserved() } else { Ok(()) }
     }
@@ -336,6 +345,10 @@ impl Shared {
 mod tests {
     use super::*;
 
+    fn open(dir: &Path, overwrite: Overwrite) -> Spares {
+        Spares::open(PinnedFolder::open(dir).unwrap(), Access::Cached, overwrite).unwrap()
+    }
+
     fn wait_until(spares: &Spares, is_so: impl Fn(&State) -> bool) {
         let begun = Instant::now();
         while !is_so(&spares.shared.state()) {
@@ -347,7 +360,7 @@ mod tests {
     #[test]
     fn zeros_are_written_only_for_whoever_syncs_often() {
         let dir = tempfile::tempdir().unwrap();
-        let spares = Spares::open(PinnedFolder::open(dir.path()).unwrap(), Access::Cached).unwrap();
+        let spares = open(dir.path(), Overwrite::InPlace);
         spares.prepare();
         (1..SYNCS_MANY).for_each(|_| spares.count_sync());
         wait_until(&spares, |state| state.reserved.is_some());
@@ -362,7 +375,7 @@ mod tests {
     #[test]
     fn a_removed_segment_is_taken_before_one_that_was_never_written() {
         let dir = tempfile::tempdir().unwrap();
-        let spares = Spares::open(PinnedFolder::open(dir.path()).unwrap(), Access::Cached).unwrap();
+        let spares = open(dir.path(), Overwrite::InPlace);
         spares.prepare();
         wait_until(&spares, |state| state.reserved.is_some());
         let removed = dir.path().join("removed");
@@ -380,7 +393,7 @@ mod tests {
     #[test]
     fn removed_segments_stay_while_the_log_grows_and_go_when_it_rests() {
         let dir = tempfile::tempdir().unwrap();
-        let spares = Spares::open(PinnedFolder::open(dir.path()).unwrap(), Access::Cached).unwrap();
+        let spares = open(dir.path(), Overwrite::InPlace);
         let remove = |count: usize| {
             for _ in 0..count {
                 fs::write(dir.path().join("removed"), b"was written").unwrap();
@@ -412,5 +425,18 @@ mod tests {
             drop(second);
             assert_eq!(waiting.join().unwrap(), 0, "it has not waited for the second one");
         });
+    }
+
+    #[test]
+    fn a_file_system_that_copies_on_write_gets_neither_spares_nor_zeros() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["3.spare", "removed"] {
+            fs::write(dir.path().join(name), b"was written").unwrap();
+        }
+        let spares = open(dir.path(), Overwrite::CopyOnWrite);
+        spares.keep(&dir.path().join("removed")).unwrap();
+        spares.shared.syncs.store(SYNCS_MANY, Ordering::Relaxed);
+        spares.shared.prepare().unwrap();
+        assert_eq!((spares.take(), fs::read_dir(dir.path()).unwrap().count()), (None, 0));
     }
 }
