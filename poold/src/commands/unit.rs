@@ -43,7 +43,10 @@ fn unit(program: &Path, data: &Path) -> Result<String, Failure> {
             format!("{key}={}{rest}\n", word(program))
         }
         Some(("ConditionPathExists", _)) => {
-            format!("ConditionPathExists={}/poold.toml\n", data.replace('%', "%%"))
+            // `StateDirectory=` implies this for the default folder. Without it a late mount makes systemd skip the daemon silently.
+            let mount =
+                if data == DATA { String::new() } else { format!("RequiresMountsFor={}\n", quoted(data)) };
+            format!("{mount}ConditionPathExists={}/poold.toml\n", data.replace('%', "%%"))
         }
         _ => format!("{line}\n"),
     });
@@ -52,7 +55,12 @@ fn unit(program: &Path, data: &Path) -> Result<String, Failure> {
 
 /// A path as a word of a command line of systemd.
 fn word(path: &str) -> String {
-    let escaped = path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
+    quoted(&path.replace('$', "$$"))
+}
+
+/// A path as an item of a list of systemd, where variables are not expanded.
+fn quoted(path: &str) -> String {
+    let escaped = path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
     let is_plain = escaped == path && !path.contains([' ', '\'', ';']);
     if is_plain { escaped } else { format!("\"{escaped}\"") }
 }
@@ -77,5 +85,15 @@ mod tests {
         assert!(text.contains("\nConditionPathExists=/srv/my 100%% pool/poold.toml\n"), "{text}");
         assert!(!text.contains("StateDirectory") && !text.contains("/usr/bin"), "{text}");
         assert!(unit(Path::new("/bin/poold"), Path::new("/srv/a\nb")).is_err());
+    }
+
+    #[test]
+    fn the_daemon_waits_for_the_disk_of_its_data_folder() {
+        for (data, written) in [("/srv/pool", "/srv/pool"), ("/srv/my 100% $pool", "\"/srv/my 100%% $pool\"")]
+        {
+            let text = unit(Path::new(PROGRAM), Path::new(data)).unwrap();
+            let (section, _) = text.split_once("[Service]").unwrap();
+            assert!(section.contains(&format!("\nRequiresMountsFor={written}\n")), "{text}");
+        }
     }
 }
