@@ -25,8 +25,12 @@ const LOADER_FOLDERS: [&str; 2] = ["/loader", "/boot/loader"];
 
 /// What Fedora's menu does, for disks whose menu lies in a folder for UEFI.
 const FEDORA_MENU: &str = "load_env
+if [ \"${env_block}\" ]; then
+  load_env -f \"${env_block}\"
+fi
 if [ \"${next_entry}\" ]; then
-  set default=\"${next_entry}\"; set next_entry=; save_env next_entry
+  set default=\"${next_entry}\"; set next_entry=
+  if [ \"${env_block}\" ]; then save_env -f \"${env_block}\" next_entry; else save_env next_entry; fi
 else
   set default=\"${saved_entry}\"
 fi

@@ -17,6 +17,14 @@ pub enum PathKind {
     Folder,
 }
 
+/// Raw sectors of the volume that a file system lies on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sectors {
+    /// The byte of the disk where they begin.
+    pub place: u64,
+    pub content: Vec<u8>,
+}
+
 /// A file system of a disk.
 pub trait FileSystem {
     /// For messages: `partition 2`.
@@ -75,6 +83,14 @@ pub trait FileSystem {
     /// # Errors
     /// The disk can't be read, or the file system is damaged.
     fn place_of(&self, path: &str) -> Result<Option<u64>, DiskBootError>;
+
+    /// These bytes of its volume; `None` if they lie outside of it, or not in one piece on the disk.
+    ///
+    /// # Errors
+    /// The disk can't be read.
+    fn sectors(&self, _start: u64, _len: usize) -> Result<Option<Sectors>, DiskBootError> {
+        Ok(None)
+    }
 }
 
 impl dyn FileSystem + '_ {

@@ -36,7 +36,7 @@ mod volumes;
 pub use choice::{Choice, choose};
 pub use disk::{Disk, ReadDone, ReadError};
 pub use error::DiskBootError;
-pub use filesystem::{FileSystem, PathKind};
+pub use filesystem::{FileSystem, PathKind, Sectors};
 pub use grub::Place;
 pub use inspect::{Bootable, Obstacle, Verdict, inspect};
 pub use kernel::Processor;
@@ -148,8 +148,11 @@ fn load(
     let (mut writes, mut notes) = (Vec::new(), choice.notes);
     for (place, bytes) in choice.writes {
         let system = systems[place.system];
-        let found = system.place_of(&place.path)?.and_then(|byte| disk.borrow().place(byte));
-        match found {
+        let byte = match grub::block_list(&place.path) {
+            Some((start, len)) => system.sectors(start, len)?.map(|sectors| sectors.place),
+            None => system.place_of(&place.path)?,
+        };
+        match byte.and_then(|byte| disk.borrow().place(byte)) {
             Some((disk, offset)) if bytes.len().is_multiple_of(SECTOR) => {
                 writes.push(DiskWrite { disk, offset, bytes });
             }

@@ -2,7 +2,7 @@
 
 use super::{Fault, Node, OpenError, Reader};
 use crate::volumes::Window;
-use crate::{DiskBootError, FileSystem, PathKind};
+use crate::{DiskBootError, FileSystem, PathKind, Sectors};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::Write as _;
@@ -199,6 +199,18 @@ impl<R: Reader> FileSystem for System<R> {
         let file = self.file(path, max)?.ok_or_else(missing)?;
         let memory = |source| DiskBootError::Memory { path: path.to_owned(), source };
         self.pieces(path, file, |piece| copy.write_all(piece).map_err(memory))
+    }
+
+    fn sectors(&self, start: u64, len: usize) -> Result<Option<Sectors>, DiskBootError> {
+        let Some((place, _)) = self.window.volume.place(start).filter(|(_, run)| *run >= len as u64) else {
+            return Ok(None);
+        };
+        let mut content = vec![0; len];
+        match self.window.read(start, &mut content) {
+            Ok(()) => Ok(Some(Sectors { place, content })),
+            Err(DiskBootError::Outside { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// No library says where a file lies. So all places are taken where its content was seen, and the right one is that where

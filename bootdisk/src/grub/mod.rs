@@ -34,6 +34,7 @@ mod words;
 
 pub use entry::Loaded;
 pub use places::{Place, clean, or_none};
+pub use variables::block_list;
 
 use crate::{DiskBootError, FileSystem};
 use outcome::Halt;

@@ -7,7 +7,7 @@ use crate::{DiskBootError, FileSystem, PathKind};
 pub struct Place {
     /// Its position among them.
     pub system: usize,
-    /// From the root of the file system.
+    /// From the root of the file system; for an environment block also raw sectors of its volume, such as `512+1`.
     pub path: String,
 }
 
@@ -41,10 +41,7 @@ impl<'a> Systems<'a> {
         root: &str,
         subvolume: &Subvolume,
     ) -> Result<Option<Place>, DiskBootError> {
-        let (device, path) = match path.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
-            Some((device, path)) => (device, path),
-            None => (root, path),
-        };
+        let (device, path) = split_device(path, root);
         let Some(system) = self.device(device).filter(|_| path.starts_with('/')) else { return Ok(None) };
         let default = &self.subvolumes[system];
         // GRUB counts from one of them only, but which one is said by its own code, outside of any file.
@@ -76,6 +73,11 @@ impl<'a> Systems<'a> {
             text.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
         }))
     }
+}
+
+/// The device that a path names, else `root`, and the rest of the path.
+pub fn split_device<'a>(path: &'a str, root: &'a str) -> (&'a str, &'a str) {
+    path.strip_prefix('(').and_then(|rest| rest.split_once(')')).unwrap_or((root, path))
 }
 
 /// Damage of one file ends one command; a disk that can't be read ends all.

@@ -1,9 +1,12 @@
 //! `load_env` and `save_env`: variables that outlast a boot.
+//!
+//! GRUB can't write files on btrfs. There `grubenv` has a variable `env_block=512+1`, which names a second block in the unused sectors
+//! before the file system's data, and `grub-reboot` writes to that one.
 
 use super::environment::Environment;
 use super::options::{Arguments, Known, Takes};
 use super::outcome::{Halt, Status};
-use super::places::{Place, or_none};
+use super::places::{Place, or_none, split_device};
 use super::shell::Shell;
 
 /// Bytes of an environment block: GRUB makes those of 1,024.
@@ -14,17 +17,36 @@ const OPTIONS: [Known; 2] = [("file", 'f', Takes::Value), ("skip-sig", 's', Take
 /// The entry that boots once: `grub-reboot` writes it.
 const ONCE: &str = "next_entry";
 
+/// The first byte and the length of raw sectors, written as `FIRST+COUNT`; `None` for a path, or for more than an environment block has.
+pub fn block_list(text: &str) -> Option<(u64, usize)> {
+    const SECTOR: u64 = 512;
+    let bytes = |sectors: &str| sectors.parse::<u64>().ok()?.checked_mul(SECTOR);
+    let (first, count) = text.split_once('+')?;
+    let len = bytes(count).filter(|len| *len <= BLOCK_BYTES_MAX)?;
+    Some((bytes(first)?, usize::try_from(len).ok()?))
+}
+
 impl Shell<'_> {
     /// The environment block that a command means, as it stands after what the menu has written by now.
     fn environment(&mut self, arguments: &Arguments) -> Result<Option<(Place, Environment)>, Halt> {
         let named = arguments.value("file").map(str::to_owned);
         let path = named.unwrap_or_else(|| format!("{}/grubenv", self.get("prefix")));
         self.budget.look()?;
-        let Some(place) = self.place(&path)? else { return Ok(None) };
+        let (device, rest) = split_device(&path, self.get("root"));
+        let sectors = block_list(rest);
+        let place = match sectors {
+            Some(_) => self.systems.device(device).map(|system| Place { system, path: rest.to_owned() }),
+            None => self.place(&path)?,
+        };
+        let Some(place) = place else { return Ok(None) };
         if let Some(environment) = self.environments.get(&place) {
             return Ok(Some((place, environment.clone())));
         }
-        let block = or_none(self.systems.get(&place).read(&place.path, BLOCK_BYTES_MAX))?;
+        let system = self.systems.get(&place);
+        let block = match sectors {
+            Some((start, len)) => system.sectors(start, len)?.map(|sectors| sectors.content),
+            None => or_none(system.read(&place.path, BLOCK_BYTES_MAX))?,
+        };
         Ok(block.and_then(|block| Environment::parse(&block)).map(|environment| (place, environment)))
     }
 
@@ -60,6 +82,60 @@ impl Shell<'_> {
             if environment.get(ONCE).is_some_and(|next| !next.is_empty()) {
                 environment.set(ONCE, Some(""));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{FILES, Image, Root, gpt};
+    use crate::{DiskWrite, find};
+
+    /// Sector 512 of the first partition.
+    const PLACE: usize = (1 << 20) + 512 * 512;
+
+    const MENU: &str = "load_env\n\
+        if [ \"${env_block}\" ]; then set env_block=\"(${root})${env_block}\"; load_env -f \"${env_block}\"; fi\n\
+        if [ \"${next_entry}\" ]; then set default=\"${next_entry}\"; set next_entry=; save_env -f \"${env_block}\" next_entry; fi\n\
+        menuentry new { linux /vmlinuz-2 root=/dev/vda2; }\nmenuentry old { linux /vmlinuz-1 root=/dev/vda2; }\n";
+
+    fn block(variables: &str, len: usize) -> String {
+        format!("{:#<len$}", format!("# GRUB Environment Block\n{variables}\n"))
+    }
+
+    #[test]
+    fn a_one_time_entry_in_raw_sectors_of_btrfs_boots_once() {
+        let boot = Root::new()
+            .file("vmlinuz-1", "old")
+            .file("vmlinuz-2", "new")
+            .file("grub2/grub.cfg", MENU)
+            .file("grub2/grubenv", &block("env_block=512+1", 1024));
+        let system = boot.make(16, &["mkfs.btrfs", "-q", "-M", "--rootdir", FILES]);
+        let mut disk = gpt(&[([0x42; 16], std::fs::read(system.path()).unwrap())]);
+        let mut boot_with = |sector: &[u8]| {
+            disk[PLACE..PLACE + 512].copy_from_slice(sector);
+            let found = find(Image::new(disk.clone()), "").unwrap();
+            (found.kernel_path, found.writes)
+        };
+        let bytes = block("next_entry=", 512).into_bytes();
+        let cleared = DiskWrite { disk: 0, offset: PLACE as u64, bytes: bytes.clone() };
+        assert_eq!(
+            boot_with(block("next_entry=old", 512).as_bytes()),
+            ("/vmlinuz-1".to_owned(), vec![cleared])
+        );
+        assert_eq!(boot_with(&bytes), ("/vmlinuz-2".to_owned(), Vec::new()));
+        assert_eq!(
+            boot_with(&[7; 512]),
+            ("/vmlinuz-2".to_owned(), Vec::new()),
+            "other data is never overwritten"
+        );
+    }
+
+    #[test]
+    fn sectors_that_no_environment_block_can_be_are_refused() {
+        assert_eq!(super::block_list("512+2"), Some((256 << 10, 1024)));
+        for text in ["/grubenv", "/a+1", "512+", "0+129", "18446744073709551615+1", "1+1,4+1"] {
+            assert_eq!(super::block_list(text), None, "{text}");
         }
     }
 }
