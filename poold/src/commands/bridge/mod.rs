@@ -5,7 +5,7 @@
 //!                      └─ 60 s, no address, or a failure ─▶ undone: the uplink as it was
 //! ```
 //! - [`uplink`]: what is known of the interface, and which program configures it. `ifupdown`, `networkd` and `network_manager` say in its
-//!   own words what is to be written and run; they do nothing themselves.
+//!   own words what is to be written and run; they do nothing themselves. `interfaces` and `ini` read their files.
 //! - [`trial`]: carries it out, in a process of its own: it goes on when the terminal or the connection is gone, and needs no daemon.
 //!
 //! Invariant: until somebody confirms, nothing is changed that a boot reads. So a host that loses power during the trial comes back with
@@ -15,6 +15,7 @@
 
 mod ifupdown;
 mod ini;
+mod interfaces;
 mod network_manager;
 mod networkd;
 mod trial;
@@ -30,6 +31,9 @@ use uplink::Uplink;
 
 /// How long a trial waits for its confirmation.
 const TRIAL_SECONDS: u64 = 60;
+
+/// The MTU of an Ethernet interface that has no other.
+const MTU_DEFAULT: u32 = 1500;
 
 /// What to do about bridges of this host.
 #[derive(Debug, Subcommand)]

@@ -1,85 +1,148 @@
 //! The bridge in the words of NetworkManager: profiles as it keeps them (nm-settings-keyfile(5)).
 //!
-//! The uplink's present profile stays as it is; the new one comes first by its priority. In `/run` profiles count until the next boot.
+//! The profile of an Ethernet card stays as it is; the new one comes first by its priority. That of a bond or a VLAN is replaced under the
+//! same UUID, by which the profiles of its members and VLANs may name it. In `/run` profiles count until the next boot, and hide one with
+//! the same UUID in `/etc`.
 
 use super::ini::{Section, parse, text};
-use super::{Plan, Step};
+use super::{MTU_DEFAULT, Plan, Step};
+use std::path::Path;
 
 const TRIAL: &str = "/run/NetworkManager/system-connections";
 const LASTING: &str = "/etc/NetworkManager/system-connections";
 
+/// Copies of replaced profiles are kept here, where they are not loaded.
+const COPIES: &str = "/etc/NetworkManager";
+
 /// The highest priority that a profile may have.
 const PRIORITY_MAX: i32 = 999;
+
+/// Both names of the type of a card, and of the section with its MTU.
+const ETHERNET: [&str; 2] = ["ethernet", "802-3-ethernet"];
+
+/// Sections that go to the bridge; the others describe the link.
+const OF_BRIDGE: [&str; 4] = ["ipv4", "ipv6", "proxy", "hostname"];
 
 /// What the uplink has.
 pub struct Present<'a> {
     pub uplink: &'a str,
     pub mac: &'a str,
+    pub mtu: u32,
     /// Id of its active profile; none: it has none.
     pub uuid: Option<&'a str>,
+    /// The file of that profile.
+    pub file: Option<&'a str>,
     /// That profile.
     pub text: &'a str,
 }
 
-/// What is to be done. The new profiles have these ids.
-pub fn plan(present: &Present<'_>, bridge: &str, [of_bridge, of_port]: [&str; 2]) -> Plan {
-    let Present { uplink, mac, uuid, .. } = present;
-    let sections = parse(present.text);
-    let old = sections.iter().find(|section| section.name == "connection");
-    let value = |key: &str| old.and_then(|section| section.value(key)).map(str::trim);
-    let priority = value("autoconnect-priority").and_then(|text| text.parse::<i32>().ok()).unwrap_or(0);
-    let priority = priority.saturating_add(1).clamp(1, PRIORITY_MAX);
-    let named = |name: &'static str| sections.iter().filter(move |section| section.name == name).cloned();
-
-    let mut identity = vec![
-        format!("id={bridge}"),
-        format!("uuid={of_bridge}"),
-        "type=bridge".to_owned(),
-        format!("interface-name={bridge}"),
+/// What is to be done. New profiles have these ids.
+pub fn plan(present: &Present<'_>, bridge: &str, [of_bridge, new]: [&str; 2]) -> Plan {
+    let Present { uplink, uuid, .. } = *present;
+    let old = parse(present.text);
+    let replaced = uuid.filter(|_| !ETHERNET.contains(&kind(&old)));
+    let of_port = replaced.unwrap_or(new);
+    let texts = [
+        text(&bridge_profile(present, &old, bridge, of_bridge)),
+        text(&port_profile(present, &old, bridge, [of_bridge, of_port])),
     ];
-    identity.extend(value("zone").map(|zone| format!("zone={zone}")));
-    let mut bridge_profile = vec![
-        Section { name: "connection".to_owned(), lines: identity },
-        Section::new("ethernet", &[&format!("cloned-mac-address={mac}")]),
-        Section::new("bridge", &["stp=false"]),
-    ];
-    for family in ["ipv4", "ipv6"] {
-        let none = Section::new(family, &["method=disabled"]);
-        bridge_profile.extend(named(family).chain(uuid.is_none().then_some(none)));
-    }
-    bridge_profile.extend(named("proxy"));
-    let port = [
-        format!("id={bridge}-{uplink}"),
-        format!("uuid={of_port}"),
-        "type=ethernet".to_owned(),
-        format!("interface-name={uplink}"),
-        format!("master={of_bridge}"),
-        "slave-type=bridge".to_owned(),
-        format!("autoconnect-priority={priority}"),
-    ];
-    let port = Section { name: "connection".to_owned(), lines: port.into() };
-    let port_profile: Vec<Section> =
-        [port].into_iter().chain(named("ethernet")).chain(named("802-1x")).collect();
-
-    let texts = [text(&bridge_profile), text(&port_profile)];
     let paths = |folder: &str| {
         [bridge.to_owned(), format!("{bridge}-{uplink}")].map(|name| format!("{folder}/{name}.nmconnection"))
     };
-    let write = |folder| {
-        let [first, second] = paths(folder);
-        let load = Step::run(&["nmcli", "connection", "load", &first, &second]);
-        paths(folder).into_iter().zip(&texts).map(|(path, text)| Step::write(path, text)).chain([load])
+    let write = |paths: [String; 2]| {
+        let load = Step::run(&["nmcli", "connection", "load", &paths[0], &paths[1]]);
+        paths.into_iter().zip(&texts).map(|(path, text)| Step::write(path, text)).chain([load])
     };
     let remove = || paths(TRIAL).into_iter().map(|path| Step::Remove(path.into()));
     let up = |uuid: &str| Step::run(&["nmcli", "--wait", "30", "connection", "up", "uuid", uuid]);
-    let delete = Step::run(&["nmcli", "connection", "delete", "uuid", of_port, "uuid", of_bridge]);
+    let delete = |uuid| Step::run(&["nmcli", "connection", "delete", "uuid", uuid]);
+    // Deleting a replaced profile would delete the original, too.
+    let undo =
+        if replaced.is_some() { Step::run(&["nmcli", "connection", "reload"]) } else { delete(of_port) };
+    let (mut lasting, mut copy) = (paths(LASTING), None);
+    if let Some(file) = present.file.filter(|file| replaced.is_some() && Path::new(file).starts_with(LASTING))
+    {
+        copy =
+            Some(Step::Copy { from: file.into(), to: format!("{COPIES}/{uplink}.before-{bridge}").into() });
+        file.clone_into(&mut lasting[1]);
+    }
     Plan {
         manager: "NetworkManager",
-        switch: write(TRIAL).chain([up(of_port)]).collect(),
-        back: [delete].into_iter().chain(remove()).chain(uuid.map(up)).collect(),
-        keep: write(LASTING).chain(remove()).collect(),
+        switch: write(paths(TRIAL)).chain([up(of_port)]).collect(),
+        back: [delete(of_bridge)].into_iter().chain(remove()).chain([undo]).chain(uuid.map(up)).collect(),
+        keep: copy.into_iter().chain(write(lasting)).chain(remove()).collect(),
         notes: Vec::new(),
     }
+}
+
+/// A value of the section `connection`.
+fn value<'a>(profile: &'a [Section], key: &str) -> Option<&'a str> {
+    profile.iter().find(|section| section.name == "connection")?.value(key).map(str::trim)
+}
+
+fn kind(profile: &[Section]) -> &str {
+    value(profile, "type").unwrap_or(ETHERNET[0])
+}
+
+fn mtu_line(present: &Present<'_>) -> Option<String> {
+    (present.mtu != MTU_DEFAULT).then(|| format!("mtu={}", present.mtu))
+}
+
+fn bridge_profile(present: &Present<'_>, old: &[Section], bridge: &str, uuid: &str) -> Vec<Section> {
+    let mut identity = vec![
+        format!("id={bridge}"),
+        format!("uuid={uuid}"),
+        "type=bridge".to_owned(),
+        format!("interface-name={bridge}"),
+    ];
+    identity.extend(value(old, "zone").map(|zone| format!("zone={zone}")));
+    let mut link = Section::new("ethernet", &[&format!("cloned-mac-address={}", present.mac)]);
+    link.lines.extend(mtu_line(present));
+    let mut profile = vec![
+        Section { name: "connection".to_owned(), lines: identity },
+        link,
+        Section::new("bridge", &["stp=false"]),
+    ];
+    profile.extend(old.iter().filter(|section| OF_BRIDGE.contains(&section.name.as_str())).cloned());
+    if present.uuid.is_none() {
+        profile.extend(["ipv4", "ipv6"].map(|family| Section::new(family, &["method=disabled"])));
+    }
+    profile
+}
+
+fn port_profile(
+    present: &Present<'_>,
+    old: &[Section],
+    bridge: &str,
+    [of_bridge, uuid]: [&str; 2],
+) -> Vec<Section> {
+    let (uplink, kind) = (present.uplink, kind(old));
+    let priority = value(old, "autoconnect-priority").and_then(|text| text.parse::<i32>().ok()).unwrap_or(0);
+    let name = value(old, "id").filter(|_| present.uuid == Some(uuid));
+    let mut lines = vec![
+        name.map_or_else(|| format!("id={bridge}-{uplink}"), |name| format!("id={name}")),
+        format!("uuid={uuid}"),
+        format!("type={kind}"),
+        format!("interface-name={uplink}"),
+        format!("master={of_bridge}"),
+        "slave-type=bridge".to_owned(),
+        format!("autoconnect-priority={}", priority.saturating_add(1).clamp(1, PRIORITY_MAX)),
+    ];
+    // Activating it again takes its members down.
+    if matches!(kind, "bond" | "team") {
+        lines.push("autoconnect-slaves=1".to_owned());
+    }
+    let is_of_link = |name: &str| !OF_BRIDGE.contains(&name) && !matches!(name, "connection" | ".nmmeta");
+    let mut profile = vec![Section { name: "connection".to_owned(), lines }];
+    profile.extend(old.iter().filter(|section| is_of_link(&section.name)).cloned());
+    // A DHCP server may have set the MTU, whose offers now go to the bridge.
+    match profile.iter_mut().find(|section| ETHERNET.contains(&section.name.as_str())) {
+        Some(link) if link.value("mtu").is_some() => {}
+        Some(link) => link.lines.extend(mtu_line(present)),
+        None => profile
+            .push(Section { name: "ethernet".to_owned(), lines: mtu_line(present).into_iter().collect() }),
+    }
+    profile
 }
 
 #[cfg(test)]
@@ -93,8 +156,14 @@ mod tests {
 
     #[test]
     fn the_bridge_has_what_the_uplink_had_and_the_uplink_is_its_port() {
-        let present =
-            Present { uplink: "eth0", mac: "52:54:00:12:34:56", uuid: Some("53aed8b2"), text: WIRED };
+        let present = Present {
+            uplink: "eth0",
+            mac: "52:54:00:12:34:56",
+            mtu: 9000,
+            uuid: Some("53aed8b2"),
+            file: None,
+            text: WIRED,
+        };
         let plan = plan(&present, "br0", ["b1", "p2"]);
         let written: Vec<&str> = plan
             .switch
@@ -107,7 +176,7 @@ mod tests {
             written,
             [
                 "[connection]\nid=br0\nuuid=b1\ntype=bridge\ninterface-name=br0\nzone=home\n\n\
-                 [ethernet]\ncloned-mac-address=52:54:00:12:34:56\n\n[bridge]\nstp=false\n\n\
+                 [ethernet]\ncloned-mac-address=52:54:00:12:34:56\nmtu=9000\n\n[bridge]\nstp=false\n\n\
                  [ipv4]\naddress1=192.0.2.9/24,192.0.2.1\nmethod=manual\n\n[ipv6]\nmethod=auto\n",
                 "[connection]\nid=br0-eth0\nuuid=p2\ntype=ethernet\ninterface-name=eth0\nmaster=b1\nslave-type=bridge\n\
                  autoconnect-priority=1\n\n[ethernet]\nmtu=9000\n",
@@ -121,10 +190,42 @@ mod tests {
 
     #[test]
     fn an_interface_without_a_profile_gets_a_bridge_without_addresses() {
-        let present = Present { uplink: "eth1", mac: "52:54:00:12:34:57", uuid: None, text: "" };
+        let present =
+            Present { uplink: "eth1", mac: "52:54:00:12:34:57", mtu: 1500, uuid: None, file: None, text: "" };
         let Plan { switch, back, .. } = plan(&present, "br1", ["b1", "p2"]);
         let Some(Step::Write(File { content, .. })) = switch.first() else { panic!("{switch:?}") };
         assert!(content.ends_with("[ipv4]\nmethod=disabled\n\n[ipv6]\nmethod=disabled\n"), "{content}");
-        assert_eq!(back.iter().filter(|step| matches!(step, Step::Run(_))).count(), 1);
+        let run = back.into_iter().filter(|step| matches!(step, Step::Run(_)));
+        assert!(run.eq(["b1", "p2"].map(|uuid| Step::run(&["nmcli", "connection", "delete", "uuid", uuid]))));
+    }
+
+    #[test]
+    fn a_bond_or_a_vlan_keeps_its_type_its_settings_and_its_uuid() {
+        let file = "/etc/NetworkManager/system-connections/uplink";
+        for (kind, settings, members) in
+            [("bond", "mode=802.3ad", "autoconnect-slaves=1\n"), ("vlan", "id=20\nparent=bond0", "")]
+        {
+            let text = format!(
+                "[connection]\nid=uplink\nuuid=u0\ntype={kind}\n[{kind}]\n{settings}\n[ipv4]\nmethod=auto\n"
+            );
+            let present = Present {
+                uplink: "up0",
+                mac: "",
+                mtu: 9000,
+                uuid: Some("u0"),
+                file: Some(file),
+                text: &text,
+            };
+            let Plan { back, keep, .. } = plan(&present, "br0", ["b1", "p2"]);
+            let port = format!(
+                "[connection]\nid=uplink\nuuid=u0\ntype={kind}\ninterface-name=up0\nmaster=b1\nslave-type=bridge\n\
+                 autoconnect-priority=1\n{members}\n[{kind}]\n{settings}\n\n[ethernet]\nmtu=9000\n"
+            );
+            assert!(
+                matches!(keep[0], Step::Copy { .. }) && keep.contains(&Step::write(file, port)),
+                "{keep:?}"
+            );
+            assert!(!back.contains(&Step::run(&["nmcli", "connection", "delete", "uuid", "u0"])), "{back:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! in `/etc` for good.
 
 use super::ini::{Section, parse, text};
-use super::{Plan, Step};
+use super::{MTU_DEFAULT, Plan, Step};
 use std::path::{Path, PathBuf};
 
 const TRIAL: &str = "/run/systemd/network";
@@ -14,6 +14,7 @@ const LASTING: &str = "/etc/systemd/network";
 pub struct Present<'a> {
     pub uplink: &'a str,
     pub mac: &'a str,
+    pub mtu: u32,
     /// Name of the file by which it is configured; none: by none.
     pub file: Option<&'a str>,
     /// That file and its drop-ins, one after the other.
@@ -22,8 +23,9 @@ pub struct Present<'a> {
     pub client: Option<&'a str>,
 }
 
-/// Networks on top of the uplink stay there.
-const OF_UPLINK: [&str; 6] = ["VLAN", "MACVLAN", "MACVTAP", "IPVLAN", "IPVTAP", "LLDP"];
+/// Networks on top of the uplink, and settings of the link itself, stay there. The file that creates a bond or a VLAN is not touched.
+const OF_UPLINK: [&str; 9] =
+    ["VLAN", "MACVLAN", "MACVTAP", "IPVLAN", "IPVTAP", "MACsec", "LLDP", "EmitLLDP", "BindCarrier"];
 
 /// What is to be done.
 ///
@@ -72,7 +74,7 @@ fn files(present: &Present<'_>, bridge: &str) -> [String; 3] {
     for mut section in parse(present.text) {
         match section.name.as_str() {
             "Match" => {}
-            "Link" => of_port.push(section),
+            "Link" | "SR-IOV" => of_port.push(section),
             "Network" => {
                 let stays = |line: &String| {
                     line.split_once('=').is_some_and(|(key, _)| OF_UPLINK.contains(&key.trim()))
@@ -82,6 +84,10 @@ fn files(present: &Present<'_>, bridge: &str) -> [String; 3] {
             }
             _ => of_bridge.push(section),
         }
+    }
+    // A DHCP server may have set it, whose offers now go to the bridge. The bridge follows its port.
+    if present.mtu != MTU_DEFAULT && of_port.iter().all(|section| section.value("MTUBytes").is_none()) {
+        of_port.push(Section::new("Link", &[&format!("MTUBytes={}", present.mtu)]));
     }
     of_port.push(port);
     if present.file.is_none() {
@@ -118,6 +124,7 @@ mod tests {
         let present = Present {
             uplink: "eth0",
             mac: "52:54:00:12:34:56",
+            mtu: 9000,
             file: Some("10-lan.network"),
             text: "[Match]\nName=en* eth*\n\n[Link]\nMTUBytes=9000\n\n[Network]\nDHCP=ipv4\nVLAN=vlan5\n\n[DHCPv4]\nUseDomains=yes\n",
             client: Some("ff5f6daaa800020000ab11dede0fabf5e9fca3"),
@@ -148,10 +155,28 @@ mod tests {
 
     #[test]
     fn its_files_come_before_the_present_one() {
-        let present = |file| Present { uplink: "eth0", mac: "", file, text: "", client: None };
+        let present = |file| Present { uplink: "eth0", mac: "", mtu: 1500, file, text: "", client: None };
         let first = |file| written(&plan(&present(file), "br0").unwrap().switch)[0].0.clone();
         assert!(first(None).ends_with("/50-br0.netdev"));
         assert!(first(Some("05-a.network")).ends_with("/00-br0.netdev"));
         assert!(plan(&present(Some("00-a.network")), "br0").unwrap_err().contains("rename"));
+    }
+
+    #[test]
+    fn a_bond_keeps_its_vlans_its_carriers_and_the_mtu_from_dhcp() {
+        let text = "[Match]\nName=bond0\n[Network]\nDHCP=ipv4\nBindCarrier=eno1 eno2\nVLAN=bond0.20\n[DHCPv4]\nUseMTU=yes\n";
+        let present = Present {
+            uplink: "bond0",
+            mac: "",
+            mtu: 9000,
+            file: Some("10-bond0.network"),
+            text,
+            client: None,
+        };
+        assert_eq!(
+            files(&present, "br0")[2],
+            "[Match]\nName=bond0\n\n[Link]\nMTUBytes=9000\n\n\
+             [Network]\nBridge=br0\nLinkLocalAddressing=no\nBindCarrier=eno1 eno2\nVLAN=bond0.20\n"
+        );
     }
 }

@@ -264,8 +264,8 @@ fn carry_out_step(step: &Step) -> Result<(), String> {
 /// Writes a file as a whole. Profiles of NetworkManager may have secrets, and are only taken if nobody else can read them; networkd is no
 /// root, and must be able to read its own.
 fn write(path: &Path, content: &str) -> io::Result<()> {
-    let is_secret = path.extension().is_some_and(|extension| extension == "nmconnection");
     let folder = path.parent().unwrap_or(Path::new("/"));
+    let is_secret = folder.ends_with("system-connections");
     fs::create_dir_all(folder)?;
     // A name that none of the programs reads.
     let draft: PathBuf = folder.join(format!(".{}~", path.file_name().unwrap_or_default().to_string_lossy()));

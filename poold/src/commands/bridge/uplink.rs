@@ -1,6 +1,7 @@
 //! A network interface that is to carry a bridge: what the kernel says of it, and which program configures it.
 
-use super::{Plan, ifupdown, network_manager, networkd};
+use super::interfaces::{self, Source};
+use super::{MTU_DEFAULT, Plan, ifupdown, network_manager, networkd};
 use nix::ifaddrs::getifaddrs;
 use std::fs;
 use std::net::IpAddr;
@@ -19,6 +20,7 @@ pub struct Uplink {
     name: String,
     index: String,
     mac: String,
+    mtu: u32,
     /// The bridge or bond that it is a port of.
     pub master: Option<String>,
     /// Whether others reach this host by it.
@@ -79,10 +81,9 @@ impl Uplink {
             ));
         }
         let mac = read(folder.join("address")).unwrap_or_default().trim().to_owned();
-        let master = fs::read_link(folder.join("master")).ok();
-        let master = master.and_then(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
+        let mtu = read(folder.join("mtu")).and_then(|mtu| mtu.trim().parse().ok()).unwrap_or(MTU_DEFAULT);
         let (index, has_address) = (index.trim().to_owned(), !addresses(name).is_empty());
-        Ok(Self { name: name.to_owned(), index, mac, master, has_address })
+        Ok(Self { name: name.to_owned(), index, mac, mtu, master: master_of(name), has_address })
     }
 
     /// What is to be done for a bridge over it.
@@ -108,16 +109,19 @@ impl Uplink {
             link.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned)
         };
         let file = value("NETWORK_FILE").map(PathBuf::from);
-        let interfaces = interfaces_file(name)?;
-        match (file, interfaces) {
-            (Some(file), _) => self.by_networkd(bridge, Some(&file)),
-            (None, Some(file)) if ifupdown::has_stanza(&read(&file).unwrap_or_default(), name) => {
-                Ok(self.by_ifupdown(bridge, &file))
+        let has_ifupdown = output(&["ifup", "--version"]).is_some();
+        let sources = if has_ifupdown { interfaces::read(Path::new(INTERFACES)) } else { Vec::new() };
+        match file {
+            Some(file) => self.by_networkd(bridge, Some(&file)),
+            None if sources.iter().any(|source| ifupdown::has_stanza(&source.text, name)) => {
+                self.by_ifupdown(bridge, &sources)
             }
             // Nobody configures it: it is left to whoever configures others.
-            _ if link.is_some() => self.by_networkd(bridge, None),
-            (None, Some(file)) => Ok(self.by_ifupdown(bridge, &file)),
-            (None, None) => Err(format!(
+            None if link.is_some() => self.check_unconfigured().and_then(|()| self.by_networkd(bridge, None)),
+            None if !sources.is_empty() => {
+                self.check_unconfigured().and_then(|()| self.by_ifupdown(bridge, &sources))
+            }
+            None => Err(format!(
                 "no program configures {name} at boot: none of ifupdown, systemd-networkd and NetworkManager is in use here"
             )),
         }
@@ -148,9 +152,16 @@ impl Uplink {
                     self.name
                 )
             })?,
-            None => String::new(),
+            None => self.check_unconfigured().map(|()| String::new())?,
         };
-        let present = network_manager::Present { uplink: &self.name, mac: &self.mac, uuid, text: &text };
+        let present = network_manager::Present {
+            uplink: &self.name,
+            mac: &self.mac,
+            mtu: self.mtu,
+            uuid,
+            file,
+            text: &text,
+        };
         let ids = [(); 2].map(|()| uuid::Uuid::new_v4().to_string());
         Ok(Some(network_manager::plan(&present, bridge, [&ids[0], &ids[1]])))
     }
@@ -171,49 +182,38 @@ impl Uplink {
         let lease = read(format!("/run/systemd/netif/leases/{}", self.index)).unwrap_or_default();
         let client = lease.lines().find_map(|line| line.strip_prefix("CLIENTID="));
         let (uplink, mac) = (self.name.as_str(), self.mac.as_str());
-        networkd::plan(&networkd::Present { uplink, mac, file: name.as_deref(), text: &text, client }, bridge)
+        networkd::plan(
+            &networkd::Present { uplink, mac, mtu: self.mtu, file: name.as_deref(), text: &text, client },
+            bridge,
+        )
     }
 
-    fn by_ifupdown(&self, bridge: &str, file: &Path) -> Plan {
+    fn by_ifupdown(&self, bridge: &str, sources: &[Source]) -> Result<Plan, String> {
         let names = [format!("dhclient.{}.leases", self.name), format!("dhclient6.{}.leases", self.name)];
         let leases =
             names.into_iter().filter_map(|name| Some((name.clone(), read(Path::new(LEASES).join(name))?)));
-        let text = read(file).unwrap_or_default();
+        let state = output(&["ifquery", "--state"]).unwrap_or_default();
+        let active = state.lines().filter_map(|line| line.split_once('='));
+        let active = active.map(|(name, _)| (name.to_owned(), master_of(name))).collect();
         let (uplink, mac, leases) = (self.name.as_str(), self.mac.as_str(), leases.collect());
-        ifupdown::plan(&ifupdown::Present { uplink, mac, file, text: &text, leases }, bridge)
+        ifupdown::plan(&ifupdown::Present { uplink, mac, mtu: self.mtu, sources, active, leases }, bridge)
+    }
+
+    /// Refuses an interface whose address is in no configuration that was found: the bridge would get none.
+    fn check_unconfigured(&self) -> Result<(), String> {
+        let name = &self.name;
+        match addresses(name).into_iter().find(IpAddr::is_ipv4) {
+            Some(address) => Err(format!(
+                "{name} has the address {address}, but no configuration of ifupdown, systemd-networkd or NetworkManager was found \
+                 for it, so the bridge would have none; configure {name} there, or remove the address"
+            )),
+            None => Ok(()),
+        }
     }
 }
 
-/// The file of ifupdown with the stanzas of an interface, else the main one; none: there is no ifupdown.
-fn interfaces_file(interface: &str) -> Result<Option<PathBuf>, String> {
-    let main = PathBuf::from(INTERFACES);
-    let Some(text) = read(&main).filter(|_| output(&["ifup", "--version"]).is_some()) else {
-        return Ok(None);
-    };
-    let folders = text.lines().filter_map(|line| {
-        let (keyword, path) = line.trim().split_once(char::is_whitespace)?;
-        let path = path.trim();
-        match keyword {
-            "source-directory" => Some(path.to_owned()),
-            "source" => Some(path.strip_suffix("/*").unwrap_or(path).to_owned()),
-            _ => None,
-        }
-    });
-    let mut files = vec![main.clone()];
-    for path in folders.map(PathBuf::from) {
-        match fs::read_dir(&path) {
-            Ok(entries) => files.extend(entries.flatten().map(|entry| entry.path())),
-            Err(_) => files.push(path),
-        }
-    }
-    let with_stanza = |file: &PathBuf| read(file).is_some_and(|text| ifupdown::has_stanza(&text, interface));
-    match files.into_iter().filter(with_stanza).collect::<Vec<_>>().as_slice() {
-        [] => Ok(Some(main)),
-        [one] => Ok(Some(one.clone())),
-        [one, other, ..] => Err(format!(
-            "{interface} is configured in two files, {} and {}; put its stanzas into one of them",
-            one.display(),
-            other.display()
-        )),
-    }
+/// The bridge or bond that an interface is a port of.
+fn master_of(interface: &str) -> Option<String> {
+    let path = fs::read_link(Path::new("/sys/class/net").join(interface).join("master")).ok()?;
+    Some(path.file_name()?.to_string_lossy().into_owned())
 }
