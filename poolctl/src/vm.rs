@@ -465,6 +465,7 @@ fn guest(guest: &v1::VmGuest) -> String {
         Some(guest.system.clone()).filter(|system| !system.is_empty()),
         host_name.map(|name| format!("host name {name}")),
         Some(format!("agent {}", guest.agent)),
+        (!guest.clock_problem.is_empty()).then(|| format!("clock behind: {}", guest.clock_problem)),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

@@ -68,6 +68,9 @@ pub async fn resume(vms: Vec<String>, how: Wake, session: &mut Session) -> Resul
 
 /// What becomes of the clock of a guest that stood still.
 fn clock(vm: &Vm) -> Option<String> {
+    if let Some(guest) = vm.guest.as_ref().filter(|guest| !guest.clock_problem.is_empty()) {
+        return Some(format!("the clock of {} is behind: {}", vm.name, guest.clock_problem));
+    }
     let has_agent = vm.guest.as_ref().is_some_and(|guest| guest.agent == "connected");
     (!has_agent).then(|| {
         format!(
@@ -92,5 +95,8 @@ mod tests {
         assert_eq!(clock(&vm("connected")), None);
         assert!(clock(&vm("absent")).unwrap().contains("the clock of web"));
         assert!(clock(&Vm::default()).is_some());
+        let mut refused = vm("connected");
+        refused.guest.as_mut().unwrap().clock_problem = "install util-linux-extra".into();
+        assert_eq!(clock(&refused).unwrap(), "the clock of web is behind: install util-linux-extra");
     }
 }

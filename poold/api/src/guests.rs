@@ -83,6 +83,7 @@ pub async fn add_all(agents: &Agents, vm: &Vm, message: &mut v1::Vm) {
         agent_version: visible(&agent.version),
         system: visible(&agent.system),
         host_name: visible(&agent.host_name),
+        clock_problem: visible(&agent.clock_problem),
     });
     for nic in status.nics {
         let Ok(mac) = nic.mac.as_slice().try_into().map(MacAddress) else { continue };

@@ -80,7 +80,7 @@ pub enum AgentError {
     #[error("the guest agent did not answer {command} within {limit:?}; restart it in the guest")]
     Silent { command: &'static str, limit: Duration },
     /// It says no.
-    #[error("the guest agent refuses {command}: {cause}")]
+    #[error("the guest agent refuses {command}: {cause}{}", remedy(command, cause))]
     Refused { command: &'static str, cause: String },
     /// It says something else.
     #[error("the guest agent's answer to {command} makes no sense: {cause}")]
@@ -97,6 +97,20 @@ pub enum AgentError {
     /// The machine has none, or ends.
     #[error("the VM has booted without a port for a guest agent; reboot it with `poolctl vm reboot`")]
     NoPort,
+}
+
+/// The remedy for a refusal whose usual reason the agent does not name.
+fn remedy(command: &str, cause: &str) -> &'static str {
+    match command {
+        // SELinux hides `~/.ssh`, so the cause may also be "File exists".
+        "guest-ssh-add-authorized-keys" if cause.contains("/.ssh") => {
+            "; on a guest with SELinux (Rocky, AlmaLinux, Fedora) run `setsebool -P virt_qemu_ga_manage_ssh on` there"
+        }
+        "guest-set-time" => {
+            "; it needs /sbin/hwclock: install util-linux-extra in the guest and restart qemu-guest-agent, or use NTP"
+        }
+        _ => "",
+    }
 }
 
 /// Times that the agent has. Tests have shorter ones.
@@ -164,12 +178,15 @@ pub struct AgentView {
     pub nics: Vec<NamedNic>,
     /// Its file systems should go on, and it has not confirmed that for too long.
     pub is_stuck: bool,
+    /// Why its clock is still behind after a suspend.
+    pub clock_problem: Option<AgentError>,
 }
 
 /// What others want of the agent.
 enum Request {
     Freeze(oneshot::Sender<Result<Frozen, AgentError>>),
     Change(Change, oneshot::Sender<Result<(), AgentError>>),
+    SetClock(oneshot::Sender<Result<(), AgentError>>),
 }
 
 /// Handle of the agent of one machine; its task ends with the last one.

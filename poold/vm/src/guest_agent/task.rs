@@ -7,7 +7,7 @@ use super::{AgentError, AgentState, AgentView, GuestRuns, Limits, Port, Request}
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -16,6 +16,14 @@ const SYNCHRONISE: &str = "guest-sync-delimited";
 const FREEZE: &str = "guest-fsfreeze-freeze";
 const THAW: &str = "guest-fsfreeze-thaw";
 const STATUS: &str = "guest-fsfreeze-status";
+
+/// A guest's clock within this many nanoseconds of the host's counts as set: an answer may take 5 s.
+const CLOCK_TOLERANCE_NS: u64 = 10_000_000_000;
+
+fn unix_ns() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)
+}
 
 /// Whether the handles are still there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +81,7 @@ impl<P: Port> Task<P> {
                     Some(Request::Freeze(answer)) => self.freeze(answer).await,
                     // Whoever has gone does not want to know.
                     Some(Request::Change(change, answer)) => drop(answer.send(self.change(&change).await)),
+                    Some(Request::SetClock(answer)) => drop(answer.send(self.set_clock().await)),
                     None => return,
                 },
                 () = self.news.notified() => {}
@@ -94,8 +103,10 @@ impl<P: Port> Task<P> {
         }
         (self.next_look, self.look_interval) = (Instant::now(), self.limits.looks.0);
         if opening.is_none() {
-            self.view
-                .send_modify(|view| *view = AgentView { is_stuck: view.is_stuck, ..AgentView::default() });
+            self.view.send_modify(|view| {
+                let (is_stuck, clock_problem) = (view.is_stuck, view.clock_problem.take());
+                *view = AgentView { is_stuck, clock_problem, ..AgentView::default() };
+            });
         }
     }
 
@@ -112,6 +123,9 @@ impl<P: Port> Task<P> {
         // A guest that stands still says nothing, which is no fault of its agent.
         if self.files == Files::Going && (self.runs)() {
             self.look_around().await;
+            if self.view.borrow().clock_problem.is_some() && self.set_clock().await.is_ok() {
+                tracing::info!("the guest's clock is right again");
+            }
         }
         self.next_look = Instant::now() + self.look_interval;
         self.look_interval = (self.look_interval * 2).min(self.limits.looks.1);
@@ -195,7 +209,9 @@ impl<P: Port> Task<P> {
                 // Whoever has gone does not want to know.
                 match request {
                     Some(Request::Freeze(answer)) => drop(answer.send(Err(AgentError::Frozen))),
-                    Some(Request::Change(_, answer)) => drop(answer.send(Err(AgentError::Frozen))),
+                    Some(Request::Change(_, answer) | Request::SetClock(answer)) => {
+                        drop(answer.send(Err(AgentError::Frozen)))
+                    }
                     None => return Handles::Gone,
                 }
             }
@@ -228,6 +244,21 @@ impl<P: Port> Task<P> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Sets the guest's clock, and notes in the view if the agent refuses and the clock is wrong.
+    async fn set_clock(&mut self) -> Result<(), AgentError> {
+        let problem = match self.change(&Change::Time { ns: unix_ns() }).await {
+            Ok(()) => None,
+            // The agent also reports an error if only the hardware clock could not be set, and NTP may have been faster.
+            Err(refusal @ AgentError::Refused { .. }) => {
+                let time = self.fact::<i64>("guest-get-time").await;
+                time.is_none_or(|ns| ns.abs_diff(unix_ns()) > CLOCK_TOLERANCE_NS).then_some(refusal)
+            }
+            Err(error) => return Err(error),
+        };
+        self.view.send_modify(|view| view.clock_problem.clone_from(&problem));
+        problem.map_or(Ok(()), Err)
     }
 
     /// Asks, and notes whether the agent answers.

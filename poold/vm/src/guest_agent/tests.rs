@@ -264,6 +264,52 @@ async fn the_clock_is_set_by_an_agent_that_was_silent_at_first() {
     assert!(guest.times_asked("guest-set-time") > 0);
 }
 
+/// An agent without `hwclock`, in a guest whose clock is so many seconds behind.
+fn without_hwclock(behind_s: u64) -> impl FnMut(&str, &Value) -> Vec<u8> {
+    move |command, arguments| match command {
+        "guest-set-time" => refusal("this feature or command is not currently supported"),
+        "guest-get-time" => {
+            let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+            value(&json!((now.as_secs() - behind_s) * 1_000_000_000))
+        }
+        _ => honest(command, arguments),
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_the_agent_can_not_set_is_shown_until_it_is_right() {
+    let (guest, agent) = start();
+    // The remedy is followed, or NTP sets the clock.
+    let cures: [Behaviour; 2] = [Box::new(honest), Box::new(without_hwclock(0))];
+    for cure in cures {
+        guest.open(without_hwclock(3600));
+        tokio::time::timeout(PATIENCE, agent.clone().set_clock()).await.unwrap();
+        guest.close();
+        until(&agent, "its end", |view| view.state == AgentState::Absent).await;
+        let problem = agent.view().clock_problem.unwrap().to_string();
+        assert!(problem.contains("install util-linux-extra"), "{problem}");
+        guest.open(cure);
+        until(&agent, "the right time", |view| view.clock_problem.is_none()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_selinux_keeps_out_is_refused_with_the_remedy() {
+    let (guest, agent) = start();
+    guest.open(|command, arguments| match (command, arguments["username"].as_str()) {
+        ("guest-ssh-add-authorized-keys", Some("rocky")) => {
+            refusal("failed to create directory '/home/rocky/.ssh': File exists")
+        }
+        ("guest-ssh-add-authorized-keys", _) => refusal("failed to lookup user 'nobody'"),
+        _ => honest(command, arguments),
+    });
+    for (user, has_remedy) in [("rocky", true), ("nobody", false)] {
+        let keys = Change::SshKeys { user: user.to_owned(), keys: Vec::new(), replace: false };
+        let refused = agent.change(keys).await.unwrap_err().to_string();
+        assert_eq!(refused.contains("setsebool -P virt_qemu_ga_manage_ssh on"), has_remedy, "{refused}");
+    }
+}
+
 #[tokio::test]
 async fn an_agent_that_missed_an_answer_is_heard_again() {
     let (guest, agent) = start();

@@ -87,6 +87,7 @@ fn agent_status(agent: AgentView) -> v1::GuestAgentStatus {
         system: agent.system,
         host_name: agent.host_name,
         is_stuck: agent.is_stuck,
+        clock_problem: agent.clock_problem.map(|problem| problem.to_string()).unwrap_or_default(),
     }
 }
 
