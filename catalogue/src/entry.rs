@@ -33,6 +33,8 @@ pub struct Catalogue {
     systems: BTreeMap<String, System>,
     /// What addresses begin with, and what stands there instead.
     mirrors: BTreeMap<String, String>,
+    /// Warnings for users, by system.
+    notes: BTreeMap<String, Option<String>>,
 }
 
 /// A system that can be fetched.
@@ -81,6 +83,7 @@ struct Entry {
     checksums: String,
     signature: Option<String>,
     key: Option<Key>,
+    note: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -110,13 +113,15 @@ impl Catalogue {
                 check(address).map_err(|problem| CatalogueError::Mirror { mirror: from.clone(), problem })?;
             }
         }
-        let mut systems = Vec::new();
+        let (mut systems, mut notes) = (Vec::new(), Vec::new());
         for (name, entry) in file.systems {
+            notes.push((name.clone(), entry.note.clone()));
             let system = System::new(&name, entry);
             let system = system.map_err(|problem| CatalogueError::Entry { name: name.clone(), problem })?;
             systems.push((name, system));
         }
         self.systems.extend(systems);
+        self.notes.extend(notes);
         self.mirrors.extend(file.mirrors);
         Ok(())
     }
@@ -141,6 +146,12 @@ impl Catalogue {
             signature,
             ..system.clone()
         })
+    }
+
+    /// The warning for users of a system, if it has one.
+    #[must_use]
+    pub fn note(&self, name: &str) -> Option<&str> {
+        self.notes.get(name)?.as_deref()
     }
 
     /// The address at the mirror that stands for most of it.
@@ -245,6 +256,16 @@ mod tests {
             assert!(addresses.iter().all(|url| url.scheme() == "https"), "{system:?}");
             assert!(!system.file().is_empty());
         }
+    }
+
+    #[test]
+    fn a_note_belongs_to_its_entry() {
+        let mut catalogue = Catalogue::shipped();
+        assert!(catalogue.note("arch").unwrap().contains("systemd.mask=systemd-time-wait-sync.service"));
+        assert!(catalogue.note("opensuse-15.6").unwrap().contains("opensuse-16.0"));
+        assert!(catalogue.find("opensuse-16.0").is_some() && catalogue.note("opensuse-16.0").is_none());
+        catalogue.add("[systems.arch]\nimage = \"https://a.example/d.raw\"\nchecksums = \"S\"\n").unwrap();
+        assert_eq!(catalogue.note("arch"), None);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use url::Url;
 
 /// Most bytes of a list of checksums, of a signature or a key: lists of years have some hundred KiB.
 const LIST_BYTES_MAX: usize = 4 << 20;
@@ -26,6 +27,9 @@ pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
 
 /// Attempts without a single new byte.
 const ATTEMPTS_MAX: u32 = 5;
+
+/// Attempts for a list, a key or a signature; fewer, since the first of them also shows that there is no internet.
+const LIST_ATTEMPTS_MAX: u32 = 3;
 
 /// Digits of the checksum in the name of a file that is not whole.
 const PART_DIGITS: usize = 16;
@@ -118,13 +122,12 @@ impl Fetcher {
         let list = system.checksums.to_string();
         // What is signed may come from anywhere.
         let way = if system.signature.is_some() { Way::Any } else { Way::Proved };
-        let small = |url, way, what| self.http.small(url, way, what, LIST_BYTES_MAX);
-        let mut text = small(&system.checksums, way, "a list of checksums").await?;
+        let mut text = self.small(&system.checksums, way, "a list of checksums").await?;
         let mut proof = if system.checksums.scheme() == "https" { Proof::Https } else { Proof::Unproved };
         if let Some(Signature { detached, key, fingerprint }) = &system.signature {
-            let key = small(key, Way::Any, "a key").await?;
+            let key = self.small(key, Way::Any, "a key").await?;
             let signature = match detached {
-                Some(url) => Some(small(url, Way::Any, "a signature").await?),
+                Some(url) => Some(self.small(url, Way::Any, "a signature").await?),
                 None => None,
             };
             let signed = Signed { text, detached: signature, key, fingerprint: fingerprint.clone() };
@@ -134,6 +137,21 @@ impl Fetcher {
         }
         let checksum = checksums::find(&String::from_utf8_lossy(&text), &system.file());
         Ok((checksum.ok_or_else(|| FetchError::Unlisted { list, file: system.file() })?, proof))
+    }
+
+    /// A list, a key or a signature.
+    async fn small(&self, url: &Url, way: Way, what: &'static str) -> Result<Vec<u8>, HttpError> {
+        let (mut attempt, mut pause) = (1, self.pause);
+        loop {
+            match self.http.small(url, way, what, LIST_BYTES_MAX).await {
+                Err(error) if error.may_pass() && attempt < LIST_ATTEMPTS_MAX => {
+                    tracing::info!(%error, "{what} is requested again in {pause:?}");
+                    tokio::time::sleep(pause).await;
+                    (attempt, pause) = (attempt + 1, pause * 2);
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Puts a system's image into a folder, unless it is there.

@@ -1,6 +1,7 @@
 //! One file of a web server, by HTTP/1.1, from any byte on. Redirects are followed and checked like the first address.
 
-use crate::dial::{Dial, DialError};
+use crate::dial::{Connection, Dial, DialError};
+use crate::proxy;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
@@ -15,7 +16,8 @@ use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, DuplexStream};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use url::Url;
 
@@ -24,6 +26,9 @@ const REDIRECTS_MAX: usize = 8;
 
 /// Longest silence of a server.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Bytes of a proxy's answer that are passed on at once; a whole request also fits.
+const RELAY_BYTES: usize = 256 << 10;
 
 /// A file can't be had.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +58,15 @@ pub enum HttpError {
     /// The server refuses.
     #[error("{url} was answered with {status}{}", hint(*.status))]
     Status { url: String, status: StatusCode },
+    /// The server has redirected to a mirror that lacks the file or is broken; it may choose another one next time.
+    #[error(
+        "{url} leads to a mirror that fails; try again later, or name a mirror in a catalogue of your own: {source}"
+    )]
+    Mirror {
+        url: String,
+        #[source]
+        source: Box<HttpError>,
+    },
     /// It sends from one place to the next.
     #[error("{url} leads to another address more than {REDIRECTS_MAX} times")]
     Redirects { url: String },
@@ -88,6 +102,7 @@ fn hint(status: StatusCode) -> &'static str {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             ": the server gives it to nobody, or not to this machine"
         }
+        StatusCode::PROXY_AUTHENTICATION_REQUIRED => ": check the user and password in the proxy's address",
         status if status.is_server_error() => ": the server has a problem; try again later",
         _ => "",
     }
@@ -98,13 +113,26 @@ impl HttpError {
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Broken { .. } | Self::Short { .. } | Self::Silent { .. } => true,
+            Self::Broken { .. } | Self::Short { .. } | Self::Silent { .. } | Self::Mirror { .. } => true,
             Self::Dial(error) => error.may_pass(),
             Self::Status { status, .. } => {
                 status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
             }
             _ => false,
         }
+    }
+
+    /// The error of a request for `url` that redirects have led to `at`.
+    fn behind(self, url: &Url, at: &Url) -> Self {
+        let is_of_one_server = match &self {
+            Self::Status { status, .. } => matches!(status.as_u16(), 403 | 404 | 410),
+            Self::Tls { .. } => true,
+            _ => false,
+        };
+        if is_of_one_server && at.host() != url.host() {
+            return Self::Mirror { url: url.to_string(), source: Box::new(self) };
+        }
+        self
     }
 }
 
@@ -182,9 +210,10 @@ impl Http {
         let mut at = url.clone();
         for _ in 0..=REDIRECTS_MAX {
             let response = tokio::time::timeout(SILENCE_MAX, self.ask(&at, from)).await;
-            let response = response.map_err(|_late| HttpError::Silent { url: at.to_string() })??;
+            let response = response.map_err(|_late| HttpError::Silent { url: at.to_string() })?;
+            let response = response.map_err(|error| error.behind(url, &at))?;
             if !response.status().is_redirection() {
-                return answer(at, from, response);
+                return answer(at.clone(), from, response).map_err(|error| error.behind(url, &at));
             }
             at = follow(&at, way, response.headers())?;
         }
@@ -193,10 +222,11 @@ impl Http {
 
     async fn ask(&self, url: &Url, from: u64) -> Result<Response<Incoming>, HttpError> {
         let host = url.host_str().unwrap_or_default();
-        let port = url.port_or_known_default().unwrap_or(443);
-        let stream = self.dial.dial(host, port).await?;
-        if url.scheme() == "http" {
-            return request(stream, url, from).await;
+        let Connection { stream, is_requested } = self.dial.dial(url, from).await?;
+        match (url.scheme(), is_requested) {
+            ("http", true) => return request(answer_only(stream), url, from).await,
+            ("http", false) => return request(stream, url, from).await,
+            _ => {}
         }
         let tls = self.tls.clone().ok_or(HttpError::NoRoots)?;
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -205,6 +235,17 @@ impl Http {
         let stream = TlsConnector::from(tls).connect(name, stream).await;
         request(stream.map_err(|source| HttpError::Tls { host: host.to_owned(), source })?, url, from).await
     }
+}
+
+/// A connection whose request has been sent already. hyper accepts an answer only after its own request, which is dropped here.
+fn answer_only(mut stream: TcpStream) -> DuplexStream {
+    let (client, mut relay) = tokio::io::duplex(RELAY_BYTES);
+    tokio::spawn(async move {
+        relay.read_u8().await?;
+        // After an error the answer ends early, which its reader notices.
+        tokio::io::copy(&mut stream, &mut relay).await
+    });
+    client
 }
 
 async fn request(
@@ -220,7 +261,7 @@ async fn request(
     let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
     let mut request = Request::get(place)
         .header(HOST, host)
-        .header(USER_AGENT, concat!("poolctl/", env!("CARGO_PKG_VERSION")))
+        .header(USER_AGENT, proxy::USER_AGENT)
         .header(ACCEPT_ENCODING, "identity");
     if from > 0 {
         request = request.header(RANGE, format!("bytes={from}-"));

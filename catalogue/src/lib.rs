@@ -9,7 +9,8 @@
 //!
 //! Always holds:
 //! - A file has its final name only when its checksum is the published one.
-//! - No connection is made to an address that [`address`] refuses, whatever name or redirect leads there.
+//! - No connection is made to an address that [`address`] refuses, whatever name or redirect leads there. The exception is the
+//!   administrator's [`proxy`], which may be anywhere; it is not asked for such an address.
 //! - What a server sends is bounded: lists in memory, images on disk, redirects, silence.
 //!
 //! Deliberately absent: checksums in the catalogue (images change monthly); looking at what an image holds.
@@ -23,11 +24,12 @@ mod fetch;
 mod http;
 mod kept;
 mod proof;
+pub mod proxy;
 mod signature;
 #[cfg(test)]
 mod tests;
 
-pub use dial::{Dial, DialError, Resolver};
+pub use dial::{Connection, Dial, DialError, Resolver};
 pub use entry::{Catalogue, CatalogueError, Signature, System};
 pub use fetch::{FetchError, Fetched, Fetcher, IMAGE_BYTES_MAX};
 pub use http::HttpError;

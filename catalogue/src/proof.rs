@@ -18,7 +18,7 @@ impl std::fmt::Display for Proof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Signed { fingerprint } => write!(f, "checksum signed with the key {fingerprint}"),
-            Self::Https => f.write_str("checksum not signed by its distributor; it came by https"),
+            Self::Https => f.write_str("checksum received by https; no signature was checked"),
             Self::Unproved => {
                 f.write_str("checksum neither signed nor sent by https: only the mirror vouches for it")
             }

@@ -1,21 +1,27 @@
 //! Downloads from a server on this machine that behaves as servers do, and as they should not.
 
-use crate::dial::{Dial, Dialing};
+use crate::dial::{Connection, Dial, DialError, Dialing, Resolver, through};
+use crate::proxy::{Proxy, ProxySettings};
 use crate::{Catalogue, FetchError, Fetcher, HttpError, Kept, Proof, System};
 use ring::digest::{SHA256, SHA512, digest};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
+use tests::proxy::{PASSWORD, Tinyproxy};
 use tests::web::{Answer, Web};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use url::Url;
 
 /// A server, to which every name leads.
 #[derive(Clone)]
 struct Everywhere(Web);
 
 impl Dial for Everywhere {
-    fn dial<'a>(&'a self, _host: &'a str, _port: u16) -> Dialing<'a> {
-        Box::pin(async { Ok(TcpStream::connect(self.0.address).await.unwrap()) })
+    fn dial<'a>(&'a self, _url: &'a Url, _from: u64) -> Dialing<'a> {
+        Box::pin(async {
+            Ok(Connection { stream: TcpStream::connect(self.0.address).await.unwrap(), is_requested: false })
+        })
     }
 }
 
@@ -158,6 +164,97 @@ async fn what_is_missing_is_named() {
     assert!(error.to_string().contains("poolctl template fetch small"), "{error}");
 }
 
+#[tokio::test]
+async fn lists_are_requested_again_and_so_is_a_file_that_one_mirror_lacks() {
+    let (server, folder) = (server(), tempfile::tempdir().unwrap());
+    let to = |mirror: &str| Answer::Head(format!("302 Found\r\nlocation: http://{mirror}.example/{mirror}"));
+    server.answer("/d/SUMS", &[Answer::Head("503 Later".to_owned()), to("stale"), sums(&image(1))]);
+    server.answer("/d/disk.raw", &[to("stale"), to("good")]);
+    server.answer("/good", &[Answer::File(image(1))]);
+    fetch(&server, &system(""), folder.path()).await.unwrap();
+    // The attempts end, and a file that the distributor itself lacks gets one.
+    for (answer, attempts, words) in
+        [(to("stale"), 3, "leads to a mirror"), (to("a"), 1, "not there any more")]
+    {
+        server.answer("/d/SUMS", &[answer]);
+        let _ = server.asked();
+        let error = fetch(&server, &system(""), folder.path()).await.unwrap_err().to_string();
+        assert!(error.contains(words), "{error}");
+        assert_eq!(server.asked().iter().filter(|path| *path == "/d/SUMS").count(), attempts);
+    }
+}
+
+/// A proxy without the check of addresses, which would refuse the test's server.
+struct Unchecked(Proxy);
+
+impl Dial for Unchecked {
+    fn dial<'a>(&'a self, url: &'a Url, from: u64) -> Dialing<'a> {
+        Box::pin(through(&self.0, url, from))
+    }
+}
+
+fn tinyproxy() -> Tinyproxy {
+    Tinyproxy::start([127, 0, 0, 1].into()).unwrap()
+}
+
+#[tokio::test]
+async fn a_download_through_a_proxy_continues_where_it_broke() {
+    let (server, folder, proxy) = (server(), tempfile::tempdir().unwrap(), tinyproxy());
+    let at = |path: &str| format!("http://{}{path}", server.address).parse().unwrap();
+    let system = System { image: at("/disk.raw"), checksums: at("/SUMS"), ..system("") };
+    server.answer("/SUMS", &[sums(&image(1))]);
+    server.answer("/disk.raw", &[Answer::Broken(image(1), 100_000), Answer::File(image(1))]);
+    let fetcher = Fetcher::hasty(Arc::new(Unchecked(proxy.url(PASSWORD).parse().unwrap())));
+    let fetched = fetcher.fetch(&system, folder.path(), &mut |_, _| {}).await.unwrap();
+    assert_eq!(std::fs::read(fetched.kept.path).unwrap(), image(1));
+    assert_eq!(server.asked(), ["/SUMS", "/disk.raw", "/disk.raw from 100000"]);
+    let anonymous = Fetcher::hasty(Arc::new(Unchecked(proxy.address.to_string().parse().unwrap())));
+    let error = anonymous.published(&system).await.unwrap_err().to_string();
+    assert!(error.contains("password in the proxy's address"), "{error}");
+}
+
+#[tokio::test]
+async fn https_gets_a_tunnel_or_the_reason_why_not() {
+    let (server, proxy) = (server(), tinyproxy());
+    server.answer("/file", &[Answer::File(b"content".to_vec())]);
+    let url: Url = format!("https://{}/file", server.address).parse().unwrap();
+    let right: Proxy = proxy.url(PASSWORD).parse().unwrap();
+    let Connection { mut stream, is_requested } = through(&right, &url, 0).await.unwrap();
+    assert_eq!(proxy.requests().unwrap(), [format!("CONNECT {} HTTP/1.1", server.address)]);
+    stream.write_all(b"GET /file HTTP/1.1\r\n\r\n").await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert!(
+        !is_requested && answer.starts_with("HTTP/1.1 200 OK") && answer.ends_with("content"),
+        "{answer}"
+    );
+    let error = through(&proxy.url("wr0ng").parse().unwrap(), &url, 0).await.unwrap_err();
+    let text = format!("{error} {error:?}");
+    assert!(
+        !error.may_pass() && text.contains("check the user and password") && !text.contains("wr0ng"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn a_proxy_is_not_asked_for_a_server_on_this_host() {
+    let (server, proxy) = (server(), tinyproxy());
+    let settings = ProxySettings { proxy: Some(proxy.url(PASSWORD).parse().unwrap()), no_proxy: None };
+    let resolver = Resolver::new(Vec::new(), settings.with(|_| None).unwrap()).unwrap();
+    for host in [
+        "http://127.0.0.1",
+        "https://127.0.0.1",
+        "http://2130706433",
+        "http://localhost",
+        "https://a.localhost.",
+    ] {
+        let url = format!("{host}:{}/", server.address.port()).parse().unwrap();
+        let error = resolver.dial(&url, 0).await.unwrap_err();
+        assert!(matches!(error, DialError::Refused { .. }), "{host}: {error}");
+    }
+    assert_eq!(proxy.requests().unwrap(), [] as [&str; 0]);
+}
+
 /// Keys and signatures of GnuPG's own making.
 struct Signer(tempfile::TempDir);
 
@@ -296,7 +393,7 @@ async fn the_reader_of_an_upload_gets_its_file_and_no_connection() {
     let inside = Inside::new(here);
     let order = inside.order().unwrap();
     assert!(matches!(&order, Order::Read(file) if file == "image"), "{order:?}");
-    let refused = inside.dial("a.example", 80).await.unwrap_err();
+    let refused = inside.dial(&system("").image, 0).await.unwrap_err();
     assert!(!refused.may_pass() && refused.to_string().contains("no connection"), "{refused}");
     inside.opened(4096).unwrap();
     drop(inside);

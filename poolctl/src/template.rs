@@ -183,6 +183,7 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
                 (Some(file), _) => file,
                 (None, Some(folder)) => {
                     let kept = system::kept(&folder, &system)?;
+                    own.warn_of(&system)?;
                     settings.user = settings.user.or(kept.user);
                     kept.path
                 }

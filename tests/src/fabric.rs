@@ -267,6 +267,8 @@ fn in_namespace(name: &str, program: &std::path::Path) -> Command {
     // nsenter replaces itself by the program: the child's pid is the program's own.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{name}")).arg("--").arg(program);
+    // The proxy of a developer's machine is out of reach there.
+    command.env("no_proxy", "*");
     command
 }
 

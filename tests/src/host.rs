@@ -125,6 +125,7 @@ impl Host {
         let log = File::options().create(true).append(true).open(&self.log_path)?;
         let child = Command::new(program)
             .args(self.serve.iter().skip(1))
+            .env("no_proxy", "*")
             .envs(environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

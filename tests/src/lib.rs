@@ -40,6 +40,7 @@ pub mod pool_disks;
 pub mod preload;
 pub mod probe;
 pub mod process;
+pub mod proxy;
 pub mod resumes;
 pub mod running;
 pub mod ssh;

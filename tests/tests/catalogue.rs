@@ -12,6 +12,7 @@ use std::sync::mpsc;
 use tests::fabric::Network;
 use tests::links::within;
 use tests::pool::Timing;
+use tests::proxy::{PASSWORD, Tinyproxy};
 use tests::wait::PATIENCE;
 use tests::web::{Answer, Web};
 use tests::{Pool, in_turn};
@@ -168,5 +169,52 @@ fn another_computer_fetches_for_a_pool_without_internet() -> Result<()> {
     pool.poolctl(&["template", "import", "small", "--from", folder, "--kernel", "probe"])?.ok()?;
     assert_eq!(web.asked(), [] as [&str; 0]);
     assert_eq!(pool.json(&["template", "show", "small"])?["versions"][0]["user"], "me");
+    Ok(())
+}
+
+#[test]
+fn downloads_use_the_proxy_which_is_asked_for_no_host_and_whose_password_stays_secret() -> Result<()> {
+    let _turn = in_turn();
+    let Some(lab) = Lab::new()? else { return Ok(()) };
+    let (pool, web, host) = (&lab.pool, &lab.web, lab.pool.host(0));
+    let (_, outside) = pool.namespaces(0)?;
+    let beside = web.address.ip();
+    let proxy = within(&outside, move || Tinyproxy::start(beside))?;
+    host.configure("proxy", proxy.url(PASSWORD))?;
+    host.configure("no_proxy", "mirror.example")?;
+    host.restart_daemon()?;
+    pool.wait_hosts_up()?;
+    web.answer("/small/SUMS", &[sums("disk.raw", &image(1))?]);
+    web.answer(
+        "/small/disk.raw",
+        &[Answer::Head("302 Found\r\nlocation: http://10.99.0.1:8080/".to_owned())],
+    );
+    for system in ["small", "host"] {
+        let refused = lab.import(system)?;
+        assert!(refused.stderr.contains("a host of the pool"), "{system}: {}", refused.stderr);
+    }
+    web.answer("/small/disk.raw", &[Answer::File(image(1))]);
+    lab.import("small")?.ok()?;
+    let download = ["SUMS", "disk.raw"].map(|file| format!("GET http://{SERVER}/small/{file} HTTP/1.1"));
+    assert_eq!(proxy.requests()?, [download.clone(), download.clone()].concat());
+
+    let bundle = pool.dir().join("bundle.json");
+    pool.poolctl(&["support", "bundle", bundle.to_str().context("text")?])?.ok()?;
+    let (bundle, log) = (std::fs::read_to_string(bundle)?, std::fs::read_to_string(host.log_path())?);
+    assert!(bundle.contains(&format!("(hidden)@{}", proxy.address)), "the bundle has the configuration");
+    assert!(!bundle.contains(PASSWORD) && !log.contains(PASSWORD));
+
+    // `template fetch` goes by the environment. It runs at the host, since it refuses a server on its own machine.
+    let (inside, _) = pool.namespaces(0)?;
+    let poolctl = tests::Binaries::build()?.poolctl;
+    for (no_proxy, requests) in [("mirror.example", 6), ("10.99.0.0/24", 6)] {
+        let folder = tempfile::tempdir()?;
+        let mut fetch = Command::new("ip");
+        fetch.args(["netns", "exec", &inside]).arg(&poolctl).args(["template", "fetch", "small", "--to"]);
+        fetch.arg(folder.path()).arg("--catalogue").arg(&lab.catalogue);
+        let output = fetch.env("http_proxy", proxy.url(PASSWORD)).env("no_proxy", no_proxy).output()?;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(proxy.requests()?.len(), requests, "no_proxy={no_proxy}");
+    }
     Ok(())
 }

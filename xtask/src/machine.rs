@@ -12,9 +12,10 @@ const BUILD_TOOLS: [(&str, &str); 1] = [("cc", "gcc libc6-dev")];
 const RUN_TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("nsenter", "util-linux"), ("nft", "nftables"), ("iptables-nft", "iptables")];
 
-/// Clients of NBD and makers of disk images, against which volumes are tested; GRUB, with which reading of boot menus is compared; what
+/// An HTTP proxy; clients of NBD and makers of disk images, against which volumes are tested; GRUB, with which reading of boot menus is compared; what
 /// makes signatures, reads seed disks and makes a guest that is set up by them; and what the scripts in `tests/released` are written in.
-const CLIENT_TOOLS: [(&str, &str); 10] = [
+const CLIENT_TOOLS: [(&str, &str); 11] = [
+    ("tinyproxy", "tinyproxy-bin"),
     ("nbdinfo", "libnbd-bin"),
     ("qemu-img", "qemu-utils"),
     ("fio", "fio"),

@@ -2,7 +2,7 @@
 
 use super::wire::{Ask, Told, receive, send};
 use crate::checksums::Checksum;
-use crate::dial::{Dial, DialError, Dialing};
+use crate::dial::{Connection, Dial, DialError, Dialing};
 use crate::entry::System;
 use crate::proof::Proof;
 use crate::signature::{Prove, Proving, SignatureError, Signed};
@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
+use url::Url;
 
 /// Asks the daemon for what this process can't do.
 #[derive(Clone)]
@@ -108,14 +109,14 @@ impl Inside {
         self.tell(&Ask::Failed { problem })
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, DialError> {
+    async fn connect(&self, url: &Url, from: u64) -> Result<Connection, DialError> {
         let outside = |problem: String, may_pass| DialError::Outside { problem, may_pass };
         let broken = |error: io::Error| outside(error.to_string(), false);
-        match self.ask_later(Ask::Dial { host: host.to_owned(), port }).await.map_err(broken)? {
-            (Told::Connected, Some(connection)) => {
+        match self.ask_later(Ask::Dial { url: url.clone(), from }).await.map_err(broken)? {
+            (Told::Connected { is_requested }, Some(connection)) => {
                 let stream = std::net::TcpStream::from(connection);
                 stream.set_nonblocking(true).map_err(broken)?;
-                TcpStream::from_std(stream).map_err(broken)
+                Ok(Connection { stream: TcpStream::from_std(stream).map_err(broken)?, is_requested })
             }
             (Told::NotConnected { problem, may_pass }, _) => Err(outside(problem, may_pass)),
             (told, _) => Err(broken(unexpected(&told))),
@@ -124,8 +125,8 @@ impl Inside {
 }
 
 impl Dial for Inside {
-    fn dial<'a>(&'a self, host: &'a str, port: u16) -> Dialing<'a> {
-        Box::pin(self.connect(host, port))
+    fn dial<'a>(&'a self, url: &'a Url, from: u64) -> Dialing<'a> {
+        Box::pin(self.connect(url, from))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The daemon's end.
 
 use super::wire::{Ask, Told, receive, send};
-use crate::dial::{Dial, DialError};
+use crate::dial::{Connection, Dial, DialError};
 use crate::entry::System;
 use crate::proof::Proof;
 use crate::signature::{Gpgv, Prove as _, Signed};
@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use tokio::runtime::Handle;
+use url::Url;
 
 /// What is heard of a download.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,10 +51,10 @@ pub fn serve(
                 }
                 Work::Read { file } => Told::Uploaded { file: (*file).to_owned() },
             },
-            Ask::Dial { host, port } => match runtime.block_on(connected(work, &host, port)) {
-                Ok(stream) => {
+            Ask::Dial { url, from } => match runtime.block_on(connected(work, &url, from)) {
+                Ok((stream, is_requested)) => {
                     connection = Some(stream);
-                    Told::Connected
+                    Told::Connected { is_requested }
                 }
                 Err(error) => Told::NotConnected { may_pass: error.may_pass(), problem: error.to_string() },
             },
@@ -85,12 +86,12 @@ pub fn serve(
     Ok(())
 }
 
-async fn connected(work: &Work<'_>, host: &str, port: u16) -> Result<OwnedFd, DialError> {
+async fn connected(work: &Work<'_>, url: &Url, from: u64) -> Result<(OwnedFd, bool), DialError> {
     let refused = |problem: String| DialError::Outside { problem, may_pass: false };
     let Work::Fetch { dial, .. } = work else {
         return Err(refused("an image that was uploaded needs no connection".to_owned()));
     };
-    let stream = dial.dial(host, port).await?;
+    let Connection { stream, is_requested } = dial.dial(url, from).await?;
     let stream = stream.into_std().map_err(|error| refused(error.to_string()))?;
-    Ok(stream.into())
+    Ok((stream.into(), is_requested))
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
+use url::Url;
 
 /// Most bytes of one message: a list of checksums, its signature and a key, in text.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -20,8 +21,8 @@ pub const PIECE_BYTES_MAX: usize = 1 << 20;
 pub enum Ask {
     /// What it is to fetch, and the checksum that is known already; or which file it is to read.
     System,
-    /// An open connection.
-    Dial { host: String, port: u16 },
+    /// An open connection for this file, from this byte on.
+    Dial { url: Url, from: u64 },
     /// Whether a key has signed a text; what of it was signed.
     Prove { text: Vec<u8>, detached: Option<Vec<u8>>, key: Vec<u8>, fingerprint: String },
     /// So much of the image is there.
@@ -40,7 +41,9 @@ pub enum Told {
     Done,
     System(Box<System>, Option<String>),
     /// The connection comes with it.
-    Connected,
+    Connected {
+        is_requested: bool,
+    },
     NotConnected {
         problem: String,
         may_pass: bool,

@@ -9,7 +9,7 @@ use crate::{
     progress::Upload,
     session::Session,
 };
-use catalogue::{Catalogue, FetchError, Fetcher, Kept, Resolver, System};
+use catalogue::{Catalogue, FetchError, Fetcher, Kept, Resolver, System, proxy::ProxySettings};
 use clap::{Args, ValueHint};
 use proto::v1::{
     FetchTemplatePart, FetchTemplateRequest, Task, TemplateRef, UpdateTemplateRequest,
@@ -42,6 +42,15 @@ impl OwnCatalogue {
         self.with(&self.text()?)
     }
 
+    /// Prints the catalogue's warning for a system, if it has one.
+    ///
+    /// # Errors
+    /// The own catalogue can't be read.
+    pub fn warn_of(&self, system: &str) -> Result<(), Failure> {
+        warn_of(&self.open()?, system);
+        Ok(())
+    }
+
     /// The catalogue with the text of this file.
     fn with(&self, text: &str) -> Result<Catalogue, Failure> {
         let mut catalogue = Catalogue::shipped();
@@ -50,6 +59,12 @@ impl OwnCatalogue {
             Failure::new(Exit::Usage, "BAD_FILE", format!("file {object}"), error.to_string())
         })?;
         Ok(catalogue)
+    }
+}
+
+fn warn_of(catalogue: &Catalogue, system: &str) {
+    if let Some(note) = catalogue.note(system) {
+        output::warning(&format!("note on {system}: {note}"));
     }
 }
 
@@ -110,10 +125,13 @@ pub async fn fetch(
     folder: &Path,
     own: &OwnCatalogue,
 ) -> Result<(), Failure> {
-    let system = own.open()?.find(name).ok_or_else(|| unknown(name))?;
+    let catalogue = own.open()?;
+    let system = catalogue.find(name).ok_or_else(|| unknown(name))?;
+    warn_of(&catalogue, name);
     let failed =
         |error: String| Failure::new(Exit::Failed, "IMAGE_NOT_FETCHED", format!("system {name}"), error);
-    let resolver = Resolver::new(Vec::new()).map_err(|error| failed(error.to_string()))?;
+    let proxies = ProxySettings::default().proxies().map_err(|error| failed(error.to_string()))?;
+    let resolver = Resolver::new(Vec::new(), proxies).map_err(|error| failed(error.to_string()))?;
     std::fs::create_dir_all(folder)
         .map_err(|error| failed(format!("the folder {} can't be made: {error}", folder.display())))?;
     let mut bar = None;
@@ -157,7 +175,9 @@ pub async fn import(
 ) -> Result<(), Failure> {
     // An unknown name is no reason to ask the pool.
     let catalogue = own.text()?;
-    own.with(&catalogue)?.find(&system).ok_or_else(|| unknown(&system))?;
+    let known = own.with(&catalogue)?;
+    known.find(&system).ok_or_else(|| unknown(&system))?;
+    warn_of(&known, &system);
     let template = Some(settings.of(name.clone()));
     let request = FetchTemplateRequest { meta: new_meta(), system, catalogue, template, replicas };
     let parts = call!(session.client, TemplateServiceClient, fetch, request).await?;

@@ -157,7 +157,7 @@ impl Order {
         let hosts: Vec<IpAddr> = state.hosts.values().filter_map(|host| address(&host.address)).collect();
         let folder = copies.context.data_dir.join("downloads");
         let downloads = Downloads { launch: copies.supervisor.launch(), folder };
-        let mut download = downloads.begin(&self.system, self.known, hosts)?;
+        let mut download = downloads.begin(&self.system, self.known, hosts, &copies.context.proxy)?;
         let size_bytes = loop {
             match download.next().await? {
                 Next::Unchanged => return Ok(None),

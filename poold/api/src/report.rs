@@ -3,6 +3,7 @@
 //! Bounded whatever there is, and without secrets: what looks like one is taken out of the logs, although none is logged.
 
 use crate::metrics;
+use catalogue::proxy::hide_credentials;
 use poold_core::clock::unix_ms;
 use poold_core::logs;
 use poold_core::sessions::COOKIE;
@@ -64,7 +65,9 @@ impl Reporter {
             log: redact(&logs::last_lines(&context.data_dir, LOG_BYTES_MAX)),
             processes: self.process_logs(),
             metrics,
-            config: redact(&fs::read_to_string(context.data_dir.join("poold.toml")).unwrap_or_default()),
+            config: redact(&hide_credentials(
+                &fs::read_to_string(context.data_dir.join("poold.toml")).unwrap_or_default(),
+            )),
         }
     }
 

@@ -7,6 +7,7 @@ pub mod values;
 use crate::hardware::local_facts;
 use crate::identity::write_private;
 use crate::logs::read_filter;
+use catalogue::proxy::{Proxy, ProxySettings, hide_credentials};
 use pool_state::features;
 use proto::{HostId, units::text};
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,12 @@ pub struct HostConfig {
     /// UDP ports on which VMs move to this host; none: any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration_ports: Option<PortRange>,
+    /// HTTP proxy for downloads; none: that of the environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<Proxy>,
+    /// Servers that are reached without the proxy, separated by commas; none: those of the environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_proxy: Option<String>,
     /// How long VMs may take to move away when the machine shuts down; none: [`EVACUATION_S_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evacuation_seconds: Option<u32>,
@@ -145,7 +152,7 @@ pub enum ConfigError {
     )]
     NoFolder { path: PathBuf },
     /// It is not what it should be.
-    #[error("{} is no valid configuration: {cause}", path.display())]
+    #[error("{} is no valid configuration: {}", path.display(), hide_credentials(cause))]
     Invalid { path: PathBuf, cause: String },
     /// It has a key that means nothing.
     #[error("{}: there is no key `{key}`{}; `poold config example` lists all keys", path.display(), meant(*nearest))]
@@ -319,6 +326,12 @@ impl HostConfig {
         self.evacuation_seconds.unwrap_or(EVACUATION_S_DEFAULT)
     }
 
+    /// The HTTP proxy for downloads.
+    #[must_use]
+    pub fn proxy_settings(&self) -> ProxySettings {
+        ProxySettings { proxy: self.proxy.clone(), no_proxy: self.no_proxy.clone() }
+    }
+
     /// This host.
     #[must_use]
     pub fn host(&self) -> HostId {
@@ -348,6 +361,8 @@ mod tests {
             storage_address: Some("10.1.0.3:7443".parse().unwrap()),
             migration_address: Some("10.2.0.3".parse().unwrap()),
             migration_ports: Some("50000-50099".parse().unwrap()),
+            proxy: Some("http://ann:s3cret@proxy.example:3128".parse().unwrap()),
+            no_proxy: Some("lan".to_owned()),
             evacuation_seconds: Some(60),
             witness: true,
             event_command: vec!["/usr/local/bin/pool-alert".to_owned(), "ops".to_owned()],

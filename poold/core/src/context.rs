@@ -7,6 +7,7 @@ use crate::{
     loans::Loans,
     progress::ProgressBook,
 };
+use catalogue::proxy::ProxySettings;
 use pool_state::{Command, Outcome, PoolState, Timing};
 use proto::{HostId, v1::RequestMeta};
 use std::{
@@ -52,6 +53,8 @@ pub struct NodeContext {
     pub witness: bool,
     /// Program that is told of alerts, with its arguments; empty: none.
     pub event_command: Vec<String>,
+    /// The HTTP proxy for downloads.
+    pub proxy: ProxySettings,
     /// The pool's state.
     pub consensus: Consensus,
     /// Channels to the other hosts.

@@ -29,6 +29,8 @@ impl HostConfig {
             storage_address: None,
             migration_address: None,
             migration_ports: None,
+            proxy: None,
+            no_proxy: None,
             evacuation_seconds: None,
             witness: false,
             event_command: Vec::new(),

@@ -102,6 +102,7 @@ pub async fn run(
         migration_ports: config.migration_ports,
         vm_memory_bytes: config.vm_memory_bytes,
         feature_level: config.feature_level(),
+        proxy: config.proxy_settings(),
         memory_proof: memory_proof.or(config.prove_memory).unwrap_or_default(),
         witness: config.witness,
         event_command: config.event_command.clone(),

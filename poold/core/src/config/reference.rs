@@ -4,6 +4,7 @@
 //! with those that are read, so that none can be forgotten here.
 
 use super::HostConfig;
+use catalogue::proxy::hide_credentials;
 use pool_state::{features, limits};
 use std::fmt::Write as _;
 
@@ -105,6 +106,18 @@ pub const KEYS: &[Key] = &[
         "UDP ports on which VMs migrate to this host, for firewall rules.",
     ),
     key(
+        "proxy",
+        "\"http://proxy.example.org:3128\"",
+        Some("$https_proxy and $http_proxy"),
+        "HTTP proxy for downloads of images, as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT. Set it on every host.",
+    ),
+    key(
+        "no_proxy",
+        "\"mirror.example.org,192.0.2.0/24\"",
+        Some("$no_proxy"),
+        "Domains, addresses and subnets that are reached without the proxy, separated by commas.",
+    ),
+    key(
         "evacuation_seconds",
         "300",
         Some("300"),
@@ -149,7 +162,7 @@ pub fn effective(config: &HostConfig) -> Result<String, toml::ser::Error> {
     let set = toml::Table::try_from(config)?;
     let mut text = String::new();
     for key in KEYS {
-        let value = set.get(key.name).map(ToString::to_string);
+        let value = set.get(key.name).map(|value| hide_credentials(&value.to_string()));
         let value = value.unwrap_or_else(|| format!("({})", key.default.unwrap_or("missing")));
         let _ = write!(text, "{} = {value}\n    {}\n", key.name, key.help);
     }
@@ -181,4 +194,30 @@ pub fn nearest(typed: &str) -> Option<&'static str> {
     let near = KEYS.iter().map(|key| (strsim::levenshtein(typed, key.name), key.name)).min()?;
     // Half of it another word: nobody meant that one.
     (near.0 * 2 <= typed.len().max(near.1.len())).then_some(near.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_of_the_proxy_is_in_no_message() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = |line: &str| {
+            std::fs::write(dir.path().join("poold.toml"), format!("{line}\n{}", example())).unwrap();
+            HostConfig::load(dir.path())
+        };
+        let config = load("proxy = \"ann:s3cret@p:3128\"").unwrap().unwrap();
+        let mut texts = vec![effective(&config).unwrap(), format!("{config:?}")];
+        for line in [
+            "proxy = http://ann:s3cret@p:3128",
+            "proxy = \"socks5://ann:s3cret@p:3128\"",
+            "proxy = ann:s3cret@p:3128",
+        ] {
+            texts.push(load(line).unwrap_err().to_string());
+        }
+        for text in texts {
+            assert!(text.contains("p:3128") && !text.contains("s3cret"), "{text}");
+        }
+    }
 }

@@ -8,6 +8,7 @@ use crate::supervisor::{Launch, Privilege};
 use crate::transfers::copies::PIECES_AHEAD;
 use crate::transfers::uploads::Whole;
 use catalogue::confined::{self, Event, Work, read_piece};
+use catalogue::proxy::ProxySettings;
 use catalogue::{Proof, Resolver, System};
 use poold_core::status::detailed;
 use proto::v1::VolumePiece;
@@ -115,16 +116,18 @@ impl Downloads {
     /// Begins. Nothing is fetched if the published checksum is `known`. `hosts`: addresses of the pool, to which no connection is made.
     ///
     /// # Errors
-    /// The process can't be started.
+    /// The process can't be started, or the environment names an unusable proxy.
     pub fn begin(
         &self,
         system: &System,
         known: Option<String>,
         hosts: Vec<IpAddr>,
+        proxy: &ProxySettings,
     ) -> Result<Download, Status> {
         let object = format!("the image of {}", system.name);
         let folder = self.folder.join(folder_of(&system.name));
-        let prepared = fs::create_dir_all(&folder).and_then(|()| Resolver::new(hosts));
+        let proxies = proxy.proxies().map_err(|error| failed(&object, &error.to_string()))?;
+        let prepared = fs::create_dir_all(&folder).and_then(|()| Resolver::new(hosts, proxies));
         let begun = prepared.and_then(|resolver| {
             self.spawn(&folder, Subject::Fetched { system: Box::new(system.clone()), known, resolver })
         });
