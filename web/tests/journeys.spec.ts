@@ -292,7 +292,8 @@ test("what stands in an appliance is text, and what is none is refused with the 
   await choose("disk.raw", new Uint8Array(4096));
   await dialog.getByRole("alert").getByText("This is no appliance").waitFor();
   const name = HOSTILE[0] ?? "";
-  const machine = { name, vcpus: 2, memoryBytes: 2n ** 30n, networks: [name, "constructor"] };
+  const nics = [name, "constructor"].map(network => ({ network, mac: "" }));
+  const machine = { name, vcpus: 2, memoryBytes: 2n ** 30n, nics };
   await choose("a.ova", ...pack(descriptor({ ...machine, disks: [] })));
   await dialog.getByRole("listitem").getByText("<img src=x").waitFor();
   await dialog.getByLabel("Network for constructor").waitFor();
@@ -314,11 +315,10 @@ test("a VM of an appliance keeps its hardware address", async context => {
     name: "legacy",
     vcpus: 2,
     memoryBytes: 2n ** 30n,
-    networks: ["VM Network"],
+    nics: [{ network: "VM Network", mac: "00:50:56:00:00:01" }],
     disks: [],
   });
-  const address = "<rasd:Address>00:50:56:00:00:01</rasd:Address>";
-  const parts = pack(text.replace("<rasd:AutomaticAllocation>", `${address}$&`));
+  const parts = pack(text);
   const file = { name: "legacy.ova", mimeType: "application/x-tar", buffer: Buffer.concat(parts) };
   await dialog.getByLabel("File", { exact: true }).setInputFiles(file);
   await dialog.getByText("switch the original off").waitFor();

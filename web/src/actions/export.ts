@@ -17,13 +17,21 @@ import { type Sink, saveAs, type Tell } from "./saveFile.ts";
 export interface Exported {
   vm: Vm;
   snapshot: VmSnapshot | undefined;
+  /** The appliance includes the MAC addresses. */
+  keepMacs?: boolean;
 }
 
 const full = ({ vm, snapshot }: Exported): string => (snapshot ? `${vm.name}@${snapshot.name}` : vm.name);
 
 export const fileOf = ({ vm }: Exported): string => `${vm.name}.ova`;
 
-export const commandOf = (exported: Exported): string[] => ["vm", "export", full(exported), fileOf(exported)];
+export const commandOf = (exported: Exported): string[] => [
+  "vm",
+  "export",
+  full(exported),
+  fileOf(exported),
+  ...(exported.keepMacs ? ["--keep-macs"] : []),
+];
 
 export function refuses({ vm, snapshot }: Exported): string {
   if (snapshot) return snapshot.state === "ready" ? "" : `It is ${snapshot.state}`;
@@ -62,8 +70,8 @@ export async function write(exported: Exported, sink: Sink, tell: Tell, signal: 
   const disks = await disksOf({ ...exported, vm }, signal);
   const named = disks.map((disk, at) => ({ ...disk, file: `${vm.name}-disk${at + 1}.vmdk` }));
   const { name, vcpus, memoryBytes } = vm;
-  const networks = vm.nics.map(nic => nic.network);
-  const text = new TextEncoder().encode(descriptor({ name, vcpus, memoryBytes, disks: named, networks }));
+  const nics = vm.nics.map(({ network, mac }) => ({ network, mac: exported.keepMacs ? mac : "" }));
+  const text = new TextEncoder().encode(descriptor({ name, vcpus, memoryBytes, disks: named, nics }));
   await sink.write(0, header(`${name}.ovf`, text.length));
   await sink.write(BLOCK_BYTES, new Uint8Array(text));
   let at = BLOCK_BYTES + padded(text.length);

@@ -107,10 +107,16 @@ test("a descriptor names disks and networks, and no name in it is markup", () =>
     vcpus: 2,
     memoryBytes: 2n ** 30n,
     disks,
-    networks: ["lan", "lan"],
+    nics: [
+      { network: "lan", mac: "" },
+      { network: "lan", mac: "0a:00:00:00:00:07" },
+    ],
   });
   expect(text).toContain("<Name>&lt;b&gt;&amp;</Name>");
-  expect(text).toContain('ovf:capacity="4096"');
+  expect(text).toContain('ovf:capacity="4096" ovf:capacityAllocationUnits="byte * 2^0"');
+  const subtypes = [...text.matchAll(/<rasd:ResourceSubType>(\w+)/g)].map(match => match[1]);
+  expect(subtypes).toEqual(["PIIX4", "VmxNet3", "VmxNet3"]);
+  expect(text.match(/<rasd:Address>0a:00:00:00:00:07</g)).toHaveLength(1);
   expect(text).toContain("<rasd:VirtualQuantity>1024</rasd:VirtualQuantity>");
   expect(text.match(/<Network /g)).toHaveLength(1);
 });

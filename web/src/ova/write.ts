@@ -4,15 +4,20 @@ export interface Machine {
   vcpus: number;
   memoryBytes: bigint;
   disks: readonly { file: string; sizeBytes: bigint }[];
-  /** Of each network interface. */
-  networks: readonly string[];
+  /** An empty MAC address is left to the other hypervisor. */
+  nics: readonly { network: string; mac: string }[];
 }
 
 const HEAD = `<?xml version="1.0" encoding="UTF-8"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf">`;
 const FORMAT = "http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized";
-/** Number of the device that disks are attached to. */
-const CONTROLLER = 3;
+/** Instance IDs of the disk controllers, and of the first disk. */
+const IDE = 3;
+const SCSI = 4;
+const FIRST_DISK = 5;
+/** Disks on one IDE controller. */
+const IDE_DISKS = 2;
+const MIB = 1024n ** 2n;
 
 const ENTITIES: Record<string, string> = { "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;" };
 const escaped = (text: string): string =>
@@ -26,9 +31,18 @@ function item(fields: Record<string, string | number>): string {
   return `<Item>${lines.join("")}</Item>`;
 }
 
-/** A descriptor that VMware and VirtualBox take: OVF 1.1, with AHCI disks and E1000 network cards, for which guests have drivers. */
-export function descriptor({ name, vcpus, memoryBytes, disks, networks }: Machine): string {
-  const mib = String(memoryBytes / 1024n ** 2n);
+const controller = (name: string, id: number, subtype: string, type: number): string =>
+  item({ Address: 0, ElementName: name, InstanceID: id, ResourceSubType: subtype, ResourceType: type });
+
+/** Proxmox reads only units of the form `byte * 2^n`. */
+function capacity(bytes: bigint): string {
+  const [count, exponent] = bytes % MIB === 0n ? [bytes / MIB, 20] : [bytes, 0];
+  return `ovf:capacity="${count}" ovf:capacityAllocationUnits="byte * 2^${exponent}"`;
+}
+
+/** A descriptor in OVF 1.1 with the devices that `poolctl vm export` uses by default; ovf/src/write.rs gives the reasons. */
+export function descriptor({ name, vcpus, memoryBytes, disks, nics }: Machine): string {
+  const mib = String(memoryBytes / MIB);
   const items = [
     item({
       AllocationUnits: "hertz * 10^6",
@@ -46,32 +60,27 @@ export function descriptor({ name, vcpus, memoryBytes, disks, networks }: Machin
       ResourceType: 4,
       VirtualQuantity: mib,
     }),
-    item({
-      Address: 0,
-      Description: "SATA Controller",
-      ElementName: "SATA Controller 0",
-      InstanceID: CONTROLLER,
-      ResourceSubType: "AHCI",
-      ResourceType: 20,
-    }),
+    controller("IDE Controller 0", IDE, "PIIX4", 5),
+    ...(disks.length > IDE_DISKS ? [controller("SCSI Controller 0", SCSI, "VirtualSCSI", 6)] : []),
     ...disks.map((_, at) =>
       item({
-        AddressOnParent: at,
+        AddressOnParent: at < IDE_DISKS ? at : at - IDE_DISKS,
         ElementName: `Hard Disk ${at + 1}`,
         HostResource: `ovf:/disk/disk${at}`,
-        InstanceID: CONTROLLER + 1 + at,
-        Parent: CONTROLLER,
+        InstanceID: FIRST_DISK + at,
+        Parent: at < IDE_DISKS ? IDE : SCSI,
         ResourceType: 17,
       }),
     ),
-    ...networks.map((network, at) =>
+    ...nics.map(({ network, mac }, at) =>
       item({
+        ...(mac ? { Address: mac } : {}),
         AddressOnParent: at,
         AutomaticAllocation: "true",
         Connection: network,
         ElementName: `Network adapter ${at + 1}`,
-        InstanceID: CONTROLLER + 1 + disks.length + at,
-        ResourceSubType: "E1000",
+        InstanceID: FIRST_DISK + disks.length + at,
+        ResourceSubType: "VmxNet3",
         ResourceType: 10,
       }),
     ),
@@ -79,9 +88,9 @@ export function descriptor({ name, vcpus, memoryBytes, disks, networks }: Machin
   const files = disks.map(({ file }, at) => `<File ovf:href="${escaped(file)}" ovf:id="file${at}"/>`);
   const described = disks.map(
     ({ sizeBytes }, at) =>
-      `<Disk ovf:capacity="${sizeBytes}" ovf:capacityAllocationUnits="byte" ovf:diskId="disk${at}" ovf:fileRef="file${at}" ovf:format="${FORMAT}"/>`,
+      `<Disk ${capacity(sizeBytes)} ovf:diskId="disk${at}" ovf:fileRef="file${at}" ovf:format="${FORMAT}"/>`,
   );
-  const known = [...new Set(networks)].map(
+  const known = [...new Set(nics.map(nic => nic.network))].map(
     network =>
       `<Network ovf:name="${escaped(network)}"><Description>${escaped(network)}</Description></Network>`,
   );
@@ -92,7 +101,7 @@ export function descriptor({ name, vcpus, memoryBytes, disks, networks }: Machin
     `<DiskSection><Info>Disks</Info>${described.join("")}</DiskSection>`,
     `<NetworkSection><Info>Networks</Info>${known.join("")}</NetworkSection>`,
     `<VirtualSystem ovf:id="${own}"><Info>A virtual machine</Info><Name>${own}</Name>`,
-    '<OperatingSystemSection ovf:id="101" vmw:osType="otherLinux64Guest"><Info>Its system</Info></OperatingSystemSection>',
+    '<OperatingSystemSection ovf:id="101" vmw:osType="other3xLinux64Guest"><Info>Its system</Info></OperatingSystemSection>',
     "<VirtualHardwareSection><Info>Its hardware</Info><System>",
     "<vssd:ElementName>Virtual Hardware Family</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID>",
     `<vssd:VirtualSystemIdentifier>${own}</vssd:VirtualSystemIdentifier>`,
