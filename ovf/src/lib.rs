@@ -21,7 +21,7 @@ mod units;
 mod write;
 
 pub use read::parse;
-pub use write::write;
+pub use write::{Hardware, write};
 
 /// Longest descriptor in bytes; those of large appliances have some 100 KiB.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;

@@ -1,6 +1,6 @@
 //! Descriptors in the manner of each maker.
 
-use crate::{Appliance, Disk, MACHINES_MAX, Machine, Nic, OvfError, Start, parse, write};
+use crate::{Appliance, Disk, Hardware, MACHINES_MAX, Machine, Nic, OvfError, Start, parse, write};
 
 const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1"
@@ -127,10 +127,31 @@ fn what_is_written_reads_the_same() {
         vcpus: 4,
         memory_bytes: 3 << 30,
         is_uefi: false,
-        disks: vec![disk("one.vmdk", 5 << 20), disk("two.vmdk", 4096)],
-        nics: vec![nic("lan"), nic("dmz"), nic("lan")],
+        disks: vec![disk("one.vmdk", 5 << 20), disk("two.vmdk", 4096), disk("three.vmdk", 1 << 40)],
+        nics: vec![nic("lan"), Nic { mac: Some("0a:00:00:00:00:07".into()), ..nic("dmz") }, nic("lan")],
         others: vec![],
         start: None,
     };
-    assert_eq!(parse(&write(&machine)), Ok(Appliance { machines: vec![machine], unused: vec![] }));
+    let drivers =
+        [(Hardware::Vmware, "VirtualSCSI", "VmxNet3"), (Hardware::VirtualBox, "VirtioSCSI", "virtio-net")];
+    for (hardware, scsi, nic) in drivers {
+        let text = write(&machine, hardware);
+        assert_eq!(parse(&text), Ok(Appliance { machines: vec![machine.clone()], unused: vec![] }));
+        let document = roxmltree::Document::parse(&text).unwrap();
+        let all = |name: &str| -> Vec<&str> {
+            document
+                .descendants()
+                .filter(|it| it.tag_name().name() == name)
+                .filter_map(|it| it.text())
+                .collect()
+        };
+        // Debian's cloud kernels have drivers for these.
+        assert_eq!(all("ResourceSubType"), ["PIIX4", scsi, nic, nic, nic]);
+        assert_eq!(
+            (all("Parent"), &all("AddressOnParent")[..3]),
+            (vec!["3", "3", "4"], &["0", "1", "0"][..])
+        );
+        // Proxmox reads no other form.
+        assert_eq!(text.matches("capacityAllocationUnits=\"byte * 2^").count(), 3);
+    }
 }

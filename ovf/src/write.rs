@@ -1,5 +1,8 @@
-//! Writes a descriptor that VMware and VirtualBox take: OVF 1.1, hardware of the family `vmx`, disks on AHCI and E1000 network cards, which
-//! guests have drivers for. The fields of a device stand in the order of the alphabet, since some readers insist on it.
+//! Writes a descriptor in OVF 1.1, with hardware of the family `vmx`. The fields of a device are in alphabetical order, since some readers
+//! insist on it.
+//!
+//! The devices are those that Debian's cloud kernels have drivers for, which excludes AHCI, LSI Logic and E1000. The first two disks are on
+//! IDE, which every hypervisor has. Proxmox would give the disks of a second IDE controller the same addresses, so further ones are on SCSI.
 
 use crate::Machine;
 use std::fmt::Write as _;
@@ -10,8 +13,60 @@ const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 
 const FORMAT: &str = "http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized";
 
-/// Number of the device that disks are attached to.
-const CONTROLLER: usize = 3;
+/// Instance IDs of the disk controllers, and of the first disk.
+const IDE: usize = 3;
+const SCSI: usize = 4;
+const FIRST_DISK: usize = 5;
+
+/// Disks on one IDE controller.
+const IDE_DISKS: usize = 2;
+
+/// The paravirtual devices of a hypervisor. No NIC that all of them have has a driver in cloud kernels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hardware {
+    /// PVSCSI and VMXNET3. Proxmox accepts them too. VirtualBox imports them as LSI Logic and Intel devices.
+    Vmware,
+    /// virtio-scsi and virtio-net.
+    VirtualBox,
+}
+
+impl Hardware {
+    /// Resource type and subtype of the SCSI controller.
+    fn scsi(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Vmware => ("6", "VirtualSCSI"),
+            Self::VirtualBox => ("20", "VirtioSCSI"),
+        }
+    }
+
+    fn nic(self) -> &'static str {
+        match self {
+            Self::Vmware => "VmxNet3",
+            Self::VirtualBox => "virtio-net",
+        }
+    }
+}
+
+/// The controllers for this number of disks.
+fn controllers(disks: usize, hardware: Hardware) -> String {
+    let controller = |name, id: usize, (kind, subtype)| {
+        item(&[
+            ("Address", "0"),
+            ("ElementName", name),
+            ("InstanceID", &id.to_string()),
+            ("ResourceSubType", subtype),
+            ("ResourceType", kind),
+        ])
+    };
+    let ide = controller("IDE Controller 0", IDE, ("5", "PIIX4"));
+    if disks > IDE_DISKS { ide + &controller("SCSI Controller 0", SCSI, hardware.scsi()) } else { ide }
+}
+
+/// A capacity and the exponent of its unit. Proxmox reads only units of the form `byte * 2^n`.
+fn capacity(bytes: u64) -> (u64, u32) {
+    let exponent = if bytes.is_multiple_of(1 << 20) { 20 } else { 0 };
+    (bytes >> exponent, exponent)
+}
 
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
@@ -27,10 +82,10 @@ fn escaped(text: &str) -> String {
     escaped
 }
 
-/// A device, with its fields in order.
+/// A device, with its fields in order. Empty fields are left out.
 fn item(fields: &[(&str, &str)]) -> String {
     let mut item = "      <Item>\n".to_owned();
-    for (name, value) in fields {
+    for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
         // Writing to a string does not fail.
         let _ = writeln!(item, "        <rasd:{name}>{}</rasd:{name}>", escaped(value));
     }
@@ -39,7 +94,7 @@ fn item(fields: &[(&str, &str)]) -> String {
 
 /// The descriptor of a machine, all of whose disks have files.
 #[must_use]
-pub fn write(machine: &Machine) -> String {
+pub fn write(machine: &Machine, hardware: Hardware) -> String {
     let (mut files, mut disks, mut items) = (String::new(), String::new(), String::new());
     let (vcpus, mib) = (machine.vcpus.to_string(), (machine.memory_bytes >> 20).to_string());
     items += &item(&[
@@ -58,44 +113,39 @@ pub fn write(machine: &Machine) -> String {
         ("ResourceType", "4"),
         ("VirtualQuantity", &mib),
     ]);
-    items += &item(&[
-        ("Address", "0"),
-        ("Description", "SATA Controller"),
-        ("ElementName", "SATA Controller 0"),
-        ("InstanceID", &CONTROLLER.to_string()),
-        ("ResourceSubType", "AHCI"),
-        ("ResourceType", "20"),
-    ]);
+    items += &controllers(machine.disks.len(), hardware);
     for (number, disk) in machine.disks.iter().enumerate() {
         let file = escaped(disk.file.as_deref().unwrap_or_default());
-        let capacity = disk.capacity_bytes.unwrap_or(0);
+        let (capacity, exponent) = capacity(disk.capacity_bytes.unwrap_or(0));
+        let (parent, unit) = if number < IDE_DISKS { (IDE, number) } else { (SCSI, number - IDE_DISKS) };
         let _ = writeln!(files, "    <File ovf:href=\"{file}\" ovf:id=\"file{number}\"/>");
         let _ = writeln!(
             disks,
-            "    <Disk ovf:capacity=\"{capacity}\" ovf:capacityAllocationUnits=\"byte\" ovf:diskId=\"disk{number}\" \
+            "    <Disk ovf:capacity=\"{capacity}\" ovf:capacityAllocationUnits=\"byte * 2^{exponent}\" ovf:diskId=\"disk{number}\" \
              ovf:fileRef=\"file{number}\" ovf:format=\"{FORMAT}\"/>"
         );
         items += &item(&[
-            ("AddressOnParent", &number.to_string()),
+            ("AddressOnParent", &unit.to_string()),
             ("ElementName", &format!("Hard Disk {}", number + 1)),
             ("HostResource", &format!("ovf:/disk/disk{number}")),
-            ("InstanceID", &(CONTROLLER + 1 + number).to_string()),
-            ("Parent", &CONTROLLER.to_string()),
+            ("InstanceID", &(FIRST_DISK + number).to_string()),
+            ("Parent", &parent.to_string()),
             ("ResourceType", "17"),
         ]);
     }
-    let mut networks: Vec<&str> = machine.nics.iter().map(|nic| nic.network.as_str()).collect();
-    for (number, network) in networks.iter().enumerate() {
+    for (number, nic) in machine.nics.iter().enumerate() {
         items += &item(&[
+            ("Address", nic.mac.as_deref().unwrap_or_default()),
             ("AddressOnParent", &number.to_string()),
             ("AutomaticAllocation", "true"),
-            ("Connection", network),
+            ("Connection", &nic.network),
             ("ElementName", &format!("Network adapter {}", number + 1)),
-            ("InstanceID", &(CONTROLLER + 1 + machine.disks.len() + number).to_string()),
-            ("ResourceSubType", "E1000"),
+            ("InstanceID", &(FIRST_DISK + machine.disks.len() + number).to_string()),
+            ("ResourceSubType", hardware.nic()),
             ("ResourceType", "10"),
         ]);
     }
+    let mut networks: Vec<&str> = machine.nics.iter().map(|nic| nic.network.as_str()).collect();
     networks.sort_unstable();
     networks.dedup();
     let networks: String = networks
@@ -110,7 +160,7 @@ pub fn write(machine: &Machine) -> String {
         "{HEAD}  <References>\n{files}  </References>\n  <DiskSection>\n    <Info>Disks</Info>\n{disks}  </DiskSection>\n  \
          <NetworkSection>\n    <Info>Networks</Info>\n{networks}  </NetworkSection>\n  <VirtualSystem ovf:id=\"{name}\">\n    \
          <Info>A virtual machine</Info>\n    <Name>{name}</Name>\n    \
-         <OperatingSystemSection ovf:id=\"101\" vmw:osType=\"otherLinux64Guest\">\n      <Info>Its system</Info>\n    \
+         <OperatingSystemSection ovf:id=\"101\" vmw:osType=\"other3xLinux64Guest\">\n      <Info>Its system</Info>\n    \
          </OperatingSystemSection>\n    <VirtualHardwareSection>\n      <Info>Its hardware</Info>\n      <System>\n        \
          <vssd:ElementName>Virtual Hardware Family</vssd:ElementName>\n        <vssd:InstanceID>0</vssd:InstanceID>\n        \
          <vssd:VirtualSystemIdentifier>{name}</vssd:VirtualSystemIdentifier>\n        \

@@ -205,9 +205,12 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
         }
         TemplateCommand::Create { name, from_vm, settings } => {
             let template = Some(settings.of(name.clone()));
-            let request = CreateTemplateRequest { meta: new_meta(), vm: from_vm, template };
+            let request = CreateTemplateRequest { meta: new_meta(), vm: from_vm.clone(), template };
             let task =
                 call!(session.client, TemplateServiceClient, create, request, within CREATE_LIMIT).await?;
+            crate::output::warning(&format!(
+                "note: new VMs accept the SSH keys on the disks of {from_vm}, unless they are created with --replace-keys"
+            ));
             made(session, &task, name).await
         }
         TemplateCommand::Catalogue { own } => system::list(session, &own),

@@ -1,11 +1,13 @@
 //! `poolctl vm`. Moves are in [`crate::migration`].
 
+mod cloud_init;
 mod create;
 mod explain;
 mod export;
 mod from;
 mod import;
 mod login;
+mod nics;
 pub mod power;
 mod set;
 mod settings;
@@ -24,6 +26,7 @@ use crate::{
     several, wait,
 };
 use clap::Subcommand;
+use cloud_init::SeedArguments;
 use create::CreateArguments;
 use export::ExportArguments;
 use import::ImportArguments;
@@ -228,6 +231,8 @@ pub enum VmCommand {
         /// Copy the disks instead of sharing unchanged blocks
         #[arg(long)]
         full: bool,
+        #[command(flatten)]
+        seed: SeedArguments,
         /// Print the task and return without waiting
         #[arg(long = "async")]
         detach: bool,
@@ -308,13 +313,18 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
             };
             several::each(session, vms, find).await
         }
-        VmCommand::Clone { vm, name, full, detach } => {
+        VmCommand::Clone { vm, name, full, seed, detach } => {
+            let seed = seed.read()?;
+            if seed.is_some() {
+                cloud_init::check_level(session, "--ssh-key and --network-config").await?;
+            }
             let of_vm = vm.split('@').next().unwrap_or_default().to_owned();
             let origin = call!(session.client, VmServiceClient, show, VmRef { r#ref: of_vm }).await?;
-            let request = CloneVmRequest { meta: new_meta(), vm: vm.clone(), name: name.clone(), full };
+            let warnings = cloud_init::clone_warnings(&origin, &name, &seed.clone().unwrap_or_default());
+            let request = CloneVmRequest { meta: new_meta(), vm: vm.clone(), name: name.clone(), full, seed };
             let task = call!(session.client, VmServiceClient, clone_vm, request).await?;
             // Of a copy that is refused there is nothing to say.
-            if let Some(text) = same_identity(&origin, &name) {
+            for text in warnings {
                 warning(&text);
             }
             end_of_task(session, task, &name, &format!("cloning {vm}"), detach).await
@@ -328,23 +338,6 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
             };
             several::each(session, vms, delete).await
         }
-    }
-}
-
-/// What a copy keeps whose guest takes no settings from a seed disk.
-fn same_identity(origin: &v1::Vm, copy: &str) -> Option<String> {
-    let has_seed = origin.spec.as_ref().is_some_and(|spec| spec.seed.is_some());
-    let name = &origin.name;
-    let what = "the host name, users and SSH host keys";
-    match (has_seed, origin.seed.as_str()) {
-        (false, _) => Some(format!(
-            "warning: {copy} keeps {what} of {name}, since it has no seed disk; change them in {copy} before you rely on them"
-        )),
-        (true, "unread") => Some(format!(
-            "warning: the guest of {name} has not read its seed disk; if it has no cloud-init, {copy} keeps {what} of {name}"
-        )),
-        // It was read, or waits for the first boot of either.
-        (true, _) => None,
     }
 }
 
@@ -445,9 +438,11 @@ impl Object for v1::Vm {
     }
 }
 
-/// Tells which of these hardware addresses a new VM did not get.
+/// Tells which of these hardware addresses a VM did not get.
 fn warn_of_macs(vm: &v1::Vm, wanted: &[String]) {
-    let is_kept = |mac: &String| vm.nics.iter().any(|nic| nic.mac.eq_ignore_ascii_case(mac));
+    // A running VM has a new NIC only in its settings at first.
+    let nics = vm.spec.as_ref().map_or(&vm.nics, |spec| &spec.nics);
+    let is_kept = |mac: &String| nics.iter().any(|nic| nic.mac.eq_ignore_ascii_case(mac));
     for mac in wanted.iter().filter(|mac| !mac.is_empty() && !is_kept(mac)) {
         warning(&format!("vm {} gets a new hardware address, since the pool can't give it {mac}", vm.name));
     }
@@ -480,22 +475,6 @@ fn nic(nic: &v1::Nic) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn whoever_copies_a_vm_without_a_read_seed_is_warned() {
-        let vm = |seed: Option<v1::VmSeed>, read: &str| {
-            let spec = v1::VmSpec { seed, ..v1::VmSpec::default() };
-            v1::Vm { name: "web".into(), spec: Some(spec), seed: read.into(), ..v1::Vm::default() }
-        };
-        let seed = || Some(v1::VmSeed::default());
-        assert!(same_identity(&vm(None, ""), "twin").unwrap().contains("no seed disk"));
-        assert!(same_identity(&vm(seed(), "unread"), "twin").unwrap().contains("twin keeps"));
-        // One that has not run yet.
-        assert_eq!(
-            [same_identity(&vm(seed(), "read"), "x"), same_identity(&vm(seed(), ""), "x")],
-            [None, None]
-        );
-    }
 
     #[test]
     fn an_address_that_the_guest_has_named_stands_in_for_the_pools() {

@@ -3,7 +3,7 @@
 //! ```text
 //!  files and flags of a user ──checks──▶ Seed ──image──▶ ISO 9660, labelled CIDATA ─┬─ meta-data       which system it is, host name, SSH keys
 //!                                                                                   ├─ user-data       the user's own, unchanged
-//!                                                                                   ├─ vendor-data     user, password, growth of the disk
+//!                                                                                   ├─ vendor-data     user, password, growth of the disk, boot hook
 //!                                                                                   └─ network-config  DHCP on every NIC, or the user's own
 //! ```
 //! - [`ssh_keys`], [`user_data`], [`network_config`], [`check_host_name`], [`check_user_name`], [`check_password_hash`]: what users give,
@@ -14,6 +14,7 @@
 //!
 //! Absent on purpose: what settings mean, which the guest decides; Windows, which needs another kind of names on the disk.
 
+mod hook;
 mod image;
 mod iso;
 mod keys;
@@ -23,11 +24,14 @@ mod text;
 mod user_data;
 mod yaml;
 
+pub use hook::KeyReset;
 pub use image::{Extent, Image};
 pub use keys::{KEYS_BYTES_MAX, KeyError, check_keys_size, ssh_keys};
 pub use names::{NameError, check_host_name, check_password_hash, check_user_name, host_name_of};
-pub use network::{Addresses, NETWORK_CONFIG_BYTES_MAX, NetworkConfigError, Nic, network_config};
-pub use user_data::{USER_DATA_BYTES_MAX, UserDataError, user_data};
+pub use network::{
+    Addresses, NETWORK_CONFIG_BYTES_MAX, NetworkConfigError, Nic, REWRITE_NETWORK_ARGUMENT, network_config,
+};
+pub use user_data::{USER_DATA_BYTES_MAX, UserDataError, has_network_section, user_data};
 pub use yaml::YamlError;
 
 use iso::File;
@@ -58,6 +62,10 @@ pub struct Seed {
     pub network_config: Option<String>,
     /// The VM's NICs in their order.
     pub nics: Vec<Nic>,
+    /// The NICs or the network configuration changed after the first boot. The kernel also needs [`REWRITE_NETWORK_ARGUMENT`] then.
+    pub network_changed: bool,
+    /// Users whose `authorized_keys` on the disk may hold removed keys.
+    pub key_resets: Vec<KeyReset>,
 }
 
 impl Seed {
@@ -65,7 +73,7 @@ impl Seed {
     #[must_use]
     pub fn image(&self) -> Image {
         let meta_data = document(&self.meta_data());
-        let vendor_data = format!("#cloud-config\n{}", document(&self.vendor_data()));
+        let vendor_data = format!("#cloud-config-archive\n{}", document(&self.vendor_data()));
         let network_config = match &self.network_config {
             Some(own) => own.clone(),
             None => document(&network::of_nics(&self.nics)),
@@ -97,7 +105,17 @@ impl Seed {
         })
     }
 
+    /// The scripts are parts of their own, because `bootcmd` or `runcmd` in user data would replace ours.
     fn vendor_data(&self) -> Value {
+        let config = format!("#cloud-config\n{}", document(&self.vendor_config()));
+        json!([
+            { "type": "text/cloud-config", "filename": "poold.yaml", "content": config },
+            { "type": "text/cloud-boothook", "filename": hook::NAME, "content": hook::every_boot(self) },
+            { "type": "text/x-shellscript", "filename": "poold-first-boot", "content": hook::first_boot() },
+        ])
+    }
+
+    fn vendor_config(&self) -> Value {
         let mut data = json!({
             "growpart": { "mode": "auto", "devices": ["/"] },
             "resize_rootfs": true,
@@ -105,6 +123,8 @@ impl Seed {
         let mut user = serde_json::Map::new();
         if let Some(name) = &self.user {
             user.insert("name".to_owned(), name.as_str().into());
+            // Otherwise `useradd` fails if the image has a group of this name, such as Ubuntu's `admin`. cloud-init creates a missing one.
+            user.insert("primary_group".to_owned(), name.as_str().into());
         }
         if let Some(hash) = &self.password_hash {
             user.insert("hashed_passwd".to_owned(), hash.as_str().into());

@@ -3,12 +3,21 @@
 use crate::text;
 use crate::yaml::{YamlError, check_mapping};
 use serde::Deserialize;
+use serde::de::{self, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Value, json};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use types::MacAddress;
 
 /// Largest configuration of a user: some hundred interfaces.
 pub const NETWORK_CONFIG_BYTES_MAX: usize = 64 << 10;
+
+/// Kernel argument that makes cloud-init rewrite the network configuration at this boot, and not only for a new instance. It is
+/// `{updates: {network: {when: [boot]}}}`, URL-encoded.
+///
+/// In vendor data this setting would take effect one boot late, because cloud-init configures the network before it reads vendor data.
+pub const REWRITE_NETWORK_ARGUMENT: &str =
+    "cc:%7Bupdates:%20%7Bnetwork:%20%7Bwhen:%20%5Bboot%5D%7D%7D%7D end_cc";
 
 /// A network interface (NIC) of the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,15 +67,49 @@ pub enum NetworkConfigError {
 #[derive(Deserialize)]
 struct Versioned {
     version: Option<u64>,
+    config: Option<Config>,
     network: Option<Inner>,
 }
 
 #[derive(Deserialize)]
 struct Inner {
     version: Option<u64>,
+    config: Option<Config>,
 }
 
-/// Checks a network configuration in the form of netplan or of cloud-init's version 1, and gives it as the guest gets it.
+/// The value of `config`: the word `disabled`, or the list of version 1.
+struct Config {
+    is_disabled: bool,
+}
+
+/// Skips a list without building it, because YAML aliases can make it huge.
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self { is_disabled: false })
+    }
+}
+
+impl<'de> Visitor<'de> for Config {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("`disabled` or a list of interfaces")
+    }
+
+    fn visit_str<E: de::Error>(self, word: &str) -> Result<Self, E> {
+        Ok(Self { is_disabled: word == "disabled" })
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Self, A::Error> {
+        IgnoredAny.visit_seq(items).map(|_| self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self, A::Error> {
+        IgnoredAny.visit_map(entries).map(|_| self)
+    }
+}
+
+/// Checks a network configuration in the form of netplan or of cloud-init's version 1, or `config: disabled`, and gives it as the guest gets it.
 ///
 /// # Errors
 /// cloud-init would not take it.
@@ -78,10 +121,13 @@ pub fn network_config(file: &[u8]) -> Result<String, NetworkConfigError> {
     check_mapping(&text)?;
     // Of a file with comments only nothing is left.
     let read: Option<Versioned> = serde_norway::from_str(&text).map_err(YamlError::from)?;
-    let version = read.and_then(|read| read.version.or(read.network.and_then(|inner| inner.version)));
-    match version {
-        Some(1 | 2) => Ok(text),
-        _ => Err(NetworkConfigError::NoVersion),
+    let Versioned { version, config, network } = read.ok_or(NetworkConfigError::NoVersion)?;
+    let inner = network.unwrap_or(Inner { version: None, config: None });
+    let is_disabled = config.or(inner.config).is_some_and(|config| config.is_disabled);
+    if is_disabled || matches!(version.or(inner.version), Some(1 | 2)) {
+        Ok(text)
+    } else {
+        Err(NetworkConfigError::NoVersion)
     }
 }
 
@@ -126,6 +172,8 @@ mod tests {
             "version: 2\nethernets:\n  eth0: { dhcp4: yes }\n",
             "# office\nnetwork:\n  version: 2\n  renderer: networkd\n",
             "version: 1\nconfig:\n  - type: physical\n    name: eth0\n",
+            "network:\n  config: disabled\n",
+            "config: disabled\n",
         ];
         for file in files {
             assert_eq!(network_config(file.as_bytes()).unwrap(), file);
@@ -138,6 +186,7 @@ mod tests {
             ("", "version: 2"),
             ("ethernets: {}\n", "version: 2"),
             ("version: 3\n", "version: 2"),
+            ("network: {config: off-line}\n", "version: 2"),
             ("version: 2\nethernets:\n\teth0: {}\n", "line 3"),
             ("auto eth0\niface eth0 inet dhcp\n", "name: value"),
         ];

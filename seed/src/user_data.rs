@@ -5,6 +5,8 @@
 use crate::text;
 use crate::yaml::{self, YamlError};
 use flate2::read::MultiGzDecoder;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 /// Largest user data: what one entry of the pool's log has room for.
@@ -92,6 +94,18 @@ pub fn user_data(file: &[u8]) -> Result<Vec<u8>, UserDataError> {
     Ok(text.into_bytes())
 }
 
+/// Whether user data is a cloud-config with the key `network`, which cloud-init reads only from the network configuration.
+#[must_use]
+pub fn has_network_section(data: &[u8]) -> bool {
+    let data = if data.starts_with(&GZIP) { unpack(data).unwrap_or_default() } else { data.to_vec() };
+    let text = String::from_utf8_lossy(&data);
+    let is_config =
+        text.trim_start().lines().next().is_some_and(|it| it.trim().eq_ignore_ascii_case(CLOUD_CONFIG));
+    is_config
+        && serde_norway::from_str::<BTreeMap<String, IgnoredAny>>(&text)
+            .is_ok_and(|keys| keys.contains_key("network"))
+}
+
 fn unpack(file: &[u8]) -> Result<Vec<u8>, UserDataError> {
     let mut unpacked = Vec::new();
     let limit = UNPACKED_BYTES_MAX as u64 + 1;
@@ -171,6 +185,15 @@ mod tests {
             let read =
                 user_data(data).unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(data)));
             assert_eq!(read, data);
+        }
+    }
+
+    #[test]
+    fn a_network_section_is_found_only_at_the_top_of_a_cloud_config() {
+        let text = "#cloud-config\nnetwork:\n  version: 2\n";
+        assert!(has_network_section(text.as_bytes()) && has_network_section(&packed(text)));
+        for other in ["#cloud-config\nupdates:\n  network: {when: [boot]}\n", "#!/bin/sh\nnetwork: x\n", ""] {
+            assert!(!has_network_section(other.as_bytes()), "{other}");
         }
     }
 

@@ -4,8 +4,7 @@ use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use tests::{Binaries, debian::bootstrap};
 
-const PACKAGES: &str =
-    "systemd,udev,dbus,ifupdown,ifenslave,isc-dhcp-client,network-manager,iproute2,dnsmasq-base,procps,util-linux";
+const PACKAGES: &str = "systemd,udev,dbus,ifupdown,ifenslave,isc-dhcp-client,network-manager,iproute2,dnsmasq-base,procps,util-linux";
 
 #[test]
 #[ignore = "makes a Debian of its packages: `cargo xtask test --long`"]

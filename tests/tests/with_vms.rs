@@ -12,6 +12,7 @@ mod footprint;
 mod full_disk;
 mod guest_agent;
 mod guest_disks;
+mod guest_settings;
 mod host_check;
 mod huge_pages;
 mod ipv6;

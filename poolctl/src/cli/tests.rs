@@ -301,7 +301,8 @@ fn a_list_is_as_good_as_a_repeated_flag() {
     else {
         panic!("not a VM");
     };
-    assert_eq!((vm.disks.join(" "), vm.nets.join(" ")), ("a b c d".to_owned(), "lan wan".to_owned()));
+    let nets: Vec<&str> = vm.nets.iter().flat_map(|value| &value.0).map(|nic| nic.network.as_str()).collect();
+    assert_eq!((vm.disks.join(" "), nets.join(" ")), ("a b c d".to_owned(), "lan wan".to_owned()));
     let Noun::Group(GroupCommand::Create { members, .. }) =
         parse("group create a --rule apart --vm v1,v2 --host h1,h2").unwrap().noun
     else {

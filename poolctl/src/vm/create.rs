@@ -1,6 +1,12 @@
 //! `poolctl vm create`.
 
-use super::{from, from::FromArguments, settings::Settings, warn_of_macs};
+use super::{
+    from,
+    from::FromArguments,
+    nics::{self, NewNics},
+    settings::Settings,
+    warn_of_macs,
+};
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
@@ -34,9 +40,9 @@ pub struct CreateArguments {
     /// Volume to attach as a disk (vda, vdb, …); may be repeated or a comma-separated list
     #[arg(long = "disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     pub disks: Vec<String>,
-    /// Network to attach a network interface to; may be repeated or a comma-separated list
-    #[arg(long = "net", value_name = "NETWORK", value_parser = reference::name, value_delimiter = ',')]
-    pub nets: Vec<String>,
+    /// Network to attach a network interface to, with its options; may be repeated or a comma-separated list
+    #[arg(long = "net", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
+    pub nets: Vec<NewNics>,
     /// Hardware address of the network interface, in the order of --net; may be repeated or a comma-separated list [default: chosen by the pool]
     #[arg(long = "mac", value_name = "MAC", requires = "nets", value_delimiter = ',')]
     pub macs: Vec<MacAddress>,
@@ -60,32 +66,24 @@ pub struct CreateArguments {
 pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<(), Failure> {
     let CreateArguments { name, from, vcpus, memory, disks, nets, macs, kernel, initrd, hugepages, settings } =
         arguments;
-    if macs.len() > nets.len() {
-        let cause = "there are more hardware addresses than networks";
-        return Err(Failure::new(Exit::Usage, "USAGE", "command line", cause)
-            .with_remedy("give a --net for each --mac"));
-    }
-    let macs: Vec<String> = macs.iter().map(ToString::to_string).collect();
+    let nics = with_macs(nics::all(nets), &macs)?;
     let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
     let mut spec = v1::VmSpec::from(settings);
     if let Some(template) = &from.from {
-        let nic = |(position, network): (usize, String)| {
-            let mac = macs.get(position).cloned().unwrap_or_default();
-            v1::Nic { network, mac, ..v1::Nic::default() }
-        };
         let spec = v1::VmSpec {
             vcpus,
             memory_bytes,
             disks,
             kernel,
             initrd,
-            nics: nets.into_iter().enumerate().map(nic).collect(),
+            nics,
             huge_pages: hugepages.then_some(true),
             ..spec
         };
         let template = template.clone();
         return from::run(name, template, spec, from, session).await;
     }
+    let (nets, macs): (Vec<String>, Vec<String>) = nics.into_iter().map(|nic| (nic.network, nic.mac)).unzip();
     let request = CreateVmRequest {
         meta: new_meta(),
         name,
@@ -125,6 +123,26 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     }
     let sentence = format!("vm {} created; start it with `poolctl vm start {}`", vm.name, vm.name);
     session.output.changed(&vm, &sentence)
+}
+
+/// The NICs with the addresses of `--mac`, which go by position.
+fn with_macs(mut nics: Vec<v1::Nic>, macs: &[MacAddress]) -> Result<Vec<v1::Nic>, Failure> {
+    let usage = |cause: &str, remedy: &str| {
+        Failure::new(Exit::Usage, "USAGE", "command line", cause).with_remedy(remedy)
+    };
+    if macs.len() > nics.len() {
+        return Err(usage("there are more hardware addresses than networks", "give a --net for each --mac"));
+    }
+    for (nic, mac) in nics.iter_mut().zip(macs) {
+        if !nic.mac.is_empty() {
+            return Err(usage(
+                "a NIC has two hardware addresses",
+                "use either --mac or --net NETWORK,mac=MAC",
+            ));
+        }
+        nic.mac = mac.to_string();
+    }
+    Ok(nics)
 }
 
 /// Whether a VM was made without the settings that only newer hosts know: those answer with all settings.

@@ -4,6 +4,7 @@
 //!  descriptor │ manifest │ disk │ disk │ …       lengths and checksums are filled in when a disk is written
 //! ```
 
+use super::cloud_init::{has_removed_keys, seed_of};
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
@@ -13,9 +14,9 @@ use crate::{
     session::Session,
     volume::{Download, Pieces, Received, download, file_failure},
 };
-use clap::{Args, ValueHint};
+use clap::{Args, ValueEnum, ValueHint};
 use images::{ImageError, NewFile, VmdkStream};
-use ovf::{Disk, Machine, Nic};
+use ovf::{Disk, Hardware, Machine, Nic};
 use proto::v1::{
     self, ExportVolumeRequest, ListVmSnapshotsRequest, SnapshotRef, VmRef, VolumeRef,
     snapshot_service_client::SnapshotServiceClient, vm_service_client::VmServiceClient,
@@ -45,6 +46,21 @@ pub struct ExportArguments {
     /// New file, such as web.ova
     #[arg(value_hint = ValueHint::FilePath)]
     file: PathBuf,
+    /// Include the MAC addresses, which the guest's network configuration may depend on; don't run both VMs on one network then
+    #[arg(long)]
+    keep_macs: bool,
+    /// Hypervisor whose disk controller and NIC types the appliance names
+    #[arg(long, value_enum, default_value = "vmware")]
+    target: Target,
+}
+
+/// The hypervisor that imports the appliance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Target {
+    /// IDE and PVSCSI disks, VMXNET3 NICs; also for Proxmox
+    Vmware,
+    /// IDE and virtio-scsi disks, virtio NICs
+    Virtualbox,
 }
 
 /// Endings of descriptors and of disks by themselves.
@@ -63,17 +79,26 @@ struct Export {
 /// # Errors
 /// It runs, the file can't be written, or as the pool answers.
 pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<(), Failure> {
-    let ExportArguments { vm: given, file: path } = arguments;
+    let ExportArguments { vm: given, file: path, keep_macs, target } = arguments;
     check_name(&path)?;
     let (name, snapshot) = given.split_once('@').unwrap_or((&given, ""));
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name.to_owned() }).await?;
     let disks = match snapshot {
         "" => present_disks(session, &vm).await?,
-        snapshot => disks_then(session, &vm.name, snapshot).await?,
+        snapshot => disks_then(session, &vm, snapshot).await?,
     };
-    let machine = machine(&vm, &disks);
+    let mut machine = machine(&vm, &disks);
+    if keep_macs {
+        for (exported, nic) in machine.nics.iter_mut().zip(&vm.nics) {
+            exported.mac = Some(nic.mac.clone());
+        }
+    }
+    let hardware = match target {
+        Target::Vmware => Hardware::Vmware,
+        Target::Virtualbox => Hardware::VirtualBox,
+    };
     let failed = |error: ImageError| file_failure(&path, &error);
-    let mut archive = Archive::begin(&path, &machine).map_err(failed)?;
+    let mut archive = Archive::begin(&path, &machine, hardware).map_err(failed)?;
     for (disk, file) in disks.into_iter().zip(machine.disks.iter().filter_map(|disk| disk.file.clone())) {
         let Export { volume, snapshot, .. } = disk;
         let request = ExportVolumeRequest { meta: new_meta(), volume, snapshot, since: String::new() };
@@ -85,10 +110,32 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
         archive = written.map_err(failed)?;
     }
     archive.finish().map_err(failed)?;
-    warning(
-        "its guest needs drivers for AHCI disks and E1000 network interfaces, which Linux and Windows have",
-    );
+    if target == Target::Vmware {
+        warning(
+            "note: the appliance has devices for VMware and Proxmox; for VirtualBox, use --target virtualbox",
+        );
+    }
+    if let Some(text) = mac_warning(&vm, keep_macs) {
+        warning(&text);
+    }
     session.output.changed(&vm, &format!("vm {given} exported to {}", path.display()))
+}
+
+/// How the guest keeps its network at the new place. The seed disk stays behind, so cloud-init does not rewrite the configuration there.
+fn mac_warning(vm: &v1::Vm, keep_macs: bool) -> Option<String> {
+    let macs = vm.nics.iter().map(|nic| nic.mac.as_str()).collect::<Vec<_>>().join(", ");
+    let tie = if seed_of(vm).is_some() { "cloud-init has tied" } else { "the guest may have tied" };
+    let text = if keep_macs {
+        format!(
+            "note: VirtualBox and Proxmox ignore the MAC addresses of an appliance; set them there after the import: {macs}"
+        )
+    } else {
+        format!(
+            "warning: {tie} the network configuration to the MAC addresses, which the appliance leaves out; export with --keep-macs, or \
+             set them after the import: {macs}"
+        )
+    };
+    (!vm.nics.is_empty()).then_some(text)
 }
 
 /// Refuses a name that says something else than an archive: other programs go by it.
@@ -122,7 +169,8 @@ async fn present_disks(session: &mut Session, vm: &v1::Vm) -> Result<Vec<Export>
 }
 
 /// The disks of a VM as they were.
-async fn disks_then(session: &mut Session, vm: &str, name: &str) -> Result<Vec<Export>, Failure> {
+async fn disks_then(session: &mut Session, origin: &v1::Vm, name: &str) -> Result<Vec<Export>, Failure> {
+    let vm = origin.name.as_str();
     let request = ListVmSnapshotsRequest { vm: vm.to_owned(), ..Default::default() };
     let all = call!(session.client, VmServiceClient, list_snapshots, request).await?;
     let found = all.snapshots.into_iter().find(|snapshot| snapshot.name == name);
@@ -131,6 +179,12 @@ async fn disks_then(session: &mut Session, vm: &str, name: &str) -> Result<Vec<E
         Failure::new(Exit::NotFound, "SNAPSHOT_NOT_FOUND", format!("snapshot {vm}@{name}"), cause)
             .with_remedy(format!("see `poolctl vm snapshots {vm}`"))
     })?;
+    if has_removed_keys(origin, found.id) {
+        warning(&format!(
+            "warning: {vm}@{name} holds SSH keys that were removed later; to export it without them, clone it, boot the clone once, and \
+             export the clone"
+        ));
+    }
     let mut disks = Vec::new();
     for part in found.disks {
         let request = SnapshotRef { r#ref: part };
@@ -225,7 +279,7 @@ fn line(name: &str, digest: &Digest) -> String {
 }
 
 impl Archive {
-    fn begin(path: &Path, machine: &Machine) -> Result<Self, ImageError> {
+    fn begin(path: &Path, machine: &Machine, hardware: Hardware) -> Result<Self, ImageError> {
         let mut archive = Self {
             file: NewFile::begin(path)?,
             at: 0,
@@ -233,7 +287,7 @@ impl Archive {
             manifest_len: 0,
             manifest: String::new(),
         };
-        let (text, name) = (ovf::write(machine), format!("{}.ovf", machine.name));
+        let (text, name) = (ovf::write(machine, hardware), format!("{}.ovf", machine.name));
         archive.add(&name, text.as_bytes())?;
         let checksum = digest(&SHA256, text.as_bytes());
         archive.manifest = line(&name, &checksum);
@@ -306,7 +360,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("web.ova");
         let vm = v1::Vm { name: "web".into(), vcpus: 2, memory_bytes: 1 << 30, ..v1::Vm::default() };
-        Archive::begin(&path, &machine(&vm, &[])).unwrap().finish().unwrap();
+        Archive::begin(&path, &machine(&vm, &[]), Hardware::Vmware).unwrap().finish().unwrap();
         let script = "tar -xf web.ova && sed 's/SHA256(\\(.*\\))= \\(.*\\)/\\2  \\1/' web.mf | sha256sum -c --quiet && test -s web.ovf";
         let done = Command::new("sh").arg("-ec").arg(script).current_dir(root.path()).status().unwrap();
         assert!(done.success());

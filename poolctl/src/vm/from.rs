@@ -1,6 +1,6 @@
 //! `poolctl vm create --from`: a VM that runs, and how to log in to it.
 
-use super::{address, warn_of_macs, whereabouts};
+use super::{address, cloud_init, warn_of_macs, whereabouts};
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
@@ -47,6 +47,9 @@ pub struct FromArguments {
     /// SSH public key that may log in, as a file or as text; may be repeated
     #[arg(long = "ssh-key", value_name = "FILE|KEY", requires = "from", value_hint = ValueHint::FilePath)]
     ssh_keys: Vec<String>,
+    /// Remove the user's other SSH keys, such as those on the template's disk
+    #[arg(long, requires = "from")]
+    replace_keys: bool,
     /// User to log in as [default: the template's]
     #[arg(long, value_name = "NAME", requires = "from", value_parser = reference::new_guest_user)]
     user: Option<String>,
@@ -105,6 +108,14 @@ pub fn all_ssh_keys(given: &[String]) -> Result<Vec<String>, Failure> {
     Ok(keys)
 }
 
+/// The network configuration in a file.
+///
+/// # Errors
+/// The file can't be read, or cloud-init would not accept it.
+pub fn network_config(path: &Path) -> Result<Vec<u8>, Failure> {
+    seed::network_config(&read(path)?).map(String::into_bytes).map_err(|error| bad_file(path, error))
+}
+
 impl FromArguments {
     /// The request, with everything checked that the guest would pass over without a word.
     fn request(
@@ -113,16 +124,27 @@ impl FromArguments {
         template: String,
         spec: v1::VmSpec,
     ) -> Result<CreateVmFromTemplateRequest, Failure> {
-        let Self { from: _, disk_size, ssh_keys: given, user, user_data, network_config, no_start } = self;
+        let Self {
+            from: _,
+            disk_size,
+            ssh_keys: given,
+            replace_keys,
+            user,
+            user_data,
+            network_config,
+            no_start,
+        } = self;
         let keys = all_ssh_keys(&given)?;
         let user_data = match user_data {
             Some(path) => seed::user_data(&read(&path)?).map_err(|error| bad_file(&path, error))?,
             None => Vec::new(),
         };
-        let network_config = match network_config {
-            Some(path) => seed::network_config(&read(&path)?).map_err(|error| bad_file(&path, error))?,
-            None => String::new(),
-        };
+        if seed::has_network_section(&user_data) {
+            warning(
+                "warning: cloud-init ignores `network:` in user data; put that section into a file for --network-config",
+            );
+        }
+        let network_config = network_config.as_deref().map(self::network_config).transpose()?;
         Ok(CreateVmFromTemplateRequest {
             meta: new_meta(),
             name,
@@ -133,7 +155,8 @@ impl FromArguments {
             user: user.unwrap_or_default(),
             ssh_keys: keys,
             user_data,
-            network_config: network_config.into_bytes(),
+            network_config: network_config.unwrap_or_default(),
+            replace_ssh_keys: replace_keys,
         })
     }
 }
@@ -152,6 +175,9 @@ pub async fn run(
     let starts = !arguments.no_start;
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     let request = arguments.request(name.clone(), template, spec)?;
+    if request.replace_ssh_keys {
+        cloud_init::check_level(session, "--replace-keys").await?;
+    }
     let asked = request.template.clone();
     let task = call!(session.client, TemplateServiceClient, create_vm, request).await;
     let task = task.map_err(|failure| fetch_first(failure, &asked))?;

@@ -1,9 +1,10 @@
 //! Logins in running guests, by their agents: `poolctl vm password` and `ssh-key`.
 
-use super::from::all_ssh_keys;
+use super::{cloud_init::seed_of, from::all_ssh_keys};
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
+    output::warning,
     session::Session,
     user::read_password,
 };
@@ -98,8 +99,21 @@ async fn change_guest(
     change: Change,
     sentence: &str,
 ) -> Result<(), Failure> {
+    let replaces = matches!(&change, Change::SshKeys(keys) if keys.replace);
     let request = ChangeVmGuestRequest { meta: new_meta(), vm, change: Some(change) };
     let vm = call!(session.client, VmServiceClient, change_guest, request).await?;
+    if replaces && seed_of(&vm).is_none_or(|seed| seed.keys_replaced_revision == 0) {
+        let (name, has_seed) = (&vm.name, seed_of(&vm).is_some());
+        warning(&if has_seed {
+            format!(
+                "warning: clones and reverts of {name} restore the removed keys; repeat this command when all hosts are upgraded"
+            )
+        } else {
+            format!(
+                "note: older snapshots of {name} keep the removed keys; repeat this command after you revert to one or clone it"
+            )
+        });
+    }
     session.output.changed(&vm, sentence)
 }
 

@@ -1,10 +1,17 @@
 //! `poolctl vm set`.
 
-use super::{create::import_first, settings::Settings};
+use super::{
+    cloud_init::{self, SeedArguments},
+    create::import_first,
+    nics::{self, NewNics},
+    settings::Settings,
+    warn_of_macs,
+};
 use crate::{
     cells::{bytes, words},
     client::{call, new_meta},
     failure::Failure,
+    output::warning,
     reference,
     session::Session,
     sizes,
@@ -42,9 +49,12 @@ pub struct SetArguments {
     /// Disk to detach; its volume stays. May be repeated or a comma-separated list
     #[arg(long = "remove-disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     remove_disks: Vec<String>,
-    /// Network to attach another network interface to; may be repeated or a comma-separated list
-    #[arg(long = "add-net", value_name = "NETWORK", value_parser = reference::name, value_delimiter = ',')]
-    add_nets: Vec<String>,
+    /// Network to attach another network interface to, with its options; may be repeated or a comma-separated list
+    #[arg(long = "add-net", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
+    add_nets: Vec<NewNics>,
+    /// Network interface to change, by its network or MAC address, with net=NETWORK or mac=MAC, such as lan,net=dmz; may be repeated
+    #[arg(long = "nic", value_name = "NIC,OPTIONS", value_parser = nics::change)]
+    change_nics: Vec<v1::NicChange>,
     /// Network interface to remove, by its network or MAC address; may be repeated or a comma-separated list
     #[arg(long = "remove-net", value_name = "NETWORK|MAC", value_delimiter = ',')]
     remove_nets: Vec<String>,
@@ -65,10 +75,14 @@ pub struct SetArguments {
     force: bool,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    seed: SeedArguments,
 }
 
-impl From<SetArguments> for SetVmRequest {
-    fn from(arguments: SetArguments) -> Self {
+impl TryFrom<SetArguments> for SetVmRequest {
+    type Error = Failure;
+
+    fn try_from(arguments: SetArguments) -> Result<Self, Failure> {
         let SetArguments {
             vm,
             name,
@@ -77,6 +91,7 @@ impl From<SetArguments> for SetVmRequest {
             add_disks,
             remove_disks,
             add_nets,
+            change_nics,
             remove_nets,
             kernel,
             initrd,
@@ -84,28 +99,41 @@ impl From<SetArguments> for SetVmRequest {
             hugepages,
             force,
             settings,
+            seed,
         } = arguments;
         let none = no_kernel.then(String::new);
-        let nic = |network| v1::Nic { network, ..v1::Nic::default() };
         let spec = v1::VmSpec {
             vcpus,
             memory_bytes: memory.map(|memory| sizes::whole("memory", memory)),
             disks: add_disks,
             kernel: kernel.or_else(|| none.clone()),
             initrd: initrd.or(none),
-            nics: add_nets.into_iter().map(nic).collect(),
+            nics: nics::all(add_nets),
             huge_pages: hugepages,
             ..settings.into()
         };
         let (name, remove_nics) = (name.unwrap_or_default(), remove_nets);
-        Self { meta: None, vm, name, spec: Some(spec), remove_disks, remove_nics, force }
+        let seed = seed.read()?;
+        Ok(Self {
+            meta: None,
+            vm,
+            name,
+            spec: Some(spec),
+            remove_disks,
+            remove_nics,
+            force,
+            change_nics,
+            seed,
+        })
     }
 }
 
 /// Whether a request changes anything.
 fn changes(request: &SetVmRequest) -> bool {
-    let SetVmRequest { meta: _, vm: _, name, spec, remove_disks, remove_nics, force } = request;
+    let SetVmRequest { meta: _, vm: _, name, spec, remove_disks, remove_nics, force, change_nics, seed } =
+        request;
     let is_same = spec.as_ref().is_none_or(|spec| *spec == v1::VmSpec::default());
+    let is_same = is_same && change_nics.is_empty() && seed.is_none();
     // By itself it takes what was removed before.
     *force || !(name.is_empty() && is_same && remove_disks.is_empty() && remove_nics.is_empty())
 }
@@ -115,12 +143,21 @@ fn changes(request: &SetVmRequest) -> bool {
 /// # Errors
 /// As the pool answers.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
-    let request = SetVmRequest { meta: new_meta(), ..arguments.into() };
+    let request = SetVmRequest { meta: new_meta(), ..arguments.try_into()? };
     if !changes(&request) {
         return Err(Failure::no_change("vm", &request.vm));
     }
-    let set = call!(session.client, VmServiceClient, set, request).await;
+    if request.seed.is_some() || !request.change_nics.is_empty() {
+        cloud_init::check_level(session, "--nic, --ssh-key and --network-config").await?;
+    }
+    let sent = request.clone();
+    let set = call!(session.client, VmServiceClient, set, sent).await;
     let vm = set.map_err(|failure| import_first(failure, |path| path.is_file()))?;
+    let added = request.spec.iter().flat_map(|spec| &spec.nics).map(|nic| nic.mac.clone());
+    warn_of_macs(&vm, &added.chain(request.change_nics.iter().map(|it| it.mac.clone())).collect::<Vec<_>>());
+    if let Some(text) = cloud_init::nic_warning(&request, &vm) {
+        warning(&text);
+    }
     let vm = settled(session, vm).await?;
     let sentence = match pending(&vm).as_str() {
         "" => format!("vm {} changed", vm.name),
@@ -162,6 +199,9 @@ pub fn pending(vm: &v1::Vm) -> String {
     // By the keys of JSON, so that a new setting shows up by itself.
     let wanted = serde_json::to_value(&vm.spec).unwrap_or_default();
     let settings = vm.pending.iter().map(|key| {
+        if key == "seed" {
+            return "cloud-init settings".to_owned();
+        }
         let name = key.trim_end_matches("_bytes").replace('_', " ");
         let value = match &wanted[key] {
             Value::Number(count) if key.ends_with("_bytes") => bytes(count.as_u64().unwrap_or_default()),

@@ -1,6 +1,6 @@
 //! Snapshots of VMs: `poolctl vm snapshot`, `snapshots`, `revert` and `delete-snapshot`.
 
-use super::tell;
+use super::{cloud_init::has_removed_keys, tell};
 use crate::{
     cells::{utc, words},
     client::{call, new_meta},
@@ -125,6 +125,11 @@ pub async fn revert(
              before it makes keys or passwords",
             name = vm.name
         ));
+        if vm.pending.iter().any(|setting| setting == "seed") && has_removed_keys(&vm, 0) {
+            warning(
+                "warning: SSH keys that were removed after the snapshot work again until the guest reboots",
+            );
+        }
     }
     tell(session, vm)
 }

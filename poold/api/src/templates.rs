@@ -5,7 +5,7 @@ use crate::{pages, views};
 use pool_state::{
     Command, PoolState,
     command::{TemplateCommand, Updates},
-    spec::GuestSeed,
+    spec::{GuestSeed, UserKeys},
     state::{self, NewVm, TemplateVersion, WhenMade},
 };
 use poold_core::{
@@ -102,6 +102,7 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         ssh_keys,
         user_data,
         network_config,
+        replace_ssh_keys,
     } = request;
     let (template, version) = views::found(state.resolve_version(&template))?;
     let mut spec = spec::changed(state, version.spec.clone(), named.unwrap_or_default())?;
@@ -109,13 +110,22 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         .map(|text| (!text.is_empty()).then(|| text.into()))
         .into();
     let hash = |index: usize| texts[index].as_ref().map(state::SeedText::hash);
-    spec.seed = Some(Box::new(GuestSeed {
-        instance_id: String::new(),
+    let mut seed = GuestSeed {
         user: if user.is_empty() { version.user.clone() } else { guest::user(user)? },
         ssh_keys: guest::ssh_keys(&ssh_keys)?,
         user_data: hash(0),
         network_config: hash(1),
-    }));
+        ..GuestSeed::default()
+    };
+    if replace_ssh_keys {
+        if seed.user.is_empty() {
+            return Err(guest::unknown_user());
+        }
+        let keys = UserKeys { user: seed.user.clone(), keys: seed.ssh_keys.clone() };
+        // Any revision will do that is older than the VM's snapshots and the same when the request is repeated.
+        seed.replace_keys(&keys, template.id.0).reset = template.id.0;
+    }
+    spec.seed = Some(Box::new(seed));
     let vm = Box::new(NewVm {
         name,
         spec,

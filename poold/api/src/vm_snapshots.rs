@@ -1,16 +1,10 @@
 //! Snapshots of VMs, for `VmService`: all disks at one instant.
 
 use crate::views;
-use pool_state::{
-    Command, PoolState,
-    command::VmCommand,
-    state::{DiskCloning, GuestFiles},
-};
+use pool_state::{Command, PoolState, command::VmCommand, state::GuestFiles};
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
-use proto::v1::{
-    self, CloneVmRequest, RequestMeta, RevertVmRequest, SnapshotVmRequest, Task, VmSnapshotChangeRequest,
-};
+use proto::v1::{self, RequestMeta, RevertVmRequest, SnapshotVmRequest, Task, VmSnapshotChangeRequest};
 use proto::{VmId, VmSnapshotId};
 use tonic::Status;
 
@@ -88,18 +82,6 @@ pub async fn revert(
     let RevertVmRequest { meta, snapshot, only_common_disks } = request;
     let command = |snapshot| VmCommand::RevertVm { snapshot, only_common: only_common_disks };
     begin_with(context, principal, (meta, &snapshot), command).await
-}
-
-/// Makes a VM of a snapshot.
-pub async fn make_clone(
-    context: &NodeContext,
-    principal: &Principal,
-    request: CloneVmRequest,
-) -> Result<Task, Status> {
-    let CloneVmRequest { meta, vm, name, full } = request;
-    let disks = if full { DiskCloning::Full } else { DiskCloning::Linked };
-    let command = |snapshot| VmCommand::CloneVmSnapshot { snapshot, name, disks };
-    begin_with(context, principal, (meta, &vm), command).await
 }
 
 /// Deletes a snapshot; the answer shows what was deleted.

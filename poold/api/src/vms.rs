@@ -4,10 +4,10 @@ use crate::agent::Agents;
 use crate::{guests, pages, plans, stats, views, vm_snapshots};
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
-    command::{CreateVm, SetVm, VmCommand},
+    command::{CloneSource, CreateVm, SetVm, VmCommand},
     features::Feature,
     rejection::VmRejection,
-    spec::Setting,
+    spec::{GuestSeed, Setting, UserKeys},
     state::{DiskCloning, StopMode},
 };
 use poold_core::auth::{Principal, require_user};
@@ -23,7 +23,8 @@ use proto::{
         ImportVolumePart, ImportedVm, ListVmSnapshotsRequest, ListVmSnapshotsResponse, ListVmsRequest,
         ListVmsResponse, PlanCreateVmRequest, RequestMeta, RevertVmRequest, SetVmRequest, SnapshotVmRequest,
         StartVmRequest, StopVmRequest, Task, Vm, VmChangeRequest, VmExplanation, VmRef, VmSnapshot,
-        VmSnapshotChangeRequest, VmStats, WakeVmRequest, vm_service_server::VmService,
+        VmSnapshotChangeRequest, VmStats, WakeVmRequest, change_vm_guest_request::Change,
+        vm_service_server::VmService,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -82,12 +83,30 @@ fn view_of(state: &PoolState, vm: VmId) -> Result<Vm, Status> {
 
 /// What a request asks for, from the settings that the VM has now.
 fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Status> {
-    let SetVmRequest { meta: _, vm, name, spec, remove_disks, remove_nics, force: _ } = request;
+    let SetVmRequest { meta: _, vm, name, spec, remove_disks, remove_nics, force: _, change_nics, seed } =
+        request;
     let vm = views::found(state.resolve_vm(vm))?;
     let kept = spec::without(state, vm, remove_disks, remove_nics)?;
+    let kept = spec::with_changed_nics(state, vm, kept, change_nics)?;
+    let seed = guest::seed_change(vm.spec.seed.as_deref(), seed.as_ref())?;
     let to = spec::changed(state, kept, spec.clone().unwrap_or_default())?;
     let name = (!name.is_empty()).then(|| name.clone());
-    Ok(Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm: vm.id, name, from: vm.spec.clone(), to }))))
+    Ok(Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm: vm.id, name, from: vm.spec.clone(), to, seed }))))
+}
+
+/// The command for a clone of a source whose VM has the seed `present`.
+fn clone_command(
+    source: CloneSource,
+    present: Option<&GuestSeed>,
+    request: CloneVmRequest,
+) -> Result<VmCommand, Status> {
+    let CloneVmRequest { meta: _, vm: _, name, full, seed } = request;
+    let disks = if full { DiskCloning::Full } else { DiskCloning::Linked };
+    Ok(match (guest::seed_change(present, seed.as_ref())?, source) {
+        (Some(seed), source) => VmCommand::CloneVmWithSeed { source, name, disks, seed: Box::new(seed) },
+        (None, CloneSource::Vm(vm)) => VmCommand::CloneVm { vm, name, disks },
+        (None, CloneSource::Snapshot(snapshot)) => VmCommand::CloneVmSnapshot { snapshot, name, disks },
+    })
 }
 
 /// Checks that devices can be taken from a guest by force, if a request wants that. Once its settings are changed, that is done, and there
@@ -95,7 +114,8 @@ fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Sta
 fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> {
     let vm = views::found(state.resolve_vm(&request.vm))?;
     let is_pending = vm.pending().any(|setting| matches!(setting, Setting::Disks | Setting::Nics));
-    let takes = is_pending || !request.remove_disks.is_empty() || !request.remove_nics.is_empty();
+    let takes_nics = !request.remove_nics.is_empty() || !request.change_nics.is_empty();
+    let takes = is_pending || !request.remove_disks.is_empty() || takes_nics;
     let has_machine = vm.placement.is_some() || vm.is_suspended();
     if request.force && takes && has_machine && !vm.can_plug() {
         let vm = vm.name.clone();
@@ -160,14 +180,20 @@ impl VmService for VmApi {
 
     async fn clone_vm(&self, request: Request<CloneVmRequest>) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
-        if request.get_ref().vm.contains('@') {
-            let task = vm_snapshots::make_clone(&self.context, &principal, request.into_inner()).await?;
-            return Ok(Response::new(task));
-        }
-        let CloneVmRequest { meta, vm, name, full } = request.into_inner();
-        let disks = if full { DiskCloning::Full } else { DiskCloning::Linked };
-        let command = |vm| Command::Vm(VmCommand::CloneVm { vm, name, disks });
-        self.task(&principal, meta, &vm, command).await
+        let request = request.into_inner();
+        let (meta, state) = (request.meta.clone(), self.context.read().await?);
+        let source = if request.vm.contains('@') {
+            state.resolve_vm_snapshot(&request.vm).map(|it| (CloneSource::Snapshot(it.id), it.vm))
+        } else {
+            state.resolve_vm(&request.vm).map(|vm| (CloneSource::Vm(vm.id), vm.id))
+        };
+        let (source, vm) = match views::to_work_on(&state, meta.as_ref(), source)? {
+            Ok(source) => source,
+            Err(task) => return Ok(Response::new(task)),
+        };
+        let command = clone_command(source, views::found(state.vm(vm))?.spec.seed.as_deref(), request)?;
+        let (outcome, state) = self.context.change(&principal, meta, command.into()).await?;
+        Ok(Response::new(views::task_begun(&state, outcome)?))
     }
 
     async fn start(&self, request: Request<StartVmRequest>) -> Result<Response<Task>, Status> {
@@ -331,9 +357,17 @@ impl VmService for VmApi {
         let (_, state) =
             self.context.change(&principal, meta, Command::Vm(VmCommand::ChangeVmLogin { vm: id })).await?;
         let vm = views::found(state.vm(id))?;
-        guests::change(&self.agents, (&state, vm), change).await?;
+        guests::change(&self.agents, (&state, vm), change.clone()).await?;
         tracing::info!(%principal, vm = vm.name, "login of a guest changed by its agent");
-        Ok(Response::new(views::vm(&state, vm)))
+        // Recorded afterwards, because the pool must not enforce keys that the guest has refused.
+        let is_recorded = vm.spec.seed.is_some() && state.has_feature(Feature::GuestSettings);
+        let Some(Change::SshKeys(set)) = change.filter(|_| is_recorded) else {
+            return Ok(Response::new(views::vm(&state, vm)));
+        };
+        let keys = UserKeys { user: set.user, keys: set.keys };
+        let record = VmCommand::RecordVmKeys { vm: id, keys, replace: set.replace };
+        let (_, state) = self.context.change(&principal, None, record.into()).await?;
+        Ok(Response::new(view_of(&state, id)?))
     }
 
     async fn r#where(&self, request: Request<VmRef>) -> Result<Response<Vm>, Status> {

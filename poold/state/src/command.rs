@@ -38,8 +38,8 @@ pub use templates::{TemplateCommand, UpdateStep, Updates};
 pub use unclaimed::{ChosenCopy, ChosenSnapshot, RecoverVolume, RestoreVolume, UnclaimedCommand};
 pub use users::{Secret, UserCommand};
 pub use vms::{
-    CreateVm, ImportedDisk, MemoryStep, RestartCause, SetVm, StopReason, TakenDisk, VmCommand, VmMemoryMoved,
-    VmSnapshotTaken,
+    CloneSource, CreateVm, ImportedDisk, MemoryStep, RestartCause, SetVm, StopReason, TakenDisk, VmCommand,
+    VmMemoryMoved, VmSnapshotTaken,
 };
 pub use volumes::{IsrChange, LoanEnd, ScrubEnd, ServiceEnd, SetVolume, VolumeCommand, VolumeStart};
 

@@ -14,7 +14,7 @@ use crate::{
     GovernRejection, PoolState, Rejection,
     command::{
         ClusterCommand, Command, Govern, GroupCommand, HostCommand, NetworkCommand, PoolCommand, StopReason,
-        UserCommand, VmCommand, VolumeCommand,
+        TemplateCommand, UserCommand, VmCommand, VolumeCommand,
     },
     spec::{PciBus, VmSpec, vm::level_of},
     state::GroupRule,
@@ -211,7 +211,10 @@ impl PoolState {
         self.check_feature(of(command))?;
         let settings = match command {
             Command::Vm(VmCommand::CreateVm(create)) => create.spec.level(),
-            Command::Vm(VmCommand::SetVm(set)) => set.to.level(),
+            Command::Vm(VmCommand::SetVm(set)) => {
+                set.to.level().max(set.seed.as_ref().map(|_| Feature::GuestSettings.level()))
+            }
+            Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) => vm.spec.level(),
             Command::Group(GroupCommand::CreateGroup(create)) => {
                 matches!(create.rule, GroupRule::InOrder { .. }).then(|| Feature::StartOrder.level())
             }
@@ -236,7 +239,10 @@ impl PoolState {
     }
 
     /// Checks that every daemon of the pool knows a feature.
-    pub(crate) fn check_feature(&self, feature: Feature) -> Result<(), Rejection> {
+    ///
+    /// # Errors
+    /// The pool's level is too low.
+    pub fn check_feature(&self, feature: Feature) -> Result<(), Rejection> {
         self.check_needed(feature.level())
     }
 
@@ -284,6 +290,9 @@ pub fn of(command: &Command) -> Feature {
             | VmCommand::PullVmDevices { .. },
         ) => Feature::PciBus,
         Command::Vm(VmCommand::ImportVm { .. }) => Feature::ImportedVms,
+        Command::Vm(VmCommand::CloneVmWithSeed { .. } | VmCommand::RecordVmKeys { .. }) => {
+            Feature::GuestSettings
+        }
         Command::Disk(_) => Feature::Disks,
         Command::Host(HostCommand::HostSilent { .. } | HostCommand::HostHeard { .. }) => Feature::Silences,
         Command::Host(HostCommand::CountStart { .. }) => Feature::CountedStarts,

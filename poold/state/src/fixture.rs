@@ -186,7 +186,7 @@ impl Pool {
         let from = self.vm(vm).spec.clone();
         let mut to = from.clone();
         change(&mut to);
-        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to })))
+        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to, seed: None })))
     }
 
     /// A stopped VM with one disk.

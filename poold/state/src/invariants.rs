@@ -12,7 +12,7 @@ use crate::{
         SnapshotState, TaskKind, TemplateVersion, Vm, Volume,
     },
 };
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use types::{
     ByteCount, Epoch, GroupId, HostId, MigrationId, NetworkId, SnapshotId, StoreId, TaskId, TemplateId, VmId,
     VolumeId,
@@ -264,22 +264,27 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
 }
 
 fn check_cards(state: &PoolState) -> Result<(), Violation> {
-    let (mut macs, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let (mut macs, mut addresses) = (BTreeMap::new(), BTreeMap::new());
     for vm in state.vms.values() {
-        // Those that its machine has and those that it boots with next, which may be the same.
-        let of_machine = vm.running_spec().nics.iter().filter(|nic| !vm.spec.nics.contains(nic));
-        for nic in vm.spec.nics.iter().chain(of_machine) {
+        // An address belongs to one VM. While a NIC changes, its old and its new form share one.
+        let (wanted, machine) = (&vm.spec.nics, &vm.running_spec().nics);
+        let pairs = |at| (0..at).map(move |before| (before, at));
+        let collide = (0..wanted.len()).flat_map(pairs).any(|(a, b)| wanted[a].collides_with(&wanted[b]));
+        if collide || machine.iter().map(|nic| nic.mac).collect::<BTreeSet<_>>().len() < machine.len() {
+            return Err(Violation::BadCard { vm: vm.id });
+        }
+        for nic in wanted.iter().chain(machine) {
             let fits = match (state.networks.get(&nic.network), nic.ip) {
                 (None, _) => false,
                 (Some(network), ip) => {
                     let subnet = network.addressing.as_ref().map(|addressing| addressing.subnet);
                     subnet.is_some() == ip.is_some()
                         && ip.is_none_or(|ip| subnet.is_some_and(|subnet| subnet.contains_host(ip)))
-                        && ip.is_none_or(|ip| addresses.insert((nic.network, ip)))
+                        && ip.is_none_or(|ip| *addresses.entry((nic.network, ip)).or_insert(vm.id) == vm.id)
                         && (ip.is_none() || ip != network.addressing.as_ref().and_then(|it| it.gateway))
                 }
             };
-            if !fits || !nic.mac.is_some_and(|mac| macs.insert(mac)) {
+            if !fits || nic.mac.is_none_or(|mac| *macs.entry(mac).or_insert(vm.id) != vm.id) {
                 return Err(Violation::BadCard { vm: vm.id });
             }
         }

@@ -113,7 +113,9 @@ limits! {
     pub const REQUEST_ID_BYTES_MAX: usize = 64;
     /// Longest user data or network configuration for cloud-init, and all SSH keys of a VM, in bytes: together they fit into an entry.
     pub const SEED_TEXT_BYTES_MAX: u64 = 64 << 10;
-    /// Such texts of all VMs, in bytes, equal ones counted once: a part of what a snapshot of the state may have.
+    /// Replaced SSH keys of all users of a VM, in bytes: the entry of a change carries the VM's settings twice.
+    pub const REPLACED_KEYS_BYTES_MAX: u64 = 32 << 10;
+    /// User data and network configurations of all VMs, in bytes, equal ones counted once: a part of what a snapshot of the state may have.
     pub const SEED_TEXTS_BYTES_MAX: u64 = 16 << 20;
     /// Longest name of a user in a guest in bytes: what Linux accepts.
     pub const LOGIN_BYTES_MAX: u64 = 32;

@@ -1,12 +1,13 @@
 //! The real cloud-init of Debian sets up guests by our disks: natively, in namespaces, from a root file system that is kept.
 
 use crate::support::{KEY, PASSWORD_HASH, kept, run, seed, unpacked};
-use seed::Seed;
+use seed::{Addresses, KeyReset, Nic, REWRITE_NETWORK_ARGUMENT, Seed};
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 use std::sync::OnceLock;
 use tests::debian::bootstrap;
+use types::MacAddress;
 
 const RELEASE: &str = "bookworm";
 
@@ -18,6 +19,12 @@ struct Guest(BTreeMap<String, String>);
 
 impl Guest {
     fn set_up(seed: &Seed) -> Self {
+        let [guest] = Self::boot([("", seed)]);
+        guest
+    }
+
+    /// Boots one disk with each seed in turn, after a script that prepares it.
+    fn boot<const N: usize>(boots: [(&str, &Seed); N]) -> [Self; N] {
         static ROOT: OnceLock<std::path::PathBuf> = OnceLock::new();
         let root = ROOT.get_or_init(|| {
             kept("cloud-init", &format!("{RELEASE} {PACKAGES}"), |folder| {
@@ -27,15 +34,29 @@ impl Guest {
                 }
             })
         });
-        let folder = unpacked(seed);
-        let place = folder.path().join("guest");
-        fs::create_dir(&place).unwrap();
+        let folders = boots.map(|(before, seed)| {
+            let folder = unpacked(seed);
+            let macs: Vec<String> = seed.nics.iter().map(|nic| nic.mac.to_string()).collect();
+            let cmdline = format!("ro {}", if seed.network_changed { REWRITE_NETWORK_ARGUMENT } else { "" });
+            for (name, text) in [("before", before), ("macs", &macs.join(" ")), ("cmdline", &cmdline)] {
+                fs::write(folder.path().join(name), text).unwrap();
+            }
+            folder
+        });
+        let place = tempfile::tempdir().unwrap();
         let mut guest = Command::new("unshare");
         guest.args(["--mount", "--pid", "--fork", "--kill-child", "--net", "--uts", "sh", "-c"]);
-        guest.args([include_str!("guest.sh"), "sh"]).arg(root).arg(folder.path().join("files")).arg(place);
-        let text = run(&mut guest);
-        let parts = text.split("== ").skip(1).filter_map(|part| part.split_once('\n'));
-        Self(parts.map(|(name, text)| (name.to_owned(), text.to_owned())).collect())
+        guest
+            .args([include_str!("guest.sh"), "sh"])
+            .arg(root)
+            .arg(place.path())
+            .arg(vmm::boot::SMBIOS_SERIAL);
+        let text = run(guest.args(folders.iter().map(|folder| folder.path())));
+        let mut boots = text.split("== boot\n").skip(1);
+        std::array::from_fn(|_| {
+            let parts = boots.next().unwrap().split("== ").skip(1).filter_map(|part| part.split_once('\n'));
+            Self(parts.map(|(name, text)| (name.to_owned(), text.to_owned())).collect())
+        })
     }
 
     fn get(&self, name: &str) -> &str {
@@ -49,7 +70,7 @@ impl Guest {
 
 #[test]
 fn a_guest_gets_all_that_its_seed_says() {
-    let guest = Guest::set_up(&seed());
+    let [guest] = Guest::boot([("touch /root/hot-plug", &seed())]);
     guest.expect("sources", "datasource_list: [ NoCloud, None ]");
     guest.expect("schema", "Valid cloud-config");
     assert_eq!((guest.get("hostname"), guest.get("instance")), ("web", "012"));
@@ -62,6 +83,7 @@ fn a_guest_gets_all_that_its_seed_says() {
     }
     assert_eq!(guest.get("network").matches("DHCP=ipv4").count(), 2);
     assert_eq!(guest.get("network").matches("ClientIdentifier=mac").count(), 2);
+    guest.expect("hot-plugged", "NETWORK_FILE=/etc/systemd/network/99-poold-dhcp.network");
     guest.expect("ran", "/var/lib/cloud/instance/scripts/part-001");
     guest.expect("result", "\"errors\": []");
 }
@@ -78,6 +100,7 @@ fn settings_of_the_user_go_before_ours() {
         ..seed()
     });
     guest.expect("network", "Address=10.7.0.2/24");
+    assert_eq!(guest.get("fallback"), "");
     // Whom the system has for that gets the keys, and nobody a password.
     assert_eq!(guest.get("keys of debian"), KEY);
     guest.expect("shadow", "\nbob:!");
@@ -91,4 +114,61 @@ fn root_can_be_the_one_who_logs_in() {
     assert_eq!(guest.get("keys of root"), KEY);
     guest.expect("shadow", &format!("root:{PASSWORD_HASH}:"));
     guest.expect("result", "\"errors\": []");
+}
+
+#[test]
+fn user_data_can_include_a_url_and_the_user_can_have_the_name_of_a_group() {
+    let before = r"groupadd admin; printf '#!/bin/sh\necho included > /root/ran\n' > /srv/more";
+    let user_data = b"#include\nhttp://127.0.0.1:8000/more\n".to_vec();
+    let [guest] = Guest::boot([(before, &Seed { user: Some("admin".to_owned()), user_data, ..seed() })]);
+    assert_eq!((guest.get("ran"), guest.get("keys of admin")), ("included", KEY));
+    guest.expect("sudoers", "admin ALL=(ALL) NOPASSWD:ALL");
+    guest.expect("result", "\"errors\": []");
+}
+
+/// A key whose comment must not reach the shell.
+const NEW_KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ3+9WzGEkCBBBmk2FhKBbRTVGBRDFGBzGmbtKzx1kD7 it's $(false) \\n ü";
+
+/// The seed after the keys of its user were replaced.
+fn with_new_key(seed: Seed) -> Seed {
+    let ssh_keys = vec![NEW_KEY.to_owned()];
+    let reset = KeyReset { user: "alice".to_owned(), ssh_keys: ssh_keys.clone(), revision: 7 };
+    Seed { ssh_keys, key_resets: vec![reset], ..seed }
+}
+
+#[test]
+fn the_next_boot_configures_a_replaced_nic_and_drops_a_removed_key() {
+    let nics = vec![Nic { mac: MacAddress([0x0a, 0, 0, 0, 0, 9]), addresses: Addresses::Dhcp }];
+    let changed = with_new_key(Seed { nics, network_changed: true, ..seed() });
+    // The disk as release 0.2 leaves it, with a link that root must not write through.
+    let before = "rm -r /etc/systemd/network/* /var/lib/cloud/instance/boothooks/* /var/lib/cloud/instance/scripts/vendor/*
+        runuser -u alice -- ln -sf /etc/shadow /home/alice/.ssh/authorized_keys";
+    let [_, guest] = Guest::boot([("", &seed()), (before, &changed)]);
+    guest.expect("network", "PermanentMACAddress=0a:00:00:00:00:09\n");
+    assert_eq!(guest.get("network").matches("DHCP=ipv4").count(), 1);
+    guest.expect("fallback", "DHCP=ipv4");
+    assert_eq!(guest.get("keys before sshd"), NEW_KEY);
+    guest.expect("shadow", "\nalice:");
+    guest.expect("result", "\"errors\": []");
+}
+
+#[test]
+#[ignore = "boots a guest four times: `cargo xtask test --long`"]
+fn edits_in_the_guest_survive_a_reboot_and_a_clone_gets_only_the_new_keys() {
+    let user_data = format!("#cloud-config\nbootcmd: []\nssh_authorized_keys: ['{KEY}']\n").into_bytes();
+    let first = Seed { user_data, ..seed() };
+    let replaced = with_new_key(first.clone());
+    let edit = "echo '# mine' >> /home/alice/.ssh/authorized_keys; sed -i 's/dhcp4: true/dhcp6: true/' /etc/netplan/*";
+    let network = "version: 2\nethernets:\n  lan: { match: { name: ens* }, addresses: [10.7.0.3/24] }\n";
+    let clone =
+        Seed { instance_id: "013".to_owned(), network_config: Some(network.to_owned()), ..replaced.clone() };
+    let [_, reset, edited, clone] =
+        Guest::boot([("", &first), ("", &replaced), (edit, &replaced), ("", &clone)]);
+    assert_eq!(reset.get("keys before sshd"), NEW_KEY);
+    assert_eq!(edited.get("keys of alice"), format!("{NEW_KEY}\n# mine"));
+    edited.expect("network", "DHCP=ipv6");
+    assert_eq!((clone.get("keys of alice"), clone.get("fallback")), (NEW_KEY, ""));
+    clone.expect("network", "Address=10.7.0.3/24");
+    clone.expect("result", "\"errors\": []");
 }

@@ -1,69 +1,112 @@
-# Lets the cloud-init of a Debian root file system set up a guest: $1 root, $2 files of the seed, $3 where the guest is for now.
+# Lets the cloud-init of a Debian root file system boot a guest, once for each folder from $4 on: $1 root, $2 where the guest is for now,
+# $3 its SMBIOS serial. A folder has the seed in `files`, and `cmdline`, `macs` and a script `before` that runs in the guest first.
 # Runs in namespaces of its own, so that everything is gone with it. What became of the guest is printed, each part behind `== NAME`.
 set -eu
-mount -t tmpfs guest "$3"
-cd "$3"
+mount -t tmpfs guest "$2"
+cd "$2"
 mkdir upper work guest
 mount -t overlay guest -o "lowerdir=$1,upperdir=upper,workdir=work" guest
 cd guest
+serial=$3
+shift 3
 mount -t proc proc proc
-mount -t sysfs sysfs sys
-mount -t tmpfs run run
+mount -t sysfs -o ro sysfs sys
 mount -t tmpfs dev dev
 for device in null zero full random urandom tty; do
     cp -a "/dev/$device" dev/
 done
 guest() {
-    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root "$@"
+    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBUG_PROC_CMDLINE="$cmdline" "$@"
+}
+stage() {
+    guest chroot . cloud-init "$@" > run/log 2>&1 || { cat run/log >&2; exit 1; }
+}
+# Waits up to a minute until a command succeeds.
+wait_for() {
+    timeout 60 sh -c "until $1; do sleep 0.05; done"
 }
 
-# Two NICs, under names that the settings don't know.
 ip link set lo up
-ip link add ens3 address 0a:00:00:00:00:01 type veth
-ip link add ens4 address 12:34:56:12:34:56 type veth
-
 # Devices are there already.
 ln -sf true usr/bin/udevadm
+# cloud-init reads no SMBIOS tables in a container.
+echo "read_dmi_data = {'system-serial-number': '$serial'}.get" >> usr/lib/python3/dist-packages/cloudinit/dmi.py
 # What is not about the seed, and takes long.
 cat > etc/cloud/cloud.cfg.d/90_test.cfg <<'CONFIG'
 ssh_genkeytypes: [ed25519]
 cloud_config_modules: [set-passwords]
-cloud_final_modules: [scripts-user]
+cloud_final_modules: [scripts-vendor, scripts-user]
 CONFIG
 
-echo "== sources"
-mkdir run/dmi
-echo ds=nocloud > run/dmi/product_serial
-guest PATH_SYS_CLASS_DMI_ID=/run/dmi chroot . /usr/lib/cloud-init/ds-identify --force
-cat run/cloud-init/cloud.cfg
+for boot in "$@"; do
+    echo "== boot"
+    cmdline=$(cat "$boot/cmdline")
+    mount -t tmpfs run run
+    # NICs, under names that the settings don't know.
+    ip link del group 7 2> run/log || true
+    slot=3
+    for mac in $(cat "$boot/macs"); do
+        ip link add "ens$slot" address "$mac" group 7 type veth peer name "peer$slot"
+        slot=$((slot + 1))
+    done
+    guest chroot . sh -ec "$(cat "$boot/before")"
 
-echo "== schema"
-cp "$2/vendor-data" run/vendor-data
-guest chroot . cloud-init schema --config-file /run/vendor-data 2>&1
+    # The serial alone must be enough.
+    echo "== sources"
+    rm -rf var/lib/cloud/seed
+    mkdir run/dmi
+    echo "$serial" > run/dmi/product_serial
+    guest PATH_SYS_CLASS_DMI_ID=/run/dmi chroot . /usr/lib/cloud-init/ds-identify --force
+    cat run/cloud-init/cloud.cfg
 
-mkdir -p var/lib/cloud/seed/nocloud
-cp "$2"/* var/lib/cloud/seed/nocloud
-for stage in "init --local" init "modules --mode=config" "modules --mode=final"; do
-    # shellcheck disable=SC2086
-    guest chroot . cloud-init $stage > run/log 2>&1 || { cat run/log >&2; exit 1; }
+    mkdir -p var/lib/cloud/seed/nocloud
+    cp "$boot"/files/* var/lib/cloud/seed/nocloud
+    # cloud-init reads a seed disk at every boot, but would use its cache for a folder.
+    rm -f var/lib/cloud/instance/obj.pkl
+    stage init --local
+    # The network comes up between these stages: from now on the guest can fetch its own /srv.
+    if [ -n "$(ls srv)" ]; then
+        guest chroot . python3 -m http.server --bind 127.0.0.1 --directory /srv 8000 > run/server 2>&1 &
+        wait_for "grep -q ':1F40 00000000:0000 0A' proc/net/tcp"
+    fi
+    stage init
+    echo "== keys before sshd"
+    cat home/*/.ssh/authorized_keys 2> run/log || true
+    stage modules --mode=config
+    stage modules --mode=final
+
+    if [ "$boot" = "$1" ]; then
+        echo "== schema"
+        guest chroot . cloud-init schema --config-file /var/lib/cloud/instance/vendor-cloud-config.txt 2>&1
+    fi
+    echo "== hostname"
+    hostname
+    echo "== instance"
+    cat var/lib/cloud/data/instance-id
+    echo "== shadow"
+    cat etc/shadow
+    echo "== sudoers"
+    cat etc/sudoers.d/*cloud-init*
+    for home in root home/*; do
+        echo "== keys of ${home##*/}"
+        cat "$home/.ssh/authorized_keys" 2> run/log || true
+    done
+    echo "== network"
+    guest chroot . netplan generate 2> run/log
+    cat run/systemd/network/*.network
+    echo "== fallback"
+    cat etc/systemd/network/*.network 2> run/log || true
+    echo "== ran"
+    cat root/ran 2> run/log || true
+    echo "== result"
+    cat run/cloud-init/result.json
 done
 
-echo "== hostname"
-hostname
-echo "== instance"
-cat var/lib/cloud/data/instance-id
-echo "== shadow"
-cat etc/shadow
-echo "== sudoers"
-cat etc/sudoers.d/*cloud-init*
-for home in root home/*; do
-    echo "== keys of ${home##*/}"
-    cat "$home/.ssh/authorized_keys" 2> run/log || true
-done
-echo "== network"
-guest chroot . netplan generate 2> run/log
-cat run/systemd/network/*.network
-echo "== ran"
-cat root/ran 2> run/log || true
-echo "== result"
-cat run/cloud-init/result.json
+# On request, the file by which systemd-networkd configures a NIC that is plugged in later. A veth stands in for virtio.
+if [ -e root/hot-plug ]; then
+    echo "== hot-plugged"
+    sed -i s/virtio_net/veth/ etc/systemd/network/*.network
+    guest chroot . /lib/systemd/systemd-networkd > run/log 2>&1 &
+    ip link add ens9 index 99 type veth
+    wait_for "grep -s ^NETWORK_FILE= run/systemd/netif/links/99" || cat run/log
+fi

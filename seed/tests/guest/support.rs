@@ -32,6 +32,8 @@ pub fn seed() -> Seed {
         user_data: b"#!/bin/sh\necho \"$0\" > /root/ran\n".to_vec(),
         network_config: None,
         nics: nics(),
+        network_changed: false,
+        key_resets: Vec::new(),
     }
 }
 

@@ -23,7 +23,7 @@ pub fn with_user_data(name: &str, user_data: &str) -> vmm::Seed {
 /// Looks for the disk as a system does that boots, and reads it.
 pub fn look(guest: &mut Guest, device: &str, name: &str) -> Result<()> {
     let serial = guest.command("cat /sys/class/dmi/id/product_serial")?;
-    ensure!(serial == "ds=nocloud", "the firmware's serial number is {serial:?}");
+    ensure!(serial == vmm::boot::SMBIOS_SERIAL, "the firmware's serial number is {serial:?}");
     let uuid = guest.command("cat /sys/class/dmi/id/product_uuid")?.replace('-', "");
     let wanted: String = disk(name).uuid.iter().map(|byte| format!("{byte:02x}")).collect();
     ensure!(uuid == wanted, "the machine's UUID is {uuid} instead of {wanted}");

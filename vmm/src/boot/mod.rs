@@ -19,6 +19,7 @@ mod write;
 pub use bootdisk::{DiskBoot, DiskBootError};
 pub(crate) use disk::{GuestDisk, write_back};
 pub use kernel::{BootConfig, KernelKind, kernel_kind, load, load_disk};
+pub use smbios::SERIAL as SMBIOS_SERIAL;
 pub use write::BootError;
 
 use crate::bus::{I8042_COMMAND, I8042_RESET};

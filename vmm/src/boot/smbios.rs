@@ -15,8 +15,11 @@ pub(crate) const ENTRY_POINT: GuestAddress = GuestAddress(0xf_0000);
 /// Behind the entry point, which takes 24 bytes.
 const TABLE: GuestAddress = GuestAddress(0xf_0020);
 
-/// The system's serial number, by which cloud-init knows that its settings are on a disk.
-const SERIAL: &str = "ds=nocloud";
+/// The system's serial number. cloud-init's `ds-identify` selects NoCloud for any serial that starts with `ds=nocloud`.
+///
+/// The suffix keeps the serial from being read as settings. Plain `ds=nocloud` also means `dsmode=local`, which runs user data before the
+/// network is up. `ds=nocloud-net` is deprecated, and Alpine's tiny-cloud skips the seed disk after `ds=nocloud;…`.
+pub const SERIAL: &str = "ds=nocloud-disk";
 
 const VENDOR: &str = "pool";
 const PRODUCT: &str = "virtual machine";
@@ -130,7 +133,7 @@ mod tests {
         write_tables(&memory, UUID).unwrap();
         let table = table_of(&memory);
         let (system, strings) = find(&table, 1);
-        assert_eq!(strings[usize::from(system[7]) - 1], "ds=nocloud");
+        assert_eq!(strings[usize::from(system[7]) - 1], "ds=nocloud-disk");
         assert_eq!(system[8..24], [3, 2, 1, 0, 5, 4, 7, 6, 8, 9, 10, 11, 12, 13, 14, 15]);
         assert_eq!(find(&table, 127).0, [127, 4, 2, 0]);
     }

@@ -2,7 +2,8 @@
 //! it, whichever client has sent it. The words of each error say what helps.
 
 use crate::status::detailed;
-use proto::v1::{GuestPassword, GuestSshKeys, change_vm_guest_request::Change};
+use pool_state::spec::{GuestSeed, NetworkConfig, SeedChange, UserKeys};
+use proto::v1::{GuestPassword, GuestSshKeys, VmSeedChange, change_vm_guest_request::Change};
 use std::fmt::Display;
 use tonic::{Code, Status};
 
@@ -62,6 +63,38 @@ pub fn network_config(file: &[u8]) -> Result<Vec<u8>, Status> {
     }
     let text = seed::network_config(file);
     text.map(String::into_bytes).map_err(|error| refused("BAD_NETWORK_CONFIG", "network_config", &error))
+}
+
+/// New settings for a VM with the seed `present`; none if the message changes nothing.
+///
+/// # Errors
+/// The guest would ignore a setting, or the user of the keys is unknown.
+pub fn seed_change(
+    present: Option<&GuestSeed>,
+    message: Option<&VmSeedChange>,
+) -> Result<Option<SeedChange>, Status> {
+    let Some(message) = message else { return Ok(None) };
+    let keys = ssh_keys(&message.ssh_keys)?;
+    let user = match present {
+        Some(seed) if message.user.is_empty() => seed.user.clone(),
+        _ => user(message.user.clone())?,
+    };
+    // Without a seed, `apply` gives the better reason.
+    if present.is_some() && !keys.is_empty() && user.is_empty() {
+        return Err(unknown_user());
+    }
+    let network = message.network_config.as_deref().map(network_config).transpose()?;
+    let network = network
+        .map(|text| if text.is_empty() { NetworkConfig::Dhcp } else { NetworkConfig::Custom(text.into()) });
+    let change = SeedChange { keys: (!keys.is_empty()).then_some(UserKeys { user, keys }), network };
+    Ok((change != SeedChange::default()).then_some(change))
+}
+
+/// The refusal to replace the keys of a guest's default user, whose name only the guest knows.
+#[must_use]
+pub fn unknown_user() -> Status {
+    let cause = "the template names no user, so the pool does not know whose SSH keys to replace: name the user with --user";
+    refused("BAD_GUEST_USER", "user", &cause)
 }
 
 /// A change of a login in a guest that runs. Which users there are the guest knows.

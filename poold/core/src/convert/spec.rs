@@ -1,9 +1,10 @@
 //! Settings of VMs as messages. One function reads them from a request, for a new VM and for one that is there; one writes them.
 
 use super::guest;
-use crate::status::found;
+use crate::status::{detailed, found};
 use pool_state::{
     PoolState, Rejection,
+    features::Feature,
     rejection::{ObjectKind, VmRejection},
     spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, PciBus, VmSpec},
     state::{ContentHash, Vm},
@@ -14,7 +15,7 @@ use proto::{
     net::ParseMacError,
     v1,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// The buses on which guests find their devices.
 const PCI: &str = "pci";
@@ -112,26 +113,71 @@ pub fn without(state: &PoolState, vm: &Vm, disks: &[String], nics: &[String]) ->
         spec.disks.retain(|other| *other != disk);
     }
     for text in nics {
-        let is_meant = |nic: &NicSpec| {
-            let network = state.networks.get(&nic.network).is_some_and(|network| network.name == *text);
-            network || nic.mac.is_some_and(|mac| mac.to_string().eq_ignore_ascii_case(text))
-        };
-        let meant: Vec<NicSpec> = spec.nics.iter().filter(|nic| is_meant(nic)).cloned().collect();
-        match meant.as_slice() {
-            [] if vm.running_spec().nics.iter().any(is_meant) => {}
-            [] => {
-                let (vm, nic) = (vm.name.clone(), text.clone());
-                return found(Err(Rejection::from(VmRejection::NoSuchNic { vm, nic })));
-            }
-            [nic] => spec.nics.retain(|other| other != nic),
-            several => {
-                let matches = several.iter().filter_map(|nic| Some(nic.mac?.to_string())).collect();
-                let (kind, text) = (ObjectKind::Network, text.clone());
-                return found(Err(Rejection::Ambiguous { kind, text, matches }));
-            }
+        let has = |spec: &VmSpec| spec.nics.iter().any(|nic| is_named(state, nic, text));
+        if has(&spec) || !has(vm.running_spec()) {
+            spec.nics.remove(nic_position(state, vm, &spec.nics, text)?);
         }
     }
     Ok(spec)
+}
+
+/// The settings of a VM with NICs on other networks or with other MAC addresses. All changes name the NICs as they were before.
+///
+/// # Errors
+/// A NIC or network is unknown, a MAC address is in use, or the pool's feature level is too low.
+pub fn with_changed_nics(
+    state: &PoolState,
+    vm: &Vm,
+    mut spec: VmSpec,
+    changes: &[v1::NicChange],
+) -> Result<VmSpec, Status> {
+    let before = spec.nics.clone();
+    for change in changes {
+        found(state.check_feature(Feature::GuestSettings))?;
+        let position = nic_position(state, vm, &before, &change.nic)?;
+        let mut nic = spec.nics[position].clone();
+        if !change.network.is_empty() {
+            let network = found(state.resolve_network(&change.network))?.id;
+            if network != nic.network {
+                nic = NicSpec { mac: nic.mac, ..NicSpec::on(network) };
+            }
+        }
+        if let Some(mac) = mac(&change.mac)?.filter(|mac| nic.mac != Some(*mac)) {
+            check_mac_is_free(state, vm, &spec, mac)?;
+            nic.mac = Some(mac);
+        }
+        spec.nics[position] = nic;
+    }
+    Ok(spec)
+}
+
+/// Checks that no other VM has a MAC address, and no NIC in the new settings of this one.
+fn check_mac_is_free(state: &PoolState, vm: &Vm, spec: &VmSpec, mac: MacAddress) -> Result<(), Status> {
+    let has = |spec: &VmSpec| spec.nics.iter().any(|nic| nic.mac == Some(mac));
+    let uses = |it: &&Vm| if it.id == vm.id { has(spec) } else { has(&it.spec) || has(it.running_spec()) };
+    let Some(owner) = state.vms.values().find(uses) else { return Ok(()) };
+    let cause = format!("MAC address {mac} belongs to vm {}", owner.name);
+    let remedy = "choose another address, or change that NIC first";
+    Err(detailed(Code::FailedPrecondition, "MAC_IN_USE", &format!("vm {}", vm.name), remedy, &cause))
+}
+
+/// Whether a text is a NIC's network or MAC address.
+fn is_named(state: &PoolState, nic: &NicSpec, text: &str) -> bool {
+    let network = state.networks.get(&nic.network).is_some_and(|network| network.name == text);
+    network || nic.mac.is_some_and(|mac| mac.to_string().eq_ignore_ascii_case(text))
+}
+
+/// The position of the one NIC that a text names.
+fn nic_position(state: &PoolState, vm: &Vm, nics: &[NicSpec], text: &str) -> Result<usize, Status> {
+    let named: Vec<usize> = (0..nics.len()).filter(|at| is_named(state, &nics[*at], text)).collect();
+    found(match named.as_slice() {
+        [] => Err(VmRejection::NoSuchNic { vm: vm.name.clone(), nic: text.to_owned() }.into()),
+        [position] => Ok(*position),
+        several => {
+            let matches = several.iter().filter_map(|at| Some(nics[*at].mac?.to_string())).collect();
+            Err(Rejection::Ambiguous { kind: ObjectKind::Network, text: text.to_owned(), matches })
+        }
+    })
 }
 
 /// All settings as a message.
@@ -191,6 +237,8 @@ fn seed(state: &PoolState, seed: &GuestSeed) -> v1::VmSeed {
         ssh_keys: seed.ssh_keys.clone(),
         user_data_bytes: bytes(&seed.user_data),
         network_config_bytes: bytes(&seed.network_config),
+        keys_replaced_revision: seed.replaced_keys.iter().map(|it| it.replaced).max().unwrap_or(0),
+        network_changed: seed.network_changed,
     }
 }
 

@@ -131,6 +131,11 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
         let text = hash.and_then(|hash| state.seed_texts.get(&hash));
         text.map(|text| text.bytes().to_vec()).unwrap_or_default()
     };
+    let resets = seed.replaced_keys.iter().filter(|it| it.reset > 0).map(|it| v1::MachineKeyReset {
+        user: it.user.clone(),
+        ssh_keys: it.keys.clone(),
+        revision: it.reset,
+    });
     v1::MachineSeed {
         instance_id: seed.instance_id.clone(),
         host_name: vm.running_spec().hostname.as_ref().unwrap_or(&vm.name).clone(),
@@ -139,6 +144,8 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
         password_hash: String::new(),
         user_data: text(seed.user_data),
         network_config: String::from_utf8_lossy(&text(seed.network_config)).into_owned(),
+        network_changed: seed.network_changed,
+        key_resets: resets.collect(),
     }
 }
 

@@ -153,7 +153,9 @@ fn describe_rest(state: &PoolState, command: &Command) -> Option<(&'static str, 
     let user = |name: &str| format!("user {name}");
     Some(match command {
         Command::Vm(VmCommand::CloneVm { name, .. }) => ("vm.clone", format!("vm {name}")),
-        Command::Vm(VmCommand::CloneVmSnapshot { name, .. }) => ("vm.clone", format!("vm {name}")),
+        Command::Vm(VmCommand::CloneVmSnapshot { name, .. } | VmCommand::CloneVmWithSeed { name, .. }) => {
+            ("vm.clone", format!("vm {name}"))
+        }
         Command::Vm(
             VmCommand::SnapshotVm { vm: id, name, .. } | VmCommand::SnapshotVmWithMemory { vm: id, name },
         ) => ("vm.snapshot", format!("{}@{name}", vm(state, *id))),

@@ -4,12 +4,12 @@ use super::making::disk_of_vm;
 use super::{Applied, Change, check_name, check_room};
 use crate::rejection::VolumeRejection;
 use crate::{
-    command::CreateVm,
+    command::{CloneSource, CreateVm},
     features::Feature,
     limits::{PLANNED_WORK_MS, VMS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
-    spec::{DiskSpec, NicSpec, VmSpec},
+    spec::{DiskSpec, NicSpec, SeedChange, VmSpec},
     state::{
         ClonedDisk, DiskCloning, PoolState, SeedUse, SnapshotState, TaskKind, TaskState, Vm, VmCloning,
         VmState, Volume,
@@ -88,6 +88,29 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
+    pub(super) fn clone_vm_with_seed(
+        &mut self,
+        source: CloneSource,
+        name: &str,
+        disks: DiskCloning,
+        change: &SeedChange,
+    ) -> Applied {
+        let (vm, outcome) = match source {
+            CloneSource::Vm(vm) => (vm, self.clone_vm(vm, name, disks)?),
+            CloneSource::Snapshot(id) => {
+                (self.state.vm_snapshot(id)?.vm, self.clone_vm_snapshot(id, name, disks)?)
+            }
+        };
+        let vm = self.state.vm(vm)?.clone();
+        let seed = self.changed_seed(&vm.name, vm.spec.seed.as_deref(), change)?;
+        if let Outcome::Task(task) = outcome
+            && let Some(cloning) = self.state.clonings.get_mut(&task)
+        {
+            cloning.spec.seed = Some(seed);
+        }
+        Ok(outcome)
+    }
+
     /// Checks that there can be another VM, and creates the task for a copy with so many disks.
     pub(super) fn begin_vm_clone(
         &mut self,
@@ -162,7 +185,7 @@ impl Change<'_> {
             // Who the origin is belongs to it alone, also if it was deleted meanwhile.
             hostname: None,
             nics: of_origin.nics.iter().map(|nic| NicSpec::on(nic.network)).collect(),
-            seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy())),
+            seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy(self.index))),
             ..of_origin
         };
         let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;

@@ -222,6 +222,10 @@ impl Change<'_> {
             VmCommand::PullVmDevices { vm } => self.pull_vm_devices(*vm),
             VmCommand::ChangeVmLogin { vm } => self.change_vm_login(*vm),
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
+            VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
+                self.clone_vm_with_seed(*source, name, *disks, seed)
+            }
+            VmCommand::RecordVmKeys { vm, keys, replace } => self.record_vm_keys(*vm, keys, *replace),
             VmCommand::RecoverVm { vm, expect_epoch, host } => self.recover_vm(*vm, *expect_epoch, *host),
         }
     }

@@ -147,19 +147,30 @@ impl Change<'_> {
     }
 
     /// The network interfaces of a VM as they are to be: those that it has keep their addresses, others get some that nobody else has.
+    /// A changed NIC keeps the address that it still names: its MAC address on another network, its IP address with another MAC address.
     pub(super) fn with_addresses(&self, vm: VmId, wanted: &[NicSpec]) -> Result<Vec<NicSpec>, Rejection> {
         let present: Vec<&NicSpec> = self.state.vms.get(&vm).into_iter().flat_map(nics_of).collect();
         let mut nics: Vec<NicSpec> = Vec::with_capacity(wanted.len());
+        let can_change = self.state.has_feature(Feature::GuestSettings);
         for nic in wanted {
-            if present.contains(&nic) && !nics.contains(nic) {
+            if present.contains(&nic) && !nics.iter().any(|other| other.collides_with(nic)) {
                 nics.push(nic.clone());
                 continue;
             }
             let network = self.state.network(nic.network)?;
-            let mac = Some(self.free_mac(vm, nic.mac, &nics));
-            let ip = match &network.addressing {
-                None => None,
-                Some(addressing) => Some(self.free_address(network, addressing, &nics)?),
+            let unchanged = wanted.iter().filter(|other| present.contains(other));
+            let others: Vec<&NicSpec> = nics.iter().chain(unchanged).collect();
+            let own = || present.iter().filter(|_| can_change);
+            let own_mac = own().find(|own| own.mac == nic.mac && others.iter().all(|it| it.mac != own.mac));
+            let mac = own_mac.and_then(|own| own.mac).or_else(|| Some(self.free_mac(vm, nic.mac, &nics)));
+            let own_ip = own()
+                .filter(|own| own.network == nic.network && (own.mac == mac || own.ip == nic.ip))
+                .filter(|own| others.iter().all(|it| (it.network, it.ip) != (own.network, own.ip)))
+                .find_map(|own| own.ip);
+            let ip = match (&network.addressing, own_ip) {
+                (None, _) => None,
+                (Some(_), Some(ip)) => Some(ip),
+                (Some(addressing), None) => Some(self.free_address(network, addressing, &nics)?),
             };
             nics.push(NicSpec { network: network.id, mac, ip });
         }

@@ -15,7 +15,7 @@ use crate::{
     command::LastSequence,
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
-    spec::VmSpec,
+    spec::{NicSpec, VmSpec},
     state::{Desired, EventKind, Vm},
 };
 use std::collections::BTreeSet;
@@ -56,12 +56,14 @@ impl Vm {
         self.spec.nics.iter().map(|nic| nic.mac).filter(move |mac| !machine.contains(mac)).flatten()
     }
 
-    /// Network interfaces that its machine is to give back; the same of those that were pulled.
+    /// Network interfaces that its machine is to give back; the same of those that were pulled. One that moves to another network is
+    /// released and then plugged again, so that the guest asks for a new address.
     pub fn nics_to_release(&self) -> impl Iterator<Item = MacAddress> {
-        let wanted: Vec<Option<MacAddress>> = self.spec.nics.iter().map(|nic| nic.mac).collect();
         let plugged: Vec<Option<MacAddress>> = self.running_spec().cards().map(|(_, nic)| nic.mac).collect();
-        let stays = move |mac: &Option<MacAddress>| wanted.contains(mac) && plugged.contains(mac);
-        self.running_spec().nics.iter().map(|nic| nic.mac).filter(move |mac| !stays(mac)).flatten()
+        let is_wanted =
+            |nic: &NicSpec| self.spec.nics.iter().any(|it| (it.mac, it.network) == (nic.mac, nic.network));
+        let stays = move |nic: &NicSpec| is_wanted(nic) && plugged.contains(&nic.mac);
+        self.running_spec().nics.iter().filter(move |nic| !stays(nic)).filter_map(|nic| nic.mac)
     }
 
     /// What its guest has booted with, or boots with.

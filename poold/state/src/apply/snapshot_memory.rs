@@ -19,11 +19,13 @@ use types::{Sequence, VmId, VmSnapshotId, VolumeId};
 fn is_there(then: &VmSpec, now: &VmSpec) -> bool {
     let disks = |spec: &VmSpec| spec.volumes().collect::<Vec<VolumeId>>();
     let boots_from = |spec: &VmSpec| (spec.kernel, spec.initrd);
+    // The rest of a seed can change: the stored machine has its own seed disk.
+    let instance = |spec: &VmSpec| spec.seed.as_ref().map(|seed| seed.instance_id.clone());
     disks(then) == disks(now)
         && boots_from(then) == boots_from(now)
         && then.nics == now.nics
         && then.cluster == now.cluster
-        && then.seed == now.seed
+        && instance(then) == instance(now)
 }
 
 impl Change<'_> {

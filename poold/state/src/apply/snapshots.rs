@@ -118,7 +118,7 @@ impl Change<'_> {
         self.check_not_being_kept(volume)?;
         self.state.check_not_suspended_on(volume)?;
         if let Some(vm) = self.state.volume(volume)?.attached_to {
-            self.note_way_back(vm)?;
+            self.note_way_back(vm, id.0)?;
         }
         self.rewrite(volume, RewriteKind::Revert, VolumeWork::Revert { snapshot: id })
     }

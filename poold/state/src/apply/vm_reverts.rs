@@ -74,12 +74,15 @@ impl Change<'_> {
         for (volume, work) in parts {
             self.volume_mut(volume)?.rewriting = Some(Rewriting { task, work });
         }
-        self.note_way_back(self.state.vm_snapshot(to)?.vm)?;
+        self.note_way_back(self.state.vm_snapshot(to)?.vm, to.0)?;
         self.recall_memory(to)
     }
 
-    /// From its next start on the guest is told that others may know what it is about to find out.
-    pub(super) fn note_way_back(&mut self, vm: VmId) -> Result<(), Rejection> {
+    /// From its next start on the guest is told that others may know what it is about to find out. SSH keys that were removed
+    /// after the entry `then`, which requested the snapshot, are removed again.
+    pub(super) fn note_way_back(&mut self, vm: VmId, then: u64) -> Result<(), Rejection> {
+        let index = self.index;
+        self.vm_mut(vm)?.note_in_seed(|seed| seed.revert_keys(then, index));
         if self.state.has_feature(Feature::Suspend) {
             self.vm_mut(vm)?.went_back = self.index;
         }

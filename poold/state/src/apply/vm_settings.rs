@@ -20,7 +20,10 @@ impl Change<'_> {
         if before.spec != set.from {
             return Err(VmRejection::SettingsChanged { vm: before.name }.into());
         }
-        let spec = self.checked_spec(id, &set.to)?;
+        let mut spec = self.checked_spec(id, &set.to)?;
+        if let Some(change) = &set.seed {
+            spec.seed = Some(self.changed_seed(&before.name, spec.seed.as_deref(), change)?);
+        }
         let changes = before.spec.changes(&spec);
         let name = set.name.as_ref().filter(|name| **name != before.name);
         if let Some(name) = name {
@@ -42,6 +45,10 @@ impl Change<'_> {
             self.check_boots_again(&before, &after)?;
         }
         self.attach(&before, &after)?;
+        self.note_network_change(&before, set.seed.as_ref())?;
+        if set.seed.is_some() {
+            self.forget_texts();
+        }
         if let Some(name) = name {
             self.vm_event(EventKind::VmChanged, id, format!("renamed to {name} by {}", self.principal));
             self.vm_mut(id)?.name.clone_from(name);

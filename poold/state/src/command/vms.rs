@@ -1,7 +1,8 @@
 //! Virtual machines.
 
 use crate::{
-    spec::VmSpec,
+    form::is_default,
+    spec::{SeedChange, UserKeys, VmSpec},
     state::{DiskCloning, LoanKey, Position, StopMode, StoredDisk},
 };
 use serde::{Deserialize, Serialize};
@@ -276,6 +277,35 @@ pub enum VmCommand {
         /// Its disks in device order, which have all their content.
         disks: Vec<ImportedDisk>,
     },
+    /// Clones a VM or its snapshot, and gives the clone other cloud-init settings. → `Outcome::Task`
+    CloneVmWithSeed {
+        /// What is cloned.
+        source: CloneSource,
+        /// Name of the clone.
+        name: String,
+        /// How its disks are made.
+        disks: DiskCloning,
+        /// The settings that differ from the source's.
+        seed: Box<SeedChange>,
+    },
+    /// Records SSH keys that the guest agent has installed, so that clones and reverts don't restore removed keys. → `Outcome::Vm`
+    RecordVmKeys {
+        /// The VM.
+        vm: VmId,
+        /// The user and the keys.
+        keys: UserKeys,
+        /// The agent has removed the user's other keys.
+        replace: bool,
+    },
+}
+
+/// The source of a clone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CloneSource {
+    /// A VM as it is now.
+    Vm(VmId),
+    /// A snapshot of a VM.
+    Snapshot(VmSnapshotId),
 }
 
 /// A volume that a daemon has filled.
@@ -363,6 +393,9 @@ pub struct SetVm {
     pub from: VmSpec,
     /// All settings as they are to be. An interface that it has already keeps its addresses.
     pub to: VmSpec,
+    /// New cloud-init settings, applied on top of `to`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub seed: Option<SeedChange>,
 }
 
 /// Why a VM's process ended for good.

@@ -6,13 +6,14 @@
 use crate::{
     Command, PoolState,
     command::{
-        AlertCommand, ClusterCommand, DiskCommand, Govern, GroupCommand, HostCommand, ImageCommand, LoanEnd,
-        MemoryStep, MigrationCommand, NetworkCommand, NewGateway, NewRange, NewSubnet, PoolCommand,
-        RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason, TemplateCommand, UnclaimedCommand,
-        UpdateStep, Updates, UserCommand, VmCommand, VolumeCommand,
+        AlertCommand, CloneSource, ClusterCommand, DiskCommand, Govern, GroupCommand, HostCommand,
+        ImageCommand, LoanEnd, MemoryStep, MigrationCommand, NetworkCommand, NewGateway, NewRange, NewSubnet,
+        PoolCommand, RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason, TemplateCommand,
+        UnclaimedCommand, UpdateStep, Updates, UserCommand, VmCommand, VolumeCommand,
     },
     named,
     outcome::Outcome,
+    spec::NetworkConfig,
     state::{
         AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning, DiskDuty, EventKind, Granted,
         GroupRule, GroupStrength, GuestFiles, HaPolicy, Holder, HostDuty, HostState, Ipv6Mode, LoanPurpose,
@@ -217,6 +218,8 @@ pub fn of_entries() -> Shapes {
         StopReason,
         RestartCause,
         MemoryStep,
+        CloneSource,
+        NetworkConfig,
         LoanEnd,
         ServiceEnd,
         ScrubEnd,

@@ -173,6 +173,12 @@ pub enum VmRejection {
         /// Why it does not run.
         problem: String,
     },
+    /// Only VMs from templates have cloud-init settings.
+    #[error("vm {vm} has no seed disk, so the pool can't configure its guest")]
+    NoSeed {
+        /// The VM.
+        vm: String,
+    },
 }
 
 impl VmRejection {
@@ -201,6 +207,7 @@ impl VmRejection {
             Self::NoRoomForMemory { .. } => "NO_ROOM_FOR_MEMORY",
             Self::RoomElsewhere { .. } => "NOT_ENOUGH_MEMORY",
             Self::Rebooting { .. } => "VM_REBOOTING",
+            Self::NoSeed { .. } => "VM_WITHOUT_SEED",
         }
     }
 
@@ -225,6 +232,7 @@ impl VmRejection {
             | Self::CannotPull { .. }
             | Self::NoRoomForMemory { .. }
             | Self::RoomElsewhere { .. }
+            | Self::NoSeed { .. }
             | Self::Rebooting { .. } => RejectionClass::Precondition,
             Self::NoSuchDisk { .. } | Self::NoSuchNic { .. } => RejectionClass::NotFound,
         }
@@ -240,6 +248,7 @@ impl VmRejection {
             | Self::NotSuspended { vm }
             | Self::MemoryBusy { vm }
             | Self::Rebooting { vm }
+            | Self::NoSeed { vm }
             | Self::OtherMemory { vm }
             | Self::CannotPull { vm }
             | Self::NoRoomForMemory { vm, .. }
@@ -304,6 +313,9 @@ impl VmRejection {
             }
             Self::Rebooting { vm } => {
                 format!("wait until it has; a guest that does not end is cut off by `poolctl vm reboot {vm} --force`")
+            }
+            Self::NoSeed { .. } => {
+                "change the setting inside the guest; with a guest agent, `poolctl vm ssh-key` sets SSH keys".into()
             }
             Self::HasOrder { vm, group } => {
                 format!("take it out of that one first: `poolctl group remove {group} --vm {vm}`")

@@ -8,6 +8,6 @@ pub mod seed;
 pub mod vm;
 
 pub use bus::PciBus;
-pub use seed::{GuestSeed, SeedText};
+pub use seed::{GuestSeed, NetworkConfig, ReplacedKeys, SeedChange, SeedText, UserKeys};
 pub(crate) use vm::check_stop_timeout;
 pub use vm::{DiskSpec, HaPolicy, NicSpec, Setting, VmSpec, When};

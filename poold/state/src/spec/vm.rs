@@ -229,6 +229,11 @@ impl NicSpec {
     pub const fn on(network: NetworkId) -> Self {
         Self { network, mac: None, ip: None }
     }
+
+    /// Whether both have the same MAC address, or the same IP address on one network.
+    pub(crate) fn collides_with(&self, other: &Self) -> bool {
+        self.mac == other.mac || (self.ip.is_some() && (self.network, self.ip) == (other.network, other.ip))
+    }
 }
 
 /// What a creator gets who says nothing. vCPUs and memory must be said.
@@ -384,7 +389,8 @@ impl VmSpec {
         let of_profile = cpu_profile.and_then(level_of);
         let is_new = hostname.is_some() || seed.is_some() || stop_timeout_s.is_some() || *no_freeze;
         let is_new = is_new || pci.is_some() || memory_max.is_some();
-        is_new.then_some(5).max(of_profile)
+        let of_seed = seed.as_ref().is_some_and(|seed| seed.has_changes()).then_some(6);
+        is_new.then_some(5).max(of_profile).max(of_seed)
     }
 
     /// What differs in other settings of the same VM, and when each change takes effect.

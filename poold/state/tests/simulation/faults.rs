@@ -181,7 +181,7 @@ impl World {
         } else {
             to.memory = ByteCount(self.rng.range(1, 4) << 30);
         }
-        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to })))
+        Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name: None, from, to, seed: None })))
     }
 
     /// Everything works again, and the operator wants nothing but that what should run does.

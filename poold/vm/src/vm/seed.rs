@@ -4,7 +4,8 @@
 use crate::request::{Refusal, check};
 use proto::v1;
 use seed::{
-    Addresses, KEYS_BYTES_MAX, NETWORK_CONFIG_BYTES_MAX, Nic, Seed, USER_DATA_BYTES_MAX, host_name_of,
+    Addresses, KEYS_BYTES_MAX, KeyReset, NETWORK_CONFIG_BYTES_MAX, Nic, REWRITE_NETWORK_ARGUMENT, Seed,
+    USER_DATA_BYTES_MAX, host_name_of,
 };
 use vmm::virtio::{NetConfig, SeedState};
 
@@ -17,7 +18,9 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// A field is too large, or there is no instance.
 pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<vmm::Seed, Refusal> {
     check(!message.instance_id.is_empty(), "seed.instance_id", || "is missing".to_owned())?;
+    let resets = message.key_resets.iter().flat_map(|it| it.ssh_keys.iter().chain([&it.user]));
     let sizes = [
+        ("seed.key_resets", resets.map(String::len).sum(), KEYS_BYTES_MAX),
         ("seed.instance_id", message.instance_id.len(), TEXT_BYTES_MAX),
         ("seed.host_name", message.host_name.len(), TEXT_BYTES_MAX),
         ("seed.user", message.user.len(), TEXT_BYTES_MAX),
@@ -30,6 +33,11 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<vmm
         check(bytes <= max, field, || format!("{bytes} bytes are more than {max}"))?;
     }
     let given = |text: &String| (!text.is_empty()).then(|| text.clone());
+    let reset = |it: &v1::MachineKeyReset| KeyReset {
+        user: it.user.clone(),
+        ssh_keys: it.ssh_keys.clone(),
+        revision: it.revision,
+    };
     let seed = Seed {
         instance_id: message.instance_id.clone(),
         // The pool gives the VM's name where there is no other, and that may be none for a host.
@@ -41,9 +49,21 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<vmm
         network_config: given(&message.network_config),
         // The pool's own networks answer DHCP, too.
         nics: nics.iter().map(|nic| Nic { mac: nic.mac, addresses: Addresses::Dhcp }).collect(),
+        network_changed: message.network_changed,
+        key_resets: message.key_resets.iter().map(reset).collect(),
     };
     let image = seed.image();
     let parts = image.extents.into_iter().map(|part| (part.offset, part.data));
     let disk = SeedState::new(image.bytes, image.settings_offset, parts);
     Ok(vmm::Seed { disk, uuid: seed.machine_uuid() })
+}
+
+/// The kernel command line with the arguments that the seed needs. A line that would get too long stays as it is.
+pub fn cmdline(mut line: String, message: Option<&v1::MachineSeed>, bytes_max: usize) -> String {
+    let fits = line.len() + 1 + REWRITE_NETWORK_ARGUMENT.len() <= bytes_max;
+    if message.is_some_and(|seed| seed.network_changed) && fits {
+        line.push(' ');
+        line.push_str(REWRITE_NETWORK_ARGUMENT);
+    }
+    line
 }

@@ -131,6 +131,7 @@ impl MachineSpec {
         let nics: Vec<_> = config.nics.iter().map(nics::from_message).collect::<Result<_, _>>()?;
         let seed = config.seed.as_ref().map(|seed| seed::from_message(seed, &nics)).transpose()?;
         let own = config.seed.as_ref().map_or(&config.identity, |seed| &seed.instance_id);
+        let identified = identity::cmdline(&config.cmdline, own, CMDLINE_BYTES_MAX);
         let lease = if config.lease_exempt || Sabotage::LeaseIgnored.is_on() {
             LeaseNeed::Exempt
         } else {
@@ -149,7 +150,7 @@ impl MachineSpec {
             kernel: optional_path("kernel_path", &config.kernel_path, views)?,
             initrd: optional_path("initrd_path", &config.initrd_path, views)?,
             cmdline: movable(
-                identity::cmdline(&config.cmdline, own, CMDLINE_BYTES_MAX),
+                seed::cmdline(identified, config.seed.as_ref(), CMDLINE_BYTES_MAX),
                 config.memory_max_bytes > memory,
             ),
             disks,

@@ -10,6 +10,7 @@ mod endings;
 mod govern;
 mod grants;
 mod groups;
+mod guest_settings;
 mod hosts;
 mod leaving;
 mod lost_found;

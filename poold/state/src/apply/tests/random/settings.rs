@@ -127,7 +127,17 @@ fn vm(pool: &Pool, vm: VmId, a: u8, b: u8) -> Command {
         5 => to.ha = if b < 128 { HaPolicy::None } else { HaPolicy::Restart },
         6 => to = present.map(|vm| vm.running_spec().clone()).unwrap_or_default(),
         _ if b < 64 => to.priority = b,
-        _ if b < 128 => to.nics.reverse(),
+        _ if b < 96 => to.nics.reverse(),
+        _ if b < 128 => {
+            let network = pick(&state.networks.keys().copied().collect::<Vec<_>>(), b, NetworkId(9_999));
+            if let Some(nic) = to.nics.first_mut() {
+                *nic = if b % 3 == 0 {
+                    NicSpec { mac: None, ..nic.clone() }
+                } else {
+                    NicSpec { mac: nic.mac, ..NicSpec::on(network) }
+                };
+            }
+        }
         _ => to.nics.extend(state.networks.keys().next_back().map(|network| NicSpec::on(*network))),
     }
     if a >= 192 {
@@ -135,5 +145,5 @@ fn vm(pool: &Pool, vm: VmId, a: u8, b: u8) -> Command {
     }
     let from = if a == 255 { VmSpec::default() } else { from };
     let name = (a < 16).then(|| format!("m{b}"));
-    Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name, from, to })))
+    Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm, name, from, to, seed: None })))
 }

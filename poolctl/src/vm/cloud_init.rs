@@ -1,0 +1,186 @@
+//! cloud-init settings of existing VMs: the options that change them, and warnings where the pool can't keep them right.
+
+use super::from::{all_ssh_keys, network_config};
+use crate::{
+    client::call,
+    failure::{Exit, Failure},
+    reference,
+    session::Session,
+};
+use clap::{Args, ValueHint};
+use proto::v1::{self, PoolShowRequest, pool_service_client::PoolServiceClient};
+use std::path::{Path, PathBuf};
+
+/// The feature level from which hosts know these options.
+const FEATURE_LEVEL: u32 = 6;
+
+/// The value of `--network-config` that selects the default.
+const DHCP: &str = "dhcp";
+
+/// Options of `vm set` and `vm clone`.
+#[derive(Debug, Args)]
+pub struct SeedArguments {
+    /// Replace all SSH keys of the user at the next boot, with a key given as a file or as text; may be repeated
+    #[arg(long = "ssh-key", value_name = "FILE|KEY", value_hint = ValueHint::FilePath)]
+    ssh_keys: Vec<String>,
+    /// User whose SSH keys are replaced [default: the one that the VM was created with]
+    #[arg(long, value_name = "NAME", requires = "ssh_keys", value_parser = reference::new_guest_user)]
+    user: Option<String>,
+    /// Network configuration for cloud-init from the next boot on: a file, or `dhcp` for DHCP on all NICs
+    #[arg(long, value_name = "FILE|dhcp", value_hint = ValueHint::FilePath)]
+    network_config: Option<PathBuf>,
+}
+
+impl SeedArguments {
+    /// The change; none if no option is given.
+    ///
+    /// # Errors
+    /// A file can't be read, or the guest would ignore it.
+    pub fn read(self) -> Result<Option<v1::VmSeedChange>, Failure> {
+        let read = |path: &Path| if path == Path::new(DHCP) { Ok(Vec::new()) } else { network_config(path) };
+        let change = v1::VmSeedChange {
+            ssh_keys: all_ssh_keys(&self.ssh_keys)?,
+            user: self.user.unwrap_or_default(),
+            network_config: self.network_config.as_deref().map(read).transpose()?,
+        };
+        Ok((change != v1::VmSeedChange::default()).then_some(change))
+    }
+}
+
+/// Checks that all hosts know the options. An older host would ignore them and report success.
+///
+/// # Errors
+/// The pool's feature level is too low.
+pub async fn check_level(session: &Session, options: &str) -> Result<(), Failure> {
+    let level = call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level;
+    if level >= FEATURE_LEVEL {
+        return Ok(());
+    }
+    let cause = format!("feature level {FEATURE_LEVEL} is needed, and the pool is at level {level}");
+    Err(Failure::new(Exit::Blocked, "LEVEL_TOO_LOW", options, cause)
+        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
+}
+
+/// The seed of a VM.
+pub fn seed_of(vm: &v1::Vm) -> Option<&v1::VmSeed> {
+    vm.spec.as_ref()?.seed.as_ref()
+}
+
+/// What a clone inherits from its origin and probably should not.
+pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -> Vec<String> {
+    let name = &origin.name;
+    let what = "the host name, users and SSH host keys";
+    let Some(seed) = seed_of(origin) else {
+        return vec![format!(
+            "warning: {clone} keeps {what} of {name}, since it has no seed disk; change them in {clone} before you rely on them"
+        )];
+    };
+    let mut warnings = Vec::new();
+    if origin.seed == "unread" {
+        warnings.push(format!(
+            "warning: the guest of {name} has not read its seed disk; if it has no cloud-init, {clone} keeps {what} of {name}"
+        ));
+    }
+    if seed.network_config_bytes > 0 && change.network_config.is_none() {
+        warnings.push(format!(
+            "warning: {clone} has the network configuration of {name}, including any fixed IP and MAC addresses; to replace it, run \
+             `poolctl vm set {clone} --network-config FILE|dhcp` before you start it"
+        ));
+    }
+    // The pool does not see keys that were removed inside the guest.
+    let may_be_stale = origin.seed == "read" && !seed.ssh_keys.is_empty() && seed.keys_replaced_revision == 0;
+    if may_be_stale && change.ssh_keys.is_empty() {
+        warnings.push(format!(
+            "note: {clone} accepts the SSH keys that {name} was created with, even if they were removed in the guest; \
+             `poolctl vm set {clone} --ssh-key FILE` replaces them"
+        ));
+    }
+    warnings
+}
+
+/// What a change of NICs means for the guest's network configuration. `vm` is the VM after the change.
+pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
+    let name = &vm.name;
+    let adds = request.spec.as_ref().is_some_and(|spec| !spec.nics.is_empty());
+    let removes = !request.remove_nics.is_empty();
+    let changes_mac = request.change_nics.iter().any(|change| !change.mac.is_empty());
+    let is_given = request.seed.as_ref().is_some_and(|seed| seed.network_config.is_some());
+    match seed_of(vm).filter(|_| vm.seed != "unread") {
+        Some(seed) if seed.network_config_bytes > 0 && !is_given => (adds || removes || !request.change_nics.is_empty())
+            .then(|| {
+                format!(
+                    "warning: the guest of {name} has a custom network configuration, which may not fit its NICs now; to replace it, \
+                     run `poolctl vm set {name} --network-config FILE|dhcp`"
+                )
+            }),
+        Some(seed) if seed.network_changed => (adds || removes || changes_mac || is_given).then(|| {
+            format!("note: from the next boot on, cloud-init rewrites the network configuration in {name} at every boot")
+        }),
+        // The first boot configures all NICs.
+        _ if vm.epoch == 0 => None,
+        _ => ((adds && removes) || changes_mac).then(|| {
+            format!(
+                "warning: the guest of {name} may still configure its network by the old MAC address; update it in the guest, or \
+                 restore the address with `poolctl vm set {name} --nic NETWORK,mac=MAC`"
+            )
+        }),
+    }
+}
+
+/// Whether SSH keys of a VM were replaced after the snapshot with this ID was taken.
+pub fn has_removed_keys(vm: &v1::Vm, snapshot_id: u64) -> bool {
+    seed_of(vm).is_some_and(|seed| seed.keys_replaced_revision > snapshot_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vm(seed: Option<v1::VmSeed>, read: &str) -> v1::Vm {
+        let spec = v1::VmSpec { seed, ..v1::VmSpec::default() };
+        v1::Vm { name: "web".into(), spec: Some(spec), seed: read.into(), epoch: 1, ..v1::Vm::default() }
+    }
+
+    #[test]
+    fn a_clone_warns_of_each_inherited_setting_that_no_option_replaces() {
+        let warn = |vm: &v1::Vm| clone_warnings(vm, "twin", &v1::VmSeedChange::default()).concat();
+        let plain = || Some(v1::VmSeed::default());
+        assert!(warn(&vm(None, "")).contains("no seed disk"));
+        assert!(warn(&vm(plain(), "unread")).contains("twin keeps"));
+        assert_eq!([warn(&vm(plain(), "read")), warn(&vm(plain(), ""))], ["", ""]);
+        let seed =
+            v1::VmSeed { ssh_keys: vec!["k".into()], network_config_bytes: 9, ..v1::VmSeed::default() };
+        let origin = vm(Some(seed), "read");
+        assert!(warn(&origin).contains("twin --network-config") && warn(&origin).contains("twin --ssh-key"));
+        let change = v1::VmSeedChange {
+            ssh_keys: vec!["l".into()],
+            network_config: Some(Vec::new()),
+            user: String::new(),
+        };
+        assert!(clone_warnings(&origin, "twin", &change).is_empty());
+    }
+
+    #[test]
+    fn a_replaced_nic_is_never_silent_and_a_moved_one_only_with_dhcp() {
+        let spec = v1::VmSpec { nics: vec![v1::Nic::default()], ..v1::VmSpec::default() };
+        let replace =
+            v1::SetVmRequest { spec: Some(spec), remove_nics: vec!["lan".into()], ..Default::default() };
+        let change = v1::NicChange { network: "dmz".into(), ..v1::NicChange::default() };
+        let moved = v1::SetVmRequest { change_nics: vec![change], ..Default::default() };
+        let custom = v1::VmSeed { network_config_bytes: 9, ..v1::VmSeed::default() };
+        let rewritten = v1::VmSeed { network_changed: true, ..v1::VmSeed::default() };
+        let cases = [
+            (None, "--nic NETWORK,mac=MAC", false),
+            (Some(v1::VmSeed::default()), "old MAC address", false),
+            (Some(rewritten), "cloud-init rewrites", false),
+            (Some(custom), "--network-config", true),
+        ];
+        for (seed, wanted, warns_of_move) in cases {
+            let vm = vm(seed, "read");
+            assert!(nic_warning(&replace, &vm).unwrap().contains(wanted), "{wanted}");
+            assert_eq!(nic_warning(&moved, &vm).is_some(), warns_of_move, "{wanted}");
+            assert_eq!(nic_warning(&v1::SetVmRequest::default(), &vm), None);
+        }
+        assert_eq!(nic_warning(&replace, &v1::Vm { epoch: 0, ..vm(None, "") }), None);
+    }
+}

@@ -1,0 +1,44 @@
+//! The script that cloud-init runs in the guest at every boot. It does what cloud-init has no setting for: it removes SSH keys, and it
+//! enables DHCP on NICs that the seed does not list.
+
+use crate::Seed;
+
+/// File name of the script in cloud-init's folder `boothooks`.
+pub(crate) const NAME: &str = "poold";
+
+/// Replaces a user's `authorized_keys`, once for each instance and revision. Keys that the user adds afterwards stay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyReset {
+    /// The user.
+    pub user: String,
+    /// Lines of `authorized_keys`.
+    pub ssh_keys: Vec<String>,
+    /// A different value requests another reset.
+    pub revision: u64,
+}
+
+/// The boot hook. It runs before cloud-init creates users and before sshd starts.
+pub(crate) fn every_boot(seed: &Seed) -> String {
+    let network = match (&seed.network_config, seed.network_changed) {
+        (Some(_), _) => "remove_dhcp_fallback",
+        (None, true) => "add_dhcp_fallback",
+        // A guest from an older release keeps its network setup until its NICs change.
+        (None, false) => "if is_first_boot; then add_dhcp_fallback; fi",
+    };
+    let reset = |KeyReset { user, ssh_keys, revision }: &KeyReset| {
+        let stamp = format!("{} {revision}", seed.instance_id);
+        format!("reset_keys {} {} {}\n", quoted(user), quoted(&stamp), quoted(&ssh_keys.join("\n")))
+    };
+    let resets: String = seed.key_resets.iter().map(reset).collect();
+    format!("{}\n{resets}{network}\nexit 0\n", include_str!("hook.sh"))
+}
+
+/// Runs the hook again late in an instance's first boot, when the users exist and user data has added its keys.
+pub(crate) fn first_boot() -> String {
+    format!("#!/bin/sh\nexec sh \"${{0%/*}}/../../boothooks/{NAME}\" first-boot\n")
+}
+
+/// The text as one word of the shell.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
