@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use types::CpuLevel;
 use url::Url;
 
 /// What comes with the program.
@@ -31,6 +32,8 @@ pub enum CatalogueError {
 #[derive(Debug, Clone, Default)]
 pub struct Catalogue {
     systems: BTreeMap<String, System>,
+    /// By system. Not part of [`System`], which a download process of another release must be able to read.
+    cpu_levels: BTreeMap<String, Option<CpuLevel>>,
     /// What addresses begin with, and what stands there instead.
     mirrors: BTreeMap<String, String>,
     /// Warnings for users, by system.
@@ -79,6 +82,7 @@ struct File {
 struct Entry {
     title: Option<String>,
     user: Option<String>,
+    cpu_level: Option<CpuLevel>,
     image: String,
     checksums: String,
     signature: Option<String>,
@@ -114,6 +118,8 @@ impl Catalogue {
             }
         }
         let (mut systems, mut notes) = (Vec::new(), Vec::new());
+        let levels = file.systems.iter().map(|(name, entry)| (name.clone(), entry.cpu_level));
+        let levels: Vec<_> = levels.collect();
         for (name, entry) in file.systems {
             notes.push((name.clone(), entry.note.clone()));
             let system = System::new(&name, entry);
@@ -122,6 +128,7 @@ impl Catalogue {
         }
         self.systems.extend(systems);
         self.notes.extend(notes);
+        self.cpu_levels.extend(levels);
         self.mirrors.extend(file.mirrors);
         Ok(())
     }
@@ -129,6 +136,12 @@ impl Catalogue {
     /// All systems, by name.
     pub fn systems(&self) -> impl Iterator<Item = &System> {
         self.systems.values()
+    }
+
+    /// The x86-64 level that a system needs, if its entry states one.
+    #[must_use]
+    pub fn cpu_level(&self, name: &str) -> Option<CpuLevel> {
+        self.cpu_levels.get(name).copied().flatten()
     }
 
     /// A system by its whole name, with the addresses of the mirrors.
@@ -266,6 +279,18 @@ mod tests {
         assert!(catalogue.find("opensuse-16.0").is_some() && catalogue.note("opensuse-16.0").is_none());
         catalogue.add("[systems.arch]\nimage = \"https://a.example/d.raw\"\nchecksums = \"S\"\n").unwrap();
         assert_eq!(catalogue.note("arch"), None);
+    }
+
+    #[test]
+    fn an_entry_states_the_cpu_level_that_its_system_needs() {
+        let mut catalogue = Catalogue::shipped();
+        assert_eq!(catalogue.cpu_level("almalinux-10"), Some(CpuLevel::V3));
+        assert_eq!(catalogue.cpu_level("debian-12"), None);
+        let own = "[systems.almalinux-10]\nimage = \"https://a.example/v2.raw\"\nchecksums = \"S\"\n";
+        let error = catalogue.add(&format!("{own}cpu_level = \"v9\"")).unwrap_err().to_string();
+        assert!(error.contains("x86-64-v3"), "{error}");
+        catalogue.add(own).unwrap();
+        assert_eq!(catalogue.cpu_level("almalinux-10"), None);
     }
 
     #[test]

@@ -149,6 +149,9 @@ pub struct TemplateSettings {
     /// Default memory, such as 4GiB [default: 2GiB, or that of the VM]
     #[arg(long, value_parser = reference::size)]
     memory: Option<ByteCount>,
+    /// CPU level that the system needs: x86-64-v2 or x86-64-v3 [default: that of the catalogue entry or the VM]
+    #[arg(long, value_name = "LEVEL")]
+    cpu_level: Option<proto::CpuLevel>,
     /// Kernel image [default: the kernel in /boot of the first disk]
     #[arg(long, value_name = "IMAGE", value_parser = reference::name)]
     kernel: Option<String>,
@@ -162,9 +165,11 @@ pub struct TemplateSettings {
 
 impl TemplateSettings {
     fn of(self, name: String) -> NewTemplate {
-        let Self { user, vcpus, memory, kernel, initrd, cmdline } = self;
+        let Self { user, vcpus, memory, cpu_level, kernel, initrd, cmdline } = self;
+        let cpu_level = cpu_level.map(|level| level.to_string());
         let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
-        let spec = v1::VmSpec { vcpus, memory_bytes, kernel, initrd, cmdline, ..v1::VmSpec::default() };
+        let spec =
+            v1::VmSpec { vcpus, memory_bytes, cpu_level, kernel, initrd, cmdline, ..v1::VmSpec::default() };
         NewTemplate { name, user: user.unwrap_or_default(), spec: Some(spec) }
     }
 }
@@ -185,6 +190,7 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
                     let kept = system::kept(&folder, &system)?;
                     own.warn_of(&system)?;
                     settings.user = settings.user.or(kept.user);
+                    settings.cpu_level = settings.cpu_level.or(own.cpu_level(&system)?);
                     kept.path
                 }
                 (None, None) => {

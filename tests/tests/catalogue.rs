@@ -54,6 +54,7 @@ impl Lab {
         for (name, address) in [("small", SERVER), ("host", "10.99.0.1:8080"), ("self", "127.0.0.1:8080")] {
             let image = format!("http://{address}/{name}/disk.raw");
             write!(text, "[systems.{name}]\nuser = \"me\"\nimage = \"{image}\"\nchecksums = \"SUMS\"\n")?;
+            text.push_str("cpu_level = \"x86-64-v2\"\n");
         }
         std::fs::write(&catalogue, text)?;
         Ok(Some(Self { pool, web, catalogue }))
@@ -115,6 +116,11 @@ fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()
     web.answer("/small/disk.raw", &[Answer::File(image(3))]);
     let newer = update()?.ok()?;
     assert!(newer.stdout.contains("small@2 created"), "{}", newer.stdout);
+    // The entry's CPU level survives the update and reaches the template's VMs.
+    pool.json(&["vm", "create", "web", "--from", "small", "--no-start"])?;
+    assert_eq!(pool.json(&["vm", "show", "web"])?["spec"]["cpu_level"], "x86-64-v2");
+    pool.json(&["vm", "set", "web", "--cpu-level", "none"])?;
+    assert_eq!(pool.json(&["vm", "show", "web"])?["spec"]["cpu_level"], "");
     web.answer("/small/SUMS", &[sums("disk.raw", &image(4))?]);
     pool.json(&["template", "set", "small", "--update", "weekly"])?;
     let event = event_of(pool, "template small", "not updated")?;

@@ -5,7 +5,13 @@
 //! the profile was called.
 //!
 //! The first release knows the words of [`WORDS`] and stores exactly those. What came since is in [`LaterFeatures`], which a pool
-//! that has hosts of the first release leaves at its default: guests are not shown any of it then.
+//! that has hosts of the first release leaves at its default: guests are not shown any of it then. [`Mitigations`] came with
+//! feature level 6 in the same way.
+//!
+//! Hosts report their words unfiltered, so that guests of older machine versions still find their features. `model` selects the features
+//! of a guest that boots with machine version 3.
+
+mod model;
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -65,6 +71,17 @@ pub const LATER_WORDS_COUNT: usize = 2;
 /// Where each word of [`LaterFeatures`] stands: further instructions, and what state only kernels may save (`IA32_XSS`).
 pub const LATER_WORDS: [Word; LATER_WORDS_COUNT] = [word(0x7, 1, Register::Edx), word(0xd, 1, Register::Ecx)];
 
+/// Number of words that came with feature level 6.
+pub const MITIGATION_WORDS_COUNT: usize = 3;
+
+/// Location of each word of [`Mitigations`]: Intel's further speculation controls, then AMD's.
+pub const MITIGATION_WORDS: [Word; MITIGATION_WORDS_COUNT] =
+    [word(0x7, 2, Register::Edx), word(0x8000_0021, 0, Register::Eax), word(0x8000_0021, 0, Register::Ecx)];
+
+/// The bits of [`MITIGATION_WORDS`] that hosts report and guests may be shown. None of them needs state that does not migrate.
+pub const MITIGATIONS_KNOWN: [u32; MITIGATION_WORDS_COUNT] =
+    [bits([0, 1, 2, 3, 4, 5]), bits([0, 1, 2, 5, 6, 8, 9, 27, 28, 29, 30]), bits([1, 2, 7])];
+
 /// State of control-flow enforcement, of programs and of kernels: a part of the second later word.
 pub const CET_STATES: u32 = bits([11, 12]);
 
@@ -77,10 +94,13 @@ const AROUND_LATER: [u32; LATER_WORDS_COUNT] = [0, CET_STATES];
 /// What a processor says of its own bugs, in `ARCH_CAPABILITIES`, as far as guests may know it on any host that says so: which bugs it
 /// does not have, and what a guest may do about the others. The other bits come with registers that guests don't get.
 pub const ARCH_CAPABILITIES_KNOWN: u64 =
-    0x4000_0000_0000_0000 | (bits([0, 1, 3, 4, 5, 6, 8, 13, 14, 15, 17, 19, 20, 24, 26, 27, 28]) as u64);
+    0x4000_0000_0000_0000 | (bits([0, 1, 2, 3, 4, 5, 6, 8, 13, 14, 15, 17, 19, 20, 24, 26, 27, 28]) as u64);
 
-/// Of those, the one that names a weakness instead of a strength (`RRSBA`): a guest must know of it if any of its hosts has it.
-const ARCH_CAPABILITIES_WEAK: u64 = 1 << 19;
+/// Returns may use other branch predictors. Hosts report this bit from feature level 6 on.
+const ARCH_CAPABILITIES_RSBA: u64 = 1 << 2;
+
+/// The bits that name a weakness instead of a strength (`RSBA`, `RRSBA`): a guest must know of it if any of its hosts has it.
+const ARCH_CAPABILITIES_WEAK: u64 = ARCH_CAPABILITIES_RSBA | 1 << 19;
 
 /// Bits of which a baseline says nothing, in the order of [`WORDS`]: what protects kernels, page sizes, timers, and what KVM
 /// offers. A guest is shown those that are common to all hosts.
@@ -88,7 +108,7 @@ const AROUND: [u32; CPU_WORDS] =
     [0, 0, u32::MAX, bits([7, 20]), bits([2]), u32::MAX, 0, 0, 0, 0, bits([26]), u32::MAX, u32::MAX];
 
 /// Bits whose names a person may know: word, bit, name as /proc/cpuinfo has it. Later words are numbered behind the first ones.
-const NAMES: [(usize, u32, &str); 46] = [
+const NAMES: [(usize, u32, &str); 54] = [
     (0, 0, "pni"),
     (0, 1, "pclmulqdq"),
     (0, 9, "ssse3"),
@@ -135,6 +155,14 @@ const NAMES: [(usize, u32, &str); 46] = [
     (13, 14, "prefetchiti"),
     (14, 11, "cet_u"),
     (14, 12, "cet_s"),
+    (15, 2, "rrsba_ctrl"),
+    (15, 4, "bhi_ctrl"),
+    (16, 5, "verw_clear"),
+    (16, 8, "autoibrs"),
+    (16, 27, "sbpb"),
+    (16, 29, "srso_no"),
+    (17, 1, "tsa_sq_no"),
+    (17, 2, "tsa_l1_no"),
 ];
 
 /// Feature words, in the order of [`WORDS`], and how many bits physical addresses have.
@@ -147,6 +175,36 @@ pub struct CpuFeatures {
     /// What the first release does not know.
     #[serde(default, skip_serializing_if = "LaterFeatures::is_none")]
     pub later: LaterFeatures,
+    /// Added with feature level 6.
+    #[serde(default, skip_serializing_if = "Mitigations::is_none")]
+    pub mitigations: Mitigations,
+}
+
+/// Further speculation controls, and the flaws that a processor does not have; all zero: none, or not known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub struct Mitigations {
+    /// The words, in the order of [`MITIGATION_WORDS`].
+    pub words: [u32; MITIGATION_WORDS_COUNT],
+}
+
+impl Mitigations {
+    /// From a message, where no words stand for none; `None` if it has another number of words.
+    #[must_use]
+    pub fn from_words(words: &[u32]) -> Option<Self> {
+        if words.is_empty() { Some(Self::default()) } else { Some(Self { words: words.try_into().ok()? }) }
+    }
+
+    /// The words for a message.
+    #[must_use]
+    pub fn to_words(&self) -> Vec<u32> {
+        if self.is_none() { Vec::new() } else { self.words.to_vec() }
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Features that came after the first release; all zero: none, or not known.
@@ -198,7 +256,19 @@ impl CpuFeatures {
     #[must_use]
     pub fn from_words(words: &[u32], address_bits: u32) -> Option<Self> {
         let (words, address_bits) = (words.try_into().ok()?, u8::try_from(address_bits).ok()?);
-        Some(Self { words, address_bits, later: LaterFeatures::default() })
+        Some(Self { words, address_bits, ..Self::default() })
+    }
+
+    /// The part that hosts report below feature level 6.
+    #[must_use]
+    pub fn without_mitigations(&self) -> Self {
+        let arch_capabilities = self.later.arch_capabilities & !ARCH_CAPABILITIES_RSBA;
+        let later = LaterFeatures { arch_capabilities, ..self.later };
+        Self { later, mitigations: Mitigations::default(), ..*self }
+    }
+
+    fn all_words(&self) -> impl Iterator<Item = u32> {
+        self.words.into_iter().chain(self.later.words).chain(self.mitigations.words)
     }
 
     /// Whether nothing is known.
@@ -214,15 +284,16 @@ impl CpuFeatures {
         words.iter_mut().zip(other.words).for_each(|(word, other)| *word &= other);
         let (address_bits, later) =
             (self.address_bits.min(other.address_bits), self.later.common(&other.later));
-        Self { words, address_bits, later }
+        let mut mitigations = self.mitigations;
+        mitigations.words.iter_mut().zip(other.mitigations.words).for_each(|(word, other)| *word &= other);
+        Self { words, address_bits, later, mitigations }
     }
 
     /// What `self` has and `host` lacks, by name where it has one; empty if a guest that was shown `self` can be there.
     #[must_use]
     pub fn missing_in(&self, host: &Self) -> Vec<String> {
         let mut missing = Vec::new();
-        let wanted = self.words.iter().chain(&self.later.words);
-        for (at, (wanted, there)) in wanted.zip(host.words.iter().chain(&host.later.words)).enumerate() {
+        for (at, (wanted, there)) in self.all_words().zip(host.all_words()).enumerate() {
             missing.extend(set_bits(u64::from(wanted & !there)).map(|bit| name_of(at, bit)));
         }
         let (told, there) = (self.later.arch_capabilities, host.later.arch_capabilities);
@@ -239,8 +310,7 @@ fn name_of(at: usize, bit: u32) -> String {
     let known = NAMES.iter().find(|(word, number, _)| (*word, *number) == (at, bit));
     known.map_or_else(
         || {
-            let later = || LATER_WORDS[at - CPU_WORDS];
-            let Word { leaf, index, register } = WORDS.get(at).copied().unwrap_or_else(later);
+            let Word { leaf, index, register } = [&WORDS[..], &LATER_WORDS, &MITIGATION_WORDS].concat()[at];
             format!("bit {bit} of CPUID {leaf:#x}.{index} {register:?}").to_lowercase()
         },
         |(_, _, name)| (*name).to_owned(),
@@ -314,7 +384,18 @@ impl CpuProfile {
         }
     }
 
-    /// What a guest is shown that boots at `host`, in a pool whose hosts have `common`.
+    /// The x86-64 level that the profile fixes; `None` if it follows the hosts.
+    #[must_use]
+    pub fn level(self) -> Option<CpuLevel> {
+        match self {
+            Self::HostCommon | Self::Host => None,
+            Self::Level2 | Self::Level2Aes => Some(CpuLevel::V2),
+            Self::Level3 => Some(CpuLevel::V3),
+        }
+    }
+
+    /// The features of a guest that boots at `host` below feature level 6, in a cluster whose hosts have `common`. Hosts replay old
+    /// entries with it, so it must not change; see [`resolve_consistent`](Self::resolve_consistent).
     #[must_use]
     pub fn resolve(self, host: &CpuFeatures, common: &CpuFeatures) -> CpuFeatures {
         match self {
@@ -345,6 +426,49 @@ impl FromStr for CpuProfile {
         // Elsewhere some of them have capitals.
         let found = Self::ALL.into_iter().find(|profile| profile.as_str().eq_ignore_ascii_case(text));
         found.ok_or_else(|| ParseCpuProfileError(text.to_owned()))
+    }
+}
+
+/// The x86-64 microarchitecture level that a guest system was compiled for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum CpuLevel {
+    /// SSE4.2, POPCNT, CMPXCHG16B.
+    #[serde(rename = "x86-64-v2")]
+    V2,
+    /// AVX2, BMI, FMA.
+    #[serde(rename = "x86-64-v3")]
+    V3,
+}
+
+impl CpuLevel {
+    /// The profile of the same name.
+    #[must_use]
+    pub fn profile(self) -> CpuProfile {
+        match self {
+            Self::V2 => CpuProfile::Level2,
+            Self::V3 => CpuProfile::Level3,
+        }
+    }
+}
+
+impl fmt::Display for CpuLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.profile().fmt(f)
+    }
+}
+
+/// No level has this name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("there is no CPU level `{0}`; use x86-64-v2 or x86-64-v3")]
+pub struct ParseCpuLevelError(pub String);
+
+impl FromStr for CpuLevel {
+    type Err = ParseCpuLevelError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut levels = [Self::V2, Self::V3].into_iter();
+        let found = levels.find(|level| level.profile().as_str().eq_ignore_ascii_case(text));
+        found.ok_or_else(|| ParseCpuLevelError(text.to_owned()))
     }
 }
 
@@ -409,103 +533,4 @@ const LEVEL_3: [u32; CPU_WORDS] = [
 ];
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn features(first: u32, kvm: u32, address_bits: u8) -> CpuFeatures {
-        let mut words = LEVEL_3;
-        words[0] |= first;
-        words[12] = kvm;
-        CpuFeatures { words, address_bits, later: LaterFeatures::default() }
-    }
-
-    fn later(words: [u32; LATER_WORDS_COUNT], arch_capabilities: u64) -> CpuFeatures {
-        CpuFeatures { later: LaterFeatures { words, arch_capabilities }, ..features(0, 1, 48) }
-    }
-
-    #[test]
-    fn what_all_have_is_a_part_of_each() {
-        let (one, other) = (features(1 << 25, 0b11, 48), features(1 << 30, 0b10, 40));
-        let common = one.common(&other);
-        assert_eq!((common.words[0], common.words[12], common.address_bits), (LEVEL_3[0], 0b10, 40));
-        assert!(common.missing_in(&one).is_empty() && common.missing_in(&other).is_empty());
-        assert_eq!(
-            one.missing_in(&other),
-            ["aes", "bit 0 of cpuid 0x40000001.0 eax", "48 bits of physical address"]
-        );
-    }
-
-    #[test]
-    fn profiles_are_what_their_names_say() {
-        for profile in CpuProfile::ALL {
-            assert_eq!(profile.as_str().parse(), Ok(profile));
-        }
-        assert!("x86-64-v9".parse::<CpuProfile>().is_err());
-        let (host, common) = (features(1 << 25, 1, 48), features(0, 1, 40));
-        let shown = |profile: CpuProfile| profile.resolve(&host, &common);
-        assert_eq!((shown(CpuProfile::Host), shown(CpuProfile::HostCommon)), (host, common));
-        let (two, three) = (shown(CpuProfile::Level2), shown(CpuProfile::Level3));
-        assert!(two.missing_in(&three).is_empty(), "a higher level has all of the lower one");
-        assert_eq!(three.missing_in(&two).first().map(String::as_str), Some("fma"));
-        // Named by the psABI for v3, against those of /proc/cpuinfo.
-        let lacking = three.missing_in(&two).join(" ");
-        assert_eq!(
-            lacking,
-            "fma movbe xsave avx f16c bmi1 avx2 bmi2 bit 0 of cpuid 0xd.0 eax bit 1 of cpuid 0xd.0 eax bit 2 of cpuid 0xd.0 eax abm"
-        );
-        assert_eq!((two.words[12], two.address_bits), (1, 40), "the machine's part is common to all hosts");
-        let aes = shown(CpuProfile::Level2Aes);
-        assert_eq!((aes.missing_in(&two), two.missing_in(&aes)), (vec!["aes".to_owned()], vec![]));
-        assert_eq!("x86-64-v2-AES".parse(), Ok(CpuProfile::Level2Aes), "as others write it");
-    }
-
-    #[test]
-    fn what_came_later_is_shown_only_if_all_hosts_have_told_it() {
-        const RDCL_NO: u64 = 1;
-        let vnni = 1 << 4;
-        let (new, newer) = (later([vnni, CET_STATES], RDCL_NO), later([vnni | 1 << 10, CET_STATES], !0));
-        let common = new.common(&newer);
-        assert_eq!(common.later.words, new.later.words);
-        assert_eq!(common.later.arch_capabilities, RDCL_NO | ARCH_CAPABILITIES_WEAK);
-        assert_eq!(common.missing_in(&new), Vec::<String>::new(), "a weakness is nothing that a host lacks");
-        let old = features(0, 1, 48);
-        assert!(new.common(&old).later.is_none(), "one host knows nothing of it");
-        assert_eq!(new.missing_in(&old), ["avx_vnni_int8", "cet_u", "cet_s", "bit 0 of ARCH_CAPABILITIES"]);
-    }
-
-    #[test]
-    fn a_level_protects_guests_by_shadow_stacks_where_their_state_is_saved() {
-        let shown = |mut host: CpuFeatures| {
-            host.words[4] |= SHADOW_STACKS;
-            let level = CpuProfile::Level3.resolve(&host, &host);
-            (level.words[4] & SHADOW_STACKS, level.later.words)
-        };
-        assert_eq!(shown(later([1 << 4, CET_STATES], 0)), (SHADOW_STACKS, [0, CET_STATES]));
-        assert_eq!(shown(features(0, 1, 48)), (0, [0, 0]), "as hosts of the first release decide it");
-    }
-
-    #[test]
-    fn features_without_later_ones_are_written_as_the_first_release_does() {
-        let old = features(0, 1, 48);
-        let released = postcard::to_stdvec(&(old.words, old.address_bits)).unwrap();
-        assert_eq!(postcard::to_stdvec(&old).unwrap(), released);
-        assert!(postcard::to_stdvec(&later([1, 2], 1 << 62)).unwrap().len() > released.len());
-    }
-
-    #[test]
-    fn a_guest_keeps_its_rate_where_it_is_the_same_or_can_be_scaled() {
-        let host = |tsc_khz, scales_tsc| HostCpu { tsc_khz, scales_tsc, ..HostCpu::default() };
-        assert!(host(2_000_000, false).keeps_tsc_at(&host(2_000_400, false)));
-        assert!(!host(2_000_000, false).keeps_tsc_at(&host(2_100_000, false)));
-        assert!(host(2_000_000, false).keeps_tsc_at(&host(2_100_000, true)));
-        assert!(host(0, false).keeps_tsc_at(&host(2_100_000, false)));
-    }
-
-    #[test]
-    fn an_old_host_lacks_a_level() {
-        let old = CpuFeatures { words: LEVEL_2, address_bits: 40, later: LaterFeatures::default() };
-        let shown = CpuProfile::Level3.resolve(&old, &old);
-        assert!(shown.missing_in(&old).contains(&"avx2".to_owned()));
-        assert!(CpuProfile::HostCommon.resolve(&old, &old).missing_in(&old).is_empty());
-    }
-}
+mod tests;

@@ -23,7 +23,7 @@ pub mod process;
 pub mod sabotage;
 pub mod units;
 
-pub use cpu::{CpuFeatures, CpuProfile, HostCpu, LaterFeatures};
+pub use cpu::{CpuFeatures, CpuLevel, CpuProfile, HostCpu, LaterFeatures, Mitigations};
 pub use disk_faults::{DiskFaults, DiskOperation};
 pub use ids::*;
 pub use listen::ListenAddress;

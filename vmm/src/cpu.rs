@@ -6,11 +6,21 @@
 //!
 //! What Intel processors say of their own bugs (`ARCH_CAPABILITIES`) is shown as far as all hosts have it in common: without it guests
 //! guard against bugs that no host has. On AMD KVM makes that register up, and some guests take such a processor for none of AMD's.
+//!
+//! This file has what all machine versions share. [`model`] adds the corrections of version 3, and [`reset`] the registers at boot.
+
+pub(crate) mod model;
+#[cfg(test)]
+mod recorded;
+pub(crate) mod reset;
 
 use kvm_bindings::{CpuId, KVM_MAX_CPUID_ENTRIES, Msrs, kvm_cpuid_entry2, kvm_msr_entry};
 use kvm_ioctls::{Cap, Kvm};
-use types::cpu::{ARCH_CAPABILITIES_KNOWN, CET_STATES, LATER_WORDS, Register, SHADOW_STACKS, WORDS, Word};
-use types::{CpuFeatures, HostCpu, LaterFeatures};
+use types::cpu::{
+    ARCH_CAPABILITIES_KNOWN, CET_STATES, LATER_WORDS, MITIGATION_WORDS, MITIGATIONS_KNOWN, Register,
+    SHADOW_STACKS, WORDS, Word,
+};
+use types::{CpuFeatures, HostCpu, LaterFeatures, Mitigations};
 
 /// The register with what a processor says of its bugs.
 pub(crate) const MSR_ARCH_CAPABILITIES: u32 = 0x10a;
@@ -59,6 +69,10 @@ const EDX_IBT: u32 = 1 << 20;
 const ECX_CMP_LEGACY: u32 = 1 << 1;
 const ECX_SVM: u32 = 1 << 2;
 const ECX_TOPOEXT: u32 = 1 << 22;
+/// Of leaf 0x8000_0001 EDX: the bits in which AMD repeats leaf 1 EDX.
+const AMD_COPIES_OF_LEAF_1: u32 = 0x0183_f3ff;
+/// Of leaf 7 EBX: the x87 data pointer is updated only at exceptions, and the x87 CS and DS are saved as zero.
+const EBX_REMOVED_X87: u32 = 1 << 6 | 1 << 13;
 /// Of leaf 0x8000_0007: a TSC that never changes its rate. Another host has another rate.
 const EDX_INVARIANT_TSC: u32 = 1 << 8;
 
@@ -129,10 +143,17 @@ pub(crate) fn bugs_told(kvm: &Kvm, host: &CpuId) -> u64 {
     }
 }
 
-/// The features that guests of this host may be shown.
+/// The features that guests of this host may be shown. They include those that only guests of older releases have.
 pub(crate) fn host_features(host: &CpuId, has_deadline_timer: bool, arch_capabilities: u64) -> CpuFeatures {
     let features = features_of(&adapted(host, Topology { vcpus: 1, has_deadline_timer }, 0));
-    CpuFeatures { later: LaterFeatures { arch_capabilities, ..features.later }, ..features }
+    let later = LaterFeatures { arch_capabilities, ..features.later };
+    CpuFeatures { later, mitigations: mitigations_of(host.as_slice()), ..features }
+}
+
+fn mitigations_of(entries: &[kvm_cpuid_entry2]) -> Mitigations {
+    Mitigations {
+        words: std::array::from_fn(|at| word_of(entries, MITIGATION_WORDS[at]) & MITIGATIONS_KNOWN[at]),
+    }
 }
 
 /// A word of a CPUID; 0 without its leaf.
@@ -152,6 +173,7 @@ pub(crate) fn features_of(entries: &[kvm_cpuid_entry2]) -> CpuFeatures {
         // What processors without the leaf have.
         address_bits: sizes.map_or(36, |entry| entry.eax.to_le_bytes()[0]),
         later: LaterFeatures { words: LATER_WORDS.map(of), arch_capabilities: 0 },
+        mitigations: mitigations_of(entries),
     }
 }
 
@@ -159,7 +181,7 @@ pub(crate) fn features_of(entries: &[kvm_cpuid_entry2]) -> CpuFeatures {
 pub(crate) fn lacks(seen: &[kvm_cpuid_entry2], host: &CpuFeatures) -> Vec<String> {
     let mut seen = features_of(seen);
     for (word, place) in seen.words.iter_mut().zip(WORDS) {
-        *word &= !kept(place.leaf, place.register);
+        *word &= !set_by_machine(place);
     }
     if host.later.is_none() {
         seen.later = LaterFeatures::default();
@@ -220,6 +242,17 @@ pub(crate) fn cpuid_of(host: &CpuId, topology: Topology, index: u32, shown: &Cpu
         }
     }
     CpuId::from_entries(&entries).expect("as many entries as the host has, and at most four more")
+}
+
+/// Bits that the machine sets by vendor and topology. They need nothing of a host.
+fn set_by_machine(Word { leaf, index, register }: Word) -> u32 {
+    let of_version_3 = match (leaf, index, register) {
+        (LEAF_MORE_FEATURES, 0, Register::Ebx) => EBX_REMOVED_X87,
+        (LEAF_AMD_FEATURES, _, Register::Ecx) => ECX_TOPOEXT,
+        (LEAF_AMD_FEATURES, _, Register::Edx) => AMD_COPIES_OF_LEAF_1,
+        _ => 0,
+    };
+    of_version_3 | kept(leaf, register)
 }
 
 /// Bits that the topology has set, whatever the features are.

@@ -4,6 +4,7 @@
 //! ```text
 //!  Machine ─┬─ memory   one memfd; pages by dense index; bitmap of device writes
 //!           ├─ vcpu     threads in KVM_RUN; stop, lease check
+//!           ├─ cpu      CPUID by machine version, registers at boot
 //!           ├─ bus      serial console, reset ports, virtio-mmio windows ┬─ virtio  disks on a `BlockBackend`, cards on a tap, a guest agent's port
 //!           ├─ pci      or slots, in which devices come and go ──────────┘
 //!           ├─ boot     PVH ELF, bzImage; or what the disk has in its own /boot

@@ -11,6 +11,8 @@
 
 mod plug;
 mod signals;
+#[cfg(test)]
+mod tests;
 
 pub use plug::{Place, Plugged};
 
@@ -19,7 +21,7 @@ use crate::boot::acpi::Hardware;
 use crate::boot::{self, BootConfig};
 use crate::bus::{Bus, POWER_BUTTON_IRQ, SERIAL_IRQ};
 use crate::config::MachineConfig;
-use crate::cpu::{MSR_ARCH_CAPABILITIES, Topology, bugs_told, cpuid_of, host_features, lacks};
+use crate::cpu::{lacks, model::CpuModel, reset};
 use crate::devices::{self, Connector, interrupt};
 use crate::dirty::{self, DeviceWrites};
 use crate::error::{MachineError, kvm, system};
@@ -33,17 +35,14 @@ use crate::state::{
 };
 use crate::vcpu::{Vcpu, install_kick, place};
 use crate::virtio::{BlockBackend, GuestAddresses, LinkState, PortLink, SeedDisk, Worker};
-use kvm_bindings::{
-    CpuId, KVM_MAX_CPUID_ENTRIES, KVM_MEM_LOG_DIRTY_PAGES, KVM_PIT_SPEAKER_DUMMY, Msrs, kvm_cpuid_entry2,
-    kvm_msr_entry, kvm_pit_config,
-};
-use kvm_ioctls::{Cap, VcpuFd, VmFd};
+use kvm_bindings::{KVM_MEM_LOG_DIRTY_PAGES, KVM_PIT_SPEAKER_DUMMY, kvm_cpuid_entry2, kvm_pit_config};
+use kvm_ioctls::VmFd;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use types::{CpuFeatures, LaterFeatures, MachineVersion, PageIndex, Sabotage};
+use types::{CpuFeatures, MachineVersion, PageIndex, Sabotage};
 use vm_memory::GuestMemoryRegion;
 use vmm_sys_util::eventfd::EventFd;
 
@@ -71,7 +70,6 @@ pub struct Machine {
     seed: Option<(Arc<SeedDisk>, [u8; 16])>,
     agent: Option<Arc<PortLink>>,
     power_button: EventFd,
-    topology: Topology,
     /// What the guest was shown at its boot, by its vCPUs.
     cpuids: Mutex<Vec<Vec<kvm_cpuid_entry2>>>,
     msrs: HostMsrs,
@@ -107,12 +105,10 @@ impl Machine {
             None => Memory::with_room(config.memory, config.memory_max, config.pages)?,
         });
         let slots = Arc::new(MemorySlots::new(vm.clone(), memory.clone())?);
-        let cpuid = kvm_fd.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES).map_err(kvm("tell its CPUID"))?;
         let msrs = kvm_fd.get_msr_index_list().map_err(kvm("list its MSRs"))?;
         msrs::filter(&vm).map_err(kvm("filter MSRs"))?;
-        let has_deadline_timer = kvm_fd.check_extension(Cap::TscDeadlineTimer);
-        let here = host_features(&cpuid, has_deadline_timer, bugs_told(kvm_fd, &cpuid));
-        let shown = shown_features(here, config.cpu)?;
+        reset::enable_notify_exits(&vm)?;
+        let cpu = CpuModel::of_host(kvm_fd, config.cpu, config.vcpus, config.version)?;
         let seed = config.seed.take().map(|seed| (Arc::new(SeedDisk::new(seed.disk)), seed.uuid));
         let agent = (config.version >= MachineVersion::AGENT).then(PortLink::new);
         let seed_disk = seed.as_ref().map(|(disk, _)| disk);
@@ -132,31 +128,23 @@ impl Machine {
             version: config.version,
             seed,
             agent,
-            topology: Topology { vcpus: config.vcpus, has_deadline_timer },
             cpuids: Mutex::default(),
-            msrs: HostMsrs { indices: msrs.as_slice().to_vec(), fresh: Vec::new() },
+            msrs: HostMsrs { indices: reset::saved_msrs(msrs.as_slice(), config.version), fresh: Vec::new() },
             logging: AtomicBool::new(false),
             device_writes: DeviceWrites::default(),
             boot_notes: OnceLock::new(),
         };
-        machine.add_vcpus(&config, &cpuid, &shown)?;
+        machine.add_vcpus(&config, &cpu)?;
         Ok(machine)
     }
 
-    fn add_vcpus(
-        &mut self,
-        config: &MachineConfig,
-        host: &CpuId,
-        shown: &CpuFeatures,
-    ) -> Result<(), MachineError> {
+    fn add_vcpus(&mut self, config: &MachineConfig, cpu: &CpuModel) -> Result<(), MachineError> {
         let mut cpuids = Vec::new();
         for index in 0..config.vcpus {
             let fd = self.vm.create_vcpu(u64::from(index)).map_err(kvm("create a vCPU"))?;
-            let cpuid = cpuid_of(host, self.topology, index, shown);
+            let cpuid = cpu.cpuid(index);
             fd.set_cpuid2(&cpuid).map_err(kvm("take the CPUID"))?;
-            if shown.later.arch_capabilities != 0 {
-                tell_bugs(&fd, shown.later.arch_capabilities)?;
-            }
+            reset::set_arch_capabilities(&fd, cpu.arch_capabilities())?;
             if index == 0 {
                 self.msrs.fresh = read_msrs(&fd, &self.msrs.indices)?;
             }
@@ -220,10 +208,14 @@ impl Machine {
     fn begin_at(&self, entry: boot::Entry) -> Result<(), MachineError> {
         let windows = u32::try_from(self.bus.windows()).expect("a few devices");
         let has_slots = self.bus.slots().is_some();
-        let hardware = Hardware { vcpus: self.topology.vcpus, virtio_devices: windows, has_slots };
+        let vcpus = u32::try_from(self.vcpus.len()).expect("their number was given as u32");
+        let hardware = Hardware { vcpus, virtio_devices: windows, has_slots };
         boot::acpi::write_tables(&self.memory, hardware)?;
         if let Some((_, uuid)) = self.seed {
             boot::smbios::write_tables(&self.memory, uuid)?;
+        }
+        for vcpu in &self.vcpus {
+            reset::set_boot_msrs(&vcpu.fd(), self.version)?;
         }
         if let Some(first) = self.vcpus.first() {
             let fd = first.fd();
@@ -566,25 +558,5 @@ impl Machine {
                 .map_err(system("clear the dirty log"))?;
         }
         Ok(())
-    }
-}
-
-/// What the guest is shown: what was asked for, if this host has it. Who asks for nothing may not know later features, either, and then
-/// other hosts may lack them.
-fn shown_features(here: CpuFeatures, wanted: CpuFeatures) -> Result<CpuFeatures, MachineError> {
-    if wanted.is_unknown() {
-        return Ok(CpuFeatures { later: LaterFeatures::default(), ..here });
-    }
-    let missing = wanted.missing_in(&here);
-    if missing.is_empty() { Ok(wanted) } else { Err(MachineError::Cpu { missing }) }
-}
-
-/// Has a vCPU tell its guest what it need not guard against.
-fn tell_bugs(fd: &VcpuFd, arch_capabilities: u64) -> Result<(), MachineError> {
-    let told = kvm_msr_entry { index: MSR_ARCH_CAPABILITIES, data: arch_capabilities, ..Default::default() };
-    let msrs = Msrs::from_entries(&[told]).expect("one entry fits");
-    match fd.set_msrs(&msrs).map_err(kvm("take what the processor says of its bugs"))? {
-        1 => Ok(()),
-        _ => Err(StateError::Msr { msr: MSR_ARCH_CAPABILITIES }.into()),
     }
 }

@@ -102,6 +102,7 @@ const SETTINGS: Record<string, string> = {
   ha: "what happens when its host fails",
   ha_priority: "recovery priority",
   cpu_profile: "CPU profile",
+  cpu_level: "CPU level",
   hostname: "host name in the guest",
   memory_max_bytes: "most memory while it runs",
 };

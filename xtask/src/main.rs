@@ -91,6 +91,9 @@ enum Command {
         /// Only lists the scenarios
         #[arg(long)]
         list: bool,
+        /// Instead, boots Debian's kernel with the CPU features that guests get on recorded servers
+        #[arg(long)]
+        processors: bool,
         /// Only the quick ones, with the programs of the tests
         #[arg(long)]
         quick: bool,
@@ -131,6 +134,7 @@ fn main() -> Result<ExitCode> {
         Command::Tidy => tidy::run()?,
         Command::Bench { what } => what.run()?,
         Command::Lab { list: true, .. } => lab::list(),
+        Command::Lab { processors: true, .. } => lab::processors::run()?,
         Command::Lab { quick: true, .. } => lab::quick()?,
         Command::Lab { scenarios, dev: true, .. } => lab::run(&scenarios, build::Profile::Dev)?,
         Command::Lab { scenarios, .. } => lab::run(&scenarios, build::Profile::Release)?,

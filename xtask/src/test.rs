@@ -111,9 +111,11 @@ fn all_files_are_built() -> Result<()> {
 fn check_at_length(steps: &mut Steps) -> Result<()> {
     let folder = build::programs(Profile::Dev)?;
     machine::prepare_long_tests()?;
-    let but_sim = ["--exclude", "sim", "--lib", "--test", "*", "--", "--ignored"];
+    let but_sim =
+        ["--exclude", "sim", "--lib", "--test", "*", "--", "--ignored", "--skip", lab::processors::TEST];
     steps.step("long tests", || build::run_tests(&but_sim))?;
     steps.step("older release", || released::run_older(&folder))?;
+    steps.step("recorded processors", lab::processors::run)?;
     steps.step("packages at length", || package::at_length(&folder))?;
     steps.step("web console at length", web::visit_at_length)?;
     // Optimised, since it searches against the clock.

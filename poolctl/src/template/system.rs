@@ -38,6 +38,11 @@ impl OwnCatalogue {
         })
     }
 
+    /// The x86-64 level that a system needs.
+    pub fn cpu_level(&self, system: &str) -> Result<Option<proto::CpuLevel>, Failure> {
+        Ok(self.open()?.cpu_level(system))
+    }
+
     fn open(&self) -> Result<Catalogue, Failure> {
         self.with(&self.text()?)
     }

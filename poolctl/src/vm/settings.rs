@@ -37,6 +37,9 @@ pub struct Settings {
     /// CPU features that the guest sees: host-common, x86-64-v2, x86-64-v2-aes, x86-64-v3, host, or default for the cluster's profile
     #[arg(long, value_parser = cpu_profile, value_name = "PROFILE")]
     cpu_profile: Option<String>,
+    /// CPU level that the guest needs and gets even with a lower profile: x86-64-v2, x86-64-v3, or none
+    #[arg(long, value_parser = cpu_level, value_name = "LEVEL")]
+    cpu_level: Option<String>,
     /// Cluster to run in; only a stopped VM can change it [default for a new VM: default]
     #[arg(long, value_name = "CLUSTER", value_parser = reference::name)]
     cluster: Option<String>,
@@ -76,6 +79,11 @@ fn cpu_profile(text: &str) -> Result<String, proto::cpu::ParseCpuProfileError> {
     if text == "default" { Ok(String::new()) } else { reference::cpu_profile(text).map(|it| it.to_string()) }
 }
 
+/// A level as the API takes it: empty means none.
+fn cpu_level(text: &str) -> Result<String, proto::cpu::ParseCpuLevelError> {
+    if text == "none" { Ok(String::new()) } else { text.parse::<proto::CpuLevel>().map(|it| it.to_string()) }
+}
+
 impl From<Settings> for v1::VmSpec {
     fn from(settings: Settings) -> Self {
         let Settings {
@@ -83,6 +91,7 @@ impl From<Settings> for v1::VmSpec {
             ha,
             ha_priority,
             cpu_profile,
+            cpu_level,
             cluster,
             hostname,
             stop_timeout,
@@ -95,6 +104,7 @@ impl From<Settings> for v1::VmSpec {
             ha: ha.map(reference::word),
             ha_priority: ha_priority.map(u32::from),
             cpu_profile,
+            cpu_level,
             cluster,
             hostname,
             stop_timeout_s: stop_timeout,

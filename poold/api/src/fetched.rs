@@ -7,6 +7,7 @@ use futures::Stream;
 use pool_state::{
     PoolState,
     command::{TemplateCommand, UpdateStep},
+    spec::VmSpec,
     state::{NewTemplate, Template, TemplateSource},
 };
 use poold_core::auth::Principal;
@@ -14,6 +15,7 @@ use poold_core::clock::pool_ms;
 use poold_core::looks;
 use poold_core::status::{detailed, found};
 use poold_host::transfers::{Copies, Downloads, Imported, Next, new_template};
+use proto::CpuLevel;
 use proto::limits::volume_bytes;
 use proto::v1::{
     FetchTemplatePart, FetchTemplateRequest, ImportVolumeHeader, RequestMeta, UpdateTemplateRequest,
@@ -58,7 +60,7 @@ pub async fn template(
     request: FetchTemplateRequest,
 ) -> Result<FetchStream, Status> {
     let FetchTemplateRequest { meta, system, catalogue, template, replicas } = request;
-    let system = system_of(&system, &catalogue)?;
+    let (system, cpu_level) = system_of(&system, &catalogue)?;
     let mut named = template.unwrap_or_default();
     if named.name.is_empty() {
         named.name.clone_from(&system.name);
@@ -67,7 +69,7 @@ pub async fn template(
         named.user = system.user.clone().unwrap_or_default();
     }
     let state = copies.context.read().await?;
-    let mut template = new_template(&state, state.new_spec(), named)?;
+    let mut template = new_template(&state, VmSpec { cpu_level, ..state.new_spec() }, named)?;
     let entry = if catalogue.is_empty() { String::new() } else { system.to_text() };
     let source = TemplateSource { system: system.name.clone(), entry, checksum: String::new() };
     template.source = Some(Box::new(source));
@@ -98,10 +100,12 @@ fn order_of(state: &PoolState, template: &Template, meta: Option<RequestMeta>) -
             pool_state::rejection::TemplateRejection::NotFetched { template: template.name.clone() };
         poold_core::status::rejected(&pool_state::Rejection::from(refused))
     })?;
-    let system = match source.entry.as_str() {
+    let (system, cpu_level) = match source.entry.as_str() {
         "" => system_of(&source.system, "")?,
-        entry => System::of_text(entry).map_err(|error| Status::internal(error.to_string()))?,
+        entry => (System::of_text(entry).map_err(|error| Status::internal(error.to_string()))?, None),
     };
+    // An older release may have made the template.
+    let spec = state.with_storable_cpu_level(VmSpec { cpu_level: spec.cpu_level.or(cpu_level), ..spec });
     let replicas = newest.disks.first().and_then(|disk| {
         let snapshot = state.snapshots.get(disk)?;
         Some(state.volumes.get(&snapshot.volume)?.replicas_wanted)
@@ -229,7 +233,8 @@ async fn update(copies: &Copies, state: &PoolState, template: &Template) -> Upda
     }
 }
 
-fn system_of(name: &str, more: &str) -> Result<System, Status> {
+/// A system of the catalogue, and the CPU level that it needs.
+fn system_of(name: &str, more: &str) -> Result<(System, Option<CpuLevel>), Status> {
     let refused = |message: String| {
         let remedy = "`poolctl template catalogue` lists the systems";
         detailed(Code::InvalidArgument, "SYSTEM_UNKNOWN", &format!("system {name}"), remedy, &message)
@@ -239,5 +244,7 @@ fn system_of(name: &str, more: &str) -> Result<System, Status> {
     }
     let mut catalogue = Catalogue::shipped();
     catalogue.add(more).map_err(|error| refused(error.to_string()))?;
-    catalogue.find(name).ok_or_else(|| refused(format!("the catalogue has no system {name}")))
+    let system =
+        catalogue.find(name).ok_or_else(|| refused(format!("the catalogue has no system {name}")))?;
+    Ok((system, catalogue.cpu_level(name)))
 }

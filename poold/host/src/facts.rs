@@ -48,7 +48,7 @@ pub async fn run(context: NodeContext) {
                 host.name
             );
         }
-        let told = told(&fixed, state.has_feature(Feature::LaterCpus));
+        let told = told(&fixed, state.settings.feature_level);
         let due = known.and_then(|host| due(&context, host, &told).or_else(|| huge_memory_due(host)));
         let is_settled = known.is_some() && due.is_none();
         if let Some(fact) = due {
@@ -63,9 +63,12 @@ pub async fn run(context: NodeContext) {
 }
 
 /// As far as every daemon of the pool knows such facts.
-fn told(Fixed { cpus, cpu }: &Fixed, knows_later: bool) -> Fixed {
+fn told(Fixed { cpus, cpu }: &Fixed, level: u32) -> Fixed {
     let mut cpu = *cpu;
-    if !knows_later {
+    if level < Feature::ConsistentCpus.level() {
+        cpu.features = cpu.features.without_mitigations();
+    }
+    if level < Feature::LaterCpus.level() {
         cpu.features.later = LaterFeatures::default();
     }
     Fixed { cpus: *cpus, cpu }

@@ -229,6 +229,11 @@ impl PoolState {
             Command::Govern(Govern::CreateAccessToken { restricted: true, .. }) => {
                 Some(Feature::TokenOrigins.level())
             }
+            Command::Host(HostCommand::SetHostCpu { cpu, .. })
+                if cpu.features != cpu.features.without_mitigations() =>
+            {
+                Some(Feature::ConsistentCpus.level())
+            }
             Command::Host(HostCommand::SetHostCpu { cpu, .. }) if !cpu.features.later.is_none() => {
                 Some(Feature::LaterCpus.level())
             }

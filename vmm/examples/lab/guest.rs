@@ -81,6 +81,7 @@ impl Guest {
     pub fn new(shape: &Shape) -> Result<Self> {
         let (console, (sender, exits)) = (ConsoleRing::default(), mpsc::channel());
         let machine = Machine::new(MachineConfig {
+            version: types::MachineVersion::NEWEST,
             vcpus: shape.vcpus,
             memory_max: ByteCount(shape.memory_max_mib.max(shape.memory_mib) << 20),
             bus: shape.bus.clone(),

@@ -35,6 +35,7 @@ pub fn run() -> Result<Value> {
     let boot_seconds = began.elapsed().as_secs_f64();
     let cpus = guest.command("nproc")?;
     ensure!(cpus == "2", "the guest sees {cpus} CPUs instead of 2:\n{}", guest.text());
+    processor(&mut guest)?;
     disks(&mut guest)?;
     requests(&mut guest)?;
     entropy(&mut guest)?;
@@ -74,6 +75,15 @@ pub fn boots(count: u32) -> Result<Value> {
     }
     ensure!(failed.is_empty(), "{} of {count} boots failed:\n{}", failed.len(), failed.join("\n"));
     Ok(json!({"boots": count}))
+}
+
+/// The kernel finds the processor of machine version 3: a brand string, and MTRRs that let it use write-combining.
+fn processor(guest: &mut Guest) -> Result<()> {
+    let name = guest.command("grep -m1 'model name' /proc/cpuinfo")?;
+    ensure!(name.contains("QEMU"), "the processor does not have its host's name: {name:?}");
+    let pat = guest.command("dmesg | grep 'PAT: Configuration'")?;
+    ensure!(pat.contains("WC"), "the kernel does not use PAT: {pat:?}");
+    Ok(())
 }
 
 fn disks(guest: &mut Guest) -> Result<()> {

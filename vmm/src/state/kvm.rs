@@ -31,6 +31,9 @@ const TIMER_MASKED: u32 = 1 << 16;
 const TIMER_MODE: u32 = 3 << 17;
 const TIMER_MODE_DEADLINE: u32 = 2 << 17;
 
+/// KVM refuses a call with 256 MSRs or more.
+const MSRS_PER_CALL: usize = 255;
+
 /// Longest time between saving and restoring that the guest's clock makes up for: far above any blackout. More means that the
 /// clocks of the two hosts differ, and then the guest must not be moved into the future.
 const CLOCK_LEAP_NS_MAX: u64 = 600 * 1_000_000_000;
@@ -103,13 +106,14 @@ pub(crate) fn read_msrs(fd: &VcpuFd, indices: &[u32]) -> Result<Vec<kvm_msr_entr
     let mut saved = Vec::new();
     let mut rest = indices;
     while !rest.is_empty() {
+        let batch = &rest[..rest.len().min(MSRS_PER_CALL)];
         let wanted: Vec<_> =
-            rest.iter().map(|&index| kvm_msr_entry { index, ..Default::default() }).collect();
+            batch.iter().map(|&index| kvm_msr_entry { index, ..Default::default() }).collect();
         let mut msrs = list_of(&wanted)?;
         let got = save("MSRs", fd.get_msrs(&mut msrs))?;
         saved.extend_from_slice(&msrs.as_slice()[..got]);
         // It stopped at one that it can't read: that one is passed over.
-        rest = &rest[(got + 1).min(rest.len())..];
+        rest = &rest[(got + 1).min(batch.len())..];
     }
     Ok(saved)
 }

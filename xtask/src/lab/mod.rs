@@ -26,6 +26,7 @@ mod grub;
 mod initrd;
 mod kept;
 mod kernel;
+pub mod processors;
 mod programs;
 mod qemu;
 mod results;

@@ -11,7 +11,7 @@ use pool_state::{
 };
 use proto::{
     ByteCount, ImageId, MacAddress, MemoryPages, VolumeId,
-    cpu::{CpuProfile, ParseCpuProfileError},
+    cpu::{CpuProfile, ParseCpuLevelError, ParseCpuProfileError},
     net::ParseMacError,
     v1,
 };
@@ -37,6 +37,7 @@ pub fn changed(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> Result
         ha_priority,
         nics,
         cpu_profile: profile,
+        cpu_level,
         cluster,
         huge_pages,
         hostname,
@@ -71,6 +72,11 @@ pub fn changed(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> Result
     }
     if let Some(profile) = profile {
         spec.cpu_profile = cpu_profile(&profile)?;
+    }
+    if let Some(level) = cpu_level {
+        let level = (!level.is_empty()).then(|| level.parse()).transpose();
+        spec.cpu_level =
+            level.map_err(|error: ParseCpuLevelError| Status::invalid_argument(error.to_string()))?;
     }
     if let Some(cluster) = cluster.filter(|name| !name.is_empty()) {
         spec.cluster = found(state.resolve_cluster(&cluster))?.map(|cluster| cluster.id);
@@ -194,6 +200,7 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         priority,
         nics,
         cpu_profile,
+        cpu_level,
         cluster,
         pages,
         hostname,
@@ -214,6 +221,7 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         ha_priority: Some((*priority).into()),
         nics: nics.iter().map(|one| nic(state, one)).collect(),
         cpu_profile: Some(cpu_profile.map(|profile| profile.to_string()).unwrap_or_default()),
+        cpu_level: Some(cpu_level.map(|level| level.to_string()).unwrap_or_default()),
         cluster: Some(state.cluster_name(*cluster)),
         huge_pages: Some(pages.is_huge()),
         hostname: Some(hostname.clone().unwrap_or_default()),
@@ -371,6 +379,7 @@ mod tests {
             ha: HaPolicy::None,
             priority: 7,
             cpu_profile: Some(CpuProfile::Level3),
+            cpu_level: Some(proto::CpuLevel::V2),
             pages: MemoryPages::Huge,
             hostname: Some("www".to_owned()),
             stop_timeout_s: Some(600),

@@ -205,7 +205,7 @@ pub fn new_template(
     let v1::NewTemplate { name, user, spec } = named;
     let user = guest::user(user)?;
     let spec = spec::changed(state, present, spec.unwrap_or_default())?;
-    Ok(NewTemplate { name, user, spec, source: None })
+    Ok(NewTemplate { name, user, spec: state.with_storable_cpu_level(spec), source: None })
 }
 
 /// A volume that was made of an image.

@@ -59,6 +59,7 @@ pub fn machine_config(
             cpu_address_bits: vm.cpu.address_bits.into(),
             cpu_later_words: if vm.cpu.later.is_none() { Vec::new() } else { vm.cpu.later.words.to_vec() },
             cpu_arch_capabilities: vm.cpu.later.arch_capabilities,
+            cpu_mitigation_words: vm.cpu.mitigations.to_words(),
             huge_pages: vm.running_spec().pages.is_huge(),
             seed: vm.running_spec().seed.as_deref().map(|own| seed(state, vm, own)),
             memory: vm.memory_to_load().map(|memory| stored(state, memory, context.host)),

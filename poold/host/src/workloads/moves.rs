@@ -27,12 +27,13 @@ enum Outcome {
 
 /// What guests of a host may find; none: it has not told.
 fn features(host: &Host) -> Option<ProcessorFeatures> {
-    let CpuFeatures { words, address_bits, later } = host.cpu.features;
+    let CpuFeatures { words, address_bits, later, mitigations } = host.cpu.features;
     (!host.cpu.features.is_unknown()).then(|| ProcessorFeatures {
         words: words.to_vec(),
         address_bits: address_bits.into(),
         later_words: if later.is_none() { Vec::new() } else { later.words.to_vec() },
         arch_capabilities: later.arch_capabilities,
+        mitigation_words: mitigations.to_words(),
     })
 }
 

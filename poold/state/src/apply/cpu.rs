@@ -6,6 +6,7 @@
 use super::{Applied, Change};
 use crate::{
     PoolState,
+    features::Feature,
     outcome::Outcome,
     rejection::Rejection,
     spec::VmSpec,
@@ -33,7 +34,24 @@ impl PoolState {
         if host.cpu.features.is_unknown() {
             return CpuFeatures::default();
         }
-        self.cpu_profile(&vm.spec).resolve(&host.cpu.features, &self.common_cpu(host.cluster))
+        let (profile, common) = (self.cpu_profile(&vm.spec), self.common_cpu(host.cluster));
+        if self.has_feature(Feature::ConsistentCpus) {
+            profile.resolve_consistent(&host.cpu.features, &common, vm.spec.cpu_level)
+        } else {
+            profile.resolve(&host.cpu.features, &common)
+        }
+    }
+
+    /// Adapts the settings of a new template to a pool that can't store a CPU level yet: a lower profile is replaced by that level's.
+    #[must_use]
+    pub fn with_storable_cpu_level(&self, mut spec: VmSpec) -> VmSpec {
+        if !self.has_feature(Feature::ConsistentCpus)
+            && let Some(needed) = spec.cpu_level.take()
+            && self.cpu_profile(&spec).level().is_some_and(|level| level < needed)
+        {
+            spec.cpu_profile = Some(needed.profile());
+        }
+        spec
     }
 
     /// What keeps a VM from booting at a host.
@@ -117,15 +135,16 @@ impl Change<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::{Govern, HostCommand, PoolChange, VmCommand};
+    use crate::command::{Govern, HostCommand, PoolChange, RestartCause, VmCommand};
     use crate::{Command, fixture::Pool, rejection::Rejection, state::HaPolicy};
-    use types::{CpuFeatures, CpuProfile, HostCpu, HostId};
+    use crate::{spec::VmSpec, state::NewTemplate};
+    use types::{CpuFeatures, CpuLevel, CpuProfile, HostCpu, HostId, MachineVersion, Mitigations};
 
     /// A processor of level 3 with these bits more in its first word.
     fn cpu(more: u32) -> HostCpu {
         let all = CpuFeatures::from_words(&[u32::MAX; types::cpu::CPU_WORDS], 48)
             .expect("as many words as there are");
-        let mut features = CpuProfile::Level3.resolve(&all, &all);
+        let mut features = CpuProfile::Level3.resolve(&all, &all).consistent();
         features.words[0] |= more;
         HostCpu { features, tsc_khz: 2_000_000, scales_tsc: false, machine_version: 4 }
     }
@@ -133,7 +152,10 @@ mod tests {
     const AES: u32 = 1 << 25;
 
     fn pool(cpus: [HostCpu; 2]) -> (Pool, Vec<HostId>) {
-        let mut pool = Pool::new(2);
+        with_cpus(Pool::new(2), cpus)
+    }
+
+    fn with_cpus(mut pool: Pool, cpus: [HostCpu; 2]) -> (Pool, Vec<HostId>) {
         let hosts = pool.hosts();
         for (host, cpu) in hosts.iter().zip(cpus) {
             pool.accept(Command::Host(HostCommand::SetHostCpu { host: *host, cpu }));
@@ -183,6 +205,78 @@ mod tests {
         );
         pool.accept(Command::Vm(VmCommand::StartVm { vm, host: None }));
         assert_eq!(pool.state.vm(vm).unwrap().placement, Some(hosts[1]));
+    }
+
+    const ERMS: u32 = 1 << 9;
+    const FSRM: u32 = 1 << 4;
+
+    #[test]
+    fn a_guest_keeps_its_processor_when_the_level_rises_and_gets_a_consistent_one_at_its_next_boot() {
+        let mut host = cpu(0);
+        host.features.words[3] |= ERMS;
+        host.features.words[5] |= FSRM;
+        let (mut pool, hosts) = with_cpus(Pool::at_level(2, 5), [host, host]);
+        pool.accept(set(CpuProfile::Level3));
+        let vm = pool.running_vm("web", hosts[0], HaPolicy::Restart);
+        let booted = pool.vm(vm).cpu;
+        assert_eq!((booted.words[3] & ERMS, booted.words[5] & FSRM), (0, FSRM), "as version 0.2 decides");
+
+        host.features.mitigations = Mitigations { words: [0, 1 << 5, 6] };
+        let report = |id| Command::Host(HostCommand::SetHostCpu { host: id, cpu: host });
+        assert_eq!(pool.reject(report(hosts[0])), "LEVEL_TOO_LOW");
+        pool.state.settings.feature_level = 6;
+        for id in &hosts {
+            pool.accept(report(*id));
+        }
+        let (migration, _) = pool.start_migration(vm, Some(hosts[1]));
+        pool.finish(migration);
+        pool.runs(vm);
+        assert_eq!((pool.vm(vm).cpu, pool.vm(vm).machine_version), (booted, MachineVersion::AGENT));
+
+        let (expect_epoch, cause) = (pool.epoch(vm), RestartCause::GuestReboot);
+        pool.accept(Command::Vm(VmCommand::RestartVm { vm, expect_epoch, cause }));
+        let rebooted = pool.vm(vm);
+        assert_eq!((rebooted.cpu.words[5] & FSRM, rebooted.cpu.mitigations), (0, host.features.mitigations));
+        assert_eq!(rebooted.machine_version, MachineVersion::CONSISTENT_CPU);
+    }
+
+    #[test]
+    fn a_guest_that_needs_a_level_gets_it_and_boots_only_on_hosts_that_have_it() {
+        let mut old = cpu(0);
+        old.features = CpuProfile::Level2.resolve(&old.features, &old.features);
+        for profile in [CpuProfile::HostCommon, CpuProfile::Level2] {
+            let (mut pool, hosts) = pool([old, cpu(0)]);
+            pool.accept(set(profile));
+            let vm = pool.stopped_vm("alma", HaPolicy::Restart);
+            let change = pool.set_vm(vm, |spec| spec.cpu_level = Some(CpuLevel::V3));
+            pool.accept(change);
+            let start = |host| Command::Vm(VmCommand::StartVm { vm, host });
+            assert_eq!(pool.reject(start(Some(hosts[0]))), "CPU_LACKS_FEATURES");
+            pool.accept(start(None));
+            assert_eq!(pool.vm(vm).placement, Some(hosts[1]));
+            assert!(pool.vm(vm).cpu.missing_in(&old.features).contains(&"avx2".to_owned()), "{profile}");
+        }
+    }
+
+    #[test]
+    fn below_level_6_a_template_that_needs_a_level_gets_its_profile_instead_of_a_lower_one() {
+        let mut pool = Pool::at_level(2, 5);
+        let vm = pool.stopped_vm("alma", HaPolicy::Restart);
+        let change = pool.set_vm(vm, |spec| spec.cpu_level = Some(CpuLevel::V3));
+        assert_eq!(pool.reject(change), "LEVEL_TOO_LOW");
+        let spec = VmSpec { cpu_level: Some(CpuLevel::V3), ..pool.vm(vm).spec.clone() };
+        let template =
+            NewTemplate { name: "alma".into(), user: String::new(), spec: spec.clone(), source: None };
+        assert_eq!(pool.state.check_new_template(&template).unwrap_err().reason_code(), "LEVEL_TOO_LOW");
+        let stored = |pool: &Pool| {
+            let stored = pool.state.with_storable_cpu_level(spec.clone());
+            (stored.cpu_profile, stored.cpu_level)
+        };
+        assert_eq!(stored(&pool), (None, None));
+        pool.accept(set(CpuProfile::Level2Aes));
+        assert_eq!(stored(&pool), (Some(CpuProfile::Level3), None));
+        pool.state.settings.feature_level = 6;
+        assert_eq!(stored(&pool), (None, Some(CpuLevel::V3)));
     }
 
     #[test]

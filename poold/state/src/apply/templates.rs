@@ -42,6 +42,9 @@ impl PoolState {
     pub fn check_new_template(&self, new: &NewTemplate) -> Result<(), Rejection> {
         let NewTemplate { name, user, spec, source } = new;
         self.check_feature(Feature::Templates)?;
+        if spec.cpu_level.is_some() {
+            self.check_feature(Feature::ConsistentCpus)?;
+        }
         let texts = source.iter().flat_map(|it| [&it.system, &it.entry, &it.checksum]);
         let source_bytes = texts.map(|text| text.len() as u64).sum();
         check_range(Field::TemplateSource, source_bytes, 0, TEMPLATE_SOURCE_BYTES_MAX)?;

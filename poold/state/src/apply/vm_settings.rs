@@ -129,7 +129,8 @@ impl Change<'_> {
             {
                 return Err(obstacle.into());
             }
-            if before.spec.cpu_profile != after.spec.cpu_profile
+            if (before.spec.cpu_profile, before.spec.cpu_level)
+                != (after.spec.cpu_profile, after.spec.cpu_level)
                 && let Some(obstacle) = self.state.cpu_obstacle_of_start(after, host)
             {
                 return Err(obstacle);

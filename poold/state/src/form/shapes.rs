@@ -28,7 +28,7 @@ use std::{
     any::type_name,
     net::{IpAddr, SocketAddr},
 };
-use types::{CpuProfile, ListenAddress, MemoryPages};
+use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages};
 
 /// Shapes of types, and what is wrong with them.
 pub struct Shapes {
@@ -135,6 +135,7 @@ fn shared() -> Shapes {
         shapes,
         AlertKind,
         ClonedDisk,
+        CpuLevel,
         CpuProfile,
         Product,
         WhenMade,

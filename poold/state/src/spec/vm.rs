@@ -16,7 +16,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use types::{
-    ByteCount, ClusterId, CpuProfile, ImageId, MacAddress, MemoryPages, NetworkId, VolumeId,
+    ByteCount, ClusterId, CpuLevel, CpuProfile, ImageId, MacAddress, MemoryPages, NetworkId, VolumeId,
     limits::{BLOCK_BYTES, is_valid_name},
 };
 
@@ -73,6 +73,9 @@ pub struct VmSpec {
     /// How much memory its guest can get while it runs; none: what it boots with.
     #[serde(default, skip_serializing_if = "is_default")]
     pub memory_max: Option<ByteCount>,
+    /// The x86-64 level that its guest needs, whatever the profile says; none: any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpu_level: Option<CpuLevel>,
 }
 
 /// A disk. Written as the id of its volume, as long as that is all there is to say.
@@ -144,6 +147,8 @@ pub enum Setting {
     Nics,
     /// [`VmSpec::cpu_profile`]
     CpuProfile,
+    /// [`VmSpec::cpu_level`]
+    CpuLevel,
     /// [`VmSpec::cluster`]
     Cluster,
     /// [`VmSpec::pages`]
@@ -188,6 +193,7 @@ impl Setting {
             Self::HaPriority => "ha_priority",
             Self::Nics => "nics",
             Self::CpuProfile => "cpu_profile",
+            Self::CpuLevel => "cpu_level",
             Self::Cluster => "cluster",
             Self::HugePages => "huge_pages",
             Self::Hostname => "hostname",
@@ -250,6 +256,7 @@ impl Default for VmSpec {
             priority: PRIORITY_DEFAULT,
             nics: Vec::new(),
             cpu_profile: None,
+            cpu_level: None,
             cluster: None,
             pages: MemoryPages::default(),
             hostname: None,
@@ -320,6 +327,7 @@ impl VmSpec {
             priority: _,
             nics,
             cpu_profile: _,
+            cpu_level: _,
             cluster: _,
             pages,
             hostname,
@@ -377,6 +385,7 @@ impl VmSpec {
             priority: _,
             nics: _,
             cpu_profile,
+            cpu_level,
             cluster: _,
             pages: _,
             hostname,
@@ -386,7 +395,7 @@ impl VmSpec {
             pci,
             memory_max,
         } = self;
-        let of_profile = cpu_profile.and_then(level_of);
+        let of_profile = cpu_profile.and_then(level_of).max(cpu_level.map(|_| 6));
         let is_new = hostname.is_some() || seed.is_some() || stop_timeout_s.is_some() || *no_freeze;
         let is_new = is_new || pci.is_some() || memory_max.is_some();
         let of_seed = seed.as_ref().is_some_and(|seed| seed.has_changes()).then_some(6);
@@ -407,6 +416,7 @@ impl VmSpec {
             priority,
             nics,
             cpu_profile,
+            cpu_level,
             cluster,
             pages,
             hostname,
@@ -429,6 +439,7 @@ impl VmSpec {
             (*priority != to.priority, Setting::HaPriority, When::Now),
             (*nics != to.nics, Setting::Nics, When::NextBoot),
             (*cpu_profile != to.cpu_profile, Setting::CpuProfile, When::NextBoot),
+            (*cpu_level != to.cpu_level, Setting::CpuLevel, When::NextBoot),
             (*cluster != to.cluster, Setting::Cluster, When::WhileStopped),
             (*pages != to.pages, Setting::HugePages, When::NextBoot),
             (*hostname != to.hostname, Setting::Hostname, When::NextBoot),

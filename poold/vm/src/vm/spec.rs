@@ -6,7 +6,7 @@ use crate::confine::Views;
 use crate::frame::lease::{FENCE_EXIT_MS_MAX, LeaseGuard};
 use crate::request::{Refusal, check};
 use crate::volumes::attachment::Attachment;
-use proto::cpu::{CPU_WORDS, LATER_WORDS_COUNT};
+use proto::cpu::{CPU_WORDS, LATER_WORDS_COUNT, MITIGATION_WORDS_COUNT, Mitigations};
 use proto::{ByteCount, CpuFeatures, Epoch, LaterFeatures, MachineVersion, MemoryPages, Sabotage, VmId, v1};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -124,6 +124,7 @@ impl MachineSpec {
                 address_bits: config.cpu_address_bits,
                 later_words: config.cpu_later_words.clone(),
                 arch_capabilities: config.cpu_arch_capabilities,
+                mitigation_words: config.cpu_mitigation_words.clone(),
             },
         )?;
         let disks: Vec<_> = config.volumes.iter().map(Attachment::from_message).collect::<Result<_, _>>()?;
@@ -257,7 +258,9 @@ pub fn features(field: &'static str, message: &v1::ProcessorFeatures) -> Result<
     let known = known.ok_or_else(|| refused(message.words.len(), CPU_WORDS))?;
     let later = LaterFeatures::from_words(&message.later_words, message.arch_capabilities);
     let later = later.ok_or_else(|| refused(message.later_words.len(), LATER_WORDS_COUNT))?;
-    Ok(CpuFeatures { later, ..known })
+    let mitigations = Mitigations::from_words(&message.mitigation_words)
+        .ok_or_else(|| refused(message.mitigation_words.len(), MITIGATION_WORDS_COUNT))?;
+    Ok(CpuFeatures { later, mitigations, ..known })
 }
 
 #[cfg(test)]
