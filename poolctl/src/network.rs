@@ -63,7 +63,7 @@ pub struct NetArguments {
     /// Default gateway for guests [default: none; with --nat the first address]
     #[arg(long, value_name = "IP", value_parser = reference::ipv4)]
     pub gateway: Option<Ipv4Addr>,
-    /// DNS server for guests; may be repeated or a comma-separated list
+    /// DNS server for guests; may be repeated or a comma-separated list [default: none; with --nat those of the VM's host]
     #[arg(long, value_name = "IP", value_parser = reference::ipv4, value_delimiter = ',')]
     pub dns: Vec<Ipv4Addr>,
     /// Part of the subnet from which VMs get their addresses [default: all of it, except what hosts and other machines use]
@@ -75,6 +75,10 @@ pub struct NetArguments {
     /// IPv6 for guests: what the LAN's router announces, or nothing [default: lan]
     #[arg(long, value_enum, conflicts_with = "nat")]
     pub ipv6: Option<Ipv6>,
+    /// With --nat: address or range of hosts, or link-local or metadata address, that guests may reach; may be repeated or a
+    /// comma-separated list [default: none]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', conflicts_with_all = ["bridge", "vlan"])]
+    pub open: Vec<Ipv4Range>,
 }
 
 /// What guests have of IPv6.
@@ -130,6 +134,7 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
             let show = async |session: &mut Session, network: String| {
                 let request = NetworkRef { r#ref: network };
                 let network = call!(session.client, NetworkServiceClient, show, request).await?;
+                network.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
                 session.output.show(&network)
             };
             several::each(session, networks, show).await
@@ -156,7 +161,7 @@ fn warn(network: &v1::Network) {
 }
 
 fn request(arguments: NetArguments) -> CreateNetworkRequest {
-    let NetArguments { name, link, uplink, subnet, gateway, dns, range, exclude, ipv6 } = arguments;
+    let NetArguments { name, link, uplink, subnet, gateway, dns, range, exclude, ipv6, open } = arguments;
     CreateNetworkRequest {
         meta: new_meta(),
         name,
@@ -170,6 +175,7 @@ fn request(arguments: NetArguments) -> CreateNetworkRequest {
         range: range.map(|range| range.to_string()).unwrap_or_default(),
         excluded: exclude.iter().map(ToString::to_string).collect(),
         ipv6: ipv6.map(reference::word).unwrap_or_default(),
+        open: open.iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -221,6 +227,8 @@ impl Object for v1::Network {
         "IPV6",
         "NOT READY",
         "CREATED",
+        "MTU",
+        "OPEN",
     ];
 
     fn name(&self) -> String {
@@ -247,6 +255,8 @@ impl Object for v1::Network {
             self.ipv6.clone(),
             unready.join("; "),
             utc(self.created_ms),
+            if self.mtu == 0 { String::new() } else { self.mtu.to_string() },
+            if self.kind == "nat" && !self.isolated { "all hosts".to_owned() } else { words(&self.open) },
         ]
     }
 }

@@ -167,7 +167,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     let images = ImageStore::open(context.data_dir.join("images"))?;
     let replica = replica::start(&context, &boot_id).await?;
     let launch = launch(&context, ability.likeliest());
-    let networks = Networks::new(context.clone(), launch.privilege);
+    let networks = Networks::new(context.clone(), launch.privilege, &boot_id);
     let supervisor = Supervisor::open(context.data_dir.join("vms"), launch)?;
     supervisor.set_gate(Gate::Undecided);
     let (leader, leader_queue) = LeaderHandle::new();

@@ -4,10 +4,11 @@ use anyhow::{Context, Result};
 use nix::unistd::Uid;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
+use std::time::Duration;
 use tests::fabric::{Network, ip};
-use tests::links::{EchoStream, Sniffer, dhcp_server, echo, has_carrier, links, taps};
+use tests::links::{EchoStream, Sniffer, dhcp_server, echo, has_carrier, links, taps, within};
 use tests::wait::{PATIENCE, wait_for, wait_until};
 use tests::{Pool, in_turn, pool::Timing};
 
@@ -105,7 +106,8 @@ fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -
     // The hosts' own subnet is not for guests: this host would look for the others among them.
     let refused = pool.poolctl(&["net", "create", "lab", "--nat", "10.99.0.0/16"])?;
     assert!(refused.code == 4 && refused.stderr.contains("host h1"), "{refused:?}");
-    let net = pool.json(&["net", "create", "lab", "--nat", "10.8.0.0/24", "--dns", "10.8.0.1"])?;
+    let gateway = ["--dns", "10.8.0.1", "--open", "10.8.0.1"];
+    let net = pool.json(&[&["net", "create", "lab", "--nat", "10.8.0.0/24"][..], &gateway].concat())?;
     assert_eq!(net["gateway"], "10.8.0.1", "{net}");
     let bridge = format!("pnet{}", net["id"].as_str().context("an id")?.trim_start_matches("net-"));
     let find = |name: &str| -> Result<Option<Value>> {
@@ -209,6 +211,69 @@ fn on_a_lan_with_its_own_dhcp_server_a_guest_is_found_by_its_packets() -> Result
         Ok(shown(&pool.json(&["vm", "show", "web"])?) == expected)
     })?;
     Ok(())
+}
+
+/// Whether a datagram from one namespace arrives at an address in another.
+fn arrives(from: &str, at: &str, address: &'static str) -> Result<bool> {
+    let server = within(at, move || Ok(UdpSocket::bind(address)?))?;
+    server.set_read_timeout(Some(Duration::from_millis(200)))?;
+    within(from, move || Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", address)?))?;
+    Ok(server.recv(&mut [0; 8]).is_ok())
+}
+
+#[test]
+fn a_host_with_nat_stays_closed_and_reports_a_firewall_that_drops() -> Result<()> {
+    const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+    let _turn = in_turn();
+    if !Uid::effective().is_root() {
+        return Ok(());
+    }
+    let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
+    let (host, lan) = pool.namespaces(0)?;
+    // Named after the run, so that they are deleted with it.
+    let [guest, storage] = ["guest", "storage"].map(|name| format!("{host}-{name}"));
+    let ip_in = |namespace: &str, line: &str| {
+        ip(&[&["-n", namespace][..], &line.split(' ').collect::<Vec<_>>()].concat())
+    };
+    for (namespace, link, subnet) in [(&guest, "port0", "10.8.0"), (&storage, "store0", "10.98.0")] {
+        ip(&["netns", "add", namespace])?;
+        ip_in(&host, &format!("link add {link} up type veth peer name eth0 netns {namespace}"))?;
+        ip_in(namespace, "link set eth0 up")?;
+        ip_in(namespace, &format!("address add {subnet}.2/24 dev eth0"))?;
+        ip_in(namespace, &format!("route add default via {subnet}.1"))?;
+    }
+    ip_in(&host, "address add 10.98.0.1/24 dev store0")?;
+    ip_in(&lan, "route add default via 10.99.0.1")?;
+    within(&host, || Ok(std::fs::write(FORWARDING, "0")?))?;
+    let forwards = || within(&host, || Ok(std::fs::read_to_string(FORWARDING)?.trim() == "1"));
+
+    let net = pool.json(&["net", "create", "lab", "--nat", "10.8.0.0/24"])?;
+    let bridge = format!("pnet{}", net["id"].as_str().context("an id")?.trim_start_matches("net-"));
+    wait_for(PATIENCE, "the host forwards", forwards)?;
+    ip_in(&host, &format!("link set port0 master {bridge}"))?;
+    wait_for(PATIENCE, "the guest reaches the LAN", || arrives(&guest, &lan, "10.99.0.254:7"))?;
+    let open = [
+        arrives(&lan, &storage, "10.98.0.2:7")?,
+        arrives(&lan, &guest, "10.8.0.2:7")?,
+        arrives(&guest, &host, "10.99.0.1:7")?,
+    ];
+    assert_eq!(open, [false; 3], "LAN to storage, LAN to guest, guest to host");
+    let set = pool.json(&["net", "set", "lab", "--open", "10.99.0.1"])?;
+    assert_eq!((&set["isolated"], &set["open"][0]), (&true.into(), &"10.99.0.1".into()), "{set}");
+    wait_for(PATIENCE, "the opened address is reached", || arrives(&guest, &host, "10.99.0.1:7"))?;
+
+    let chain =
+        "add table inet own; add chain inet own filter { type filter hook forward priority 0; policy drop; }";
+    assert!(within(&host, move || Ok(Command::new("nft").arg(chain).status()?))?.success());
+    pool.host(0).restart_daemon()?;
+    pool.wait_hosts_up()?;
+    let shown = wait_until(PATIENCE, "the network is degraded", || {
+        Ok(Some(pool.json(&["net", "show", "lab"])?).filter(|net| net["hosts"][0]["state"] == "degraded"))
+    })?;
+    let reason = shown["hosts"][0]["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("nft 'insert rule inet own filter") && shown["mtu"] == 1500, "{shown}");
+    pool.json(&["net", "delete", "lab"])?;
+    wait_for(PATIENCE, "forwarding is off again", || Ok(!forwards()?))
 }
 
 /// The rules of nftables in a namespace.

@@ -42,7 +42,7 @@ pub struct SetArguments {
     /// Default gateway of the guests, or `none`
     #[arg(long, group = "change", value_name = "IP", value_parser = address)]
     pub gateway: Option<Setting>,
-    /// Name server of the guests, or `none`; may be repeated or a comma-separated list
+    /// Name server of the guests, or `none` (with NAT: those of the VM's host); may be repeated or a comma-separated list
     #[arg(long, group = "change", value_name = "IP", value_parser = address, value_delimiter = ',')]
     pub dns: Vec<Setting>,
     /// Part of the subnet from which new network interfaces get their addresses, or `none` for all of it
@@ -54,6 +54,10 @@ pub struct SetArguments {
     /// IPv6 for guests: what the LAN's router announces, or nothing
     #[arg(long, group = "change", value_enum)]
     pub ipv6: Option<Ipv6>,
+    /// With NAT: keep guests from hosts, link-local and metadata addresses except this address or range, or `none`; may be repeated or a
+    /// comma-separated list
+    #[arg(long, group = "change", value_name = "ADDRESSES", value_parser = range, value_delimiter = ',')]
+    pub open: Vec<Setting>,
 }
 
 /// A checked value as the pool takes it; empty: none.
@@ -101,8 +105,20 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
 }
 
 fn request(arguments: SetArguments) -> SetNetworkRequest {
-    let SetArguments { network, name, bridge, vlan, uplink, subnet, gateway, dns, range, exclude, ipv6 } =
-        arguments;
+    let SetArguments {
+        network,
+        name,
+        bridge,
+        vlan,
+        uplink,
+        subnet,
+        gateway,
+        dns,
+        range,
+        exclude,
+        ipv6,
+        open,
+    } = arguments;
     let given = |settings: &[Setting]| {
         let given = settings.iter().map(|Setting(text)| text.clone());
         given.filter(|text| !text.is_empty()).collect::<Vec<_>>()
@@ -120,6 +136,7 @@ fn request(arguments: SetArguments) -> SetNetworkRequest {
         range: range.map(|Setting(range)| range),
         excluded: (!exclude.is_empty()).then(|| AddressRanges { ranges: given(&exclude) }),
         ipv6: ipv6.map(reference::word),
+        open: (!open.is_empty()).then(|| AddressRanges { ranges: given(&open) }),
     }
 }
 

@@ -4,6 +4,7 @@ use crate::{pages, views};
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork},
+    features::Feature,
     rejection::NetworkRejection,
     state::{Host, Ipv6Mode, Network, NetworkAddressing, NetworkLink, Vm},
 };
@@ -16,7 +17,11 @@ use proto::v1::{
     SetNetworkRequest, network_service_server::NetworkService,
 };
 use proto::{Ipv4Range, Ipv4Subnet};
-use std::{fmt::Display, net::Ipv4Addr, str::FromStr};
+use std::{
+    fmt::Display,
+    net::{IpAddr, Ipv4Addr},
+    str::FromStr,
+};
 use tonic::{Request, Response, Status};
 
 /// gRPC service `NetworkService`.
@@ -45,6 +50,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         pending_vms: names(state.vms.values().filter(on_it).filter(asked_before)),
         revision: state.revision,
         created_ms: network.created_ms,
+        mtu: state.network_mtu(network.id).unwrap_or(0),
         ..v1::Network::default()
     };
     match &network.link {
@@ -61,6 +67,8 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
         view.dns = addressing.dns.iter().map(Ipv4Addr::to_string).collect();
         view.range = addressing.range.map(|range| range.to_string()).unwrap_or_default();
         view.excluded = addressing.excluded.iter().map(ToString::to_string).collect();
+        view.isolated = addressing.open.is_some();
+        view.open = addressing.open.iter().flatten().map(ToString::to_string).collect();
     }
     let is_free = |ip: Ipv4Addr| state.given_addresses(network.id).all(|given| given != ip);
     let neighbours = network.neighbours.iter().filter(|it| is_free(it.ip));
@@ -69,7 +77,13 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
     // A witness never has VMs, so nobody misses a network there.
     let hosts = state.members().filter(|host| !host.is_witness());
     view.hosts = hosts.map(|host| at_host(host, network)).collect();
-    view.warnings = warnings(network);
+    let warnings = [
+        range_warning(network),
+        isolation_warning(state, network),
+        dns_warning(state, network),
+        mtu_warning(state, network),
+    ];
+    view.warnings = warnings.into_iter().flatten().collect();
     view
 }
 
@@ -81,17 +95,57 @@ fn at_host(host: &Host, network: &Network) -> v1::NetworkAtHost {
     v1::NetworkAtHost { host: host.name.clone(), state: state.to_owned(), reason }
 }
 
-/// What an operator should know of a network that is as it was asked for.
-fn warnings(network: &Network) -> Vec<String> {
+fn range_warning(network: &Network) -> Option<String> {
     let addressing = network.addressing.as_ref().filter(|it| it.range.is_none());
-    let Some(addressing) = addressing.filter(|_| matches!(network.link, NetworkLink::Bridge { .. })) else {
-        return Vec::new();
-    };
+    let addressing = addressing.filter(|_| matches!(network.link, NetworkLink::Bridge { .. }))?;
     let (subnet, name) = (addressing.subnet, &network.name);
-    vec![format!(
+    Some(format!(
         "a DHCP server or other machines of this LAN may use addresses of {subnet}; VMs get those that no host has and nobody answers \
          for when they boot. Better reserve a range for them: `poolctl net set {name} --range FIRST-LAST`"
-    )]
+    ))
+}
+
+fn nat_addressing(network: &Network) -> Option<&NetworkAddressing> {
+    network.addressing.as_ref().filter(|_| network.link == NetworkLink::Nat)
+}
+
+fn isolation_warning(state: &PoolState, network: &Network) -> Option<String> {
+    nat_addressing(network).filter(|addressing| addressing.open.is_none())?;
+    let (name, feature) = (&network.name, Feature::NatIsolation);
+    let when = if state.has_feature(feature) {
+        String::new()
+    } else {
+        format!(" once the pool is at feature level {}", feature.level())
+    };
+    Some(format!(
+        "guests of network {name} can reach the pool's hosts, with their host's address; to block that, run \
+         `poolctl net set {name} --open none`{when}"
+    ))
+}
+
+fn dns_warning(state: &PoolState, network: &Network) -> Option<String> {
+    nat_addressing(network).filter(|addressing| addressing.dns.is_empty())?;
+    // A host without addresses has not reported yet.
+    let mut hosts = state.members().filter(|host| !host.is_witness() && !host.network.addresses.is_empty());
+    let host = hosts.find(|host| !host.network.dns.iter().any(IpAddr::is_ipv4))?;
+    Some(format!(
+        "host {} has no IPv4 name server that guests can use; set one with `poolctl net set {} --dns IP`",
+        host.name, network.name
+    ))
+}
+
+fn mtu_warning(state: &PoolState, network: &Network) -> Option<String> {
+    let hosts = || state.members().filter(|host| !host.is_witness());
+    let mtus = || hosts().filter_map(|host| Some((*host.network.mtus.get(&network.id)?, &host.name)));
+    let ((small, at_small), (large, at_large)) = (mtus().min()?, mtus().max()?);
+    // Behind NAT the host is a router, which reports packets that are too large.
+    (small < large && network.link != NetworkLink::Nat).then(|| {
+        format!(
+            "network {} has MTU {small} at host {at_small} and {large} at host {at_large}; guests get {small} when they boot, and \
+             those that run with more lose large packets at {at_small}. Give its interfaces the same MTU on all hosts",
+            network.name
+        )
+    })
 }
 
 fn names<'a>(vms: impl Iterator<Item = &'a Vm>) -> Vec<String> {
@@ -171,8 +225,9 @@ fn set_command(request: SetNetworkRequest, present: &Network) -> Result<SetNetwo
     };
     let excluded = request.excluded.map(|excluded| ranges(&excluded.ranges)).transpose()?;
     let ipv6 = request.ipv6.as_deref().map(ipv6).transpose()?;
+    let open = request.open.map(|open| ranges(&open.ranges)).transpose()?;
     let (network, name) = (present.id, request.name);
-    Ok(SetNetwork { network, name, link, subnet, gateway, dns, range, excluded, ipv6 })
+    Ok(SetNetwork { network, name, link, subnet, gateway, dns, range, excluded, ipv6, open })
 }
 
 fn create_command(request: CreateNetworkRequest) -> Result<CreateNetwork, Status> {
@@ -186,6 +241,9 @@ fn create_command(request: CreateNetworkRequest) -> Result<CreateNetwork, Status
             return Err(Status::invalid_argument(text));
         }
     };
+    if !request.nat && !request.open.is_empty() {
+        return Err(status::rejected(&Rejection::from(NetworkRejection::OpenWithoutNat)));
+    }
     let addressing = if request.subnet.is_empty() {
         let says_more = !request.range.is_empty() || !request.excluded.is_empty();
         if !request.gateway.is_empty() || !request.dns.is_empty() || says_more {
@@ -198,7 +256,8 @@ fn create_command(request: CreateNetworkRequest) -> Result<CreateNetwork, Status
         let dns = request.dns.iter().map(|server| parse("name server", server)).collect::<Result<_, _>>()?;
         let range = if request.range.is_empty() { None } else { Some(parse("range", &request.range)?) };
         let excluded = ranges(&request.excluded)?;
-        Some(NetworkAddressing { subnet: subnet(&request.subnet)?, gateway, dns, range, excluded })
+        let open = Some(ranges(&request.open)?).filter(|open| !open.is_empty());
+        Some(NetworkAddressing { subnet: subnet(&request.subnet)?, gateway, dns, range, excluded, open })
     };
     let ipv6 = if request.ipv6.is_empty() { Ipv6Mode::default() } else { ipv6(&request.ipv6)? };
     Ok(CreateNetwork { name: request.name, link, addressing, ipv6 })
@@ -327,6 +386,31 @@ mod tests {
         for fit in ["10.0.0.0/8", "223.255.255.0/24", "128.0.0.0/16", "1.0.0.0/8"] {
             assert!(subnet(fit).is_ok(), "{fit}");
         }
+    }
+
+    #[test]
+    fn a_nat_network_warns_until_it_is_isolated() {
+        let nat = CreateNetworkRequest { nat: true, subnet: "10.7.0.0/24".to_owned(), ..request() };
+        let view = |request| {
+            let CreateNetwork { name, link, addressing, ipv6 } = create_command(request).unwrap();
+            let (id, neighbours) = (proto::NetworkId(7), Vec::new());
+            network(
+                &PoolState::default(),
+                &Network { id, name, link, addressing, told_ms: 0, ipv6, neighbours, created_ms: 0 },
+            )
+        };
+        let old = view(nat.clone());
+        assert!(
+            !old.isolated && old.warnings[0].contains("`poolctl net set lan --open none` once"),
+            "{old:?}"
+        );
+        let open = vec!["192.0.2.1".to_owned()];
+        let new = view(CreateNetworkRequest { open: open.clone(), ..nat.clone() });
+        assert_eq!((new.isolated, &new.open, new.warnings.len()), (true, &open, 0));
+        assert!(create_command(CreateNetworkRequest { open: vec!["10.7".to_owned()], ..nat }).is_err());
+        assert!(
+            create_command(CreateNetworkRequest { open, bridge: "br0".to_owned(), ..request() }).is_err()
+        );
     }
 
     #[test]

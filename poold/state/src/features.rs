@@ -120,7 +120,7 @@ pub enum Feature {
     ConsistentCpus,
     /// A NIC can change its network and MAC address, and cloud-init settings follow changes to the VM.
     GuestSettings,
-    /// NAT networks isolate their guests from the pool's hosts.
+    /// NAT networks isolate their guests from the pool's hosts, and hosts report the MTU of each network.
     NatIsolation,
     /// Access tokens can lack the right to create credentials, and the pool records which token created a credential.
     TokenOrigins,
@@ -261,6 +261,7 @@ impl PoolState {
 #[must_use]
 pub fn of(command: &Command) -> Feature {
     match command {
+        Command::Network(command) if command.needs_nat_isolation() => Feature::NatIsolation,
         Command::Volume(VolumeCommand::SetVolume(_))
         | Command::Network(NetworkCommand::SetNetwork(_))
         | Command::Group(GroupCommand::SetGroup(_)) => Feature::Changes,

@@ -152,6 +152,8 @@ limits! {
     pub const DNS_MAX: usize = 4;
     /// Ranges of addresses that no VM gets, of one network: more belong into a smaller range.
     pub const EXCLUSIONS_MAX: usize = 64;
+    /// Opened addresses and ranges of one NAT network: each is a few firewall rules on every host.
+    pub const OPEN_RANGES_MAX: usize = 32;
     /// Addresses of machines outside the pool that are remembered of one network; the oldest go first.
     pub const NEIGHBOURS_MAX: usize = 256;
     /// Addresses, routes, gateways and name servers that a host tells, each: a host with more has a container for each.

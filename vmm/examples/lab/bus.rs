@@ -169,7 +169,7 @@ fn freed_memory(guest: &mut Guest) -> Result<f64> {
 
 /// A network card comes and goes.
 fn card(guest: &mut Guest) -> Result<()> {
-    let config = NetConfig { mac: MAC, addressing: None, ipv6: Ipv6Use::Off };
+    let config = NetConfig { mac: MAC, addressing: None, ipv6: Ipv6Use::Off, mtu: None };
     guest.machine.plug_nic(0, config, tap()?)?;
     guest.command(&format!("until grep -q {MAC} /sys/class/net/*/address; do usleep 10000; done"))?;
     guest.machine.release(Place::Nic(0))?;

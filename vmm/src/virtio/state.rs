@@ -51,6 +51,12 @@ pub enum DeviceState {
     Port(PortState),
     Reporting,
     Memory(PluggedState),
+    /// A NIC that reports an MTU. It is no field of [`NetState`], which version 4 of the format writes by position.
+    NetWithMtu {
+        nic: NetState,
+        /// In bytes. The guest has read it once, so it keeps it on any host.
+        mtu: std::num::NonZeroU16,
+    },
 }
 
 /// Memory that comes and goes.

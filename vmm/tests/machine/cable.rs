@@ -1,7 +1,7 @@
 //! Whoever pulls the cable out must not wait for the guest's memory: that of a machine that has just come may still be on its way.
 
 use crate::MIB;
-use crate::malice::{AVAILABLE, DESCRIPTORS, card, set_up_queues};
+use crate::malice::{AVAILABLE, DESCRIPTORS, card, card_with_mtu, set_up_queues};
 use std::net::UdpSocket;
 use std::process::Command;
 use std::sync::Arc;
@@ -52,4 +52,21 @@ fn a_cable_comes_out_while_a_frame_waits_for_memory() {
     let is_out = told.recv_timeout(PATIENCE);
     demand.place(BUFFER, &[0; BLOCK_BYTES]).unwrap();
     assert_eq!(is_out, Ok(()));
+}
+
+#[test]
+fn a_guest_keeps_the_mtu_that_it_was_offered_at_its_boot() {
+    const FEATURE_MTU: u64 = 1 << 3;
+    let memory = Memory::new(ByteCount(4 * MIB)).unwrap();
+    for (source, target) in [(9000, 1500), (9000, 0), (0, 1500)] {
+        let (Some(from), Some(to)) = (card_with_mtu(&memory, source), card_with_mtu(&memory, target)) else {
+            return;
+        };
+        let saved = rmp_serde::to_vec_named(&from.save()).unwrap();
+        to.restore(&rmp_serde::from_slice(&saved).unwrap()).unwrap();
+        for device in [from.device(), to.device()] {
+            assert_eq!(device.features() & FEATURE_MTU != 0, source != 0);
+            assert_eq!(device.config().get(10..12), (source != 0).then_some(&source.to_le_bytes()[..]));
+        }
+    }
 }

@@ -186,6 +186,11 @@ proptest! {
 
 /// A card on a tap of a namespace that goes with this thread; none without root.
 pub fn card(memory: &Memory) -> Option<MmioTransport> {
+    card_with_mtu(memory, 1500)
+}
+
+/// The same with this MTU; 0: none.
+pub fn card_with_mtu(memory: &Memory, mtu: u16) -> Option<MmioTransport> {
     if !nix::unistd::Uid::effective().is_root() {
         return None;
     }
@@ -209,7 +214,7 @@ pub fn card(memory: &Memory) -> Option<MmioTransport> {
         host_name: "card".to_owned(),
     };
     let (mac, ipv6) = (MacAddress([2, 0, 0, 0, 0, 1]), Ipv6Use::Lan);
-    let config = NetConfig { mac, addressing: Some(addressing), ipv6 };
+    let config = NetConfig { mac, addressing: Some(addressing), ipv6, mtu: mtu.try_into().ok() };
     let tap = Tap::new(tap.into()).unwrap();
     let device = NetDevice::new(Arc::new(memory.ram().clone()), interrupt.clone(), config, tap, fd());
     device.set_link(LinkState::Up);

@@ -19,7 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the lab machine: KVM, its disk, networks between namespaces and out of them, disks of hosts.
-const LAB_MODULES: [&str; 12] = [
+const LAB_MODULES: [&str; 15] = [
     "kvm_amd",
     "virtio_pci",
     "virtio_blk",
@@ -32,6 +32,9 @@ const LAB_MODULES: [&str; 12] = [
     "sch_tbf",
     "nft_chain_nat",
     "nft_masq",
+    "nft_nat",
+    "nft_ct",
+    "nft_reject_ipv4",
 ];
 
 /// Modules of the Linux guest: its devices, and the file system of its seed disk.

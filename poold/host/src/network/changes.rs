@@ -1,5 +1,5 @@
 //! Whether links, addresses or routes of this network namespace have changed, without a list of them: that costs four requests and an
-//! answer for each, every other second.
+//! answer for each, every other second. The same goes for its nftables ruleset.
 
 use nix::errno::Errno;
 use nix::libc;
@@ -15,8 +15,9 @@ const GROUPS: libc::c_int = libc::RTMGRP_LINK
     | libc::RTMGRP_IPV6_IFADDR
     | libc::RTMGRP_IPV6_ROUTE;
 
-/// Messages that are read at a time. What is left is a change at the next question, too.
-const READ_MAX: usize = 256;
+/// Messages that are read at a time: more than the socket's buffer holds, so that a caller can discard those of its own changes. What is
+/// left is a change at the next question, too.
+const READ_MAX: usize = 4096;
 
 /// Hears of changes since it was made.
 pub struct Changes {
@@ -27,10 +28,19 @@ pub struct Changes {
 impl Changes {
     /// Listens in the network namespace of this process.
     pub fn listen() -> Self {
+        Self::open(SockProtocol::NetlinkRoute, GROUPS)
+    }
+
+    /// Listens for changes to the nftables ruleset instead.
+    pub fn of_ruleset() -> Self {
+        Self::open(SockProtocol::NetlinkNetFilter, 1 << (libc::NFNLGRP_NFTABLES - 1))
+    }
+
+    fn open(protocol: SockProtocol, groups: libc::c_int) -> Self {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let opened = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute);
+        let opened = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol);
         let bound = opened.and_then(|socket| {
-            bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUPS.cast_unsigned()))?;
+            bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups.cast_unsigned()))?;
             Ok(socket)
         });
         if let Err(error) = &bound {

@@ -1,6 +1,7 @@
 //! Finds the firewall chains of other programs that drop guests' packets, and words the remedy.
 
 use super::{
+    iptables::NFT_IPV4,
     kernel::Kernel,
     link::Link,
     ruleset::{ChainName, Packet, Ruleset},
@@ -114,9 +115,9 @@ pub fn forward_drops() -> io::Result<Vec<String>> {
     Ok(findings)
 }
 
+/// Whether the daemon opens this chain.
 fn is_shared(chain: &ChainName) -> bool {
-    chain.to_string() == "ip filter FORWARD"
-        && super::programs::run("iptables-nft", &["-w", "5", "-S", "FORWARD"], "").is_ok()
+    NFT_IPV4.name().as_ref() == Some(chain) && NFT_IPV4.list().is_ok()
 }
 
 /// Lists the links on a thread with its own runtime, since the caller may or may not be within one.

@@ -1,12 +1,13 @@
 //! Links, addresses and routes of this network namespace, by rtnetlink.
 
-use super::link::{Link, Route, Vlan};
-use super::plan::Step;
+use super::link::{Link, Ours, Route, Vlan};
+use super::plan::{Planned, Step, Wanted, plan};
 use futures::TryStreamExt as _;
 use proto::MacAddress;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
-    InfoData, InfoKind, InfoVlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    AfSpecInet, AfSpecInet6, AfSpecUnspec, InfoData, InfoKind, InfoVlan, LinkAttribute, LinkFlags, LinkInfo,
+    LinkMessage,
 };
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
@@ -20,6 +21,9 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 use tokio::task::JoinHandle;
+
+/// Passes in a row: a bridge is made, then found, then filled; more means that somebody undoes it at once.
+const PASSES_MAX: usize = 6;
 
 /// The kernel can't be asked, or refuses.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +39,23 @@ pub enum KernelError {
         /// Its answer.
         source: Box<rtnetlink::Error>,
     },
+    /// A setting of a link.
+    #[error("{path} can't be set: {source}; /proc/sys must be writable for poold")]
+    Sysctl {
+        /// Its file.
+        path: String,
+        /// The cause.
+        source: io::Error,
+    },
+}
+
+/// Sets a sysctl of a link. A kernel without the protocol has no such file.
+fn sysctl(protocol: &str, link: &str, key: &str, value: &str) -> Result<(), KernelError> {
+    let path = format!("/proc/sys/net/{protocol}/conf/{link}/{key}");
+    match std::fs::write(&path, value) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(KernelError::Sysctl { path, source }),
+        _ => Ok(()),
+    }
 }
 
 fn refused(action: &'static str) -> impl FnOnce(rtnetlink::Error) -> KernelError {
@@ -88,16 +109,42 @@ impl Kernel {
         Ok(links)
     }
 
-    /// Does one step.
+    /// Plans and carries out steps until none is left. Returns the links as they are then, and the last plan.
     ///
     /// # Errors
-    /// The kernel refuses.
-    pub async fn carry_out(&self, step: &Step) -> Result<(), KernelError> {
+    /// The links can't be listed.
+    pub async fn converge(&self, ours: &Ours, wanted: &Wanted) -> Result<(Vec<Link>, Planned), KernelError> {
+        let mut links = self.links().await?;
+        let mut planned = plan(ours, wanted, &links);
+        for _ in 0..PASSES_MAX {
+            if planned.steps.is_empty() {
+                break;
+            }
+            let steps = std::mem::take(&mut planned.steps);
+            for step in &steps {
+                tracing::info!(?step, "network");
+                // The next look says whether it is still needed: links come and go by themselves.
+                if let Err(error) = self.carry_out(step).await {
+                    tracing::debug!(?step, %error, "a step of the network failed");
+                    planned.note_failure(step, &error.to_string());
+                }
+            }
+            let failed = std::mem::take(&mut planned.problems);
+            links = self.links().await?;
+            planned = plan(ours, wanted, &links);
+            if !planned.steps.is_empty() {
+                planned.problems.extend(failed);
+            }
+        }
+        Ok((links, planned))
+    }
+
+    async fn carry_out(&self, step: &Step) -> Result<(), KernelError> {
         let links = self.handle.link();
         match step {
             Step::AddBridge { name, address, .. } => {
                 // One that is set stays whatever comes to the bridge: guests behind NAT keep their gateway's.
-                let bridge = LinkBridge::new(name).address(address.0.to_vec()).build();
+                let bridge = LinkBridge::new(name).address(address.0.to_vec()).down().build();
                 links.add(bridge).execute().await.map_err(refused("make a bridge"))
             }
             Step::AddVlan { name, vlan: Vlan { uplink, tag }, .. } => {
@@ -108,6 +155,13 @@ impl Kernel {
                 let marked = LinkUnspec::new_with_index(*link).alias(alias.clone()).build();
                 links.set(marked).execute().await.map_err(refused("mark a link"))
             }
+            Step::Isolate { name, .. } => {
+                // Loose mode, as systemd sets it: an address that an administrator adds to the bridge still works.
+                sysctl("ipv4", name, "rp_filter", "2")?;
+                sysctl("ipv4", name, "arp_ignore", "1")?;
+                sysctl("ipv6", name, "disable_ipv6", "1")
+            }
+            Step::DisableIpv6 { name } => sysctl("ipv6", name, "disable_ipv6", "1"),
             Step::SetUpTap { link, address, mtu, .. } => {
                 let tap = LinkUnspec::new_with_index(*link).address(address.0.to_vec()).mtu(*mtu).build();
                 links.set(tap).execute().await.map_err(refused("set a tap's address and MTU"))
@@ -159,6 +213,7 @@ fn link(message: &LinkMessage) -> Link {
                 link.mac = bytes.as_slice().try_into().ok().map(MacAddress);
             }
             LinkAttribute::Link(index) => uplink = Some(*index),
+            LinkAttribute::AfSpecUnspec(families) => note_protocols(&mut link, families),
             LinkAttribute::LinkInfo(infos) => {
                 tag = infos.iter().find_map(vlan_tag);
                 link.is_bridge = infos.iter().any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge)));
@@ -169,6 +224,24 @@ fn link(message: &LinkMessage) -> Link {
     }
     link.vlan = uplink.zip(tag).map(|(uplink, tag)| Vlan { uplink, tag });
     link
+}
+
+fn note_protocols(link: &mut Link, families: &[AfSpecUnspec]) {
+    for family in families {
+        match family {
+            AfSpecUnspec::Inet(attributes) => {
+                link.filters_ipv4 = attributes
+                    .iter()
+                    .any(|it| matches!(it, AfSpecInet::DevConf(conf) if conf.rp_filter != 0 && conf.arp_ignore != 0));
+            }
+            AfSpecUnspec::Inet6(attributes) => {
+                link.has_ipv6 = attributes
+                    .iter()
+                    .any(|it| matches!(it, AfSpecInet6::DevConf(conf) if conf.disable_ipv6 == 0));
+            }
+            _ => {}
+        }
+    }
 }
 
 /// The host's own address in a message. IPv6 has temporary ones beside it, which come and go all day.

@@ -38,6 +38,10 @@ pub struct Link {
     pub gateways: Vec<IpAddr>,
     /// What it is, if it is a VLAN.
     pub vlan: Option<Vlan>,
+    /// Whether the host's IPv6 stack is enabled on it.
+    pub has_ipv6: bool,
+    /// Whether `rp_filter` and `arp_ignore` are set. Without an address of its own, it then accepts no IPv4 packets for the host.
+    pub filters_ipv4: bool,
 }
 
 /// Where a route of IPv4 leads.

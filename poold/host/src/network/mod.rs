@@ -6,7 +6,9 @@
 //!  VM processes ─▶ taps ────┘
 //! ```
 //! - [`plan`]: what is to be done, from what is wanted and what is there ([`link`]).
-//! - [`kernel`]: links, addresses and routes by rtnetlink. [`nat`]: masquerading by nftables. [`tap`]: the ends of VMs' cables.
+//! - [`kernel`]: links, addresses and routes by rtnetlink. [`tap`]: the ends of VMs' cables.
+//! - [`firewall`]: keeps the table of [`nat`], the switch of [`routing`] and the rules of [`iptables`]. [`forward`] finds other programs'
+//!   chains that drop, in the [`ruleset`].
 //! - [`changes`]: whether a look at the links can bring anything new.
 //! - [`report`]: what the pool is told of this host's networks. [`neighbours`]: whether others have a VM's address, by [`arp`].
 //!
@@ -16,7 +18,9 @@
 
 mod arp;
 mod changes;
+mod firewall;
 mod forward;
+mod iptables;
 mod kernel;
 mod link;
 mod link_name;
@@ -26,6 +30,8 @@ mod overlap;
 mod plan;
 mod programs;
 mod report;
+mod resolvers;
+mod routing;
 mod ruleset;
 #[cfg(test)]
 mod sandbox;
@@ -38,9 +44,9 @@ pub use tap::{TapError, name as tap_name};
 
 use crate::supervisor::{Privilege, ProcessKey, Supervisor};
 use changes::Changes;
+use firewall::{Findings, Firewall, Needs};
 use kernel::{Kernel, KernelError};
 use link::Ours;
-use nat::Nat;
 use plan::Wanted;
 use pool_state::{
     Command, PoolState,
@@ -51,10 +57,13 @@ use pool_state::{
 use poold_core::context::NodeContext;
 use poold_core::looks::{self, Looks};
 use proto::{MacAddress, NetworkId};
+use resolvers::name_servers;
+use routing::Routing;
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     os::fd::OwnedFd,
+    path::Path,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
@@ -66,15 +75,8 @@ const PASS_INTERVAL: Duration = Duration::from_secs(3);
 /// Between two looks at what the pool is told: shorter than a fault must last, so that it is told soon after.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1500);
 
-/// Where a host's name servers are, and where they are if only this host's own is there.
-const RESOLV_CONF: &str = "/etc/resolv.conf";
-const RESOLV_CONF_OF_SYSTEMD: &str = "/run/systemd/resolve/resolv.conf";
-
 /// What a host can't do without root.
 const NOT_ROOT: &str = "poold does not run as root there, so it can make no taps and bridges";
-
-/// Passes in a row: a bridge is made, then found, then filled; more means that somebody undoes it at once.
-const PASSES_MAX: usize = 6;
 
 /// A network is not ready for a VM.
 #[derive(Debug, thiserror::Error)]
@@ -96,23 +98,42 @@ pub enum NetworkError {
     /// A tap.
     #[error(transparent)]
     Tap(#[from] TapError),
+    /// The daemon is ending.
+    #[error("the firewall rules were not set: {0}")]
+    Interrupted(#[from] tokio::task::JoinError),
 }
 
 /// What this host finds out about its networks follows from this, and from its links.
 #[derive(Debug, PartialEq)]
 struct Basis {
     revision: u64,
-    problems: BTreeMap<NetworkId, Problem>,
+    findings: Findings,
     name_servers: Vec<IpAddr>,
 }
 
 struct Shared {
     context: NodeContext,
     privilege: Privilege,
-    /// One pass at a time; what NAT was last set to.
-    nat: Mutex<Nat>,
-    /// What stood in the way last, by network.
-    problems: std::sync::Mutex<BTreeMap<NetworkId, Problem>>,
+    /// One pass at a time.
+    firewall: Arc<Mutex<Firewall>>,
+    last_pass: std::sync::Mutex<Pass>,
+}
+
+/// The result of a pass.
+#[derive(Default)]
+struct Pass {
+    /// With the problems of the links.
+    findings: Findings,
+    mtus: BTreeMap<NetworkId, u32>,
+}
+
+/// The settings of guests' NICs that depend on the host.
+#[derive(Debug, Clone, Default)]
+pub struct HostDefaults {
+    /// Name servers for NAT networks that have none of their own.
+    pub dns: Vec<Ipv4Addr>,
+    /// The MTU of each network here. The pool may not know it yet.
+    pub mtus: BTreeMap<NetworkId, u32>,
 }
 
 /// Handle of this host's networks; clones share it.
@@ -123,10 +144,16 @@ pub struct Networks {
 
 impl Networks {
     /// The networks of this host; nothing is touched yet.
-    pub fn new(context: NodeContext, privilege: Privilege) -> Self {
-        let shared =
-            Shared { context, privilege, nat: Mutex::default(), problems: std::sync::Mutex::default() };
-        Self { shared: Arc::new(shared) }
+    pub fn new(context: NodeContext, privilege: Privilege, boot_id: &str) -> Self {
+        let firewall = Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id));
+        let (firewall, last_pass) = (Arc::new(Mutex::new(firewall)), std::sync::Mutex::default());
+        Self { shared: Arc::new(Shared { context, privilege, firewall, last_pass }) }
+    }
+
+    /// The settings for the NICs of a VM whose taps have just been opened.
+    #[must_use]
+    pub fn defaults(&self) -> HostDefaults {
+        HostDefaults { dns: nat::guest_dns(&name_servers()), mtus: self.last_pass().mtus.clone() }
     }
 
     /// Keeps the host as the pool wants it, and the pool informed, until the node stops.
@@ -148,8 +175,9 @@ impl Networks {
             let state = states.borrow_and_update().clone();
             let keys: Vec<_> = supervisor.processes().iter().map(|process| process.key).collect();
             let wanted = Wanted::of(&state, &keys);
+            let is_idle = wanted.is_empty() && !self.last_pass().findings.is_limiting;
             let is_due = match &last {
-                Some((known, due)) if *known == wanted => !wanted.is_empty() && *due <= Instant::now(),
+                Some((known, due)) if *known == wanted => !is_idle && *due <= Instant::now(),
                 _ => true,
             };
             if is_due {
@@ -184,7 +212,7 @@ impl Networks {
             let Some(known) = known.map(|host| &host.network) else { continue };
             let basis = Basis {
                 revision: state.revision,
-                problems: self.problems().clone(),
+                findings: self.last_pass().findings.clone(),
                 name_servers: name_servers(),
             };
             // Asked first: what changes while the links are listed is seen the next time.
@@ -213,7 +241,10 @@ impl Networks {
     async fn look(&self, state: &PoolState, basis: &Basis) -> Result<HostNetwork, KernelError> {
         let links = Kernel::connect()?.links().await?;
         let (ours, wanted) = (self.ours(state), Wanted::of(state, &[]));
-        let mut found = report::found(&ours, &wanted, &links, &basis.problems, basis.name_servers.clone());
+        let mut found = report::found(&ours, &wanted, &links, &basis.findings, basis.name_servers.clone());
+        if !state.has_feature(Feature::NatIsolation) {
+            found.mtus.clear();
+        }
         if self.shared.privilege == Privilege::None {
             let missing = Unready { fault: NetworkFault::Missing, reason: NOT_ROOT.to_owned() };
             found.unready = state.networks.keys().map(|network| (*network, missing.clone())).collect();
@@ -297,7 +328,7 @@ impl Networks {
 
     async fn check_ready(&self, state: &PoolState, vm: &Vm) -> Result<(), NetworkError> {
         for nic in &vm.running_spec().nics {
-            let problem = self.problems().get(&nic.network).cloned();
+            let problem = self.last_pass().findings.problems.get(&nic.network).cloned();
             if let Some(problem) = problem {
                 self.tell_missing(state, nic.network, &problem).await;
                 let network = state.networks.get(&nic.network).map(|network| network.name.clone());
@@ -310,57 +341,33 @@ impl Networks {
 
     /// Passes until nothing is left to do.
     async fn converge(&self, state: &PoolState, keys: &[ProcessKey]) -> Result<(), NetworkError> {
-        let mut nat = self.shared.nat.lock().await;
-        let ours = self.ours(state);
-        let wanted = Wanted::of(state, keys);
-        let kernel = Kernel::connect()?;
-        let mut planned = plan::plan(&ours, &wanted, &kernel.links().await?);
-        for _ in 0..PASSES_MAX {
-            if planned.steps.is_empty() {
-                break;
-            }
-            let steps = std::mem::take(&mut planned.steps);
-            for step in &steps {
-                tracing::info!(?step, "network");
-                // The next look says whether it is still needed: links come and go by themselves.
-                if let Err(error) = kernel.carry_out(step).await {
-                    tracing::debug!(?step, %error, "a step of the network failed");
-                    planned.note_failure(step, &error.to_string());
-                }
-            }
-            let failed = std::mem::take(&mut planned.problems);
-            planned = plan::plan(&ours, &wanted, &kernel.links().await?);
-            if !planned.steps.is_empty() {
-                planned.problems.extend(failed);
-            }
-        }
-        let nat_problems = nat.apply(&ours, &wanted).await;
-        planned.problems.extend(nat_problems);
-        self.note(state, planned.problems);
+        let mut firewall = self.shared.firewall.clone().lock_owned().await;
+        let (ours, wanted) = (self.ours(state), Wanted::of(state, keys));
+        let (links, planned) = Kernel::connect()?.converge(&ours, &wanted).await?;
+        let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };
+        let needs = Needs::new(&ours, &wanted, &links, dns);
+        // The lock comes back, so that results are noted in the order of the passes.
+        let (mut findings, _firewall) =
+            tokio::task::spawn_blocking(move || (firewall.apply(needs), firewall)).await?;
+        findings.problems.extend(planned.problems);
+        self.note(state, Pass { findings, mtus: report::mtus(&wanted, &links) });
         Ok(())
     }
 
     /// Says what is new among the problems.
-    fn note(&self, state: &PoolState, found: BTreeMap<NetworkId, Problem>) {
-        let mut known = self.problems();
-        for (network, problem) in &found {
-            if known.get(network) != Some(problem) {
+    fn note(&self, state: &PoolState, pass: Pass) {
+        let mut last = self.last_pass();
+        for (network, problem) in &pass.findings.problems {
+            if last.findings.problems.get(network) != Some(problem) {
                 let name = state.networks.get(network).map_or("?", |network| network.name.as_str());
                 tracing::warn!(network = name, %problem, "a network is not ready at this host");
             }
         }
-        *known = found;
+        *last = pass;
     }
 
-    fn problems(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkId, Problem>> {
+    fn last_pass(&self) -> std::sync::MutexGuard<'_, Pass> {
         // Replaced as a whole, so it is whole even after a panic elsewhere.
-        self.shared.problems.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.last_pass.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// This host's name servers.
-fn name_servers() -> Vec<IpAddr> {
-    let read = |path| report::name_servers(&std::fs::read_to_string(path).unwrap_or_default());
-    let servers = read(RESOLV_CONF);
-    if servers.is_empty() { read(RESOLV_CONF_OF_SYSTEMD) } else { servers }
 }

@@ -1,132 +1,274 @@
-//! Masquerading of networks behind NAT: one nftables table for all of this host's, replaced as a whole.
+//! The nftables table of this host's NAT networks. No I/O.
+//!
+//! | packets | pass |
+//! |---|---|
+//! | between guests of one network | always |
+//! | to a guest from elsewhere | only replies, and ports that the administrator forwards with DNAT |
+//! | from a guest to link-local and metadata addresses | only to name servers and opened addresses |
+//! | from a guest to the pool's hosts and their storage and migration networks | the same, if the network is isolated |
+//! | between other interfaces | not, if only the pool needs IP forwarding: see [`routing`](super::routing) |
+//!
+//! The table is replaced as a whole, in one transaction.
 
-use super::{
-    link::Ours,
-    plan::{Problem, Wanted},
+use super::link::own_bridge;
+use pool_state::{
+    PoolState,
+    limits::DNS_MAX,
+    state::{HostAddresses, HostNetwork, NetworkLink},
 };
-use proto::{Ipv4Subnet, NetworkId};
+use proto::{Ipv4Range, Ipv4Subnet, NetworkId};
 use std::{
-    collections::BTreeMap,
-    io,
-    process::Stdio,
-    time::{Duration, Instant},
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
-use tokio::{io::AsyncWriteExt as _, process::Command};
 
-/// Between two times that the same rules are set again, in case that somebody has flushed them.
-const REPEAT: Duration = Duration::from_secs(30);
+/// Link-local addresses, where most clouds have their metadata service, and the services of Azure, Alibaba and Oracle outside that block.
+/// They give the host's credentials to any client with the host's address.
+const METADATA: &str = "{ 169.254.0.0/16, 168.63.129.16, 100.100.100.200, 192.0.0.192 }";
 
-/// Whether this host routes at all, of this network namespace.
-const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+/// Guests get an error at once. After a silent drop, cloud-init would wait minutes for a metadata service.
+const REJECT: &str = "reject with icmp type admin-prohibited";
 
-/// What was last set.
-#[derive(Default)]
-pub struct Nat {
-    last: Option<(Rules, Instant)>,
+const DNS_PORT: &str = "meta l4proto { tcp, udp } th dport 53";
+
+/// A NAT network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NatNetwork {
+    /// Its bridge.
+    pub bridge: String,
+    /// The guests' addresses.
+    pub subnet: Ipv4Subnet,
+    /// The host's address on the bridge.
+    pub gateway: Ipv4Addr,
+    /// Its own name servers; empty: those of the host.
+    pub dns: Vec<Ipv4Addr>,
+    /// Blocked addresses that guests may reach all the same. None: the network is not isolated from the hosts.
+    pub open: Option<Vec<Ipv4Range>>,
 }
 
-type Rules = BTreeMap<NetworkId, (String, Ipv4Subnet)>;
+/// The part of the pool's state that the table depends on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NatPolicy {
+    /// All NAT networks.
+    pub networks: BTreeMap<NetworkId, NatNetwork>,
+    /// All addresses of the pool's hosts.
+    pub hosts: BTreeSet<Ipv4Addr>,
+    /// Subnets that only carry storage or migrations, as address and prefix length.
+    pub internal: BTreeSet<(Ipv4Addr, u8)>,
+    /// The name servers that guests get at any host, each with its position in that host's list.
+    pub host_dns: BTreeMap<Ipv4Addr, usize>,
+}
 
-impl Nat {
-    /// Makes the rules what is wanted; the problems by network.
-    pub async fn apply(&mut self, ours: &Ours, wanted: &Wanted) -> BTreeMap<NetworkId, Problem> {
-        let rules = wanted.nat();
-        let is_set = match &self.last {
-            Some((last, at)) => *last == rules && (rules.is_empty() || at.elapsed() < REPEAT),
-            // Rules of an earlier daemon are looked for once, unless it can't have made any.
-            None => false,
+/// The forwarding that continues while it is limited to the pool's links.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Limit {
+    /// All bridges: with `br_netfilter`, frames between their ports pass the forward hook, too.
+    pub bridges: Vec<String>,
+    /// Bridges of container and VM managers, which need forwarding themselves.
+    pub managed: Vec<String>,
+}
+
+/// The IPv4 addresses among name servers, as many as DHCP carries.
+pub fn guest_dns(servers: &[IpAddr]) -> Vec<Ipv4Addr> {
+    servers.iter().copied().filter_map(ipv4).take(DNS_MAX).collect()
+}
+
+fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(address) = address { Some(address) } else { None }
+}
+
+/// The IPv4 address in `IP` or `IP:PORT`.
+fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
+    text.parse().ok().or_else(|| ipv4(text.parse::<SocketAddr>().ok()?.ip()))
+}
+
+impl NatPolicy {
+    /// The policy of a state; empty without NAT networks.
+    pub fn of(state: &PoolState) -> Self {
+        let networks = state.networks.values().filter(|network| network.link == NetworkLink::Nat);
+        let networks = networks.filter_map(|network| {
+            let addressing = network.addressing.as_ref()?;
+            let nat = NatNetwork {
+                bridge: own_bridge(network.id.0),
+                subnet: addressing.subnet,
+                gateway: addressing.gateway?,
+                dns: addressing.dns.clone(),
+                open: addressing.open.clone(),
+            };
+            Some((network.id, nat))
+        });
+        let mut policy = Self { networks: networks.collect(), ..Self::default() };
+        if !policy.networks.is_empty() {
+            state.members().for_each(|host| policy.add_host(&host.address, &host.addresses, &host.network));
+        }
+        policy
+    }
+
+    fn add_host(&mut self, address: &str, further: &HostAddresses, network: &HostNetwork) {
+        let main = parse_ipv4(address);
+        let dedicated = [&further.storage, &further.migration].map(|text| parse_ipv4(text));
+        self.hosts.extend(main.into_iter().chain(dedicated.into_iter().flatten()));
+        let gateways = || network.gateways.iter().copied().filter_map(ipv4);
+        for address in &network.addresses {
+            let Some(ip) = ipv4(address.ip) else { continue };
+            self.hosts.insert(ip);
+            let subnet = Ipv4Subnet::of(ip, address.prefix_len).filter(|_| dedicated.contains(&Some(ip)));
+            // The LAN stays reachable, also if it carries storage.
+            let subnet = subnet.filter(|subnet| !gateways().chain(main).any(|ip| subnet.contains(ip)));
+            self.internal.extend(subnet.map(|subnet| (subnet.address(), subnet.prefix_len())));
+        }
+        self.host_dns.extend(guest_dns(&network.dns).into_iter().zip(0..));
+    }
+
+    /// The script that replaces the table. Without networks and limit, it only deletes the table.
+    pub fn script(&self, table: &str, own_dns: &[Ipv4Addr], limit: Option<&Limit>) -> String {
+        // Added first, so that the deletion never fails.
+        let mut lines = vec![format!("add table ip {table}"), format!("delete table ip {table}")];
+        if self.networks.is_empty() && limit.is_none() {
+            return lines.join("\n") + "\n";
+        }
+        lines.push(format!("table ip {table} {{"));
+        let gateways = self.networks.values().map(|network| network.gateway);
+        let hosts: BTreeSet<Ipv4Addr> = self.hosts.iter().copied().chain(gateways).collect();
+        let elements = set(&hosts).map(|hosts| format!(" elements = {hosts};")).unwrap_or_default();
+        lines.push(format!("set hosts {{ type ipv4_addr;{elements} }}"));
+        let mut chain = |name: &str, hook: &str, rules: Vec<String>| {
+            lines.push(format!("chain {name} {{ {hook}"));
+            lines.extend(rules);
+            lines.push("}".to_owned());
         };
-        if is_set {
-            return BTreeMap::new();
+        let (mut input, mut prerouting, mut postrouting) = (Vec::new(), Vec::new(), Vec::new());
+        for network in self.networks.values() {
+            let NatNetwork { bridge, subnet, gateway, .. } = network;
+            chain(&format!("{bridge}_out"), "", self.outbound(network, own_dns));
+            if network.open.is_some() {
+                let mut rules = network.exemptions(own_dns);
+                rules
+                    .extend([format!("ip daddr {gateway} icmp type echo-request return"), REJECT.to_owned()]);
+                chain(&format!("{bridge}_host"), "", rules);
+                input.push(format!("iifname \"{bridge}\" jump {bridge}_host"));
+            }
+            prerouting.extend(self.dns_redirects(network, own_dns));
+            postrouting.push(format!("ip saddr {subnet} oifname != \"{bridge}\" masquerade"));
         }
-        match set(ours, &rules).await {
-            Ok(()) => {
-                self.last = Some((rules, Instant::now()));
-                BTreeMap::new()
-            }
-            Err(problem) if rules.is_empty() => {
-                tracing::debug!(%problem, "rules of an earlier daemon are not looked for");
-                self.last = Some((rules, Instant::now()));
-                BTreeMap::new()
-            }
-            Err(problem) => {
-                self.last = None;
-                rules.keys().map(|network| (*network, problem.clone())).collect()
-            }
+        chain("input", "type filter hook input priority filter;", input);
+        chain("forward", "type filter hook forward priority filter;", self.forward(limit));
+        chain("prerouting", "type nat hook prerouting priority dstnat;", prerouting);
+        chain("postrouting", "type nat hook postrouting priority srcnat;", postrouting);
+        lines.join("\n") + "\n}\n"
+    }
+
+    fn forward(&self, limit: Option<&Limit>) -> Vec<String> {
+        // For guests that ignore the MTU, or that got it before they migrated to a host with a smaller one.
+        const CLAMP: &str = "tcp flags syn tcp option maxseg size set rt mtu";
+        let bridges = || self.networks.values().map(|network| &network.bridge);
+        let mut rules = Vec::new();
+        for bridge in bridges() {
+            rules.push(format!("iifname \"{bridge}\" oifname \"{bridge}\" accept"));
+            rules.push(format!("iifname \"{bridge}\" {CLAMP}"));
+            rules.push(format!("iifname \"{bridge}\" jump {bridge}_out"));
         }
+        for bridge in bridges() {
+            rules.push(format!("oifname \"{bridge}\" {CLAMP}"));
+            rules.extend(accept_replies(&format!("\"{bridge}\"")));
+            rules.push(format!("oifname \"{bridge}\" drop"));
+        }
+        let Some(Limit { bridges, managed }) = limit else { return rules };
+        // Another pool on this machine has its own table for its bridges.
+        rules.extend(["iifname \"pnet*\" accept".to_owned(), "oifname \"pnet*\" accept".to_owned()]);
+        let pairs = set(bridges.iter().map(|bridge| format!("\"{bridge}\" . \"{bridge}\"")));
+        rules.extend(pairs.map(|pairs| format!("iifname . oifname {pairs} accept")));
+        if let Some(managed) = set(managed.iter().map(|bridge| format!("\"{bridge}\""))) {
+            rules.push(format!("iifname {managed} accept"));
+            rules.extend(accept_replies(&managed));
+        }
+        rules.push("drop".to_owned());
+        rules
+    }
+
+    /// Rules for the packets that the host forwards for guests.
+    fn outbound(&self, network: &NatNetwork, own_dns: &[Ipv4Addr]) -> Vec<String> {
+        // Neither would be masqueraded.
+        let mut rules =
+            vec![format!("ip saddr != {} drop", network.subnet), "ct state invalid drop".to_owned()];
+        rules.extend(network.exemptions(own_dns));
+        let mut blocked = vec![METADATA.to_owned()];
+        if network.open.is_some() {
+            blocked.push("@hosts".to_owned());
+            blocked.extend(self.internal.iter().map(|(address, bits)| format!("{address}/{bits}")));
+        }
+        rules.extend(blocked.iter().flat_map(|addresses| to_destination(addresses, REJECT)));
+        rules
+    }
+
+    /// A guest keeps the name servers of its former host until it renews its lease, and they may not answer this host.
+    fn dns_redirects(&self, network: &NatNetwork, own_dns: &[Ipv4Addr]) -> Vec<String> {
+        let foreign = self.host_dns.iter().filter(|(ip, _)| network.dns.is_empty() && !own_dns.contains(ip));
+        let redirect = |(server, position): (&Ipv4Addr, &usize)| {
+            let own = own_dns.get(position.checked_rem(own_dns.len())?)?;
+            Some(format!("iifname \"{}\" ip daddr {server} {DNS_PORT} dnat to {own}", network.bridge))
+        };
+        foreign.filter_map(redirect).collect()
     }
 }
 
-async fn set(ours: &Ours, rules: &Rules) -> Result<(), Problem> {
-    if !rules.is_empty() {
-        let enabled = std::fs::write(FORWARDING, "1");
-        enabled.map_err(|error| Problem::Failed(format!("{FORWARDING}: {error}; it must be 1 for NAT")))?;
+impl NatNetwork {
+    /// Rules that precede the blocks. Established connections are not exempt, so a new block ends them.
+    fn exemptions(&self, own_dns: &[Ipv4Addr]) -> Vec<String> {
+        let mut rules = vec!["ct direction reply return".to_owned(), "ct state related return".to_owned()];
+        let dns: BTreeSet<_> = if self.dns.is_empty() { own_dns } else { &self.dns }.iter().collect();
+        rules.extend(set(dns).map(|dns| format!("ip daddr {dns} {DNS_PORT} return")));
+        rules.extend(self.open.iter().flatten().flat_map(|range| to_destination(range, "return")));
+        rules
     }
-    nft(&script(ours, rules)).await.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            Problem::Failed("`nft` is missing; run `apt-get install nftables`".to_owned())
-        }
-        _ => Problem::Failed(format!("nftables: {error}")),
-    })
 }
 
-/// The table of this host: gone without rules.
-fn script(ours: &Ours, rules: &Rules) -> String {
-    let table =
-        format!("pool_{}_{}", ours.pool_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_"), ours.host.0);
-    // Added first, so that the deletion never fails.
-    let mut script = format!("add table ip {table}\ndelete table ip {table}\n");
-    if rules.is_empty() {
-        return script;
-    }
-    let mut line = |text: String| {
-        script.push_str(&text);
-        script.push('\n');
-    };
-    line(format!(
-        "table ip {table} {{\n  chain postrouting {{\n    type nat hook postrouting priority srcnat;"
-    ));
-    for (bridge, subnet) in rules.values() {
-        line(format!("    ip saddr {subnet} oifname != \"{bridge}\" masquerade"));
-    }
-    line("  }\n}".to_owned());
-    script
+/// Matches the destination before and after DNAT, by which Docker publishes the ports of containers on the host's addresses.
+fn to_destination(addresses: impl Display, verdict: &str) -> [String; 2] {
+    ["ip daddr", "ct original ip daddr"].map(|field| format!("{field} {addresses} {verdict}"))
 }
 
-async fn nft(script: &str) -> io::Result<()> {
-    let mut child = Command::new("nft")
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(script.as_bytes()).await?;
-    }
-    let output = child.wait_with_output().await?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+fn accept_replies(interfaces: &str) -> [String; 3] {
+    ["ct direction reply", "ct state related", "ct status dnat"]
+        .map(|it| format!("oifname {interfaces} {it} accept"))
+}
+
+/// An anonymous set; none without elements, since nft has no empty one.
+fn set(elements: impl IntoIterator<Item: Display>) -> Option<String> {
+    let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::HostId;
+    use pool_state::state::HostAddress;
 
     #[test]
-    fn rules_masquerade_what_leaves_and_none_leave_no_table() {
-        let ours = Ours { pool_id: "ab-1".to_owned(), host: HostId(3) };
-        let rules = BTreeMap::from([(NetworkId(7), ("pnet7".to_owned(), "10.7.0.0/24".parse().unwrap()))]);
-        let script_text = script(&ours, &rules);
-        assert!(
-            script_text.contains("ip saddr 10.7.0.0/24 oifname != \"pnet7\" masquerade"),
-            "{script_text}"
-        );
-        assert!(script_text.contains("table ip pool_ab_1_3 {"), "{script_text}");
-        let none = script(&ours, &Rules::new());
-        assert_eq!(none, "add table ip pool_ab_1_3\ndelete table ip pool_ab_1_3\n");
+    fn all_addresses_of_a_host_are_blocked_and_only_its_dedicated_subnets() {
+        let on = |subnet| HostAddress {
+            link: "eth0".to_owned(),
+            ip: [10, subnet, 0, 2].into(),
+            prefix_len: 24,
+            mtu: 1500,
+        };
+        let network = HostNetwork {
+            addresses: [1, 2, 3, 4].map(on).into(),
+            gateways: vec![[10, 3, 0, 1].into()],
+            dns: vec!["2001:db8::53".parse().unwrap(), [10, 3, 0, 53].into()],
+            ..HostNetwork::default()
+        };
+        for (storage, migration, internal) in
+            [("10.2.0.2:7443", "10.1.0.2", 2), ("10.3.0.2:7443", "10.4.0.2", 4)]
+        {
+            let further =
+                HostAddresses { storage: storage.into(), migration: migration.into(), migration_ports: None };
+            let mut policy = NatPolicy::default();
+            policy.add_host("10.1.0.2:7443", &further, &network);
+            assert_eq!(policy.hosts, [1, 2, 3, 4].map(|subnet| Ipv4Addr::new(10, subnet, 0, 2)).into());
+            assert_eq!(policy.internal, [(Ipv4Addr::new(10, internal, 0, 0), 24)].into());
+            assert_eq!(policy.host_dns, [(Ipv4Addr::new(10, 3, 0, 53), 0)].into());
+        }
     }
 }

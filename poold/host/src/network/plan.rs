@@ -1,7 +1,7 @@
 //! What is to be done about this host's links, from what the pool wants and what is there. No I/O.
 
 use super::link::{Link, Ours, Vlan, own_bridge};
-use super::{link_name::fitting, tap};
+use super::{link_name::fitting, nat::NatPolicy, tap};
 use crate::supervisor::{ProcessKey, Subject};
 use pool_state::{PoolState, state::NetworkLink};
 use proto::{Ipv4Subnet, MacAddress, NetworkId};
@@ -25,6 +25,19 @@ pub enum Problem {
     /// The interface of a VLAN is not there.
     #[error("there is no interface {0}; plug it in or delete the network")]
     NoUplink(String),
+    /// Linux gives tagged frames to a VLAN interface of a port before the port's bridge or bond sees them.
+    #[error(
+        "VLAN {tag} on {uplink} would take the frames of this host's interface {interface}; make {interface} a port of a bridge \
+         and use that with `--bridge`, or choose another VLAN"
+    )]
+    VlanInUse {
+        /// The network's uplink.
+        uplink: String,
+        /// Its tag.
+        tag: u16,
+        /// The interface that receives this VLAN.
+        interface: String,
+    },
     /// A link that is not ours has the name that ours would have.
     #[error("{0} exists and is not of this pool; remove it with `ip link delete {0}`")]
     Foreign(String),
@@ -53,6 +66,8 @@ pub struct Wanted {
     taps: BTreeMap<String, Tap>,
     /// Addresses of the pool's hosts.
     hosts: BTreeSet<Ipv4Addr>,
+    /// The rules of NAT networks.
+    pub nat: NatPolicy,
 }
 
 /// The tap of a VM's interface.
@@ -89,7 +104,7 @@ impl Wanted {
     /// What the state wants, with the taps of these processes.
     pub fn of(state: &PoolState, keys: &[ProcessKey]) -> Self {
         let own = |id: NetworkId| own_bridge(id.0);
-        let mut wanted = Self::default();
+        let mut wanted = Self { nat: NatPolicy::of(state), ..Self::default() };
         let addresses = state.members().filter_map(|host| host.address.parse::<SocketAddr>().ok());
         wanted.hosts = addresses
             .filter_map(|address| match address.ip() {
@@ -141,15 +156,6 @@ impl Wanted {
             (*id, bridge.name.as_str(), uplink)
         })
     }
-
-    /// Subnets behind NAT with the bridges that they are on.
-    pub fn nat(&self) -> BTreeMap<NetworkId, (String, Ipv4Subnet)> {
-        let nat = self.bridges.iter().filter_map(|(id, bridge)| match bridge.made_by {
-            MadeBy::Nat { subnet, .. } => Some((*id, (bridge.name.clone(), subnet))),
-            _ => None,
-        });
-        nat.collect()
-    }
 }
 
 /// One change of the kernel's links.
@@ -161,6 +167,10 @@ pub enum Step {
     AddVlan { network: NetworkId, name: String, vlan: Vlan },
     /// Marks a link as ours.
     Mark { link: u32, alias: String },
+    /// Keeps the host's IP stack off a bridge or VLAN of the pool: no IPv6, and IPv4 only with an address on that link.
+    Isolate { network: NetworkId, name: String },
+    /// Switches IPv6 off on a tap. A port of a bridge receives nothing for the host, so a failure is harmless.
+    DisableIpv6 { name: String },
     /// Gives a tap its own address and the bridge's MTU, before it joins: a smaller one would become the bridge's.
     SetUpTap { network: NetworkId, link: u32, address: MacAddress, mtu: u32 },
     /// Puts a link on a bridge.
@@ -190,10 +200,15 @@ impl Planned {
         let network = match step {
             Step::AddBridge { network, .. }
             | Step::AddVlan { network, .. }
+            | Step::Isolate { network, .. }
             | Step::SetUpTap { network, .. }
             | Step::Enslave { network, .. }
             | Step::AddAddress { network, .. } => *network,
-            Step::Mark { .. } | Step::Up { .. } | Step::Remove { .. } | Step::RemoveAddress { .. } => return,
+            Step::Mark { .. }
+            | Step::DisableIpv6 { .. }
+            | Step::Up { .. }
+            | Step::Remove { .. }
+            | Step::RemoveAddress { .. } => return,
         };
         self.problems.insert(network, Problem::Failed(cause.to_owned()));
     }
@@ -231,6 +246,7 @@ pub fn plan(ours: &Ours, wanted: &Wanted, links: &[Link]) -> Planned {
         let bridge = wanted.bridges.get(&wish.network).and_then(|bridge| seen.named(&bridge.name));
         let (Some(tap), Some(bridge)) = (seen.named(name), bridge) else { continue };
         kept.insert(name.clone());
+        planned.steps.extend(tap.has_ipv6.then(|| Step::DisableIpv6 { name: name.clone() }));
         planned.steps.extend(keep_tap(tap, *wish, bridge));
     }
     let stale = links.iter().filter(|link| link.alias == seen.alias && !kept.contains(&link.name));
@@ -261,13 +277,19 @@ fn keep_bridge(
         steps.push(Step::AddBridge { network, name, address });
         return Ok(());
     };
-    steps.extend(keep_own(seen, found, kept)?);
+    steps.extend(keep_own(seen, network, found, kept)?);
     match &bridge.made_by {
         MadeBy::Operator => {}
         MadeBy::Vlan { uplink, vlan, link } => {
             // It is ours as long as the network is, with its uplink or without.
             let port = seen.named(link);
-            steps.extend(port.map(|port| keep_own(seen, port, kept)).transpose()?.unwrap_or_default());
+            if let Some(uplink) = seen.named(uplink) {
+                // First, so that an existing port is not kept: the host gets its frames back.
+                check_vlan_is_free(seen, uplink, *vlan, link)?;
+            }
+            steps.extend(
+                port.map(|port| keep_own(seen, network, port, kept)).transpose()?.unwrap_or_default(),
+            );
             let uplink = seen.named(uplink).ok_or_else(|| Problem::NoUplink(uplink.clone()))?;
             let vlan = Vlan { uplink: uplink.index, tag: *vlan };
             match port {
@@ -298,6 +320,21 @@ fn keep_bridge(
     Ok(())
 }
 
+/// Checks that no interface other than `own` receives this VLAN from the uplink, directly or through the bonds and bridges above it.
+fn check_vlan_is_free(seen: &Seen<'_>, uplink: &Link, tag: u16, own: &str) -> Result<(), Problem> {
+    let master = |index: &u32| seen.links.iter().find(|link| link.index == *index)?.master;
+    let mut carriers = std::iter::successors(Some(uplink.index), master).take(seen.links.len());
+    let user = carriers.find_map(|uplink| {
+        seen.links.iter().find(|link| link.vlan == Some(Vlan { uplink, tag }) && link.name != own)
+    });
+    match user {
+        Some(user) => {
+            Err(Problem::VlanInUse { uplink: uplink.name.clone(), tag, interface: user.name.clone() })
+        }
+        None => Ok(()),
+    }
+}
+
 /// Checks that this host would not send among its guests what is for itself, for its way out, or for the pool's other hosts.
 fn check_host_keeps_its_way(seen: &Seen<'_>, wanted: &Wanted, subnet: Ipv4Subnet) -> Result<(), Problem> {
     let links = || seen.links.iter().filter(|link| !link.is_of_pool(seen.ours));
@@ -315,8 +352,13 @@ fn check_host_keeps_its_way(seen: &Seen<'_>, wanted: &Wanted, subnet: Ipv4Subnet
     }
 }
 
-/// Keeps a link of our own marked and switched on.
-fn keep_own(seen: &Seen<'_>, link: &Link, kept: &mut BTreeSet<String>) -> Result<Vec<Step>, Problem> {
+/// Keeps a link of our own marked, isolated and switched on.
+fn keep_own(
+    seen: &Seen<'_>,
+    network: NetworkId,
+    link: &Link,
+    kept: &mut BTreeSet<String>,
+) -> Result<Vec<Step>, Problem> {
     if !seen.is_ours(link) {
         return Err(Problem::Foreign(link.name.clone()));
     }
@@ -324,6 +366,9 @@ fn keep_own(seen: &Seen<'_>, link: &Link, kept: &mut BTreeSet<String>) -> Result
     let mut steps = Vec::new();
     if link.alias != seen.alias {
         steps.push(Step::Mark { link: link.index, alias: seen.alias.clone() });
+    }
+    if link.has_ipv6 || !link.filters_ipv4 {
+        steps.push(Step::Isolate { network, name: link.name.clone() });
     }
     if !link.is_up {
         steps.push(Step::Up { link: link.index });

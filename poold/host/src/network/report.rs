@@ -6,10 +6,11 @@
 //!  name servers ─┘
 //! ```
 
+use super::firewall::Findings;
 use super::link::{Link, Ours};
-use super::plan::{Problem, Wanted};
+use super::plan::Wanted;
 use pool_state::{
-    limits::HOST_SUBNETS_MAX,
+    limits::{HOST_SUBNETS_MAX, TEXT_BYTES_MAX},
     state::{HostNetwork, NetworkFault, Unready},
 };
 use proto::NetworkId;
@@ -25,22 +26,30 @@ const FAULT_AFTER: Duration = Duration::from_secs(3);
 /// How long it is over before that is told.
 const READY_AFTER: Duration = Duration::from_secs(10);
 
+/// Guests behind NAT get no jumbo frames: their packets leave the LAN.
+const NAT_MTU_MAX: u32 = 1500;
+
 /// What is to be said of this host now.
 pub fn found(
     ours: &Ours,
     wanted: &Wanted,
     links: &[Link],
-    problems: &BTreeMap<NetworkId, Problem>,
+    findings: &Findings,
     dns: Vec<IpAddr>,
 ) -> HostNetwork {
     let own = || links.iter().filter(|link| !link.is_of_pool(ours));
     let gateways: BTreeSet<IpAddr> = own().flat_map(|link| &link.gateways).copied().collect();
-    let missing = problems.iter().map(|(network, problem)| {
-        (*network, Unready { fault: NetworkFault::Missing, reason: problem.to_string() })
-    });
+    // The pool cuts a longer reason, which would then be reported again and again.
+    let unready = |fault, mut reason: String| {
+        reason.truncate(reason.floor_char_boundary(TEXT_BYTES_MAX));
+        Unready { fault, reason }
+    };
+    let problems = findings.problems.iter();
+    let missing =
+        problems.map(|(network, problem)| (*network, unready(NetworkFault::Missing, problem.to_string())));
     let degraded = wanted.carriers().filter_map(|(network, bridge, uplink)| {
-        let reason = why_degraded(links, bridge, uplink)?;
-        Some((network, Unready { fault: NetworkFault::Degraded, reason }))
+        let reason = why_degraded(links, bridge, uplink).or_else(|| findings.drops.get(&network).cloned())?;
+        Some((network, unready(NetworkFault::Degraded, reason)))
     });
     HostNetwork {
         addresses: own().flat_map(Link::told_addresses).take(HOST_SUBNETS_MAX).collect(),
@@ -49,7 +58,24 @@ pub fn found(
         dns: dns.into_iter().take(HOST_SUBNETS_MAX).collect(),
         // The worse one last, which counts.
         unready: degraded.chain(missing).collect(),
+        mtus: mtus(wanted, links),
     }
+}
+
+/// The largest packet that each network carries at this host, if its links exist.
+pub fn mtus(wanted: &Wanted, links: &[Link]) -> BTreeMap<NetworkId, u32> {
+    let mtus = wanted.carriers().filter_map(|(network, bridge, uplink)| {
+        let bridge = links.iter().find(|link| link.name == bridge && link.is_bridge)?;
+        let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_tap);
+        let mut mtu = ports().map(|port| port.mtu).fold(bridge.mtu, u32::min);
+        if wanted.nat.networks.contains_key(&network) {
+            let uplinks = links.iter().filter(|link| link.has_ipv4_gateway());
+            mtu = uplinks.map(|link| link.mtu).fold(mtu.min(NAT_MTU_MAX), u32::min);
+        }
+        // The bridge of a VLAN takes the MTU of its port.
+        (uplink.is_none() || ports().next().is_some()).then_some((network, mtu))
+    });
+    mtus.collect()
 }
 
 /// Why VMs on a bridge may reach nobody. One without ports of its own is meant for the VMs of this host.
@@ -66,13 +92,6 @@ fn why_degraded(links: &[Link], bridge: &str, uplink: Option<&str>) -> Option<St
     let ports = || links.iter().filter(|link| link.master == Some(bridge.index) && !link.is_tap);
     let first = ports().next().filter(|_| !ports().any(|port| port.has_carrier))?;
     Some(cable(&first.name))
-}
-
-/// Name servers of `resolv.conf`. Those of this host alone ask others, which are not in this file.
-pub fn name_servers(resolv_conf: &str) -> Vec<IpAddr> {
-    let lines = resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let servers = lines.filter_map(|rest| rest.split_whitespace().next()?.parse::<IpAddr>().ok());
-    servers.filter(|ip| !ip.is_loopback()).collect()
 }
 
 /// Since when this host differs from what the pool knows of it.
@@ -97,6 +116,10 @@ impl Steady {
             _ if is_new => told = HostNetwork { unready: told.unready, ..seen },
             Some((before, _)) if *before == seen => {}
             _ => self.places = Some((seen, now)),
+        }
+        // The first VM on a new network needs its MTU.
+        for (network, mtu) in &found.mtus {
+            told.mtus.entry(*network).or_insert(*mtu);
         }
         let networks: BTreeSet<NetworkId> =
             known.unready.keys().chain(found.unready.keys()).copied().collect();
@@ -196,8 +219,11 @@ mod tests {
     }
 
     #[test]
-    fn name_servers_of_this_host_alone_are_passed_over() {
-        let text = "search example.org\nnameserver 127.0.0.53\n nameserver 192.0.2.53 # LAN\nnameserver fe80::1%eth0\n";
-        assert_eq!(name_servers(text), ["192.0.2.53".parse::<IpAddr>().unwrap()]);
+    fn the_mtu_of_a_new_network_is_reported_at_once_and_a_changed_one_when_it_has_lasted() {
+        let (mut steady, begin) = (Steady::default(), Instant::now());
+        let with = |mtu| HostNetwork { mtus: [(LAN, mtu)].into(), ..at(1) };
+        assert_eq!(steady.look(begin, &at(1), &with(9000)), Some(with(9000)));
+        assert_eq!(steady.look(begin, &with(9000), &with(1500)), None);
+        assert_eq!(steady.look(begin + FAULT_AFTER, &with(9000), &with(1500)), Some(with(1500)));
     }
 }

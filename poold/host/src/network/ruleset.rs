@@ -100,6 +100,25 @@ impl Ruleset {
         Ok(ruleset)
     }
 
+    /// Whether a chain exists.
+    pub fn contains(&self, chain: &ChainName) -> bool {
+        self.rules.contains_key(chain)
+    }
+
+    /// Whether a table of the family `ip` has a chain.
+    pub fn has_chain(&self, table: &str, name: &str) -> bool {
+        self.contains(&ChainName { family: "ip".to_owned(), table: table.to_owned(), name: name.to_owned() })
+    }
+
+    /// Whether another program translates source addresses, as a router for containers or a VPN does.
+    pub fn has_foreign_source_nat(&self) -> bool {
+        let foreign = self.rules.iter().filter(|(chain, _)| !chain.table.starts_with(TABLE_PREFIX));
+        foreign.flat_map(|(_, rules)| rules).flatten().filter_map(statement).any(|(kind, argument)| {
+            let name = if kind == "xt" { argument["name"].as_str().unwrap_or_default() } else { kind };
+            name.eq_ignore_ascii_case("masquerade") || name.eq_ignore_ascii_case("snat")
+        })
+    }
+
     /// The base chains of other programs that drop a packet.
     pub fn dropping<'a>(&'a self, packet: Packet<'a>) -> impl Iterator<Item = &'a ChainName> {
         let families: &[&str] = if packet.bridge.is_some() { &["bridge"] } else { &["ip", "inet"] };

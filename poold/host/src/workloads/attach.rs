@@ -1,5 +1,6 @@
 //! From the pool's state to what a process is given: what it is for, and its volumes.
 
+use crate::network::HostDefaults;
 use pool_state::{
     PoolState,
     spec::{GuestSeed, VmSpec},
@@ -8,7 +9,7 @@ use pool_state::{
 };
 use poold_core::context::NodeContext;
 use proto::{
-    Epoch, HostId, MacAddress, StoreId, VolumeId,
+    Epoch, HostId, MacAddress, MachineVersion, StoreId, VolumeId,
     v1::{self, MachineConfig, ReplicaEndpoint, VolumeAttachment},
 };
 use std::path::Path;
@@ -29,6 +30,7 @@ pub fn machine_config(
     workload: &Workload<'_>,
     epoch: Epoch,
     files: BootFiles,
+    defaults: &HostDefaults,
 ) -> MachineConfig {
     let common = MachineConfig {
         host_id: context.host.0,
@@ -53,7 +55,7 @@ pub fn machine_config(
             migration_ip: context.migration_address.unwrap_or(context.address.ip()).to_string(),
             migration_port_first: context.migration_ports.map_or(0, |ports| ports.first.into()),
             migration_port_last: context.migration_ports.map_or(0, |ports| ports.last.into()),
-            nics: vm.running_spec().cards().map(|(_, nic)| card(state, vm, nic)).collect(),
+            nics: vm.running_spec().cards().map(|(_, nic)| card(state, vm, nic, defaults)).collect(),
             machine_version: vm.machine_version.0,
             cpu_words: if vm.cpu.is_unknown() { Vec::new() } else { vm.cpu.words.to_vec() },
             cpu_address_bits: vm.cpu.address_bits.into(),
@@ -103,13 +105,13 @@ pub fn disks_of(state: &PoolState, vm: &Vm, me: HostId) -> Vec<v1::MachineDisk> 
 }
 
 /// The same for its network interfaces.
-pub fn nics_of(state: &PoolState, vm: &Vm) -> Vec<v1::MachineNic> {
+pub fn nics_of(state: &PoolState, vm: &Vm, defaults: &HostDefaults) -> Vec<v1::MachineNic> {
     let leaving: Vec<MacAddress> = vm.nics_to_release().collect();
     let spec = vm.running_spec();
     let on_bus = |spec: &NicSpec| {
         let mac = spec.mac?;
         let place = vm.running_spec().pci.as_ref()?.nics.get(&mac)?;
-        let (nic, place) = (Some(card(state, vm, spec)), u32::from(*place));
+        let (nic, place) = (Some(card(state, vm, spec, defaults)), u32::from(*place));
         Some(v1::MachineNic { nic, place, leaving: leaving.contains(&mac) })
     };
     spec.nics.iter().filter_map(on_bus).collect()
@@ -151,11 +153,15 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
 }
 
 /// A network card of the VM.
-fn card(state: &PoolState, vm: &Vm, nic: &NicSpec) -> v1::NicConfig {
+fn card(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults) -> v1::NicConfig {
     let mut config = v1::NicConfig {
         mac: nic.mac.map(|mac| mac.0.to_vec()).unwrap_or_default(),
         ..v1::NicConfig::default()
     };
+    if vm.machine_version >= MachineVersion::CONSISTENT_CPU {
+        let here = defaults.mtus.get(&nic.network).copied();
+        config.mtu = state.network_mtu(nic.network).into_iter().chain(here).min().unwrap_or(0);
+    }
     // A network in use is not deleted.
     let network = state.networks.get(&nic.network);
     // Behind NAT there is no router for IPv6.
@@ -167,7 +173,9 @@ fn card(state: &PoolState, vm: &Vm, nic: &NicSpec) -> v1::NicConfig {
         config.ip = ip.to_string();
         config.subnet = addressing.subnet.to_string();
         config.gateway = addressing.gateway.map(|gateway| gateway.to_string()).unwrap_or_default();
-        config.dns = addressing.dns.iter().map(ToString::to_string).collect();
+        let is_nat = network.is_some_and(|network| network.link == NetworkLink::Nat);
+        let dns = if is_nat && addressing.dns.is_empty() { &defaults.dns } else { &addressing.dns };
+        config.dns = dns.iter().map(ToString::to_string).collect();
         config.host_name.clone_from(vm.running_spec().hostname.as_ref().unwrap_or(&vm.name));
     }
     config
@@ -291,6 +299,35 @@ mod tests {
             secret: Some(AttachmentSecret([7; 32])),
             ..Volume::unused(VolumeId(20), "data", ByteCount(1 << 20), replicas, 3, isr)
         }
+    }
+
+    #[test]
+    fn a_nic_gets_the_smallest_mtu_of_all_hosts_and_behind_nat_the_name_servers_of_its_own() {
+        use pool_state::state::{Ipv6Mode, Network, NetworkAddressing};
+        let (id, mut state) = (proto::NetworkId(7), PoolState::default());
+        let mut other = host(2, None);
+        other.network.mtus.insert(id, 1450);
+        state.hosts.insert(other.id, other);
+        let nic = NicSpec { ip: Some([10, 7, 0, 2].into()), ..NicSpec::on(id) };
+        let mut config = |link, dns: &[[u8; 4]], machine_version, mtu_here| {
+            let dns = dns.iter().copied().map(Into::into).collect();
+            let addressing =
+                Some(NetworkAddressing { dns, ..NetworkAddressing::of("10.7.0.0/24".parse().unwrap()) });
+            let (name, ipv6, neighbours) = ("lab".to_owned(), Ipv6Mode::Lan, Vec::new());
+            state.networks.insert(
+                id,
+                Network { id, name, link, addressing, told_ms: 0, ipv6, neighbours, created_ms: 0 },
+            );
+            let vm = Vm { machine_version, ..Vm::unused(VmId(10), "web", VmSpec::default()) };
+            let defaults = HostDefaults { dns: vec![[192, 0, 2, 53].into()], mtus: [(id, mtu_here)].into() };
+            let config = card(&state, &vm, &nic, &defaults);
+            (config.dns.join(","), config.mtu)
+        };
+        let (new, bridge) =
+            (MachineVersion::CONSISTENT_CPU, NetworkLink::Bridge { bridge: "br0".to_owned() });
+        assert_eq!(config(NetworkLink::Nat, &[], new, 1500), ("192.0.2.53".to_owned(), 1450));
+        assert_eq!(config(NetworkLink::Nat, &[[192, 0, 2, 9]], new, 1400), ("192.0.2.9".to_owned(), 1400));
+        assert_eq!(config(bridge, &[], MachineVersion::AGENT, 1500), (String::new(), 0));
     }
 
     #[test]

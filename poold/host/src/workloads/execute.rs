@@ -248,7 +248,8 @@ impl Executor {
         if status.is_some_and(|status| status.is_configured) {
             return Ok(());
         }
-        let config: MachineConfig = machine_config(&self.context, state, workload, key.epoch, files);
+        let config: MachineConfig =
+            machine_config(&self.context, state, workload, key.epoch, files, &self.networks.defaults());
         self.note(key, machine.configure(config).await)?;
         self.remember(key, VolumesDigest::of(state, &workload.volumes()));
         Ok(())
@@ -340,7 +341,8 @@ impl Executor {
                 .await
                 .map_err(|source| ActionError::Tap { key, source })?;
         }
-        let (disks, nics) = (disks_of(state, vm, self.context.host), nics_of(state, vm));
+        let (disks, nics) =
+            (disks_of(state, vm, self.context.host), nics_of(state, vm, &self.networks.defaults()));
         self.note(
             key,
             self.machine(key)?

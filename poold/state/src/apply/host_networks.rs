@@ -23,6 +23,13 @@ impl Host {
 }
 
 impl PoolState {
+    /// The smallest MTU that hosts report for a network, so that a guest can migrate to any of them; none if no host reports one.
+    #[must_use]
+    pub fn network_mtu(&self, network: NetworkId) -> Option<u32> {
+        let hosts = self.members().filter(|host| !host.is_witness());
+        hosts.filter_map(|host| host.network.mtus.get(&network)).copied().min()
+    }
+
     /// The networks of such a VM that a host misses.
     pub(super) fn missing_networks(&self, spec: &VmSpec, host: &Host) -> Vec<Rejection> {
         let missing = unready_networks(spec, host).filter(|(_, it)| it.fault == NetworkFault::Missing);
@@ -53,6 +60,7 @@ impl Change<'_> {
         network.dns.truncate(HOST_SUBNETS_MAX);
         // One that was deleted since concerns nobody.
         network.unready.retain(|id, _| self.state.networks.contains(id));
+        network.mtus.retain(|id, _| self.state.networks.contains(id));
         network.unready.values_mut().for_each(|unready| unready.reason = cut(&unready.reason));
         let host = self.host_mut(id)?;
         let name = host.name.clone();

@@ -2,6 +2,7 @@
 //!
 //! | change | a VM that runs on it |
 //! |---|---|
+//! | opened addresses behind NAT | is subject to them at once |
 //! | name | does not notice |
 //! | name servers, IPv6; gateway and subnet where hosts are no part of the network | learns of it at its next boot |
 //! | from which part of the subnet new interfaces get their addresses | does not notice |
@@ -61,6 +62,9 @@ fn changed_addressing(
     network: &Network,
     set: &SetNetwork,
 ) -> Result<Option<NetworkAddressing>, NetworkRejection> {
+    if set.open.is_some() && network.link != NetworkLink::Nat {
+        return Err(NetworkRejection::OpenWithoutNat);
+    }
     let present = network.addressing.as_ref();
     let subnet = match set.subnet {
         None => present.map(|present| present.subnet),
@@ -94,7 +98,8 @@ fn changed_addressing(
     let excluded = set.excluded.clone().unwrap_or_else(|| {
         present.into_iter().flat_map(|present| &present.excluded).copied().filter(stays).collect()
     });
-    Ok(Some(NetworkAddressing { subnet, gateway, dns, range, excluded }))
+    let open = set.open.clone().or_else(|| present?.open.clone());
+    Ok(Some(NetworkAddressing { subnet, gateway, dns, range, excluded, open }))
 }
 
 impl Change<'_> {
@@ -216,7 +221,12 @@ fn differences(before: &Network, after: &Network, moved: usize) -> Vec<String> {
         (_, Some(NetworkAddressing { subnet, gateway, dns, .. })) => {
             let gateway =
                 gateway.map_or_else(|| "no gateway".to_owned(), |gateway| format!("gateway {gateway}"));
-            let dns = if dns.is_empty() { "no name server".to_owned() } else { list(dns) };
+            let none = if after.addressing.as_ref().is_some_and(|it| it.open.is_some()) {
+                "those of the hosts"
+            } else {
+                "no name server"
+            };
+            let dns = if dns.is_empty() { none.to_owned() } else { list(dns) };
             changes.push(format!(
                 "has {subnet}, {gateway}, name servers: {dns}; guests learn of it at their next boot"
             ));
@@ -233,6 +243,10 @@ fn differences(before: &Network, after: &Network, moved: usize) -> Vec<String> {
             let none = after.excluded.is_empty();
             let these = if none { "none of them".to_owned() } else { list(&after.excluded) };
             changes.push(format!("excludes {these}"));
+        }
+        if let Some(open) = after.open.as_ref().filter(|_| before.is_none_or(|it| it.open != after.open)) {
+            let except = if open.is_empty() { String::new() } else { format!(", except for {}", list(open)) };
+            changes.push(format!("is isolated from the hosts{except}"));
         }
     }
     if before.ipv6 != after.ipv6 {

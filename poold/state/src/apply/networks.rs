@@ -4,7 +4,7 @@ use super::{Applied, Change, check_name, check_room};
 use crate::{
     command::CreateNetwork,
     features::Feature,
-    limits::{DNS_MAX, EXCLUSIONS_MAX, NETWORKS_MAX, VM_NICS_MAX},
+    limits::{DNS_MAX, EXCLUSIONS_MAX, NETWORKS_MAX, OPEN_RANGES_MAX, VM_NICS_MAX},
     outcome::Outcome,
     rejection::{NetworkRejection, ObjectKind, Rejection},
     spec::NicSpec,
@@ -74,7 +74,7 @@ fn check_host_keeps_its_way(subnet: Ipv4Subnet, host: &Host) -> Result<(), Netwo
     {
         return Err(NetworkRejection::SubnetOfHost { subnet, address, host: name() });
     }
-    let HostNetwork { addresses, routes, gateways, dns, unready: _ } = &host.network;
+    let HostNetwork { addresses, routes, gateways, dns, unready: _, mtus: _ } = &host.network;
     let own = addresses.iter().filter_map(|own| match own.ip {
         IpAddr::V4(ip) if subnet.overlaps(ip, own.prefix_len) => {
             Some(format!("{ip}/{} of {}", own.prefix_len, own.link))
@@ -104,7 +104,11 @@ impl Change<'_> {
         check_room(ObjectKind::Network, self.state.networks.len(), NETWORKS_MAX)?;
         check_link(&create.link)?;
         self.check_link_is_free(&create.link)?;
-        let addressing = complete(&create.link, create.addressing.clone())?;
+        let mut addressing = complete(&create.link, create.addressing.clone())?;
+        let is_isolated = create.link == NetworkLink::Nat && self.state.has_feature(Feature::NatIsolation);
+        if let Some(addressing) = addressing.as_mut().filter(|_| is_isolated) {
+            addressing.open.get_or_insert_default();
+        }
         if self.state.has_feature(Feature::Collisions) {
             self.state.check_subnet(create)?;
         }
@@ -262,6 +266,17 @@ pub(super) fn complete(
     let (count, max) = (addressing.excluded.len(), EXCLUSIONS_MAX);
     if count > max {
         return Err(NetworkRejection::TooManyExclusions { count: count as u64, max: max as u64 });
+    }
+    if let Some(open) = &addressing.open {
+        if *link != NetworkLink::Nat {
+            return Err(NetworkRejection::OpenWithoutNat);
+        }
+        if open.len() > OPEN_RANGES_MAX {
+            return Err(NetworkRejection::TooManyOpen {
+                count: open.len() as u64,
+                max: OPEN_RANGES_MAX as u64,
+            });
+        }
     }
     let subnet = addressing.subnet;
     let is_outside = |range: &&Ipv4Range| !(subnet.contains(range.first()) && subnet.contains(range.last()));

@@ -40,6 +40,19 @@ pub enum NetworkCommand {
     },
 }
 
+impl NetworkCommand {
+    /// Whether it has a field that came with [`Feature::NatIsolation`](crate::features::Feature::NatIsolation).
+    #[must_use]
+    pub fn needs_nat_isolation(&self) -> bool {
+        match self {
+            Self::CreateNetwork(create) => create.addressing.as_ref().is_some_and(|it| it.open.is_some()),
+            Self::SetNetwork(set) => set.open.is_some(),
+            Self::HostNetwork { network, .. } => !network.mtus.is_empty(),
+            Self::DeleteNetwork { .. } | Self::AddressInUse { .. } => false,
+        }
+    }
+}
+
 /// Content of [`NetworkCommand::SetNetwork`]. What is not named stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNetwork {
@@ -64,6 +77,9 @@ pub struct SetNetwork {
     /// What guests have of IPv6.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6: Option<Ipv6Mode>,
+    /// The blocked addresses that guests behind NAT may reach. It also isolates a network that was not isolated.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub open: Option<Vec<Ipv4Range>>,
 }
 
 impl SetNetwork {
@@ -80,6 +96,7 @@ impl SetNetwork {
             range: None,
             excluded: None,
             ipv6: None,
+            open: None,
         }
     }
 }

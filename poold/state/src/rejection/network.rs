@@ -149,6 +149,17 @@ pub enum NetworkRejection {
         /// Cause and remedy.
         reason: String,
     },
+    /// Only NAT networks have blocked addresses.
+    #[error("only a NAT network has blocked addresses that can be opened")]
+    OpenWithoutNat,
+    /// More opened ranges than a network may have.
+    #[error("{count} opened addresses and ranges are too many; the limit is {max}")]
+    TooManyOpen {
+        /// As given.
+        count: u64,
+        /// The limit.
+        max: u64,
+    },
 }
 
 impl NetworkRejection {
@@ -174,6 +185,8 @@ impl NetworkRejection {
             Self::RangeOutside { .. } => "RANGE_OUTSIDE",
             Self::TooManyExclusions { .. } => "TOO_MANY_EXCLUSIONS",
             Self::Missing { .. } => "NETWORK_MISSING",
+            Self::OpenWithoutNat => "OPEN_WITHOUT_NAT",
+            Self::TooManyOpen { .. } => "TOO_MANY_OPEN",
         }
     }
 
@@ -236,6 +249,8 @@ impl NetworkRejection {
             Self::RangeOutside { .. } => "choose addresses of the subnet".into(),
             Self::TooManyExclusions { max, .. } => format!("give at most {max}, or a smaller --range"),
             Self::Missing { network, .. } => format!("`poolctl net show {network}` lists what hosts lack"),
+            Self::OpenWithoutNat => "leave out `--open`".into(),
+            Self::TooManyOpen { max, .. } => format!("give at most {max}; a range FIRST-LAST counts as one"),
             Self::TooManyCards { max, .. } => format!("give at most {max}"),
             Self::SubnetTaken { network, .. } => {
                 format!("choose another subnet, or use that network: `poolctl net show {network}`")

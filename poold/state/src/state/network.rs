@@ -90,7 +90,7 @@ pub struct NetworkAddressing {
     pub subnet: Ipv4Subnet,
     /// The way out, if there is one.
     pub gateway: Option<Ipv4Addr>,
-    /// Name servers.
+    /// Name servers. Behind NAT, none means those of the VM's host.
     pub dns: Vec<Ipv4Addr>,
     /// Where addresses of new network interfaces come from; none: from the whole subnet.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -98,13 +98,17 @@ pub struct NetworkAddressing {
     /// What no VM gets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub excluded: Vec<Ipv4Range>,
+    /// Behind NAT: the blocked addresses that guests may reach all the same. None: the network was created before feature level 6, and
+    /// its guests reach the pool's hosts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub open: Option<Vec<Ipv4Range>>,
 }
 
 impl NetworkAddressing {
     /// A whole subnet without a way out.
     #[must_use]
     pub fn of(subnet: Ipv4Subnet) -> Self {
-        Self { subnet, gateway: None, dns: Vec::new(), range: None, excluded: Vec::new() }
+        Self { subnet, gateway: None, dns: Vec::new(), range: None, excluded: Vec::new(), open: None }
     }
 
     /// What a guest is told besides its address.
@@ -127,6 +131,9 @@ pub struct HostNetwork {
     pub dns: Vec<IpAddr>,
     /// Networks of the pool that don't work there as they should.
     pub unready: BTreeMap<NetworkId, Unready>,
+    /// The largest packet in bytes that each network of the pool carries there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mtus: BTreeMap<NetworkId, u32>,
 }
 
 /// An address of a host.

@@ -3,6 +3,7 @@
 use crate::request::{Refusal, check};
 use proto::{MacAddress, v1};
 use std::net::Ipv4Addr;
+use std::num::NonZeroU16;
 use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,10 @@ use vmm::virtio::{Addressing, Ipv6Use, NetConfig};
 /// When a network is told where a NIC is now, counted from the moment that its cable was put in: at once, and again in case
 /// that a bridge was not ready or a frame was lost.
 const ANNOUNCE_AFTER_MS: [u64; 5] = [0, 50, 150, 400, 1000];
+
+/// The smallest MTU that virtio and DHCP allow, and the largest that a tap takes.
+const MTU_MIN: u32 = 68;
+const MTU_MAX: u32 = 65_521;
 
 /// A descriptor on the command line is none.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +59,10 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
         "" if nic.ip.is_empty() => Ipv6Use::Lan,
         _ => Ipv6Use::LinkLocal,
     };
+    check(nic.mtu == 0 || nic.mtu >= MTU_MIN, "nics.mtu", || format!("{} is below {MTU_MIN}", nic.mtu))?;
+    let mtu = u16::try_from(nic.mtu.min(MTU_MAX)).ok().and_then(NonZeroU16::new);
     if nic.ip.is_empty() {
-        return Ok(NetConfig { mac, addressing: None, ipv6 });
+        return Ok(NetConfig { mac, addressing: None, ipv6, mtu });
     }
     let subnet = nic.subnet.parse().map_err(|_| Refusal::Invalid {
         field: "nics.subnet",
@@ -66,7 +73,7 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     let ip = address("nics.ip", &nic.ip)?;
     // A VM may be called what no host can be.
     let host_name = if nic.host_name.is_empty() { String::new() } else { seed::host_name_of(&nic.host_name) };
-    Ok(NetConfig { mac, addressing: Some(Addressing { ip, subnet, gateway, dns, host_name }), ipv6 })
+    Ok(NetConfig { mac, addressing: Some(Addressing { ip, subnet, gateway, dns, host_name }), ipv6, mtu })
 }
 
 fn address(field: &'static str, text: &str) -> Result<Ipv4Addr, Refusal> {
@@ -98,6 +105,7 @@ mod tests {
             dns: vec!["10.7.0.1".to_owned()],
             host_name: "web1".to_owned(),
             ipv6: String::new(),
+            mtu: 1450,
         }
     }
 
@@ -107,6 +115,7 @@ mod tests {
         assert_eq!((addressing.ip, addressing.gateway), (Ipv4Addr::new(10, 7, 0, 2), None));
         let bare = v1::NicConfig { mac: nic().mac, ..v1::NicConfig::default() };
         assert_eq!(from_message(&bare).unwrap().addressing, None);
+        assert_eq!([&nic(), &bare].map(|nic| from_message(nic).unwrap().mtu), [NonZeroU16::new(1450), None]);
         let named = v1::NicConfig { host_name: "db_2".to_owned(), ..nic() };
         assert_eq!(from_message(&named).unwrap().addressing.unwrap().host_name, "db-2");
     }
@@ -127,7 +136,8 @@ mod tests {
     #[test]
     fn each_unusable_field_is_named() {
         type Spoil = fn(&mut v1::NicConfig);
-        let cases: [(&str, Spoil); 6] = [
+        let cases: [(&str, Spoil); 7] = [
+            ("nics.mtu", |nic| nic.mtu = 67),
             ("nics.mac", |nic| nic.mac = vec![1]),
             ("nics.mac", |nic| nic.mac = vec![0xff; 6]),
             ("nics.ip", |nic| nic.ip = "fd00::1".to_owned()),

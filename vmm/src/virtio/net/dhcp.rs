@@ -11,6 +11,7 @@ use super::frame::{
 };
 use super::guard::{DHCP_CLIENT, DHCP_SERVER};
 use std::net::Ipv4Addr;
+use std::num::NonZeroU16;
 use types::{Ipv4Subnet, MacAddress};
 
 /// The hardware address that answers come from; no NIC of the pool gets it.
@@ -37,6 +38,7 @@ const OPTION_MASK: u8 = 1;
 const OPTION_ROUTER: u8 = 3;
 const OPTION_DNS: u8 = 6;
 const OPTION_HOST_NAME: u8 = 12;
+const OPTION_MTU: u8 = 26;
 const OPTION_REQUESTED: u8 = 50;
 const OPTION_LEASE_TIME: u8 = 51;
 const OPTION_KIND: u8 = 53;
@@ -119,7 +121,12 @@ struct Destination {
 }
 
 /// The answer to a frame that the guard took for a request; none when it deserves none.
-pub fn answer(frame: &[u8], mac: MacAddress, addressing: &Addressing) -> Option<Vec<u8>> {
+pub fn answer(
+    frame: &[u8],
+    mac: MacAddress,
+    addressing: &Addressing,
+    mtu: Option<NonZeroU16>,
+) -> Option<Vec<u8>> {
     let request = parse(frame, mac, FROM_CLIENT)?;
     let kind = match request.kind {
         DISCOVER => OFFER,
@@ -151,7 +158,7 @@ pub fn answer(frame: &[u8], mac: MacAddress, addressing: &Addressing) -> Option<
     message[16..20].copy_from_slice(&given.octets());
     message[20..24].fill(0);
     message[44..BOOTP_BYTES].fill(0);
-    message.extend(options(kind, &request, addressing));
+    message.extend(options(kind, &request, addressing, mtu));
     Some(envelope(mac, addressing.server(), &request.destination(kind, given), &message))
 }
 
@@ -200,7 +207,7 @@ fn parse(frame: &[u8], mac: MacAddress, from: u8) -> Option<Request<'_>> {
 }
 
 /// The cookie and the options of an answer.
-fn options(kind: u8, request: &Request<'_>, addressing: &Addressing) -> Vec<u8> {
+fn options(kind: u8, request: &Request<'_>, addressing: &Addressing, mtu: Option<NonZeroU16>) -> Vec<u8> {
     let mut options = Vec::from(COOKIE);
     let mut put = |code: u8, value: &[u8]| {
         // An option's length is a byte.
@@ -229,6 +236,9 @@ fn options(kind: u8, request: &Request<'_>, addressing: &Addressing) -> Vec<u8> 
         if !addressing.dns.is_empty() {
             let servers: Vec<u8> = addressing.dns.iter().take(DNS_MAX).flat_map(Ipv4Addr::octets).collect();
             put(OPTION_DNS, &servers);
+        }
+        if let Some(mtu) = mtu {
+            put(OPTION_MTU, &mtu.get().to_be_bytes());
         }
         if !addressing.host_name.is_empty() {
             put(OPTION_HOST_NAME, addressing.host_name.as_bytes());
@@ -269,6 +279,10 @@ mod tests {
 
     const MAC: MacAddress = MacAddress([0x0a, 0, 0, 0, 0, 7]);
     const IP: Ipv4Addr = Ipv4Addr::new(10, 7, 0, 2);
+
+    fn answer(frame: &[u8], mac: MacAddress, addressing: &Addressing) -> Option<Vec<u8>> {
+        super::answer(frame, mac, addressing, NonZeroU16::new(1450))
+    }
 
     fn addressing() -> Addressing {
         Addressing {
@@ -333,10 +347,17 @@ mod tests {
             (OPTION_MASK, vec![255, 255, 255, 0]),
             (OPTION_ROUTER, vec![10, 7, 0, 1]),
             (OPTION_DNS, vec![9, 9, 9, 9]),
+            (OPTION_MTU, vec![0x05, 0xaa]),
             (OPTION_HOST_NAME, b"web1".to_vec()),
         ] {
             assert!(options.contains(&expected), "{expected:?} in {options:?}");
         }
+    }
+
+    #[test]
+    fn an_earlier_machine_gets_no_mtu() {
+        let (_, options) = read(&super::answer(&request(DISCOVER, &[]), MAC, &addressing(), None).unwrap());
+        assert!(options.iter().all(|(code, _)| *code != OPTION_MTU), "{options:?}");
     }
 
     /// Hardware address, address and port that an answer goes to.

@@ -38,8 +38,9 @@ use heard::Heard;
 use queues::{Delivered, FRAME_BYTES_MAX, QueueError, Signal, Taken};
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tap::{HEADER_BYTES, Received};
@@ -49,7 +50,7 @@ use virtio_bindings::virtio_ids::VIRTIO_ID_NET;
 use virtio_bindings::virtio_net::{
     VIRTIO_NET_F_CSUM, VIRTIO_NET_F_GUEST_CSUM, VIRTIO_NET_F_GUEST_ECN, VIRTIO_NET_F_GUEST_TSO4,
     VIRTIO_NET_F_GUEST_TSO6, VIRTIO_NET_F_HOST_ECN, VIRTIO_NET_F_HOST_TSO4, VIRTIO_NET_F_HOST_TSO6,
-    VIRTIO_NET_F_MAC, VIRTIO_NET_F_MRG_RXBUF, VIRTIO_NET_F_STATUS,
+    VIRTIO_NET_F_MAC, VIRTIO_NET_F_MRG_RXBUF, VIRTIO_NET_F_MTU, VIRTIO_NET_F_STATUS,
 };
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 use virtio_queue::{Queue, QueueState, QueueT};
@@ -73,6 +74,8 @@ pub struct NetConfig {
     pub addressing: Option<Addressing>,
     /// What the guest may have of IPv6.
     pub ipv6: Ipv6Use,
+    /// The MTU that the guest learns by virtio and DHCP. None before machine version 3. A restored state replaces it.
+    pub mtu: Option<NonZeroU16>,
 }
 
 /// Frames since the card was made.
@@ -108,6 +111,8 @@ pub struct NetDevice {
     interrupt: Interrupt,
     tap: Tap,
     config: NetConfig,
+    /// The MTU that the guest was offered; 0: none.
+    mtu: AtomicU16,
     /// Wakes the worker when it has to wait for other things than before.
     wake: EventFd,
     /// Whether its cable is in.
@@ -140,7 +145,8 @@ impl NetDevice {
         };
         let (core, heard) = (Mutex::new(core), Mutex::default());
         let (is_plugged, waiting) = (AtomicBool::new(false), AtomicU32::new(0));
-        Self { core, ram, interrupt, tap, config, wake, is_plugged, waiting, heard }
+        let mtu = AtomicU16::new(config.mtu.map_or(0, NonZeroU16::get));
+        Self { core, ram, interrupt, tap, config, mtu, wake, is_plugged, waiting, heard }
     }
 
     /// What has passed so far.
@@ -164,6 +170,10 @@ impl NetDevice {
 
     fn is_plugged(&self) -> bool {
         self.is_plugged.load(Ordering::SeqCst)
+    }
+
+    fn mtu(&self) -> Option<NonZeroU16> {
+        NonZeroU16::new(self.mtu.load(Ordering::SeqCst))
     }
 
     fn heard_of(&self) -> MutexGuard<'_, Heard> {
@@ -263,7 +273,7 @@ impl Parts<'_> {
             Verdict::Dhcp => {
                 let addressing = device.config.addressing.as_ref();
                 let reply = addressing.and_then(|addressing| {
-                    dhcp::answer(&frame[HEADER_BYTES..], device.config.mac, addressing)
+                    dhcp::answer(&frame[HEADER_BYTES..], device.config.mac, addressing, device.mtu())
                 });
                 if let Some(reply) = reply.filter(|_| self.replies.len() < REPLIES_MAX) {
                     self.replies.push_back(reply);
@@ -358,13 +368,19 @@ impl VirtioDevice for NetDevice {
             VIRTIO_NET_F_GUEST_TSO6,
             VIRTIO_NET_F_GUEST_ECN,
         ];
-        bits.iter().fold(0, |features, bit| features | 1 << bit)
+        let mtu = self.mtu().map(|_| VIRTIO_NET_F_MTU);
+        bits.iter().chain(&mtu).fold(0, |features, bit| features | 1 << bit)
     }
 
     /// Virtio 1.2, 5.1.4.
     fn config(&self) -> Vec<u8> {
         let mut config = self.config.mac.0.to_vec();
         config.extend(STATUS_LINK_UP.to_le_bytes());
+        if let Some(mtu) = self.mtu() {
+            // The number of queue pairs precedes it.
+            config.extend(1_u16.to_le_bytes());
+            config.extend(mtu.get().to_le_bytes());
+        }
         config
     }
 
@@ -437,17 +453,24 @@ impl VirtioDevice for NetDevice {
     }
 
     fn save(&self) -> DeviceState {
-        DeviceState::Net(NetState { mac: self.config.mac })
+        let nic = NetState { mac: self.config.mac };
+        match self.mtu() {
+            Some(mtu) => DeviceState::NetWithMtu { nic, mtu },
+            None => DeviceState::Net(nic),
+        }
     }
 
     fn restore(&self, state: &DeviceState) -> Result<(), String> {
-        match state {
-            DeviceState::Net(state) if state.mac == self.config.mac => Ok(()),
-            DeviceState::Net(state) => {
-                Err(format!("the NIC is {} here and {} at the source", self.config.mac, state.mac))
-            }
-            _ => Err("it is a NIC here".to_owned()),
+        let (nic, mtu) = match state {
+            DeviceState::Net(nic) => (nic, 0),
+            DeviceState::NetWithMtu { nic, mtu } => (nic, mtu.get()),
+            _ => return Err("it is a NIC here".to_owned()),
+        };
+        if nic.mac != self.config.mac {
+            return Err(format!("the NIC is {} here and {} at the source", self.config.mac, nic.mac));
         }
+        self.mtu.store(mtu, Ordering::SeqCst);
+        Ok(())
     }
 
     fn set_link(&self, state: LinkState) {

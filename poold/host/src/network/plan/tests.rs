@@ -34,7 +34,7 @@ fn wanted_in(link: NetworkLink, subnet: &str) -> Wanted {
 }
 
 fn link(index: u32, name: &str) -> Link {
-    Link { index, name: name.to_owned(), is_up: true, ..Link::default() }
+    Link { index, name: name.to_owned(), is_up: true, has_ipv6: true, ..Link::default() }
 }
 
 fn bridge(index: u32, name: &str) -> Link {
@@ -57,6 +57,11 @@ fn carry_out(links: &mut Vec<Link>, step: &Step) {
             links.push(made);
         }
         Step::Mark { link, alias } => change(*link, &|link| link.alias.clone_from(alias)),
+        Step::Isolate { name, .. } | Step::DisableIpv6 { name } => {
+            let link = links.iter_mut().find(|link| link.name == *name).expect("it is there");
+            link.has_ipv6 = false;
+            link.filters_ipv4 |= matches!(step, Step::Isolate { .. });
+        }
         Step::SetUpTap { link, address, mtu, .. } => {
             change(*link, &|link| (link.mac, link.mtu) = (Some(*address), *mtu));
         }
@@ -128,6 +133,8 @@ fn a_vlan_gets_its_bridge_and_goes_with_its_network() {
     assert!(converge(&vlan, &mut links).is_empty());
     let (net, port) = (named(&links, "pnet7"), named(&links, "pvlan7"));
     assert!(net.is_bridge && net.is_up && port.is_up && port.master == Some(net.index));
+    assert!([net, port].iter().all(|link| !link.has_ipv6 && link.filters_ipv4));
+    assert!(named(&links, "eth1").has_ipv6, "the uplink is the host's");
     assert_eq!((net.alias.as_str(), port.alias.as_str()), ("pool p1 host-2", "pool p1 host-2"));
     assert!(converge(&Wanted::default(), &mut links).is_empty());
     assert_eq!(links.len(), 2, "the operator's links stay");
@@ -139,7 +146,7 @@ fn nat_has_the_gateway_on_its_bridge_and_what_is_taken_away_comes_back() {
     let mut links = vec![link(1, "lo")];
     assert!(converge(&nat, &mut links).is_empty());
     assert_eq!(named(&links, "pnet7").addresses, [(Ipv4Addr::new(10, 7, 0, 1), 24)]);
-    assert_eq!(nat.nat()[&LAN].0, "pnet7");
+    assert_eq!(nat.nat.networks[&LAN].bridge, "pnet7");
     links[1].addresses.clear();
     links[1].is_up = false;
     assert!(converge(&nat, &mut links).is_empty());
@@ -179,7 +186,7 @@ fn taps_are_put_on_their_bridge_and_another_pools_links_are_left() {
     assert!(converge(&on_bridge, &mut links).is_empty());
     assert_eq!(named(&links, "br0"), &lan, "whoever speaks to the host notices nothing");
     assert_eq!(named(&links, "pv1-1-0").mac, Some(MacAddress([0xfe, 1, 2, 3, 4, 5])));
-    assert!(named(&links, "pv1-1-0").is_up);
+    assert!(named(&links, "pv1-1-0").is_up && !named(&links, "pv1-1-0").has_ipv6);
     assert_eq!(named(&links, "pv1-1-0").master, Some(3));
     named(&links, "pnet9");
 }
@@ -209,4 +216,37 @@ fn a_network_behind_nat_never_takes_what_the_host_needs() {
     }
     nat.hosts.insert(Ipv4Addr::new(10, 7, 0, 9));
     assert!(converge(&nat, &mut vec![link(2, "eth0")])[&LAN].to_string().contains("a host of the pool"));
+}
+
+#[test]
+fn a_vlan_never_takes_the_frames_of_the_host() {
+    let vlan = |vlan| wanted(NetworkLink::Vlan { uplink: "eth0".to_owned(), vlan });
+    let port = Link { master: Some(3), ..link(2, "eth0") };
+    let bond = Link { master: Some(4), ..link(3, "bond0") };
+    for carrier in [2, 3, 4] {
+        let own = Link { vlan: Some(Vlan { uplink: carrier, tag: 20 }), ..link(50, "mgmt") };
+        let mut links = vec![port.clone(), bond.clone(), bridge(4, "br0")];
+        assert!(converge(&vlan(20), &mut links).is_empty());
+        // The host's interface comes later, or an earlier release has created the port.
+        links.push(own);
+        let problem = converge(&vlan(20), &mut links).remove(&LAN).unwrap();
+        assert!(problem.to_string().contains("the frames of this host's interface mgmt"), "{problem}");
+        assert!(links.iter().all(|link| link.name != "pvlan7"), "{links:?}");
+        assert!(converge(&vlan(21), &mut links).is_empty());
+        named(&links, "pvlan7");
+    }
+}
+
+#[test]
+fn a_network_has_the_smallest_mtu_on_its_way_out() {
+    let mtu = |link, links: &[Link]| crate::network::report::mtus(&wanted(link), links).get(&LAN).copied();
+    let own = Link { mtu: 9000, ..bridge(3, "pnet7") };
+    let port = |mtu| Link { mtu, master: Some(3), ..link(2, "eth0") };
+    let vlan = || NetworkLink::Vlan { uplink: "eth1".to_owned(), vlan: 5 };
+    assert_eq!(mtu(vlan(), std::slice::from_ref(&own)), None);
+    assert_eq!(mtu(vlan(), &[own.clone(), port(9000), Link { is_tap: true, ..port(1500) }]), Some(9000));
+    assert_eq!(mtu(vlan(), &[own.clone(), port(1500)]), Some(1500));
+    let uplink = |mtu| Link { mtu, gateways: vec![[192, 0, 2, 1].into()], ..link(2, "eth0") };
+    assert_eq!(mtu(NetworkLink::Nat, &[own.clone(), uplink(1450)]), Some(1450));
+    assert_eq!(mtu(NetworkLink::Nat, &[own, uplink(9000)]), Some(1500));
 }

@@ -349,3 +349,35 @@ fn hardware_addresses_differ_between_pools_and_stay_the_same_for_the_same() {
     let differing = one.0.iter().zip(other.0).filter(|(one, other)| **one != *other).count();
     assert!(one.0[0] == 0x0a && differing >= 3, "{one} {other}");
 }
+
+#[test]
+fn a_nat_network_is_isolated_from_level_6_on_and_an_older_one_on_request() {
+    let nat = |name, subnet| create(name, NetworkLink::Nat, Some(addressing(subnet)));
+    let set =
+        |network, open| NetworkCommand::SetNetwork(SetNetwork { open, ..SetNetwork::of(network) }).into();
+    let open = |pool: &Pool, id| pool.state.network(id).unwrap().addressing.clone().unwrap().open;
+    let ranges = |count| Some(vec!["192.0.2.1".parse().unwrap(); count]);
+    let opened = || Some(NetworkAddressing { open: ranges(1), ..addressing("10.9.0.0/24") });
+    let mut pool = Pool::at_level(1, 5);
+    let old = network(&mut pool, nat("old", "10.7.0.0/24"));
+    let mtus = HostNetwork { mtus: [(old, 1450)].into(), ..HostNetwork::default() };
+    let mtu_report = NetworkCommand::HostNetwork { host: pool.hosts()[0], network: mtus };
+    for command in [set(old, ranges(0)), create("new", NetworkLink::Nat, opened()), mtu_report.clone().into()]
+    {
+        assert!(pool.state.check_level(&command).is_err(), "{command:?}");
+    }
+
+    pool.state.settings.feature_level = 6;
+    pool.accept(mtu_report.into());
+    assert_eq!(pool.state.network_mtu(old), Some(1450));
+    let new = network(&mut pool, nat("new", "10.8.0.0/24"));
+    pool.accept(set(old, None));
+    assert_eq!((open(&pool, old), open(&pool, new)), (None, ranges(0)));
+    pool.accept(set(old, ranges(1)));
+    pool.accept(set(old, None));
+    assert_eq!(open(&pool, old), ranges(1));
+    assert_eq!(pool.reject(set(old, ranges(33))), "TOO_MANY_OPEN");
+    assert_eq!(pool.reject(create("lan", bridge("br0"), opened())), "OPEN_WITHOUT_NAT");
+    let lan = network(&mut pool, create("lan", bridge("br0"), None));
+    assert_eq!(pool.reject(set(lan, ranges(0))), "OPEN_WITHOUT_NAT");
+}

@@ -94,6 +94,7 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
             range: (a % 7 == 0).then(|| if b < 100 { NewRange::Of(range(b)) } else { NewRange::Whole }),
             excluded: (a % 6 == 0).then(|| vec![range(c)]),
             ipv6: (a % 8 == 0).then_some(Ipv6Mode::Off),
+            open: (a % 11 == 0).then(|| vec![range(c)]),
         })),
         50 | 51 => vm(pool, pick(&state.vms.keys().copied().collect::<Vec<_>>(), c, VmId(9_999)), a, b),
         _ => {

@@ -1,0 +1,161 @@
+//! IP forwarding, which NAT needs and which Linux switches on for all interfaces at once. All calls block.
+//!
+//! If forwarding was off, the daemon claims it: its table limits forwarding to the pool's links, and it switches forwarding off after the
+//! last NAT network. A file in the data folder keeps the claim over restarts of the daemon. A reboot ends it, since that resets the switch.
+//!
+//! Release 0.2 left no record. If its table is found, the daemon claims forwarding unless the host's configuration or another program's
+//! NAT rules show that the host is meant to route.
+
+use super::ruleset::Ruleset;
+use poold_core::identity::write_private;
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// The switch, of this network namespace.
+pub const SWITCH: &str = "/proc/sys/net/ipv4/ip_forward";
+
+/// The claim's file in the data folder.
+const RECORD: &str = "ip-forward";
+
+/// The folders of sysctl.d(5). A file hides those with the same name in the folders before it.
+const SYSCTL_FOLDERS: [&str; 4] =
+    ["usr/lib/sysctl.d", "usr/local/lib/sysctl.d", "run/sysctl.d", "etc/sysctl.d"];
+
+/// Files that are applied after those.
+const SYSCTL_FILES: [&str; 2] = ["etc/sysctl.conf", "etc/ufw/sysctl.conf"];
+
+#[derive(Debug, Clone, Copy)]
+struct Claim {
+    /// Whether the configuration enabled forwarding when it was found off. Only a later change to it ends the claim.
+    was_configured: bool,
+    is_recorded: bool,
+}
+
+/// The daemon's claim on IP forwarding.
+pub struct Routing {
+    record: PathBuf,
+    /// The root of the file system with the sysctl configuration.
+    root: PathBuf,
+    boot_id: String,
+    claim: Option<Claim>,
+}
+
+/// Whether the host forwards.
+pub fn is_on() -> bool {
+    fs::read_to_string(SWITCH).is_ok_and(|value| value.trim() != "0")
+}
+
+impl Routing {
+    /// Takes over the claim of an earlier daemon since the machine's boot.
+    pub fn new(data_dir: &Path, root: &Path, boot_id: &str) -> Self {
+        let record = data_dir.join(RECORD);
+        let text = fs::read_to_string(&record).unwrap_or_default();
+        let recorded = text.trim_end().rsplit_once(' ').filter(|(boot, _)| *boot == boot_id);
+        let claim = recorded.map(|(_, flag)| Claim { was_configured: flag == "true", is_recorded: true });
+        Self { record, root: root.to_owned(), boot_id: boot_id.to_owned(), claim }
+    }
+
+    /// Whether only the pool needs forwarding.
+    pub fn is_claimed(&self) -> bool {
+        self.claim.is_some()
+    }
+
+    /// Takes or ends the claim. Call it before the pool's table is replaced.
+    pub fn review(&mut self, is_needed: bool, ruleset: &Ruleset, table: &str) {
+        if !is_on() {
+            self.forget();
+        }
+        let is_configured = || is_configured(&self.root);
+        if let Some(claim) = self.claim {
+            if !claim.was_configured && is_configured() {
+                tracing::info!("the sysctl configuration now enables IP forwarding; it is no longer limited");
+                self.forget();
+            }
+        } else if is_on() {
+            let is_of_0_2 = ruleset.has_chain(table, "postrouting") && !ruleset.has_chain(table, "forward");
+            if is_of_0_2 && !is_configured() && !ruleset.has_foreign_source_nat() {
+                tracing::warn!(
+                    "IP forwarding is now limited to the pool's links; if this host must route other traffic, set \
+                     net.ipv4.ip_forward=1 in /etc/sysctl.d"
+                );
+                self.claim = Some(Claim { was_configured: false, is_recorded: false });
+            }
+        } else if is_needed {
+            self.claim = Some(Claim { was_configured: is_configured(), is_recorded: false });
+        }
+        if is_on() {
+            self.record();
+        }
+    }
+
+    /// Switches forwarding on.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn switch_on(&mut self) -> io::Result<()> {
+        self.record();
+        fs::write(SWITCH, "1")
+    }
+
+    fn record(&mut self) {
+        if let Some(claim) = self.claim.as_mut().filter(|claim| !claim.is_recorded) {
+            let text = format!("{} {}\n", self.boot_id, claim.was_configured);
+            // A full disk must not take the guests' network away. The next review tries again.
+            match write_private(&self.record, text.as_bytes()) {
+                Ok(()) => claim.is_recorded = true,
+                Err(error) => tracing::warn!(%error, file = %self.record.display(), "can't write the file"),
+            }
+        }
+    }
+
+    /// Switches forwarding off if it is claimed.
+    ///
+    /// # Errors
+    /// The kernel refuses; the claim stays.
+    pub fn switch_off(&mut self) -> io::Result<()> {
+        if self.is_claimed() {
+            fs::write(SWITCH, "0")?;
+            self.forget();
+        }
+        Ok(())
+    }
+
+    /// Ends the claim.
+    pub fn forget(&mut self) {
+        if self.claim.take().is_some_and(|claim| claim.is_recorded)
+            && let Err(error) = fs::remove_file(&self.record)
+        {
+            tracing::warn!(%error, file = %self.record.display(), "can't remove the file");
+        }
+    }
+}
+
+/// Whether the host's configuration enables forwarding at boot.
+fn is_configured(root: &Path) -> bool {
+    let entries = SYSCTL_FOLDERS.iter().filter_map(|folder| fs::read_dir(root.join(folder)).ok());
+    let by_name: BTreeMap<_, _> = entries.flatten().flatten().map(|it| (it.file_name(), it.path())).collect();
+    let files = by_name.into_values().filter(|path| path.extension().is_some_and(|it| it == "conf"));
+    let mut is_enabled = false;
+    for file in files.chain(SYSCTL_FILES.map(|file| root.join(file))) {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            let key = key.trim().trim_start_matches('-').replace('/', ".");
+            if key == "net.ipv4.ip_forward" || key == "net.ipv4.conf.all.forwarding" {
+                is_enabled = value.trim() != "0";
+            }
+        }
+    }
+    is_enabled
+}
+
+/// Whether Docker, Podman, libvirt, LXC, LXD or Incus gives a bridge this name. One that starts after the daemon finds forwarding on, and
+/// depends on it from then on.
+pub fn is_managed_bridge(name: &str) -> bool {
+    const PREFIXES: [&str; 7] = ["docker", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr"];
+    let is_docker_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || name.strip_prefix("br-").is_some_and(is_docker_id)
+}
