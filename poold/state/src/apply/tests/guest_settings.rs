@@ -15,8 +15,14 @@ const MAC: Option<MacAddress> = Some(MacAddress([0x0a, 1, 2, 3, 4, 5]));
 
 fn network(pool: &mut Pool, name: &str, subnet: &str) -> NetworkId {
     let subnet = subnet.parse().unwrap();
-    let addressing =
-        NetworkAddressing { subnet, gateway: None, dns: Vec::new(), range: None, excluded: Vec::new() };
+    let addressing = NetworkAddressing {
+        open: None,
+        subnet,
+        gateway: None,
+        dns: Vec::new(),
+        range: None,
+        excluded: Vec::new(),
+    };
     let link = NetworkLink::Bridge { bridge: name.into() };
     let create =
         CreateNetwork { name: name.into(), link, addressing: Some(addressing), ipv6: Ipv6Mode::default() };
