@@ -118,7 +118,11 @@ export const revokeWithGrants: Action<AccessToken> = {
   run: async (token, meta) => {
     const { remaining } = await client(UserService).revokeToken({ meta, id: token.id, cascade: true });
     const left = remaining.map(grant => `${grant.object} (${grant.remedy})`).join("; ");
-    if (left) throw new ConnectError(`the token is revoked, but this is still valid: ${left}`, Code.FailedPrecondition);
+    if (left)
+      throw new ConnectError(
+        `the token is revoked, but this is still valid: ${left}`,
+        Code.FailedPrecondition,
+      );
     return {};
   },
   command: token => [...revokeAlone.command(token), "--cascade"],

@@ -118,7 +118,13 @@ const sendByBrowser: Send = (path, piece, tell, signal) =>
   });
 
 const removeByBrowser: Remove = async path =>
-  (await fetch(path, { method: "DELETE", headers: { [BINDING]: binding() }, signal: AbortSignal.timeout(REMOVAL_MS) })).status;
+  (
+    await fetch(path, {
+      method: "DELETE",
+      headers: { [BINDING]: binding() },
+      signal: AbortSignal.timeout(REMOVAL_MS),
+    })
+  ).status;
 
 let sender = sendByBrowser;
 let remover = removeByBrowser;

@@ -31,7 +31,8 @@ export function Tokens() {
         {tokens.map(token => (
           <li key={String(token.id)} className="row">
             <span>
-              token-{String(token.id)} of <Text>{token.user}</Text>, {token.role}{token.restricted && ", restricted"}{" "}
+              token-{String(token.id)} of <Text>{token.user}</Text>, {token.role}
+              {token.restricted && ", restricted"}{" "}
               <span className="soft">
                 {token.state === "expired" ? "expired" : `until ${moment(token.expiresMs)}`}
               </span>

@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/common.proto.
  */
 export const file_pool_v1_common: GenFile = /*@__PURE__*/
-  fileDesc("ChRwb29sL3YxL2NvbW1vbi5wcm90bxIHcG9vbC52MSIhCgtSZXF1ZXN0TWV0YRISCgpyZXF1ZXN0X2lkGAEgASgJIj0KC0Vycm9yRGV0YWlsEg4KBnJlYXNvbhgBIAEoCRIOCgZvYmplY3QYAiABKAkSDgoGcmVtZWR5GAMgASgJIo0CCgRUYXNrEgoKAmlkGAEgASgEEgwKBGtpbmQYAiABKAkSDQoFc3RhdGUYAyABKAkSDQoFcGhhc2UYBCABKAkSDwoHb2JqZWN0cxgFIAMoCRINCgVlcnJvchgGIAEoCRISCgpjcmVhdGVkX21zGAcgASgEEhAKCGVuZGVkX21zGAggASgEEhEKCXByaW5jaXBhbBgJIAEoCRITCgtkZWFkbGluZV9tcxgKIAEoBBIQCghleGVjdXRvchgLIAEoCRISCgpyZXF1ZXN0X2lkGAwgASgJEiwKCHByb2dyZXNzGA0gASgLMhUucG9vbC52MS5UYXNrUHJvZ3Jlc3NIAIgBAUILCglfcHJvZ3Jlc3MiigEKDFRhc2tQcm9ncmVzcxIQCghwZXJtaWxsZRgBIAEoDRISCgpkb25lX2J5dGVzGAIgASgEEhMKC3RvdGFsX2J5dGVzGAMgASgEEhMKC2J5dGVzX3Blcl9zGAQgASgEEhkKDHJlbWFpbmluZ19tcxgFIAEoBEgAiAEBQg8KDV9yZW1haW5pbmdfbXMiagoFRXZlbnQSEAoIcmV2aXNpb24YASABKAQSDwoHb3JkaW5hbBgCIAEoDRIPCgd0aW1lX21zGAMgASgEEgwKBGtpbmQYBCABKAkSDgoGb2JqZWN0GAUgASgJEg8KB21lc3NhZ2UYBiABKAkiKwoLVm9sdW1lUGllY2USDgoGb2Zmc2V0GAEgASgEEgwKBGRhdGEYAiABKAwijAEKCUhvc3RTdGF0cxIaChJtZW1vcnlfdG90YWxfYnl0ZXMYASABKAQSGQoRbWVtb3J5X2ZyZWVfYnl0ZXMYAiABKAQSGQoRc3RvcmVfdG90YWxfYnl0ZXMYAyABKAQSGAoQc3RvcmVfZnJlZV9ieXRlcxgEIAEoBBITCgt2bXNfcnVubmluZxgFIAEoDWIGcHJvdG8z");
+  fileDesc("ChRwb29sL3YxL2NvbW1vbi5wcm90bxIHcG9vbC52MSIhCgtSZXF1ZXN0TWV0YRISCgpyZXF1ZXN0X2lkGAEgASgJIj0KC0Vycm9yRGV0YWlsEg4KBnJlYXNvbhgBIAEoCRIOCgZvYmplY3QYAiABKAkSDgoGcmVtZWR5GAMgASgJIo0CCgRUYXNrEgoKAmlkGAEgASgEEgwKBGtpbmQYAiABKAkSDQoFc3RhdGUYAyABKAkSDQoFcGhhc2UYBCABKAkSDwoHb2JqZWN0cxgFIAMoCRINCgVlcnJvchgGIAEoCRISCgpjcmVhdGVkX21zGAcgASgEEhAKCGVuZGVkX21zGAggASgEEhEKCXByaW5jaXBhbBgJIAEoCRITCgtkZWFkbGluZV9tcxgKIAEoBBIQCghleGVjdXRvchgLIAEoCRISCgpyZXF1ZXN0X2lkGAwgASgJEiwKCHByb2dyZXNzGA0gASgLMhUucG9vbC52MS5UYXNrUHJvZ3Jlc3NIAIgBAUILCglfcHJvZ3Jlc3MiigEKDFRhc2tQcm9ncmVzcxIQCghwZXJtaWxsZRgBIAEoDRISCgpkb25lX2J5dGVzGAIgASgEEhMKC3RvdGFsX2J5dGVzGAMgASgEEhMKC2J5dGVzX3Blcl9zGAQgASgEEhkKDHJlbWFpbmluZ19tcxgFIAEoBEgAiAEBQg8KDV9yZW1haW5pbmdfbXMiagoFRXZlbnQSEAoIcmV2aXNpb24YASABKAQSDwoHb3JkaW5hbBgCIAEoDRIPCgd0aW1lX21zGAMgASgEEgwKBGtpbmQYBCABKAkSDgoGb2JqZWN0GAUgASgJEg8KB21lc3NhZ2UYBiABKAkiKwoLVm9sdW1lUGllY2USDgoGb2Zmc2V0GAEgASgEEgwKBGRhdGEYAiABKAwijAEKCUhvc3RTdGF0cxIaChJtZW1vcnlfdG90YWxfYnl0ZXMYASABKAQSGQoRbWVtb3J5X2ZyZWVfYnl0ZXMYAiABKAQSGQoRc3RvcmVfdG90YWxfYnl0ZXMYAyABKAQSGAoQc3RvcmVfZnJlZV9ieXRlcxgEIAEoBBITCgt2bXNfcnVubmluZxgFIAEoDSJYCgdQYXRoTXR1Eg8KB2FkZHJlc3MYASABKAkSEgoKc2VudF9ieXRlcxgCIAEoDRIVCg1jYXJyaWVkX2J5dGVzGAMgASgNEhEKCXRjcF9ieXRlcxgEIAEoDWIGcHJvdG8z");
 
 /**
  * Who asks, sent with every mutating call.
@@ -321,4 +321,44 @@ export type HostStats = Message<"pool.v1.HostStats"> & {
  */
 export const HostStatsSchema: GenMessage<HostStats> = /*@__PURE__*/
   messageDesc(file_pool_v1_common, 6);
+
+/**
+ * The sizes of IP packets that a path carries.
+ *
+ * @generated from message pool.v1.PathMtu
+ */
+export type PathMtu = Message<"pool.v1.PathMtu"> & {
+  /**
+   * IP:PORT at its end.
+   *
+   * @generated from field: string address = 1;
+   */
+  address: string;
+
+  /**
+   * The largest packet that the sender makes, and the largest of the tried ones that was answered; 0: none.
+   *
+   * @generated from field: uint32 sent_bytes = 2;
+   */
+  sentBytes: number;
+
+  /**
+   * @generated from field: uint32 carried_bytes = 3;
+   */
+  carriedBytes: number;
+
+  /**
+   * A full TCP packet, as both ends have agreed; 0: no connection.
+   *
+   * @generated from field: uint32 tcp_bytes = 4;
+   */
+  tcpBytes: number;
+};
+
+/**
+ * Describes the message pool.v1.PathMtu.
+ * Use `create(PathMtuSchema)` to create a new message.
+ */
+export const PathMtuSchema: GenMessage<PathMtu> = /*@__PURE__*/
+  messageDesc(file_pool_v1_common, 7);
 

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/network.proto.
  */
 export const file_pool_v1_network: GenFile = /*@__PURE__*/
-  fileDesc("ChVwb29sL3YxL25ldHdvcmsucHJvdG8SB3Bvb2wudjEiiQMKEVNldE5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg8KB25ldHdvcmsYAiABKAkSEQoEbmFtZRgDIAEoCUgAiAEBEhMKBmJyaWRnZRgEIAEoCUgBiAEBEhMKBnVwbGluaxgFIAEoCUgCiAEBEhEKBHZsYW4YBiABKA1IA4gBARITCgZzdWJuZXQYByABKAlIBIgBARIUCgdnYXRld2F5GAggASgJSAWIAQESIQoDZG5zGAkgASgLMhQucG9vbC52MS5OYW1lU2VydmVycxISCgVyYW5nZRgKIAEoCUgGiAEBEigKCGV4Y2x1ZGVkGAsgASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzEhEKBGlwdjYYDCABKAlIB4gBAUIHCgVfbmFtZUIJCgdfYnJpZGdlQgkKB191cGxpbmtCBwoFX3ZsYW5CCQoHX3N1Ym5ldEIKCghfZ2F0ZXdheUIICgZfcmFuZ2VCBwoFX2lwdjYiHgoLTmFtZVNlcnZlcnMSDwoHc2VydmVycxgBIAMoCSIfCg1BZGRyZXNzUmFuZ2VzEg4KBnJhbmdlcxgBIAMoCSLgAQoUQ3JlYXRlTmV0d29ya1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEbmFtZRgCIAEoCRIOCgZicmlkZ2UYAyABKAkSDgoGdXBsaW5rGAQgASgJEgwKBHZsYW4YBSABKA0SCwoDbmF0GAYgASgIEg4KBnN1Ym5ldBgHIAEoCRIPCgdnYXRld2F5GAggASgJEgsKA2RucxgJIAMoCRINCgVyYW5nZRgKIAEoCRIQCghleGNsdWRlZBgLIAMoCRIMCgRpcHY2GAwgASgJIksKFERlbGV0ZU5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg8KB25ldHdvcmsYAiABKAkiGQoKTmV0d29ya1JlZhILCgNyZWYYASABKAkiPAoTTGlzdE5ldHdvcmtzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJlChRMaXN0TmV0d29ya3NSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIiCghuZXR3b3JrcxgCIAMoCzIQLnBvb2wudjEuTmV0d29yaxIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkizQIKB05ldHdvcmsSCgoCaWQYASABKAQSDAoEbmFtZRgCIAEoCRIMCgRraW5kGAMgASgJEg4KBmJyaWRnZRgEIAEoCRIOCgZ1cGxpbmsYBSABKAkSDAoEdmxhbhgGIAEoDRIOCgZzdWJuZXQYByABKAkSDwoHZ2F0ZXdheRgIIAEoCRILCgNkbnMYCSADKAkSCwoDdm1zGAogAygJEhAKCHJldmlzaW9uGAsgASgEEhMKC3BlbmRpbmdfdm1zGAwgAygJEg0KBXJhbmdlGA0gASgJEhAKCGV4Y2x1ZGVkGA4gAygJEgwKBGlwdjYYDyABKAkSJQoFaG9zdHMYECADKAsyFi5wb29sLnYxLk5ldHdvcmtBdEhvc3QSDgoGaW5fdXNlGBEgAygJEhAKCHdhcm5pbmdzGBIgAygJEhIKCmNyZWF0ZWRfbXMYEyABKAQiPAoNTmV0d29ya0F0SG9zdBIMCgRob3N0GAEgASgJEg0KBXN0YXRlGAIgASgJEg4KBnJlYXNvbhgDIAEoCSJICgNOaWMSDwoHbmV0d29yaxgBIAEoCRILCgNtYWMYAiABKAkSCgoCaXAYAyABKAkSFwoPZ3Vlc3RfYWRkcmVzc2VzGAQgAygJInMKCU5pY0NvbmZpZxILCgNtYWMYASABKAwSCgoCaXAYAiABKAkSDgoGc3VibmV0GAMgASgJEg8KB2dhdGV3YXkYBCABKAkSCwoDZG5zGAUgAygJEhEKCWhvc3RfbmFtZRgGIAEoCRIMCgRpcHY2GAcgASgJMq8CCg5OZXR3b3JrU2VydmljZRI5CgZDcmVhdGUSHS5wb29sLnYxLkNyZWF0ZU5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrEkMKBExpc3QSHC5wb29sLnYxLkxpc3ROZXR3b3Jrc1JlcXVlc3QaHS5wb29sLnYxLkxpc3ROZXR3b3Jrc1Jlc3BvbnNlEi0KBFNob3cSEy5wb29sLnYxLk5ldHdvcmtSZWYaEC5wb29sLnYxLk5ldHdvcmsSOQoGRGVsZXRlEh0ucG9vbC52MS5EZWxldGVOZXR3b3JrUmVxdWVzdBoQLnBvb2wudjEuTmV0d29yaxIzCgNTZXQSGi5wb29sLnYxLlNldE5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrYgZwcm90bzM", [file_pool_v1_common]);
+  fileDesc("ChVwb29sL3YxL25ldHdvcmsucHJvdG8SB3Bvb2wudjEirwMKEVNldE5ldHdvcmtSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg8KB25ldHdvcmsYAiABKAkSEQoEbmFtZRgDIAEoCUgAiAEBEhMKBmJyaWRnZRgEIAEoCUgBiAEBEhMKBnVwbGluaxgFIAEoCUgCiAEBEhEKBHZsYW4YBiABKA1IA4gBARITCgZzdWJuZXQYByABKAlIBIgBARIUCgdnYXRld2F5GAggASgJSAWIAQESIQoDZG5zGAkgASgLMhQucG9vbC52MS5OYW1lU2VydmVycxISCgVyYW5nZRgKIAEoCUgGiAEBEigKCGV4Y2x1ZGVkGAsgASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzEhEKBGlwdjYYDCABKAlIB4gBARIkCgRvcGVuGA0gASgLMhYucG9vbC52MS5BZGRyZXNzUmFuZ2VzQgcKBV9uYW1lQgkKB19icmlkZ2VCCQoHX3VwbGlua0IHCgVfdmxhbkIJCgdfc3VibmV0QgoKCF9nYXRld2F5QggKBl9yYW5nZUIHCgVfaXB2NiIeCgtOYW1lU2VydmVycxIPCgdzZXJ2ZXJzGAEgAygJIh8KDUFkZHJlc3NSYW5nZXMSDgoGcmFuZ2VzGAEgAygJIu4BChRDcmVhdGVOZXR3b3JrUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEg4KBmJyaWRnZRgDIAEoCRIOCgZ1cGxpbmsYBCABKAkSDAoEdmxhbhgFIAEoDRILCgNuYXQYBiABKAgSDgoGc3VibmV0GAcgASgJEg8KB2dhdGV3YXkYCCABKAkSCwoDZG5zGAkgAygJEg0KBXJhbmdlGAogASgJEhAKCGV4Y2x1ZGVkGAsgAygJEgwKBGlwdjYYDCABKAkSDAoEb3BlbhgNIAMoCSJLChREZWxldGVOZXR3b3JrUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIPCgduZXR3b3JrGAIgASgJIhkKCk5ldHdvcmtSZWYSCwoDcmVmGAEgASgJIjwKE0xpc3ROZXR3b3Jrc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiZQoUTGlzdE5ldHdvcmtzUmVzcG9uc2USEAoIcmV2aXNpb24YASABKAQSIgoIbmV0d29ya3MYAiADKAsyEC5wb29sLnYxLk5ldHdvcmsSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIvoCCgdOZXR3b3JrEgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSDAoEa2luZBgDIAEoCRIOCgZicmlkZ2UYBCABKAkSDgoGdXBsaW5rGAUgASgJEgwKBHZsYW4YBiABKA0SDgoGc3VibmV0GAcgASgJEg8KB2dhdGV3YXkYCCABKAkSCwoDZG5zGAkgAygJEgsKA3ZtcxgKIAMoCRIQCghyZXZpc2lvbhgLIAEoBBITCgtwZW5kaW5nX3ZtcxgMIAMoCRINCgVyYW5nZRgNIAEoCRIQCghleGNsdWRlZBgOIAMoCRIMCgRpcHY2GA8gASgJEiUKBWhvc3RzGBAgAygLMhYucG9vbC52MS5OZXR3b3JrQXRIb3N0Eg4KBmluX3VzZRgRIAMoCRIQCgh3YXJuaW5ncxgSIAMoCRISCgpjcmVhdGVkX21zGBMgASgEEhAKCGlzb2xhdGVkGBQgASgIEgwKBG9wZW4YFSADKAkSCwoDbXR1GBYgASgNIjwKDU5ldHdvcmtBdEhvc3QSDAoEaG9zdBgBIAEoCRINCgVzdGF0ZRgCIAEoCRIOCgZyZWFzb24YAyABKAkiSAoDTmljEg8KB25ldHdvcmsYASABKAkSCwoDbWFjGAIgASgJEgoKAmlwGAMgASgJEhcKD2d1ZXN0X2FkZHJlc3NlcxgEIAMoCSKAAQoJTmljQ29uZmlnEgsKA21hYxgBIAEoDBIKCgJpcBgCIAEoCRIOCgZzdWJuZXQYAyABKAkSDwoHZ2F0ZXdheRgEIAEoCRILCgNkbnMYBSADKAkSEQoJaG9zdF9uYW1lGAYgASgJEgwKBGlwdjYYByABKAkSCwoDbXR1GAggASgNMq8CCg5OZXR3b3JrU2VydmljZRI5CgZDcmVhdGUSHS5wb29sLnYxLkNyZWF0ZU5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrEkMKBExpc3QSHC5wb29sLnYxLkxpc3ROZXR3b3Jrc1JlcXVlc3QaHS5wb29sLnYxLkxpc3ROZXR3b3Jrc1Jlc3BvbnNlEi0KBFNob3cSEy5wb29sLnYxLk5ldHdvcmtSZWYaEC5wb29sLnYxLk5ldHdvcmsSOQoGRGVsZXRlEh0ucG9vbC52MS5EZWxldGVOZXR3b3JrUmVxdWVzdBoQLnBvb2wudjEuTmV0d29yaxIzCgNTZXQSGi5wb29sLnYxLlNldE5ldHdvcmtSZXF1ZXN0GhAucG9vbC52MS5OZXR3b3JrYgZwcm90bzM", [file_pool_v1_common]);
 
 /**
  * What is absent stays as it is.
@@ -91,6 +91,13 @@ export type SetNetworkRequest = Message<"pool.v1.SetNetworkRequest"> & {
    * @generated from field: optional string ipv6 = 12;
    */
   ipv6?: string | undefined;
+
+  /**
+   * Replaces `Network.open`, and makes the network isolated.
+   *
+   * @generated from field: pool.v1.AddressRanges open = 13;
+   */
+  open?: AddressRanges | undefined;
 };
 
 /**
@@ -205,6 +212,11 @@ export type CreateNetworkRequest = Message<"pool.v1.CreateNetworkRequest"> & {
    * @generated from field: string ipv6 = 12;
    */
   ipv6: string;
+
+  /**
+   * @generated from field: repeated string open = 13;
+   */
+  open: string[];
 };
 
 /**
@@ -420,6 +432,27 @@ export type Network = Message<"pool.v1.Network"> & {
    * @generated from field: uint64 created_ms = 19;
    */
   createdMs: bigint;
+
+  /**
+   * With NAT: whether guests are kept from the pool's hosts. False for networks that were created before feature level 6.
+   *
+   * @generated from field: bool isolated = 20;
+   */
+  isolated: boolean;
+
+  /**
+   * With NAT: blocked addresses and ranges that guests may reach all the same.
+   *
+   * @generated from field: repeated string open = 21;
+   */
+  open: string[];
+
+  /**
+   * The MTU that guests get at their next boot: the smallest of all hosts. 0: not known.
+   *
+   * @generated from field: uint32 mtu = 22;
+   */
+  mtu: number;
 };
 
 /**
@@ -546,6 +579,13 @@ export type NicConfig = Message<"pool.v1.NicConfig"> & {
    * @generated from field: string ipv6 = 7;
    */
   ipv6: string;
+
+  /**
+   * Reported to the guest, from machine version 3 on; 0: none. A guest that migrates or resumes keeps the MTU that it has.
+   *
+   * @generated from field: uint32 mtu = 8;
+   */
+  mtu: number;
 };
 
 /**
