@@ -11,7 +11,7 @@ use crate::{
     state::{FIRST_HOST, HaPolicy, Role, StopMode},
 };
 use serde::{Deserialize, Serialize};
-use serde_reflection::{ContainerFormat, Registry};
+use serde_reflection::{ContainerFormat, Named, Registry, VariantFormat};
 use std::collections::BTreeMap;
 use types::HostId;
 
@@ -153,10 +153,19 @@ fn keeps_names(promised: &ContainerFormat, now: &ContainerFormat) -> bool {
             promised.iter().all(|field| now.contains(field))
         }
         (ContainerFormat::Enum(promised), ContainerFormat::Enum(now)) => {
-            promised.values().all(|variant| now.values().any(|it| it == variant))
+            promised.values().all(|variant| now.values().any(|it| keeps_variant(variant, it)))
         }
         _ => promised == now,
     }
+}
+
+/// The same for one variant, which may gain fields like any structure. `entry/tests.rs` checks that they are not written by default.
+fn keeps_variant(promised: &Named<VariantFormat>, now: &Named<VariantFormat>) -> bool {
+    promised.name == now.name
+        && match (&promised.value, &now.value) {
+            (VariantFormat::Struct(promised), VariantFormat::Struct(now)) => now.starts_with(promised),
+            (promised, now) => promised == now,
+        }
 }
 
 #[test]
