@@ -257,7 +257,8 @@ mod tests {
         let path = folder.path().join("kernel");
         let cause = |path: &Path| read_kernel(path).unwrap_err().cause;
         assert!(cause(&path).contains("No such file"));
-        assert!(cause(Path::new("/dev/zero")).contains("larger than 64 MiB"));
+        std::fs::File::create(&path).unwrap().set_len(CHECK_KERNEL_BYTES_MAX as u64 + 1).unwrap();
+        assert_eq!(cause(&path), "it is larger than 64 MiB");
         std::fs::write(&path, "").unwrap();
         assert_eq!(cause(&path), "it is not a kernel");
         std::fs::write(&path, b"\x7fELF").unwrap();
