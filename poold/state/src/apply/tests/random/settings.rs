@@ -132,7 +132,7 @@ fn vm(pool: &Pool, vm: VmId, a: u8, b: u8) -> Command {
         _ if b < 128 => {
             let network = pick(&state.networks.keys().copied().collect::<Vec<_>>(), b, NetworkId(9_999));
             if let Some(nic) = to.nics.first_mut() {
-                *nic = if b % 3 == 0 {
+                *nic = if b.is_multiple_of(3) {
                     NicSpec { mac: None, ..nic.clone() }
                 } else {
                     NicSpec { mac: nic.mac, ..NicSpec::on(network) }
