@@ -2,7 +2,7 @@
 
 use crate::{
     client::call,
-    failure::Failure,
+    failure::{Exit, Failure},
     output::{Format, Object},
     session::Session,
 };
@@ -12,6 +12,23 @@ use proto::v1::{
     pool_service_client::PoolServiceClient,
 };
 use serde::Serialize;
+
+/// The feature level from which hosts know the options that change NICs and cloud-init settings.
+pub const GUEST_SETTINGS_LEVEL: u32 = 6;
+
+/// Checks that all hosts know the options. An older host would ignore them and report success.
+///
+/// # Errors
+/// The pool's feature level is too low.
+pub async fn require_level(session: &Session, needed: u32, options: &str) -> Result<(), Failure> {
+    let level = call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level;
+    if level >= needed {
+        return Ok(());
+    }
+    let cause = format!("feature level {needed} is needed, and the pool is at level {level}");
+    Err(Failure::new(Exit::Blocked, "LEVEL_TOO_LOW", options, cause)
+        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
+}
 
 /// `poolctl upgrade …`
 #[derive(Debug, Subcommand)]

@@ -23,7 +23,9 @@ use crate::{
     output::{Object, warning},
     reference,
     session::Session,
-    several, wait,
+    several,
+    upgrade::{GUEST_SETTINGS_LEVEL, require_level},
+    wait,
 };
 use clap::Subcommand;
 use cloud_init::SeedArguments;
@@ -316,7 +318,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::Clone { vm, name, full, seed, detach } => {
             let seed = seed.read()?;
             if seed.is_some() {
-                cloud_init::check_level(session, "--ssh-key and --network-config").await?;
+                require_level(session, GUEST_SETTINGS_LEVEL, "--ssh-key and --network-config").await?;
             }
             let of_vm = vm.split('@').next().unwrap_or_default().to_owned();
             let origin = call!(session.client, VmServiceClient, show, VmRef { r#ref: of_vm }).await?;

@@ -1,18 +1,10 @@
 //! cloud-init settings of existing VMs: the options that change them, and warnings where the pool can't keep them right.
 
 use super::from::{all_ssh_keys, network_config};
-use crate::{
-    client::call,
-    failure::{Exit, Failure},
-    reference,
-    session::Session,
-};
+use crate::{failure::Failure, reference};
 use clap::{Args, ValueHint};
-use proto::v1::{self, PoolShowRequest, pool_service_client::PoolServiceClient};
+use proto::v1;
 use std::path::{Path, PathBuf};
-
-/// The feature level from which hosts know these options.
-const FEATURE_LEVEL: u32 = 6;
 
 /// The value of `--network-config` that selects the default.
 const DHCP: &str = "dhcp";
@@ -45,20 +37,6 @@ impl SeedArguments {
         };
         Ok((change != v1::VmSeedChange::default()).then_some(change))
     }
-}
-
-/// Checks that all hosts know the options. An older host would ignore them and report success.
-///
-/// # Errors
-/// The pool's feature level is too low.
-pub async fn check_level(session: &Session, options: &str) -> Result<(), Failure> {
-    let level = call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?.feature_level;
-    if level >= FEATURE_LEVEL {
-        return Ok(());
-    }
-    let cause = format!("feature level {FEATURE_LEVEL} is needed, and the pool is at level {level}");
-    Err(Failure::new(Exit::Blocked, "LEVEL_TOO_LOW", options, cause)
-        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
 }
 
 /// The seed of a VM.

@@ -1,6 +1,6 @@
 //! `poolctl vm create --from`: a VM that runs, and how to log in to it.
 
-use super::{address, cloud_init, warn_of_macs, whereabouts};
+use super::{address, warn_of_macs, whereabouts};
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
@@ -9,7 +9,9 @@ use crate::{
     progress::Spinner,
     reference,
     session::Session,
-    sizes, wait,
+    sizes,
+    upgrade::{GUEST_SETTINGS_LEVEL, require_level},
+    wait,
 };
 use clap::{Args, ValueHint};
 use proto::{
@@ -176,7 +178,7 @@ pub async fn run(
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     let request = arguments.request(name.clone(), template, spec)?;
     if request.replace_ssh_keys {
-        cloud_init::check_level(session, "--replace-keys").await?;
+        require_level(session, GUEST_SETTINGS_LEVEL, "--replace-keys").await?;
     }
     let asked = request.template.clone();
     let task = call!(session.client, TemplateServiceClient, create_vm, request).await;
