@@ -218,6 +218,7 @@ fn downloads_use_the_proxy_which_is_asked_for_no_host_and_whose_password_stays_s
         let mut fetch = Command::new("ip");
         fetch.args(["netns", "exec", &inside]).arg(&poolctl).args(["template", "fetch", "small", "--to"]);
         fetch.arg(folder.path()).arg("--catalogue").arg(&lab.catalogue);
+        fetch.arg("--config").arg(pool.admin_config());
         let output = fetch.env("http_proxy", proxy.url(PASSWORD)).env("no_proxy", no_proxy).output()?;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         assert_eq!(proxy.requests()?.len(), requests, "no_proxy={no_proxy}");

@@ -74,14 +74,18 @@ pub fn plan(present: &Present<'_>, bridge: &str) -> Result<Plan, String> {
     });
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let copy = Path::new(COPIES).join(format!("{name}.before-{bridge}"));
-    let as_before = |command| is_configured.then(|| Step::run(&[command, "--force", uplink]));
+    let as_before = |words: &[&str]| is_configured.then(|| Step::run(words));
     let trial = |command, interface| Step::run(&[command, "--force", "-i", TRIAL, interface]);
     let Dependents { down, members_up, vlans_up } = dependents(present);
-    let switch = leases.chain([Step::write(TRIAL, own)]).chain(down.clone()).chain(as_before("ifdown"));
+    let switch = leases
+        .chain([Step::write(TRIAL, own)])
+        .chain(down.clone())
+        .chain(as_before(&["ifdown", "--force", uplink]));
     let switch =
         switch.chain([trial("ifup", uplink)]).chain(members_up.clone()).chain([trial("ifup", bridge)]);
     let back = [trial("ifdown", bridge)].into_iter().chain(down).chain([trial("ifdown", uplink)]);
-    let back = back.chain(as_before("ifup")).chain(members_up).chain(vlans_up.clone());
+    // With `--force` the bond below a VLAN would be configured again, which leaves its members down.
+    let back = back.chain(as_before(&["ifup", uplink])).chain(members_up).chain(vlans_up.clone());
     let removed = present.leases.iter().map(|(name, _)| lease(name)).chain([TRIAL.into()]);
     let note = |line: String| {
         format!("`{line}` still names {uplink}; change it in {} if it means the bridge", file.display())
@@ -338,7 +342,7 @@ mod tests {
         let switch =
             ["ifdown --force bond0", "ifup --force -i TRIAL bond0", "ifup eno1", "ifup --force -i TRIAL br0"];
         assert_eq!(commands(&plan.switch), [&down[..], &switch, &up].concat());
-        let back = ["ifdown --force -i TRIAL bond0", "ifup --force bond0", "ifup eno1"];
+        let back = ["ifdown --force -i TRIAL bond0", "ifup bond0", "ifup eno1"];
         assert_eq!(commands(&plan.back), [&["ifdown --force -i TRIAL br0"][..], &down, &back, &up].concat());
     }
 

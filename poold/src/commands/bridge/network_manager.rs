@@ -34,6 +34,8 @@ pub struct Present<'a> {
     pub file: Option<&'a str>,
     /// That profile.
     pub text: &'a str,
+    /// Ids of the active profiles that go down with it: those of its members, then those of the VLANs on top of it.
+    pub dependents: &'a [String],
 }
 
 /// What is to be done. New profiles have these ids.
@@ -66,10 +68,14 @@ pub fn plan(present: &Present<'_>, bridge: &str, [of_bridge, new]: [&str; 2]) ->
             Some(Step::Copy { from: file.into(), to: format!("{COPIES}/{uplink}.before-{bridge}").into() });
         file.clone_into(&mut lasting[1]);
     }
+    // A bond that is activated while it is active may fail to take its members back. Its VLANs do not come back by themselves.
+    let down = || replaced.map(|uuid| Step::run(&["nmcli", "connection", "down", "uuid", uuid])).into_iter();
+    let dependents_up = || present.dependents.iter().filter(|_| replaced.is_some()).map(|uuid| up(uuid));
+    let back = down().chain([delete(of_bridge)]).chain(remove()).chain([undo]).chain(uuid.map(up));
     Plan {
         manager: "NetworkManager",
-        switch: write(paths(TRIAL)).chain([up(of_port)]).collect(),
-        back: [delete(of_bridge)].into_iter().chain(remove()).chain([undo]).chain(uuid.map(up)).collect(),
+        switch: down().chain(write(paths(TRIAL))).chain([up(of_port)]).chain(dependents_up()).collect(),
+        back: back.chain(dependents_up()).collect(),
         keep: copy.into_iter().chain(write(lasting)).chain(remove()).collect(),
         notes: Vec::new(),
     }
@@ -163,6 +169,7 @@ mod tests {
             uuid: Some("53aed8b2"),
             file: None,
             text: WIRED,
+            dependents: &[],
         };
         let plan = plan(&present, "br0", ["b1", "p2"]);
         let written: Vec<&str> = plan
@@ -190,8 +197,15 @@ mod tests {
 
     #[test]
     fn an_interface_without_a_profile_gets_a_bridge_without_addresses() {
-        let present =
-            Present { uplink: "eth1", mac: "52:54:00:12:34:57", mtu: 1500, uuid: None, file: None, text: "" };
+        let present = Present {
+            uplink: "eth1",
+            mac: "52:54:00:12:34:57",
+            mtu: 1500,
+            uuid: None,
+            file: None,
+            text: "",
+            dependents: &[],
+        };
         let Plan { switch, back, .. } = plan(&present, "br1", ["b1", "p2"]);
         let Some(Step::Write(File { content, .. })) = switch.first() else { panic!("{switch:?}") };
         assert!(content.ends_with("[ipv4]\nmethod=disabled\n\n[ipv6]\nmethod=disabled\n"), "{content}");
@@ -215,8 +229,16 @@ mod tests {
                 uuid: Some("u0"),
                 file: Some(file),
                 text: &text,
+                dependents: &["v3".to_owned()],
             };
-            let Plan { back, keep, .. } = plan(&present, "br0", ["b1", "p2"]);
+            let Plan { switch, back, keep, .. } = plan(&present, "br0", ["b1", "p2"]);
+            for steps in [&switch, &back] {
+                assert_eq!(steps[0], Step::run(&["nmcli", "connection", "down", "uuid", "u0"]));
+                assert_eq!(
+                    steps.last(),
+                    Some(&Step::run(&["nmcli", "--wait", "30", "connection", "up", "uuid", "v3"]))
+                );
+            }
             let port = format!(
                 "[connection]\nid=uplink\nuuid=u0\ntype={kind}\ninterface-name=up0\nmaster=b1\nslave-type=bridge\n\
                  autoconnect-priority=1\n{members}\n[{kind}]\n{settings}\n\n[ethernet]\nmtu=9000\n"

@@ -161,9 +161,28 @@ impl Uplink {
             uuid,
             file,
             text: &text,
+            dependents: &self.dependent_profiles(),
         };
         let ids = [(); 2].map(|()| uuid::Uuid::new_v4().to_string());
         Ok(Some(network_manager::plan(&present, bridge, [&ids[0], &ids[1]])))
+    }
+
+    /// NetworkManager's profiles of its members, then of the interfaces on top of it; not of those that another program has created.
+    fn dependent_profiles(&self) -> Vec<String> {
+        let entries = fs::read_dir(Path::new("/sys/class/net").join(&self.name)).into_iter().flatten();
+        let links: Vec<String> =
+            entries.flatten().filter_map(|it| it.file_name().into_string().ok()).collect();
+        let lower = links.iter().filter_map(|link| link.strip_prefix("lower_"));
+        let members = lower.filter(|lower| master_of(lower).as_ref() == Some(&self.name));
+        let profile = |name: &str| {
+            let shown = output(&["nmcli", "-g", "GENERAL.STATE,GENERAL.CON-UUID", "device", "show", name])?;
+            let (state, uuid) = shown.trim_end().split_once('\n')?;
+            (!state.contains("externally")).then(|| uuid.to_owned())
+        };
+        members
+            .chain(links.iter().filter_map(|link| link.strip_prefix("upper_")))
+            .filter_map(profile)
+            .collect()
     }
 
     fn by_networkd(&self, bridge: &str, file: Option<&Path>) -> Result<Plan, String> {
