@@ -37,7 +37,7 @@ fn nics_and_keys_follow_changes_clones_and_exports() -> Result<()> {
     pool.connect_guests()?;
     pool.import_probe()?;
     pool.json(&["net", "create", "lan", "--bridge", "guest0", "--subnet", "10.7.0.0/24"])?;
-    pool.json(&["net", "create", "back", "--nat", "10.99.0.0/24"])?;
+    pool.json(&["net", "create", "back", "--nat", "10.77.0.0/24"])?;
     let disk = file(&pool, "base.raw", &vec![0; 16 << 20])?;
     let guest =
         ["--kernel", "probe", "--cmdline", "wss=1M net=1 agent=1", "--vcpus", "1", "--memory", "64MiB"];

@@ -62,7 +62,7 @@ for boot in "$@"; do
     mkdir -p var/lib/cloud/seed/nocloud
     cp "$boot"/files/* var/lib/cloud/seed/nocloud
     # cloud-init reads a seed disk at every boot, but would use its cache for a folder.
-    rm -f var/lib/cloud/instance/obj.pkl
+    rm -f var/lib/cloud/instances/*/obj.pkl
     stage init --local
     # The network comes up between these stages: from now on the guest can fetch its own /srv.
     if [ -n "$(ls srv)" ]; then
