@@ -174,6 +174,8 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         let message = "a bridge can only be created by root: run it with sudo".to_owned();
         return Err(Failure { code: 7, message });
     }
+    // Before the plan, which asks other programs and may take seconds.
+    let _lock = args.detached.then(trial::lock).transpose()?;
     let uplink = Uplink::look(name).map_err(Failure::blocked)?;
     if uplink.master.as_ref() == Some(bridge) {
         println!("{name} is on {bridge} already.");

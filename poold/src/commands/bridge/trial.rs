@@ -172,14 +172,21 @@ fn set(bridge: &str, state: &State) -> io::Result<()> {
     write(Path::new(STATE), &format!("{bridge}\n{}", state.text()))
 }
 
-/// Carries a trial out, to its end.
+/// Takes the lock by which waiting commands see that the trial's process is alive.
 ///
 /// # Errors
-/// Another one is under way, or its state can't be written.
-pub fn carry_out(plan: &Plan, uplink: &Uplink, bridge: &str, time: Duration) -> Result<(), Failure> {
+/// The lock's file can't be written.
+pub fn lock() -> Result<fs::File, Failure> {
     let lock = fs::File::create(LOCK).map_err(at(LOCK))?;
-    // Who waits for this process looks at the lock now and then.
     lock.lock().map_err(at(LOCK))?;
+    Ok(lock)
+}
+
+/// Carries a trial out, to its end. The caller holds the [`lock`].
+///
+/// # Errors
+/// Its state can't be written.
+pub fn carry_out(plan: &Plan, uplink: &Uplink, bridge: &str, time: Duration) -> Result<(), Failure> {
     let end = match try_out(plan, uplink, bridge, time) {
         Ok(()) => State::Kept,
         Err(reason) => {
