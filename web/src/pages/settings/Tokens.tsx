@@ -103,7 +103,7 @@ function Create({ onClose }: { onClose: () => void }) {
           <Select label="Role" options={roles.map(value => ({ value, label: value }))} {...field("role")} />
           <TextField label="Valid for" why={mistake || undefined} {...field("time")} />
           <Check
-            label="Restricted: it can't create users, tokens or backups"
+            label="Restricted: it can't grant lasting access"
             value={restricted}
             onChange={setRestricted}
           />
