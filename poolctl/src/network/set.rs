@@ -20,6 +20,8 @@ const NONE: &str = "none";
 /// What changes; the rest stays as it is.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+// The default usage lists all options of the group, as if each were required.
+#[command(override_usage = "poolctl net set [OPTIONS] <NETWORK>")]
 pub struct SetArguments {
     /// Full name or ID of the network
     #[arg(value_parser = reference::name)]
