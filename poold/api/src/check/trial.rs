@@ -8,7 +8,8 @@ use super::watch::{self, Silence};
 use crate::agent::{image_status, spread_status};
 use pool_state::command::{CreateVm, ImageCommand, MigrationCommand, VmCommand};
 use pool_state::state::{
-    HaPolicy, Host, HostDuty, Migration, MigrationOptions, MigrationOutcome, StopMode, VmSpec,
+    HaPolicy, Host, HostDuty, Migration, MigrationOptions, MigrationOutcome, MigrationPolicy, StopMode,
+    VmSpec,
 };
 use pool_state::{Command, Outcome};
 use poold_core::status::unexpected;
@@ -297,8 +298,9 @@ async fn try_migration(
         return Err(too_late().into());
     }
     let deadline = Instant::now() + limit;
-    let start =
-        MigrationCommand::StartMigration { vm, target: Some(to.id), options: MigrationOptions::default() };
+    // The check tests correctness. With the default policy, a slow host would give up to keep the downtime short.
+    let options = MigrationOptions { policy: MigrationPolicy::MustFinish, ..MigrationOptions::default() };
+    let start = MigrationCommand::StartMigration { vm, target: Some(to.id), options };
     let started = timeout(limit, change(run, Command::Migration(start))).await;
     let id = match started
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("the pool did not accept it in time")))
