@@ -126,6 +126,22 @@ pub enum Feature {
     TokenOrigins,
     /// Admins can confine the NBD servers of operators to a folder and a port range.
     NbdPolicy,
+    /// The wanted number of replicas counts hosts that are drained or lost, and an alert names volumes below the default.
+    WantedReplicas,
+    /// A recovery from a backup keeps the data of operations that were in progress at the backup or happened since.
+    RecoveredOperations,
+    /// Imports of appliances are complete or refused, and a VM has up to 16 disks.
+    CompleteImports,
+    /// A resync keeps the blocks that a clone shares with its origin, and carries damaged blocks over.
+    SharingResyncs,
+    /// The pool records damaged blocks, and tasks that wait name their obstacle.
+    DamageReports,
+    /// Alerts and plans distinguish maintenance from failure, and name VMs without automatic restart.
+    AccurateStatus,
+    /// Generated volume names avoid existing ones, and a VM can be deleted with its disks.
+    ReusableNames,
+    /// The oldest automatic snapshot gives way when a VM reaches its snapshot limit.
+    SnapshotEviction,
 }
 
 impl Feature {
@@ -173,7 +189,15 @@ impl Feature {
             | Self::GuestSettings
             | Self::NatIsolation
             | Self::TokenOrigins
-            | Self::NbdPolicy => 6,
+            | Self::NbdPolicy
+            | Self::WantedReplicas
+            | Self::RecoveredOperations
+            | Self::CompleteImports
+            | Self::SharingResyncs
+            | Self::DamageReports
+            | Self::AccurateStatus
+            | Self::ReusableNames
+            | Self::SnapshotEviction => 6,
         }
     }
 }
