@@ -16,16 +16,19 @@ pub enum Rule {
     RecoveriesKeepApart,
     /// After a recovery a volume goes on with the copies that got furthest, whatever the recovered state says of them.
     FurthestCopiesCount,
+    /// The default number of replicas of a new volume counts hosts that are drained or down.
+    WantedReplicasCountAbsentHosts,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::CopyKeepsItsStore,
         Self::FlushedCopiesGoFirst,
         Self::UnknownDataStays,
         Self::RecoveriesKeepApart,
         Self::FurthestCopiesCount,
+        Self::WantedReplicasCountAbsentHosts,
     ];
 
     /// Whether the rule holds: always, but for a simulation that has taken it out.
