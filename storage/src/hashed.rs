@@ -122,6 +122,12 @@ impl HashedBlocks {
         content.map(Self::into_parts).unwrap_or_default()
     }
 
+    /// Some of the blocks.
+    pub(crate) fn part(&self, blocks: Range<usize>) -> Self {
+        let data = self.data.slice(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES);
+        Self { data, checksums: self.checksums.part(blocks) }
+    }
+
     pub(crate) fn into_parts(self) -> (Bytes, Checksums) {
         (self.data, self.checksums)
     }

@@ -105,6 +105,44 @@ pub enum ReplicaHistory {
     Chosen,
     /// The same of a copy that was being brought up to date: the operator has given up what it lacks, so it counts as it is.
     ChosenHalfMade,
+    /// It belongs to a linked clone that another replica serves. If it has nothing, it can start on the blocks of a relative.
+    /// Only from feature level 6 on: the store may write records that older releases don't know.
+    LinkedClone(Kin),
+}
+
+/// The volumes in a store with which a new replica of a linked clone can share blocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Kin {
+    /// The snapshot that the clone was made from, unless it was deleted.
+    pub origin: Option<Origin>,
+    /// Another volume of the same descent that is in sync in this store.
+    pub relative: Option<Relative>,
+    /// Whether the origin or an older relative is still being copied to this store, so that waiting saves space.
+    pub is_awaited: bool,
+}
+
+/// The snapshot that a linked clone was made from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// Its volume.
+    pub volume: VolumeId,
+    /// Its id.
+    pub snapshot: SnapshotId,
+    /// Where it was taken.
+    pub at: Tail,
+    /// The clone's epoch in which it was cloned, if the pool still remembers it.
+    pub cloned_in: Option<Epoch>,
+    /// The clone's oldest epoch that the pool remembers.
+    pub oldest_epoch: Epoch,
+}
+
+/// A volume that probably has many blocks in common with a linked clone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Relative {
+    /// The volume.
+    pub volume: VolumeId,
+    /// Its newest snapshot that the pool knows as taken. A newer one may still be voided, and with it all that lies on it.
+    pub newest_snapshot: Option<SnapshotId>,
 }
 
 /// What the pool says to an owner that wants to attach.
@@ -120,6 +158,8 @@ pub struct Attachment {
     pub history: ReplicaHistory,
     /// Each block is read once at most, as the memory of a suspended VM is: none is worth a place in the page cache.
     pub is_read_once: bool,
+    /// Whether the pool's feature level allows the store to take damaged blocks from a resync.
+    pub carries_damage: bool,
 }
 
 /// Why an owner may not attach.

@@ -9,10 +9,23 @@ use serde::{Deserialize, Serialize};
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, BlockIndex, Epoch, Incarnation, Sequence, SnapshotId, VolumeId};
 
-/// Version of the protocol; both sides must speak the same. Version 1: the first. Version 2: the longest tail is brought to
+/// Version in the greeting; both sides must name the same. Version 1: the first. Version 2: the longest tail is brought to
 /// other members write by write; void blocks are listed; an attachment tells whether the disk is full. Version 3: snapshots,
 /// repairs. Version 4: checksums go with what is written. Version 5: a resync copies neighbours together.
+///
+/// Version 6 carries damaged blocks through a resync. Peers of version 5 close the connection on any other greeting, so it is
+/// negotiated afterwards: see [`VERSION_6_OFFER`].
 pub const WIRE_VERSION: u32 = 5;
+
+/// A replica that speaks version 6 follows its `Welcome` with an answer of this id. No request has it, so an owner of version 5
+/// ignores it. Without it an owner sends no request that [needs version 6](Request::needs_version_6).
+pub const VERSION_6_OFFER: RequestId = RequestId(u64::MAX);
+
+/// Cause of [`Answer::Failed`] when the replica's release or the pool's feature level does not allow a request.
+pub const NEEDS_UPGRADE: &str = "damaged blocks can be copied only at feature level 6";
+
+/// Cause of [`AttachRefused::Unavailable`] while a new replica of a linked clone waits for its origin.
+pub const AWAITS_ORIGIN: &str = "the clone waits until its origin has been copied to this disk";
 
 /// Longest header in bytes: a list of changed blocks is the longest.
 pub const HEADER_BYTES_MAX: usize = 64 << 10;
@@ -134,9 +147,22 @@ pub enum Request {
     Complete { id: RequestId, tail: Tail },
     /// Have a change committed.
     Propose { id: RequestId, proposal: VolumeProposal },
+    /// Version and checksum of a block, without reading its content. Since version 6.
+    Inspect { id: RequestId, view: View, block: BlockIndex },
+    /// A block of a resync that no replica can read: it is stored without its content, so reads fail. Since version 6.
+    CopyDamaged { id: RequestId, block: BlockIndex, version: WireVersion, checksum: u64 },
 }
 
 impl Request {
+    /// Its id, if a replica of version 5 does not know the request.
+    #[must_use]
+    pub fn needs_version_6(&self) -> Option<RequestId> {
+        match self {
+            Self::Inspect { id, .. } | Self::CopyDamaged { id, .. } => Some(*id),
+            _ => None,
+        }
+    }
+
     /// The same request with another id, if it has one.
     #[must_use]
     pub fn with_id(mut self, new: RequestId) -> Self {
@@ -160,6 +186,8 @@ impl Request {
             | Self::Truncate { id, .. }
             | Self::Begin { id, .. }
             | Self::Complete { id, .. }
+            | Self::Inspect { id, .. }
+            | Self::CopyDamaged { id, .. }
             | Self::Propose { id, .. } => *id = new,
         }
         self
@@ -220,4 +248,14 @@ pub enum Answer {
     Failed { cause: String },
     /// The owner is out of step, or the replica has lost what it held: attach anew.
     Broken,
+    /// The answer to `Inspect`; a block of zeros has no checksum.
+    Inspected { version: WireVersion, checksum: Option<u64> },
+}
+
+impl Answer {
+    /// The refusal of a request that needs a newer release or feature level.
+    #[must_use]
+    pub fn needs_upgrade() -> Self {
+        Self::Failed { cause: NEEDS_UPGRADE.to_owned() }
+    }
 }

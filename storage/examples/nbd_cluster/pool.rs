@@ -80,8 +80,14 @@ impl Authority for RemotePool {
     fn attachment(&self, _: VolumeId, _: types::Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
         // The one owner makes the volume anew each time.
         let history = ReplicaHistory::Blank;
-        let attachment =
-            Attachment { epoch: EPOCH, secret: SECRET, size: self.size, history, is_read_once: false };
+        let attachment = Attachment {
+            epoch: EPOCH,
+            secret: SECRET,
+            size: self.size,
+            history,
+            is_read_once: false,
+            carries_damage: true,
+        };
         Box::pin(async move { Ok(attachment) })
     }
 

@@ -72,6 +72,8 @@ fn requests() -> Vec<Request> {
         Request::Extend { id, tail, first, count, checksums: checksums(2) },
         Request::Truncate { id, cut: tail },
         Request::Propose { id, proposal },
+        Request::Inspect { id, view: View::Live, block: first },
+        Request::CopyDamaged { id, block: first, version, checksum: 7 },
     ]
 }
 
@@ -110,6 +112,7 @@ fn decode_requests(bytes: &[u8]) {
                     assert!(blocks as usize <= FETCH_BLOCKS_MAX, "as many as one copy may have");
                     runs.into_iter().for_each(|run| check(run.first, run.count, run.content));
                 }
+                Work::Op { kind: OpKind::CopyDamaged { block, .. }, .. } => check(block, 1, None),
                 _ => {}
             }
         }

@@ -194,7 +194,13 @@ impl VolumeHandle {
             // A replica may have heard of a larger size before its owner.
             let len = BLOCK.min(self.size_bytes().saturating_sub(first.0.saturating_mul(BLOCK)));
             let len = usize::try_from(len).expect("a block is small");
-            let Ok(data) = self.read_view(view, first.0 * BLOCK, len).await else { continue };
+            let Ok(data) = self.read_view(view, first.0 * BLOCK, len).await else {
+                if view != View::Live {
+                    // The current content may share the block. A failed read puts it on the list of unreadable ones.
+                    let _ = self.read_view(View::Live, first.0 * BLOCK, len).await;
+                }
+                continue;
+            };
             let mut block = data.to_vec();
             block.resize(usize::try_from(BLOCK).expect("a block is small"), 0);
             let data = block.into();

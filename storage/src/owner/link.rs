@@ -5,13 +5,13 @@ use super::core::Generation;
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::{Buffered, Incoming, Pieces};
 use crate::server::ClientEndpoint;
-use crate::wire::{Request, Response, WIRE_VERSION};
+use crate::wire::{Answer, Request, Response, VERSION_6_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use socket2::SockRef;
 use sockets::QuietStream;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -133,17 +133,29 @@ impl LinkTask {
         let generation = Generation(self.generations.fetch_add(1, Ordering::Relaxed));
         let frames = FrameSender(frames);
         self.report(generation, LinkEventKind::Up { incarnation, frames }).await;
+        // The offer precedes the answer to the attachment, and so every request that depends on it.
+        let has_version_6 = AtomicBool::new(false);
         let result = tokio::select! {
-            result = send_all(write, outbox, &self.sent) => result,
-            result = self.receive(&mut read, generation) => result,
+            result = self.send_all(write, outbox, generation, &has_version_6) => result,
+            result = self.receive(&mut read, generation, &has_version_6) => result,
         };
         self.report(generation, LinkEventKind::Down).await;
         result
     }
 
-    async fn receive(&self, read: &mut FrameReader<impl Incoming>, generation: Generation) -> io::Result<()> {
+    async fn receive(
+        &self,
+        read: &mut FrameReader<impl Incoming>,
+        generation: Generation,
+        has_version_6: &AtomicBool,
+    ) -> io::Result<()> {
         loop {
-            let mut frames = vec![read.next().await?];
+            let first: Frame<Response> = read.next().await?;
+            if let Response::Answer { id: VERSION_6_OFFER, .. } = first.header {
+                has_version_6.store(true, Ordering::Relaxed);
+                continue;
+            }
+            let mut frames = vec![first];
             while frames.len() < FRAMES_MAX
                 && let Some(frame) = read.next_ready()?
             {
@@ -153,22 +165,34 @@ impl LinkTask {
         }
     }
 
+    async fn send_all(
+        &self,
+        mut write: FrameWriter<impl WriteChunks>,
+        mut outbox: mpsc::UnboundedReceiver<(Request, Bytes)>,
+        generation: Generation,
+        has_version_6: &AtomicBool,
+    ) -> io::Result<()> {
+        let mut frames = Vec::with_capacity(FRAMES_MAX);
+        while outbox.recv_many(&mut frames, FRAMES_MAX).await > 0 {
+            for (request, data) in frames.drain(..) {
+                match request.needs_version_6().filter(|_| !has_version_6.load(Ordering::Relaxed)) {
+                    None => write.push(&request, &data),
+                    // An older replica would close the connection.
+                    Some(id) => {
+                        let header = Response::Answer { id, answer: Answer::needs_upgrade() };
+                        let refusal = vec![Frame { header, data: Bytes::new() }];
+                        self.report(generation, LinkEventKind::Frames(refusal)).await;
+                    }
+                }
+            }
+            self.sent.fetch_add(write.flush().await?, Ordering::Relaxed);
+        }
+        // The volume has let go of the connection.
+        Ok(())
+    }
+
     async fn report(&self, generation: Generation, kind: LinkEventKind) {
         // A closed volume listens no more.
         let _ = self.events.send(LinkEvent { store: self.store, generation, kind }).await;
     }
-}
-
-async fn send_all(
-    mut write: FrameWriter<impl WriteChunks>,
-    mut outbox: mpsc::UnboundedReceiver<(Request, Bytes)>,
-    sent: &AtomicU64,
-) -> io::Result<()> {
-    let mut frames = Vec::with_capacity(FRAMES_MAX);
-    while outbox.recv_many(&mut frames, FRAMES_MAX).await > 0 {
-        frames.drain(..).for_each(|(request, data)| write.push(&request, &data));
-        sent.fetch_add(write.flush().await?, Ordering::Relaxed);
-    }
-    // The volume has let go of the connection.
-    Ok(())
 }

@@ -11,6 +11,7 @@
 mod config;
 pub(crate) mod core;
 mod export;
+mod faults;
 mod features;
 mod handle;
 pub(crate) mod lineage;
@@ -27,6 +28,7 @@ pub use config::{
     ActivateError, ActivationStart, ReplicaEndpoint, ReplicaRoute, ResyncStatus, VolumeConfig, VolumeError,
     VolumeState, VolumeStatus,
 };
+pub use faults::{ResyncObstacle, StalledResync, UnreadableBlocks, VolumeFaults};
 pub use features::{Ranges, ScrubOptions, ScrubProgress};
 pub use handle::VolumeHandle;
 pub use meter::{IoCounts, IoStats, LATENCY_US};

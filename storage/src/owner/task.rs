@@ -2,6 +2,7 @@
 
 use super::config::{ActivateError, ActivationStart, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus};
 use super::core::{Command, CommandId, Generation, Input, Look, Looked, Output, Owner, Reply, TICK};
+use super::faults::VolumeFaults;
 use super::link::{FrameSender, LinkEvent, LinkEventKind, LinkTask};
 use super::meter::Traffic;
 use crate::frames::{FRAMES_MAX, Frame};
@@ -22,6 +23,8 @@ use types::{BlockIndex, Sequence, StoreId};
 const EVENTS_MAX: usize = 256;
 
 type Answer<T, E> = oneshot::Sender<Result<T, E>>;
+
+type ResyncSender = watch::Sender<(Vec<ResyncStatus>, VolumeFaults)>;
 
 /// What a handle asks for. A permit is a share of a window, given back when the request is over.
 pub enum Message {
@@ -118,7 +121,7 @@ pub struct VolumeTask {
     events: mpsc::Sender<LinkEvent>,
     inbox: mpsc::Receiver<LinkEvent>,
     published: watch::Sender<VolumeStatus>,
-    resyncs: watch::Sender<Vec<ResyncStatus>>,
+    resyncs: ResyncSender,
     generations: Arc<AtomicU64>,
     traffic: Arc<Traffic>,
     routes: HashMap<StoreId, Route>,
@@ -133,7 +136,7 @@ impl VolumeTask {
     pub fn new(
         owner: Owner,
         messages: mpsc::Receiver<Message>,
-        (published, resyncs): (watch::Sender<VolumeStatus>, watch::Sender<Vec<ResyncStatus>>),
+        (published, resyncs): (watch::Sender<VolumeStatus>, ResyncSender),
         traffic: Arc<Traffic>,
     ) -> Self {
         let (events, inbox) = mpsc::channel(EVENTS_MAX);
@@ -273,7 +276,7 @@ impl VolumeTask {
 
     /// Not with each input: a look at how far the copies are costs more than most inputs do.
     fn publish_resyncs(&self) {
-        let now = self.owner.resyncs();
+        let now = (self.owner.resyncs(), self.owner.faults());
         self.resyncs.send_if_modified(|before| {
             let is_new = *before != now;
             *before = now;

@@ -8,6 +8,7 @@ use crate::types::{
 use crate::{ReplicaOptions, ReplicaServer};
 use bytes::Bytes;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -15,6 +16,7 @@ use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, BlockIndex, ByteCount, Epoch, IsrVersion, Sequence, StoreId, VolumeId};
 
 mod features;
+mod resyncs;
 mod unaligned;
 
 const VOLUME: VolumeId = VolumeId(7);
@@ -24,6 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// What the pool has committed.
 struct Pool {
     view: Mutex<VolumeView>,
+    is_below_level_6: AtomicBool,
 }
 
 fn secret(epoch: Epoch) -> AttachmentSecret {
@@ -101,6 +104,7 @@ impl Authority for Pool {
                 size: ByteCount(SIZE),
                 history,
                 is_read_once: false,
+                carries_damage: !self.is_below_level_6.load(Ordering::Relaxed),
             })
         })
     }
@@ -131,7 +135,7 @@ impl Cluster {
             isr: Vec::new(),
             epoch_history: Vec::new(),
         };
-        let pool = Arc::new(Pool { view: Mutex::new(view) });
+        let pool = Arc::new(Pool { view: Mutex::new(view), is_below_level_6: AtomicBool::new(false) });
         let free = || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let mut cluster =

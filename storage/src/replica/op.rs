@@ -3,7 +3,8 @@
 use super::state::{Session, WriteRefused};
 use crate::hashed::HashedBlocks;
 use crate::map::BlockVersion;
-use crate::types::{Lineage, Tail, VolumeOp};
+use crate::types::{AttachRefused, Lineage, Tail, VolumeOp};
+use crate::wire::AWAITS_ORIGIN;
 use bytes::Bytes;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
@@ -64,6 +65,19 @@ pub enum OpError {
     /// The store has failed.
     #[error("the store has failed: {cause}")]
     Failed { cause: String },
+    /// A new replica of a linked clone lets no owner in yet.
+    #[error("{AWAITS_ORIGIN}")]
+    AwaitsOrigin,
+}
+
+impl From<OpError> for AttachRefused {
+    fn from(error: OpError) -> Self {
+        match error {
+            OpError::Refused(WriteRefused::Fenced { promised }) => Self::StaleEpoch { current: promised },
+            OpError::AwaitsOrigin => Self::Unavailable { cause: error.to_string() },
+            error => Self::Store { cause: error.to_string() },
+        }
+    }
 }
 
 /// An operation of an owner on a volume. `T`: who is told.
@@ -92,6 +106,8 @@ pub enum OpKind {
     Repair { first: BlockIndex, data: Bytes },
     /// Blocks copied from another replica, each kept if it is newer than what is here; at most `FETCH_BLOCKS_MAX`. Tells `Done`.
     Copy { runs: Vec<CopiedRun> },
+    /// A block that no replica can read, with the version and checksum that it has there. Tells `Done`.
+    CopyDamaged { block: BlockIndex, version: BlockVersion, checksum: u64 },
     /// Voids everything after a position, durably. Tells `Done`.
     Truncate { cut: Tail },
     /// Everything since a snapshot is void; the layer of the volume begins anew on it. Tells `Done`.

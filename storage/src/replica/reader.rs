@@ -11,7 +11,7 @@ use super::recent::{RecentWrite, What};
 use super::state::{Replica, WriteRefused};
 use super::views::{Changes, EVER, Seen};
 use crate::log::{Disk, Location, Record, SegmentId, block_checksum};
-use crate::map::{Content, InMemory, MapError, Missing, PAGE_BYTES, PageReader, Place};
+use crate::map::{BlockVersion, Content, InMemory, MapError, Missing, PAGE_BYTES, PageReader, Place};
 use crate::types::{Lineage, View};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -289,6 +289,26 @@ impl Reader {
         Ok(read)
     }
 
+    /// Version and checksum of a block, whether or not its content can be read; zeros have no checksum.
+    ///
+    /// # Errors
+    /// The outer: the owner is over. The inner: there is no such view here, or the block is void.
+    pub fn inspect(
+        &self,
+        volume: VolumeId,
+        epoch: Epoch,
+        view: View,
+        block: BlockIndex,
+    ) -> Result<io::Result<(BlockVersion, Option<u64>)>, WriteRefused> {
+        let asked = Asked { volume, epoch, view, blocks: block..BlockIndex(block.0 + 1) };
+        let seen = self.see_all(&asked, Precision::Exact)?.pop().unwrap_or_else(|| Err(unknown()));
+        Ok(seen.and_then(|seen| match seen.content {
+            Content::Data { checksum, .. } => Ok((seen.version, Some(checksum))),
+            Content::Zero => Ok((seen.version, None)),
+            Content::Void => Err(unknown()),
+        }))
+    }
+
     /// Looks blocks up; reads on this thread what is missing for that, while others have the catalog.
     fn see_all(&self, asked: &Asked, precision: Precision) -> Result<Vec<io::Result<Seen>>, WriteRefused> {
         for _ in 0..TRIES_MAX {
@@ -497,6 +517,9 @@ pub(super) fn see(
     let Asked { volume: id, epoch, view, blocks } = asked;
     let replica = catalog.volumes.get(id).map(|volume| volume.replica).unwrap_or_default();
     replica.check_read(*epoch)?;
+    if replica.is_incomplete() && catalog.is_unverified(*id) {
+        return Err(WriteRefused::Superseded);
+    }
     let blocks = (blocks.start.0..blocks.end.0).map(BlockIndex);
     let Some(top) = catalog.top_of(*id, *view) else {
         return Ok(Looked::Seen(blocks.map(|_| Err(unknown())).collect()));

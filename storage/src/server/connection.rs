@@ -4,9 +4,9 @@ use super::Shared;
 use super::work::{BlocksRead, Owner, Reading, Work, of_mark, of_result};
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
 use crate::incoming::Incoming;
-use crate::replica::{Attached, Detail, OpError, OpKind, Watermark, WriteRefused};
+use crate::replica::{Attached, Detail, OpKind, Watermark};
 use crate::types::AttachRefused;
-use crate::wire::{Answer, Request, RequestId, Response, WIRE_VERSION};
+use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
@@ -46,6 +46,8 @@ pub(super) struct Connection {
     owner: Option<Owner>,
     /// As its attachment says.
     is_read_once: bool,
+    /// As its latest attachment says.
+    carries_damage: bool,
     marks: Arc<watch::Sender<Watermark>>,
     beside: Arc<tokio::sync::Semaphore>,
     /// Ends what is worked on beside the stream, with the connection.
@@ -66,6 +68,7 @@ impl Connection {
             shared,
             owner: None,
             is_read_once: false,
+            carries_damage: false,
             marks,
             beside,
             _end_on_drop: end.clone().drop_guard(),
@@ -102,6 +105,7 @@ impl Connection {
         };
         let incarnation = self.shared.incarnation.clone();
         send(answers, Response::Welcome { version: WIRE_VERSION, incarnation }, Bytes::new()).await?;
+        send(answers, Response::Answer { id: VERSION_6_OFFER, answer: Answer::Done }, Bytes::new()).await?;
         loop {
             let mut next = Some(read.next().await?);
             // What has come together goes to the store together: a write with its flush is one batch, and wakes it once.
@@ -156,19 +160,17 @@ impl Connection {
                 let Attached { tail, incomplete, full, before, lineage, .. } = attached;
                 Answer::Attached { tail, incomplete, full, before, lineage }
             }
-            Err(OpError::Refused(WriteRefused::Fenced { promised })) => {
-                Answer::AttachRefused(AttachRefused::StaleEpoch { current: promised })
-            }
-            Err(error) => Answer::AttachRefused(AttachRefused::Store { cause: error.to_string() }),
+            Err(error) => Answer::AttachRefused(error.into()),
         }
     }
 
-    /// The volume may have grown since the owner attached.
+    /// The volume may have grown, and the pool's feature level may have been raised, since the owner attached.
     async fn look_at_size(&mut self, mut owner: Owner) -> Owner {
         let attachment = self.shared.authority.attachment(owner.volume, owner.session.epoch).await;
         if let Ok(attachment) = attachment {
             owner.blocks = owner.blocks.max(attachment.size.0 / BLOCK_BYTES as u64);
             self.owner = Some(owner);
+            self.carries_damage = attachment.carries_damage;
         }
         owner
     }
@@ -185,6 +187,9 @@ impl Connection {
             Work::Stream(kind) => {
                 stream.push(kind);
                 Ok(())
+            }
+            Work::Op { id, kind: OpKind::CopyDamaged { .. } } if !self.carries_damage => {
+                send(answers, Response::Answer { id, answer: Answer::needs_upgrade() }, Bytes::new()).await
             }
             Work::Op { id, kind } => {
                 self.submit(stream).await;

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use std::io;
 use std::ops::Range;
 use types::limits::BLOCK_BYTES;
-use types::{BlockIndex, Sequence, SnapshotId, VolumeId};
+use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
 /// The attachment of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +56,8 @@ pub enum Reading {
     Voided { from: BlockIndex },
     /// The write that follows a sequence.
     NextWrite { after: Sequence },
+    /// Version and checksum of a block.
+    Inspect { view: View, block: BlockIndex },
 }
 
 /// The peer does not keep to the protocol.
@@ -104,10 +106,12 @@ impl Owner {
             | Request::Allocated { .. }
             | Request::Changed { .. }
             | Request::Voided { .. }
+            | Request::Inspect { .. }
             | Request::NextWrite { .. } => self.plan_reading(request)?,
             Request::Extend { .. }
             | Request::ExtendOp { .. }
             | Request::Copy { .. }
+            | Request::CopyDamaged { .. }
             | Request::Repair { .. }
             | Request::Truncate { .. }
             | Request::Rebase { .. }
@@ -127,6 +131,10 @@ impl Owner {
             Request::ExtendOp { id, tail, op } => (id, OpKind::Op { tail, op }),
             Request::Copy { id, runs, checksums } => {
                 (id, OpKind::Copy { runs: self.check_runs(&runs, &checksums, &data)? })
+            }
+            Request::CopyDamaged { id, block, version, checksum } => {
+                self.check_range(block, 1)?;
+                (id, OpKind::CopyDamaged { block, version: stored_version(version), checksum })
             }
             Request::Repair { id, first } => {
                 let count = u32::try_from(data.len() / BLOCK_BYTES).map_err(|_| ProtocolError::WrongData)?;
@@ -172,6 +180,10 @@ impl Owner {
             }
             Request::Voided { id, from } => (id, Reading::Voided { from }),
             Request::NextWrite { id, after } => (id, Reading::NextWrite { after }),
+            Request::Inspect { id, view, block } => {
+                self.check_range(block, 1)?;
+                (id, Reading::Inspect { view, block })
+            }
             _ => return Err(ProtocolError::Twice),
         };
         Ok(Work::Read { id, reading })
@@ -187,11 +199,13 @@ impl Owner {
             Request::Copy { runs, .. } => {
                 return runs.iter().all(|run| run.end().is_some_and(|end| end.0 <= self.blocks));
             }
+            Request::Inspect { block, .. } => (block, 1),
             Request::Changed { .. }
             | Request::Allocated { .. }
             | Request::Verify { .. }
+            | Request::CopyDamaged { .. }
             | Request::Begin { .. } => {
-                // Asked rarely, and about all of it.
+                // Asked rarely, and about all of it, or dependent on the pool's feature level.
                 return false;
             }
             _ => return true,
@@ -251,8 +265,7 @@ impl Owner {
                 hashed = end;
                 Some(content.ok_or(ProtocolError::WrongData)?)
             };
-            let WireVersion { epoch, sequence } = run.version;
-            let version = BlockVersion { epoch, sequence };
+            let version = stored_version(run.version);
             copied.push(CopiedRun { first: run.first, count: run.count, version, content });
         }
         if hashed != checksums.len() || hashed * BLOCK_BYTES != data.len() {
@@ -267,6 +280,7 @@ impl Owner {
             match reading {
                 Reading::NextWrite { after } => self.read_next_write(reader, after),
                 Reading::Verify { view, from } => self.verify(reader, view, from),
+                Reading::Inspect { view, block } => self.inspect(reader, view, block),
                 Reading::Allocated { view, from, end } => {
                     Ok(self.listed(reader, reader.allocated(self.volume, view, from..end, CHANGED_MAX)))
                 }
@@ -329,6 +343,20 @@ impl Owner {
         })
     }
 
+    fn inspect(
+        &self,
+        reader: &Reader,
+        view: View,
+        block: BlockIndex,
+    ) -> Result<(Answer, Bytes), WriteRefused> {
+        Ok(match reader.inspect(self.volume, self.session.epoch, view, block)? {
+            Ok((BlockVersion { epoch, sequence }, checksum)) => {
+                (Answer::Inspected { version: WireVersion { epoch, sequence }, checksum }, Bytes::new())
+            }
+            Err(error) => self.damaged(reader, &error),
+        })
+    }
+
     fn listed(&self, reader: &Reader, blocks: io::Result<Vec<BlockIndex>>) -> (Answer, Bytes) {
         match blocks {
             Ok(blocks) => (of_blocks(blocks), Bytes::new()),
@@ -363,6 +391,11 @@ impl BlocksRead {
             Err(refused) => (of_refusal(refused), Bytes::new()),
         }
     }
+}
+
+/// A map can't hold epoch 0. Older releases report it for inherited blocks of a clone whose first epoch they have forgotten.
+fn stored_version(WireVersion { epoch, sequence }: WireVersion) -> BlockVersion {
+    BlockVersion { epoch: epoch.max(Epoch(1)), sequence }
 }
 
 /// Neighbours of one version go together; what is zero goes without its data.
@@ -421,7 +454,6 @@ pub fn of_mark(mark: Watermark) -> Response {
 mod tests {
     use super::*;
     use crate::replica::Replica;
-    use types::Epoch;
 
     fn version(sequence: u64) -> BlockVersion {
         BlockVersion { epoch: Epoch(1), sequence: Sequence(sequence) }

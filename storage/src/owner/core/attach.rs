@@ -3,9 +3,10 @@
 use super::io::Generation;
 use super::peer::{Part, Peer, Purpose};
 use super::{Owner, State};
+use crate::owner::faults::ResyncObstacle;
 use crate::owner::rules::Standing;
 use crate::types::{AttachRefused, Tail};
-use crate::wire::{Answer, Request, RequestId, Response};
+use crate::wire::{AWAITS_ORIGIN, Answer, Request, RequestId, Response};
 use bytes::Bytes;
 use std::time::Duration;
 use types::{Incarnation, Sequence, StoreId};
@@ -165,6 +166,7 @@ impl Owner {
             Answer::Attached { tail, incomplete, full, before, lineage } if is_possible(tail) => {
                 peer.full = full;
                 peer.lineage = lineage;
+                peer.obstacle.take_if(|obstacle| *obstacle == ResyncObstacle::AwaitsOrigin);
                 peer.become_part(Part::Attached(Standing { tail, incomplete }));
                 self.note_promise(store, before);
             }
@@ -172,7 +174,19 @@ impl Owner {
                 self.fence(current);
             }
             answer => {
-                tracing::warn!(%store, volume = %self.config.volume, ?answer, "not attached");
+                let obstacle = match &answer {
+                    Answer::AttachRefused(AttachRefused::Unavailable { cause }) if cause == AWAITS_ORIGIN => {
+                        ResyncObstacle::AwaitsOrigin
+                    }
+                    Answer::AttachRefused(AttachRefused::Store { cause }) => {
+                        ResyncObstacle::of_failure(cause)
+                    }
+                    _ => ResyncObstacle::Refused,
+                };
+                let is_new = peer.obstacle.replace(obstacle) != Some(obstacle);
+                if is_new || obstacle != ResyncObstacle::AwaitsOrigin {
+                    tracing::warn!(%store, volume = %self.config.volume, ?answer, "not attached");
+                }
                 peer.become_part(Part::Idle);
                 peer.retry_at = retry_at;
             }

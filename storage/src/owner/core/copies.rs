@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  listed ──▶ waiting ──neighbours──▶ fetching ──▶ storing ──▶ settled
-//!                ▲                       │ └─ nothing to store ──▲
-//!                └── the source is gone ─┘
+//!                ▲                       │ ├─ nothing to store ──▲
+//!                └── the source is gone ─┘ └─ damaged ─▶ set aside ─▶ fetching, or settled as damaged
 //! ```
 //! Invariants: no block is on its way twice; everything listed is waiting, on its way or settled.
 
@@ -26,7 +26,7 @@ pub struct Neighbours {
 
 impl Neighbours {
     /// A list may name blocks that no volume has: they are asked for like any other, and refused.
-    fn blocks(self) -> Range<u64> {
+    pub fn blocks(self) -> Range<u64> {
         self.first.0..self.first.0.saturating_add(u64::from(self.count))
     }
 }
@@ -36,6 +36,8 @@ impl Neighbours {
 enum Step {
     Fetching,
     Storing,
+    /// A source could not read it or a neighbour; it is fetched on its own.
+    SetAside,
 }
 
 /// What is to be stored of blocks that were fetched.
@@ -115,6 +117,16 @@ impl Copies {
         }
     }
 
+    /// A source could not read these blocks.
+    pub fn set_aside(&mut self, blocks: Neighbours) {
+        self.under_way.extend(blocks.blocks().map(|block| (BlockIndex(block), Step::SetAside)));
+    }
+
+    /// A block that was set aside needs no copy, or was stored as damaged.
+    pub fn settle_aside(&mut self, block: BlockIndex) {
+        self.settle(Neighbours { first: block, count: 1 }.blocks(), Step::SetAside);
+    }
+
     /// Blocks have come; returns those of them that are to be stored, unless there are none.
     ///
     /// # Errors
@@ -139,7 +151,8 @@ impl Copies {
                 parts.push(data.slice(at..behind));
                 numbers.extend(blocks.filter(|_| !run.zero));
             } else {
-                self.settle(blocks, Step::Fetching);
+                self.settle(blocks.clone(), Step::Fetching);
+                self.settle(blocks, Step::SetAside);
             }
             at = behind;
         }

@@ -4,6 +4,7 @@
 //!  out: away too long · another life · lacks something · stuck · slow or full, if the set is large enough without it
 //!  in:  resynced ──joining: required from here on──▶ proposed ──committed──▶ member
 //!          └ connection lost before it was proposed: not joining   └ outcome unknown: required until it is known
+//!          └ dropped from the volume, or refused again and again: not joining
 //! ```
 //! One proposal at a time, by whichever replica answers. The pool compares and swaps on (epoch, version of the set), so that an
 //! attempt without an answer is known to be void once the version has moved on.
@@ -12,6 +13,7 @@ use super::io::Generation;
 use super::peer::{Joining, Part, Peer, Purpose};
 use super::{Owner, State};
 use crate::owner::config::ActivateError;
+use crate::owner::faults::ResyncObstacle;
 use crate::safety::Rule;
 use crate::types::{IsrMember, ProposalError, VolumeProposal, VolumeView};
 use crate::wire::{Answer, Request, RequestId};
@@ -32,6 +34,9 @@ const BACKOFF: Duration = Duration::from_secs(2);
 
 /// Pause before a change without an answer is proposed again.
 const PROPOSE_RETRY: Duration = Duration::from_millis(200);
+
+/// A replica that the pool refuses for so long stops joining. A short refusal is normal: its host may not have reported it yet.
+const REFUSED_MAX: Duration = Duration::from_secs(3);
 
 /// A proposal without an answer by then has none; longer than the pool takes to give up.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -130,15 +135,17 @@ impl Owner {
             let change = VolumeProposal::RemoveFromIsr { volume, epoch, isr_version, store, incarnation };
             return self.propose(change);
         }
-        let joined = self.peers.iter().find_map(|(store, peer)| {
+        let joined = self.peers.iter().filter_map(|(store, peer)| {
             let joining = peer.joining.as_ref()?;
             // Without the connection only an earlier attempt is followed up: its outcome must be known.
             // It may still have to write what others had acknowledged before it was required: as a member it must have that.
             let has_all = peer.progress.written >= active.acknowledged.written;
             let may = (peer.is_streaming() && has_all) || joining.proposed_at.is_some();
-            may.then(|| (*store, joining.incarnation.clone()))
+            // A refused replica goes to the back of the queue.
+            let refused = joining.refused.as_ref().filter(|_| Rule::FormerReplicasStopJoining.holds());
+            may.then(|| (refused.map(|refused| *refused.end()), *store, joining.incarnation.clone()))
         });
-        if let Some((store, incarnation)) = joined {
+        if let Some((_, store, incarnation)) = joined.min_by_key(|(refused_at, ..)| *refused_at) {
             return self.propose(VolumeProposal::AddToIsr { volume, epoch, isr_version, store, incarnation });
         }
         if self.unsettled.is_some_and(|unsettled| unsettled.at <= self.now) {
@@ -245,11 +252,15 @@ impl Owner {
         let now = self.now;
         let Some(peer) = self.peers.get_mut(&store) else { return };
         let Some(joining) = &mut peer.joining else { return };
+        let since = joining.refused.as_ref().map_or(now, |refused| *refused.start());
+        joining.refused = Some(since..=now);
+        peer.obstacle = Some(ResyncObstacle::Refused);
         // An earlier attempt may still come to the pool; but not for ever.
         let is_void = joining.proposed_at.is_none_or(|at| now >= at + PROPOSAL_LIFE);
         if !is_unknown || is_void {
             joining.proposed_at = None;
-            if !peer.is_streaming() {
+            let is_final = now >= since + REFUSED_MAX && self.unsettled.is_none();
+            if !peer.is_streaming() || (is_final && Rule::FormerReplicasStopJoining.holds()) {
                 peer.joining = None;
             }
         }
@@ -276,7 +287,7 @@ impl Owner {
                 for (store, peer) in &mut self.peers {
                     let is_member = active.view.isr.iter().any(|member| member.store == *store);
                     match &mut peer.joining {
-                        Some(_) if is_member => peer.joining = None,
+                        Some(_) if is_member => (peer.joining, peer.obstacle) = (None, None),
                         // Proposed for a version that is past: not committed, and never will be.
                         Some(joining) if matches!(peer.part, Part::Streaming) => joining.proposed_at = None,
                         _ => peer.joining = None,
@@ -292,7 +303,7 @@ impl Owner {
         let Some(peer) = self.peers.get_mut(&store) else { return };
         let Some(connection) = &peer.connection else { return };
         let incarnation = connection.incarnation.clone();
-        peer.joining = Some(Joining { incarnation, proposed_at: None });
+        peer.joining = Some(Joining { incarnation, proposed_at: None, refused: None });
         peer.become_part(Part::Streaming);
     }
 
@@ -312,7 +323,11 @@ impl Owner {
             }
             self.drop_connection(store);
             if let Some(peer) = self.peers.get_mut(&store) {
-                peer.retry_at = self.now + peer.slowness.put_out().unwrap_or(BACKOFF);
+                let pause = peer.slowness.put_out();
+                peer.retry_at = self.now + pause.unwrap_or(BACKOFF);
+                if is_hopeless || pause.is_some() {
+                    peer.obstacle = Some(ResyncObstacle::TooSlow);
+                }
             }
         }
         self.forget_former_replicas();
@@ -320,8 +335,14 @@ impl Owner {
 
     /// Lets replicas go that the pool has taken from the volume, once they are out of the set.
     fn forget_former_replicas(&mut self) {
+        // Dropping a replica raises the version of the set, which voids every earlier proposal of it.
+        let is_void = |store: &StoreId| {
+            let is_joining = self.peers[store].joining.as_ref().is_some_and(|it| it.proposed_at.is_none());
+            is_joining && self.unsettled.is_none() && Rule::FormerReplicasStopJoining.holds()
+        };
         let is_former = |store: &StoreId| {
-            !self.config.replicas.iter().any(|replica| replica.store == *store) && !self.is_required(*store)
+            !self.config.replicas.iter().any(|replica| replica.store == *store)
+                && (!self.is_required(*store) || is_void(store))
         };
         let former: Vec<StoreId> = self.peers.keys().copied().filter(is_former).collect();
         for store in former {

@@ -15,7 +15,7 @@
 //! - [`habit`]: which write is going to be flushed. - [`slowness`]: members for which all wait.
 //! - [`resync`], [`syncing`], [`copies`]: making a replica equal.
 //! - [`snapshots`]: operations that write nothing, questions, repairs.
-//! - [`patience`]: how long an answer is waited for.
+//! - [`patience`]: how long an answer is waited for. - [`unreadable`]: blocks that are damaged everywhere.
 //!
 //! Invariants: a write is acknowledged when every member of the in-sync set, and every replica that may have become one, has
 //! reported it written; a flush when they have reported it durable; in order. Nobody leaves the set but by a committed entry.
@@ -38,6 +38,7 @@ mod status;
 mod syncing;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 pub(crate) mod writes;
 
 pub use io::{Command, CommandId, Generation, Input, Look, Looked, Output, Reply};
@@ -55,6 +56,7 @@ use snapshots::{PendingLook, RepairCounts};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{Epoch, Sequence, StoreId};
+use unreadable::Unreadable;
 use writes::{Active, WriteKind};
 
 /// How often an owner wants to be told that time has passed.
@@ -69,6 +71,7 @@ pub struct Owner {
     reads: BTreeMap<CommandId, PendingRead>,
     looks: BTreeMap<CommandId, PendingLook>,
     repairs: RepairCounts,
+    unreadable: Unreadable,
     proposal: Option<Proposal>,
     /// No change is proposed before.
     propose_from: Duration,
@@ -100,6 +103,7 @@ impl Owner {
             reads: BTreeMap::new(),
             looks: BTreeMap::new(),
             repairs: RepairCounts::default(),
+            unreadable: Unreadable::default(),
             proposal: None,
             propose_from: Duration::ZERO,
             unsettled: None,

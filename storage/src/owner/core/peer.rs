@@ -11,10 +11,12 @@
 use super::io::{CommandId, Generation};
 use super::resync::{Resync, SyncAsk};
 use super::slowness::Slowness;
+use crate::owner::faults::ResyncObstacle;
 use crate::owner::rules::{Progress, Standing};
 use crate::types::{Lineage, Tail, VolumeOp};
 use crate::wire::RequestId;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use types::{Incarnation, Sequence, StoreId};
 
@@ -92,6 +94,8 @@ pub struct Joining {
     pub incarnation: Incarnation,
     /// When its entry was proposed last, as long as nobody knows what became of it.
     pub proposed_at: Option<Duration>,
+    /// The pool's refusals of its entry: from the first one to the latest one.
+    pub refused: Option<RangeInclusive<Duration>>,
 }
 
 /// A replica.
@@ -110,6 +114,10 @@ pub struct Peer {
     /// Attach or resync not before.
     pub retry_at: Duration,
     pub slowness: Slowness,
+    /// Since when it has no connection, if it has none.
+    pub disconnected_at: Duration,
+    /// Why its last attachment or resync failed; kept until a resync advances.
+    pub obstacle: Option<ResyncObstacle>,
 }
 
 impl Peer {
@@ -124,6 +132,8 @@ impl Peer {
             away_since: now,
             retry_at: now,
             slowness: Slowness::default(),
+            disconnected_at: now,
+            obstacle: None,
         }
     }
 
@@ -171,6 +181,9 @@ impl Peer {
             | (Part::Idle | Part::Attaching | Part::Streaming, Part::Streaming) => false,
         };
         assert!(is_legal, "{:?} does not become {next:?}", self.part);
+        if let Part::Streaming = next {
+            self.obstacle = None;
+        }
         self.part = next;
     }
 
@@ -192,6 +205,9 @@ impl Peer {
     pub fn disconnect(&mut self, now: Duration) -> Vec<Purpose> {
         if self.is_streaming() {
             self.away_since = now;
+        }
+        if self.connection.is_some() {
+            self.disconnected_at = now;
         }
         self.become_part(Part::Idle);
         let asks = self.connection.take().map(|connection| connection.asks).unwrap_or_default();

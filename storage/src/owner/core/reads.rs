@@ -2,6 +2,8 @@
 //!
 //! A read is answered when the writes to its blocks that are in flight by then are acknowledged: it may have seen them, and
 //! nobody may see a write that can still be lost.
+//!
+//! If every member has damage in the range, the read is repeated block by block: the damage may be in different blocks.
 
 use super::io::{CommandId, Reply};
 use super::patience::patience;
@@ -12,7 +14,7 @@ use crate::owner::config::VolumeError;
 use crate::safety::Rule;
 use crate::types::View;
 use crate::wire::{Answer, Request, RequestId};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -38,6 +40,32 @@ pub struct PendingRead {
     damaged: BTreeSet<StoreId>,
     /// Requests for it that got no answer.
     unanswered: u32,
+    /// The blocks that have come so far, if they are read one by one.
+    gathered: Option<BytesMut>,
+}
+
+impl PendingRead {
+    /// First block and length of the next request.
+    fn next_part(&self) -> (BlockIndex, u32) {
+        match &self.gathered {
+            None => (self.first, self.count),
+            Some(gathered) => (BlockIndex(self.first.0 + (gathered.len() / BLOCK_BYTES) as u64), 1),
+        }
+    }
+
+    /// Takes the answer to a request; returns all the data once it is complete.
+    fn take(&mut self, data: Bytes) -> Option<Bytes> {
+        let Some(gathered) = &mut self.gathered else { return Some(data) };
+        gathered.extend_from_slice(&data);
+        (gathered.len() == self.count as usize * BLOCK_BYTES).then(|| gathered.split().freeze())
+    }
+
+    /// Every member may be asked for the next part.
+    fn begin_part(&mut self, now: Duration) {
+        self.failed.clear();
+        self.damaged.clear();
+        self.state = ReadState::Idle { retry_at: now };
+    }
 }
 
 #[derive(Debug)]
@@ -57,7 +85,8 @@ impl Owner {
         }
         let state = ReadState::Idle { retry_at: self.now };
         let (failed, damaged) = (BTreeSet::new(), BTreeSet::new());
-        self.reads.insert(id, PendingRead { view, first, count, state, failed, damaged, unanswered: 0 });
+        let read = PendingRead { view, first, count, state, failed, damaged, unanswered: 0, gathered: None };
+        self.reads.insert(id, read);
     }
 
     /// Members that a read may be served by, the nearest first.
@@ -97,9 +126,16 @@ impl Owner {
         let Some(read) = self.reads.get_mut(&id) else { return };
         let ReadState::Idle { retry_at } = read.state else { return };
         if !readable.is_empty() && readable.iter().all(|store| read.damaged.contains(store)) {
-            let block = read.first.0;
-            self.reads.remove(&id);
-            return self.reply(id, Reply::Read(Err(VolumeError::Damaged { block })));
+            if let (block, 0 | 1) = read.next_part() {
+                let view = read.view;
+                self.reads.remove(&id);
+                if self.view().is_some_and(|view| view.isr.len() == readable.len()) {
+                    self.note_unreadable(view, block);
+                }
+                return self.reply(id, Reply::Read(Err(VolumeError::Damaged { block: block.0 })));
+            }
+            read.gathered = Some(BytesMut::new());
+            read.begin_part(self.now);
         }
         if readable.iter().all(|store| read.failed.contains(store)) && retry_at <= self.now {
             read.failed.clone_from(&read.damaged);
@@ -107,8 +143,8 @@ impl Owner {
         let next = readable.iter().copied().find(|store| !read.failed.contains(store));
         let Some(store) = next else { return };
         read.state = ReadState::Asked;
-        let request =
-            Request::Read { id: RequestId(0), view: read.view, first: read.first, count: read.count };
+        let (first, count) = read.next_part();
+        let request = Request::Read { id: RequestId(0), view: read.view, first, count };
         let intact = readable.iter().filter(|store| !read.damaged.contains(store)).count();
         let timeout = patience(READ_TIMEOUT, read.unanswered, intact);
         self.ask(store, Purpose::Read(id), timeout, request, Bytes::new());
@@ -116,13 +152,17 @@ impl Owner {
 
     pub(super) fn read_answered(&mut self, id: CommandId, store: StoreId, answer: Answer, data: Bytes) {
         let Some(read) = self.reads.get_mut(&id) else { return };
+        let (first, count) = read.next_part();
         match answer {
-            Answer::Data if data.len() == read.count as usize * BLOCK_BYTES => {
-                let (first, damaged) = (read.first, read.damaged.clone());
-                let blocks = first.0..first.0 + u64::from(read.count);
+            Answer::Data if data.len() == count as usize * BLOCK_BYTES => {
+                let (damaged, whole) = (std::mem::take(&mut read.damaged), read.take(data.clone()));
+                let blocks = read.first.0..read.first.0 + u64::from(read.count);
+                read.begin_part(self.now);
+                self.unreadable.forget(read.view, first, count);
                 for store in damaged {
                     self.repair(store, first, data.clone(), None);
                 }
+                let Some(data) = whole else { return };
                 let upto = self.in_flight_to(blocks).unwrap_or_default();
                 if let Some(read) = self.reads.get_mut(&id) {
                     read.state = ReadState::Held { data, upto };
@@ -130,7 +170,7 @@ impl Owner {
             }
             Answer::Damaged => {
                 read.damaged.insert(store);
-                self.repairs.damaged += 1;
+                self.repairs.damaged += u64::from(read.gathered.is_none());
                 self.read_failed(id, store);
             }
             answer => {

@@ -10,15 +10,23 @@
 //!
 //! Invariant: a source holds everything up to the point at which the live writes began, and is in sync as long as it is read.
 
+mod rescue;
+#[cfg(test)]
+mod tests;
+
+pub use rescue::{Finding, Sources};
+
 use super::copies::{Copies, Neighbours, NotWhatWasAsked, Stored};
 use super::io::Generation;
 use crate::limits::is_list_of_blocks;
 use crate::owner::config::ResyncStatus;
+use crate::owner::faults::ResyncObstacle;
 use crate::owner::lineage::{Leg, Plan};
 use crate::safety::Rule;
 use crate::types::{Tail, View};
 use crate::wire::{Answer, Request, RequestId, WireVersion};
 use bytes::Bytes;
+use rescue::Rescues;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{BlockIndex, Sequence, SnapshotId, StoreId, VolumeId};
@@ -38,6 +46,11 @@ pub enum SyncAsk {
     Fetch(Neighbours),
     Copy(Neighbours),
     Complete,
+    /// One block of a fetch that met damage.
+    Rescue(BlockIndex),
+    /// Version and checksum of a block that no source can read.
+    Inspect(BlockIndex),
+    CopyDamaged(BlockIndex),
 }
 
 /// Whom it is asked of.
@@ -62,6 +75,18 @@ pub struct SyncRequest {
 pub struct SyncError {
     pub ask: SyncAsk,
     pub answer: String,
+    pub obstacle: ResyncObstacle,
+}
+
+impl SyncError {
+    fn new(ask: SyncAsk, answer: &Answer) -> Self {
+        let (answer, obstacle) = match answer {
+            Answer::Blocks { .. } => ("a list that is none".to_owned(), ResyncObstacle::Failed),
+            Answer::Failed { cause } => (cause.clone(), ResyncObstacle::of_failure(cause)),
+            answer => (format!("{answer:?}"), ResyncObstacle::Failed),
+        };
+        Self { ask, answer, obstacle }
+    }
 }
 
 /// A list of blocks that comes page by page.
@@ -97,13 +122,15 @@ pub struct Resync {
     /// Live writes go on behind this; what is before is copied.
     last: Option<Tail>,
     source: Option<(StoreId, Generation)>,
-    /// Sources that had a block damaged.
+    /// Sources that could not list their blocks, or gave an answer that makes no sense.
     bad_sources: BTreeSet<StoreId>,
     voided: List,
     changed: List,
     count: List,
     /// The blocks of this leg.
     copies: Copies,
+    /// Those of them that are fetched one by one.
+    rescues: Rescues,
     begun: Duration,
     copied: u64,
 }
@@ -127,6 +154,7 @@ impl Resync {
             changed: List::default(),
             count: List::default(),
             copies: Copies::default(),
+            rescues: Rescues::default(),
             begun: now,
             copied: 0,
         };
@@ -214,6 +242,14 @@ impl Resync {
         ResyncStatus { store, copied: self.copied, left, counted, running: now.saturating_sub(self.begun) }
     }
 
+    /// Why it does not advance, if it doesn't.
+    pub fn obstacle(&self) -> Option<ResyncObstacle> {
+        if self.needs_source().is_some() && self.source.is_none() {
+            return Some(ResyncObstacle::NoSource);
+        }
+        self.rescues.obstacle()
+    }
+
     /// Starts the live writes behind `issued`, once the target is ready. They must follow on the same stream.
     pub fn begin(&mut self, issued: Tail) -> Option<SyncRequest> {
         let Stage::Ready = self.stage else { return None };
@@ -255,7 +291,7 @@ impl Resync {
     /// The next request, if there is something to ask.
     pub fn next_request(&mut self) -> Option<SyncRequest> {
         if let Stage::Copying = self.stage {
-            return self.next_copy();
+            return self.next_rescue().or_else(|| self.next_copy());
         }
         let (ask, request) = self.step()?;
         Some(SyncRequest { whom: Whom::Target, ask, request, data: Bytes::new() })
@@ -308,6 +344,11 @@ impl Resync {
         answer: Answer,
         data: Bytes,
     ) -> Result<Option<SyncRequest>, SyncError> {
+        if let SyncAsk::Rescue(block) | SyncAsk::Inspect(block) | SyncAsk::CopyDamaged(block) = ask {
+            let follows = self.rescue_answered(ask, block, from, answer, &data)?;
+            self.end_copying();
+            return Ok(follows);
+        }
         if from.is_some() && from != self.source {
             // Of a source that was given up: asked anew already.
             return Ok(None);
@@ -351,26 +392,30 @@ impl Resync {
                 self.copies.push(self.changed.take(blocks, full));
             }
             (SyncAsk::Fetch(asked), Answer::Runs(runs)) => {
-                // What was never written at the source is void or was never written at the target: both read as zero. What was
-                // written since the live writes began is on its way to the target, before the completion.
-                let upto = self.upto().unwrap_or(Sequence::MAX);
-                let is_wanted = |version: WireVersion| (Sequence(1)..=upto).contains(&version.sequence);
-                match self.copies.fetched(self.volume, asked, &runs, &data, is_wanted) {
+                match self.copies.fetched(self.volume, asked, &runs, &data, self.wanted()) {
                     Ok(Some(stored)) => return Ok(Some(copy(asked, stored))),
                     Ok(None) => {}
                     Err(NotWhatWasAsked) => self.give_up_source(from),
                 }
             }
+            (SyncAsk::Fetch(asked), Answer::Damaged) if Rule::ResyncPassesDamage.holds() => {
+                self.copies.set_aside(asked);
+                self.rescues.add(asked);
+            }
             (SyncAsk::Copy(blocks), Answer::Done) => self.copied += self.copies.stored(blocks),
             (SyncAsk::Complete, Answer::Done) => return Ok(None),
             (SyncAsk::Fetch(_) | SyncAsk::Changed | SyncAsk::Count, _) => self.give_up_source(from),
-            (ask, Answer::Blocks { .. }) => {
-                return Err(SyncError { ask, answer: "a list that is none".to_owned() });
-            }
-            (ask, answer) => return Err(SyncError { ask, answer: format!("{answer:?}") }),
+            (ask, answer) => return Err(SyncError::new(ask, &answer)),
         }
         self.end_copying();
         Ok(None)
+    }
+
+    /// Which versions this leg copies. A block that was never written at the source is void or was never written at the target: both
+    /// read as zero. One that was written since the live writes began is on its way to the target, before the completion.
+    fn wanted(&self) -> impl Fn(WireVersion) -> bool + use<> {
+        let upto = self.upto().unwrap_or(Sequence::MAX);
+        move |version| (Sequence(1)..=upto).contains(&version.sequence)
     }
 
     fn give_up_source(&mut self, source: Option<(StoreId, Generation)>) {
@@ -407,95 +452,5 @@ impl List {
             _ => self.done = true,
         }
         blocks
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::owner::lineage::Plan;
-    use crate::wire::WireRun;
-    use types::Epoch;
-
-    const TARGET: StoreId = StoreId(1);
-    const SOURCE: (StoreId, Generation) = (StoreId(2), Generation(1));
-    const LAST: Tail = Tail { epoch: Epoch(1), sequence: Sequence(9) };
-
-    fn blocks(range: std::ops::Range<u64>, full: bool) -> Answer {
-        Answer::Blocks { blocks: range.map(BlockIndex).collect(), full }
-    }
-
-    fn asks(resync: &mut Resync) -> Vec<SyncAsk> {
-        std::iter::from_fn(|| resync.next_request()).map(|request| request.ask).collect()
-    }
-
-    /// A resync of everything that has come to its copies.
-    fn copying() -> Resync {
-        let leg = Leg { view: View::Live, since: None, after: Sequence(0), tail: None, rebase: None };
-        let plan = Plan { forget: VecDeque::new(), legs: VecDeque::from([leg]) };
-        let mut resync = Resync::new(VolumeId(1), Tail::default(), plan, Duration::ZERO);
-        assert_eq!(asks(&mut resync), [SyncAsk::Truncate]);
-        resync.answered(SyncAsk::Truncate, None, Answer::Done, Bytes::new()).unwrap();
-        resync.begin(LAST).unwrap();
-        resync.answered(SyncAsk::Begin, None, Answer::Done, Bytes::new()).unwrap();
-        resync.set_source(Some(SOURCE));
-        assert_eq!(asks(&mut resync), [SyncAsk::Voided]);
-        resync.answered(SyncAsk::Voided, None, blocks(0..0, false), Bytes::new()).unwrap();
-        resync
-    }
-
-    #[test]
-    fn what_is_left_is_known_when_all_pages_were_listed_and_each_copy_makes_it_less() {
-        let mut resync = copying();
-        assert_eq!(asks(&mut resync), [SyncAsk::Changed]);
-        let page = |range, full| (Some(SOURCE), blocks(range, full), Bytes::new());
-        let (from, answer, data) = page(0..100, true);
-        resync.answered(SyncAsk::Changed, from, answer, data).unwrap();
-        let status = resync.status(TARGET, Duration::from_secs(3));
-        assert_eq!((status.left, status.counted, status.running), (100, false, Duration::from_secs(3)));
-        // The count runs ahead of the copies.
-        assert!(asks(&mut resync).contains(&SyncAsk::Count));
-        let (from, answer, data) = page(100..150, false);
-        resync.answered(SyncAsk::Count, from, answer, data).unwrap();
-        let status = resync.status(TARGET, Duration::ZERO);
-        assert_eq!((status.left, status.counted), (150, true));
-        let asked = Neighbours { first: BlockIndex(0), count: 16 };
-        // Half of them were written since, and come by themselves.
-        let runs = [(0, 9), (8, 10)].map(|(first, sequence)| {
-            let version = WireVersion { epoch: LAST.epoch, sequence: Sequence(sequence) };
-            WireRun { first: BlockIndex(first), count: 8, version, zero: true }
-        });
-        let answer = Answer::Runs(runs.to_vec());
-        let follows = resync.answered(SyncAsk::Fetch(asked), Some(SOURCE), answer, Bytes::new()).unwrap();
-        assert_eq!(follows.map(|request| request.ask), Some(SyncAsk::Copy(asked)));
-        resync.answered(SyncAsk::Copy(asked), None, Answer::Done, Bytes::new()).unwrap();
-        let status = resync.status(TARGET, Duration::ZERO);
-        assert_eq!((status.copied, status.left), (8, 134));
-    }
-
-    #[test]
-    fn a_list_that_does_not_get_on_ends_the_source_and_not_the_resync() {
-        let next = BlockIndex(10);
-        for listed in [vec![9], vec![10, 10], vec![12, 11], vec![11, 1 << 40], vec![1 << 63]] {
-            let mut resync = copying();
-            assert_eq!(asks(&mut resync), [SyncAsk::Changed]);
-            resync.answered(SyncAsk::Changed, Some(SOURCE), blocks(0..10, true), Bytes::new()).unwrap();
-            assert_eq!(resync.changed.from, next);
-            asks(&mut resync);
-            let answer = Answer::Blocks { blocks: listed.into_iter().map(BlockIndex).collect(), full: true };
-            resync.answered(SyncAsk::Changed, Some(SOURCE), answer.clone(), Bytes::new()).unwrap();
-            assert!(!resync.may_use(SOURCE.0) && resync.source().is_none(), "{answer:?}");
-            assert_eq!(resync.changed.from, next, "another one goes on there");
-        }
-    }
-
-    #[test]
-    fn one_page_is_not_listed_twice() {
-        let mut resync = copying();
-        asks(&mut resync);
-        resync.answered(SyncAsk::Changed, Some(SOURCE), blocks(0..3, false), Bytes::new()).unwrap();
-        assert!(!asks(&mut resync).contains(&SyncAsk::Count));
-        let status = resync.status(TARGET, Duration::ZERO);
-        assert_eq!((status.left, status.counted), (3, true));
     }
 }

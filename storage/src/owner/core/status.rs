@@ -1,9 +1,14 @@
 //! What users see of an owner.
 
-use super::peer::Part;
+use super::peer::{Part, Peer};
 use super::{Owner, State};
 use crate::owner::config::{ResyncStatus, VolumeState, VolumeStatus};
+use crate::owner::faults::{ResyncObstacle, StalledResync, VolumeFaults};
 use crate::owner::rules::Progress;
+use std::time::Duration;
+
+/// A replica without a connection for so long is unreachable, and not just between two attempts.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
 impl Owner {
     /// Where it stands.
@@ -42,11 +47,32 @@ impl Owner {
     /// The replicas that are being made equal.
     #[must_use]
     pub fn resyncs(&self) -> Vec<ResyncStatus> {
-        let resync = |(store, peer): (&types::StoreId, &super::peer::Peer)| match &peer.part {
+        let resync = |(store, peer): (&types::StoreId, &Peer)| match &peer.part {
             Part::Syncing(resync) => Some(resync.status(*store, self.now)),
             Part::Idle | Part::Attaching | Part::Attached(_) | Part::Streaming => None,
         };
         self.peers.iter().filter_map(resync).collect()
+    }
+
+    /// Unreadable blocks, and replicas outside the in-sync set that do not advance.
+    #[must_use]
+    pub fn faults(&self) -> VolumeFaults {
+        let State::Active(active) = &self.state else { return VolumeFaults::default() };
+        let behind = self.peers.iter().filter(|(store, _)| !active.is_member(**store));
+        let stalled = behind.filter_map(|(store, peer)| {
+            Some(StalledResync { store: *store, obstacle: self.obstacle(peer)? })
+        });
+        VolumeFaults { unreadable: self.unreadable.summary(), stalled: stalled.collect() }
+    }
+
+    fn obstacle(&self, peer: &Peer) -> Option<ResyncObstacle> {
+        if peer.connection.is_none() && self.now >= peer.disconnected_at + UNREACHABLE_AFTER {
+            return Some(ResyncObstacle::Unreachable);
+        }
+        match &peer.part {
+            Part::Syncing(resync) => resync.obstacle().or(peer.obstacle),
+            Part::Idle | Part::Attaching | Part::Attached(_) | Part::Streaming => peer.obstacle,
+        }
     }
 }
 

@@ -3,8 +3,9 @@
 use super::attach::{ANSWER_TIMEOUT, RETRY};
 use super::io::Generation;
 use super::peer::{Part, Peer, Purpose};
-use super::resync::{Resync, SyncAsk, SyncRequest, Whom};
+use super::resync::{Finding, Resync, Sources, SyncAsk, SyncRequest, Whom};
 use super::{Owner, State};
+use crate::owner::faults::ResyncObstacle;
 use crate::owner::lineage::plan;
 use crate::owner::rules::common_prefix;
 use crate::safety::Rule;
@@ -33,7 +34,11 @@ impl Owner {
                 full.push(store);
                 continue;
             }
-            let cut = common_prefix(standing.tail, &history).unwrap_or_default();
+            // A store starts a clone on its origin by the pool's word alone: the members must agree that it is one.
+            let is_assumed = standing.incomplete && standing.tail.sequence == Sequence(1);
+            let is_unconfirmed =
+                is_assumed && peer.lineage.cloned_at.is_some() && active.lineage.cloned_at.is_none();
+            let cut = common_prefix(standing.tail, &history).filter(|_| !is_unconfirmed).unwrap_or_default();
             let plan = plan(cut, &peer.lineage, &active.lineage);
             peer.become_part(Part::Syncing(Box::new(Resync::new(self.config.volume, cut, plan, now))));
         }
@@ -41,6 +46,7 @@ impl Owner {
             self.drop_connection(store);
             if let Some(peer) = self.peers.get_mut(&store) {
                 peer.retry_at = now + FULL_RETRY;
+                peer.obstacle = Some(ResyncObstacle::NoSpace);
             }
         }
     }
@@ -54,7 +60,7 @@ impl Owner {
         for target in targets {
             if self.choose_source(target).is_err() {
                 tracing::warn!(%target, volume = %self.config.volume, "no in-sync replica can be copied from");
-                self.give_up(target);
+                self.give_up(target, ResyncObstacle::NoSource);
                 continue;
             }
             while let Some((generation, request)) = self.next_request(target, issued) {
@@ -82,18 +88,19 @@ impl Owner {
         Some((generation, resync.next_request()?))
     }
 
-    /// Keeps or replaces the source of a resync; an error when all that could serve are damaged.
+    /// Keeps or replaces the source of a resync; an error when all that could serve have failed.
     fn choose_source(&mut self, target: StoreId) -> Result<(), ()> {
         let Some((_, resync)) = self.syncing(target) else { return Ok(()) };
         let Some(upto) = resync.needs_source() else { return Ok(()) };
         let current = resync.source();
         let eligible = self.eligible_sources(target, upto);
-        if current.is_some_and(|current| eligible.contains(&current)) {
-            return Ok(());
-        }
+        let are_all = self.view().is_some_and(|view| view.isr.len() == eligible.len());
+        let now = self.now;
         let Some((_, resync)) = self.syncing(target) else { return Ok(()) };
-        let next = eligible.iter().copied().find(|(store, _)| resync.may_use(*store));
+        let usable: Vec<_> = eligible.iter().copied().filter(|(store, _)| resync.may_use(*store)).collect();
+        let next = current.filter(|current| usable.contains(current)).or(usable.first().copied());
         resync.set_source(next);
+        resync.set_rescue_sources(Sources { usable, are_all, now });
         if next.is_none() && !eligible.is_empty() { Err(()) } else { Ok(()) }
     }
 
@@ -132,20 +139,34 @@ impl Owner {
             tracing::info!(store = %target, %volume, blocks = resync.copied(), "replica resynced");
             return self.join(target);
         }
-        match resync.answered(ask, from, answer, data) {
+        let is_copy = matches!(ask, SyncAsk::Copy(_) | SyncAsk::CopyDamaged(_) | SyncAsk::Freeze);
+        let advances = is_copy && matches!(answer, Answer::Done);
+        let follows = resync.answered(ask, from, answer, data);
+        match resync.take_finding() {
+            Some(Finding::Unreadable { view, block }) => self.note_unreadable(view, block),
+            Some(Finding::Intact { block, data, damaged_at }) => {
+                damaged_at.into_iter().for_each(|store| self.repair(store, block, data.clone(), None));
+            }
+            None => {}
+        }
+        if let Some(peer) = self.peers.get_mut(&target).filter(|_| advances) {
+            peer.obstacle = None;
+        }
+        match follows {
             Ok(Some(follows)) => self.send_sync(target, generation, follows),
             Ok(None) => {}
             Err(error) => {
                 tracing::warn!(%error, store = %target, %volume, "resync failed; it will be tried again");
-                self.give_up(target);
+                self.give_up(target, error.obstacle);
             }
         }
     }
 
-    fn give_up(&mut self, target: StoreId) {
+    fn give_up(&mut self, target: StoreId, obstacle: ResyncObstacle) {
         self.drop_connection(target);
         if let Some(peer) = self.peers.get_mut(&target) {
             peer.retry_at = self.now + RETRY;
+            peer.obstacle = Some(obstacle);
         }
     }
 }

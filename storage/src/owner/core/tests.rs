@@ -5,11 +5,12 @@ use super::*;
 use crate::hashed::HashedBlocks;
 use crate::owner::config::{ActivateError, ActivationStart, ReplicaEndpoint};
 use crate::safety::Rule;
-use crate::types::{IsrMember, Lineage, Tail, VolumeProposal};
+use crate::types::{IsrMember, Lineage, ProposalError, Tail, VolumeProposal};
 use crate::wire::Response;
 use std::collections::VecDeque;
 use types::{AttachmentSecret, BlockIndex, ByteCount, Incarnation, IsrVersion, VolumeId};
 
+mod joining;
 mod late;
 mod strangers;
 
@@ -37,6 +38,8 @@ struct Script {
     unread: Vec<VolumeError>,
     /// A replica that may become a member.
     resynced: Option<StoreId>,
+    /// A replica whose entry the pool refuses.
+    unwanted: Option<StoreId>,
     /// Where replicas stand that attach, and whether they lack something.
     standing: (Tail, bool),
     activated: Option<Result<Sequence, ActivateError>>,
@@ -90,6 +93,7 @@ impl Script {
             attached: Vec::new(),
             flushes: 0,
             resynced: None,
+            unwanted: None,
             standing,
             activated: None,
             replied: Vec::new(),
@@ -139,6 +143,11 @@ impl Script {
                             full: false,
                             lineage: Lineage::default(),
                         }
+                    }
+                    Request::Propose { proposal: VolumeProposal::AddToIsr { store, .. }, .. }
+                        if self.unwanted == Some(store) =>
+                    {
+                        Answer::Proposed(Err(ProposalError::Refused { cause: "no replica".to_owned() }))
                     }
                     Request::Propose { ref proposal, .. } => {
                         Answer::Proposed(Ok(self.commit(proposal.clone())))
@@ -358,7 +367,7 @@ fn a_resynced_replica_is_no_member_before_it_has_what_others_had_acknowledged() 
     let State::Active(active) = &mut script.owner.state else { panic!("it is active") };
     active.view = script.view.clone();
     active.acknowledged.written = written;
-    let joining = peer::Joining { incarnation: incarnation(store), proposed_at: None };
+    let joining = peer::Joining { incarnation: incarnation(store), proposed_at: None, refused: None };
     script.owner.peers.get_mut(&store).unwrap().joining = Some(joining);
     script.resynced = Some(store);
     script.input(Input::Tick);
@@ -378,7 +387,11 @@ fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
         script.view.isr.retain(|member| member.store != store);
         let State::Active(active) = &mut script.owner.state else { panic!("it is active") };
         active.view = script.view.clone();
-        let joining = peer::Joining { incarnation: incarnation(store), proposed_at: Some(Duration::ZERO) };
+        let joining = peer::Joining {
+            incarnation: incarnation(store),
+            proposed_at: Some(Duration::ZERO),
+            refused: None,
+        };
         script.owner.peers.get_mut(&store).unwrap().joining = Some(joining);
         // No answer comes, and nobody asks again meanwhile.
         script.owner.propose_from = ms(60_000);

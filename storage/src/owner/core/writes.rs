@@ -341,6 +341,7 @@ impl Owner {
         while let Some((sequence, write)) =
             active.in_flight.pop_front_if(|(sequence, _)| *sequence <= written)
         {
+            self.unreadable.forget_replaced(&write);
             if write.is_op() {
                 active.ops.push((Tail { epoch, sequence }, write.id));
             } else {

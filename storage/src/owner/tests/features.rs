@@ -11,7 +11,7 @@ impl Cluster {
     }
 
     /// Turns a bit in every copy that a replica's log has of a block.
-    fn damage(&self, index: usize, content: &[u8]) -> usize {
+    pub(super) fn damage(&self, index: usize, content: &[u8]) -> usize {
         let mut damaged = 0;
         let folder = self.dir.path().join(index.to_string()).join("segments");
         for entry in std::fs::read_dir(folder).unwrap() {

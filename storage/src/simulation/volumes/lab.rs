@@ -51,6 +51,8 @@ pub(super) struct Lab {
     pub dropped: Vec<(VolumeId, StoreId)>,
     next: u64,
     pub deleted: BTreeSet<VolumeId>,
+    /// The snapshot that each clone was made from.
+    pub origins: BTreeMap<VolumeId, (VolumeId, SnapshotId)>,
     /// Something is damaged: it may be told, and never be taken for sound.
     pub is_rotten: bool,
     /// The replica servers are of the first release: what a store has nothing of is empty for them.
@@ -70,6 +72,7 @@ impl Lab {
             dropped: Vec::new(),
             next: 1000,
             deleted: BTreeSet::new(),
+            origins: BTreeMap::new(),
             is_rotten: false,
             is_first_release: false,
         };

@@ -3,7 +3,7 @@
 //! simulation of one volume is for.
 //!
 //! - [`lab`]: hosts, volumes, owners.   - [`serving`]: their replica servers.   - [`steps`], [`disasters`]: what happens.
-//! - [`checks`]: what everybody holds.   - `cases`: runs that have found something.
+//! - [`checks`]: what everybody holds.   - `cases`: runs that have found something.   - [`relatives`]: clones that share blocks.
 //!
 //! A failing run is made shorter and printed. `LAB_SEED` begins there, `LAB_SEEDS` sets how many are run, `LAB_STEPS` how long.
 
@@ -11,6 +11,7 @@ mod cases;
 mod checks;
 mod disasters;
 mod lab;
+mod relatives;
 mod serving;
 mod steps;
 

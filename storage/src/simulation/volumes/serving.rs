@@ -2,10 +2,10 @@
 
 use super::lab::Lab;
 use crate::owner::core::{Generation, Input};
-use crate::replica::{Attached, Engine, Op, OpError, OpKind, Told, Watermark, WriteRefused};
+use crate::replica::{Attached, Engine, Op, OpError, OpKind, Told, Watermark};
 use crate::server::work::{Owner as Attachment, Work};
 use crate::simulation::asking::What;
-use crate::types::{AttachRefused, ReplicaHistory};
+use crate::types::ReplicaHistory;
 use crate::wire::{Answer, Request, Response};
 use bytes::Bytes;
 use types::limits::BLOCK_BYTES;
@@ -89,7 +89,8 @@ impl Lab {
             Err(refused) => return Answer::AttachRefused(refused),
             Ok(attachment) => attachment,
         };
-        let history = if self.is_first_release { ReplicaHistory::Blank } else { attachment.history };
+        let history = self.kin(volume, store).map_or(attachment.history, ReplicaHistory::LinkedClone);
+        let history = if self.is_first_release { ReplicaHistory::Blank } else { history };
         let mut told = Vec::new();
         let attached =
             self.engine(store).attach(volume, epoch, history, &mut |asker, what| told.push((asker, what)));
@@ -101,9 +102,7 @@ impl Lab {
                 self.conns.get_mut(&generation).unwrap().attachment = Some(owner);
                 Answer::Attached { tail, incomplete, full, before, lineage }
             }
-            Err(OpError::Refused(WriteRefused::Fenced { promised })) => {
-                Answer::AttachRefused(AttachRefused::StaleEpoch { current: promised })
-            }
+            Err(error @ (OpError::Refused(_) | OpError::AwaitsOrigin)) => Answer::AttachRefused(error.into()),
             Err(error) => panic!("{error}"),
         }
     }

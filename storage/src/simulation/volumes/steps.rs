@@ -333,6 +333,7 @@ impl Lab {
         let isr = self.volumes[&origin].pool.isr.iter().filter(is_serving).cloned().collect();
         let clone = self.create(isr, blocks)?;
         self.operate(clone, VolumeOp::Clone { origin, snapshot, at })?;
+        self.origins.insert(clone, (origin, snapshot));
         Ok(Some(clone))
     }
 

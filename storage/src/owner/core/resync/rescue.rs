@@ -1,0 +1,171 @@
+//! Blocks of a fetch that met damage: each is taken from any member that can read it, or stored as damaged.
+//!
+//! ```text
+//!  Rescue at one member after the other ──intact──▶ Copy to the target, Repair at the members that failed
+//!      └──all members failed──▶ Inspect at a member ──version, checksum──▶ CopyDamaged to the target
+//! ```
+//! A damaged copy keeps the version and checksum of the lost content, so it is repaired like any other damaged block if a replica
+//! that still has the content returns.
+
+use super::{Resync, SyncAsk, SyncError, SyncRequest, Whom, copy};
+use crate::owner::core::copies::{Neighbours, NotWhatWasAsked};
+use crate::owner::core::io::Generation;
+use crate::owner::faults::ResyncObstacle;
+use crate::types::View;
+use crate::wire::{Answer, NEEDS_UPGRADE, Request, RequestId};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use types::{BlockIndex, StoreId};
+
+/// Pause before a block that could not be stored as damaged is tried again: it may be overwritten, or the pool upgraded.
+const UPGRADE_RETRY: Duration = Duration::from_secs(5);
+
+type Source = (StoreId, Generation);
+
+/// The members that can be asked at a moment.
+#[derive(Debug, Default)]
+pub struct Sources {
+    pub usable: Vec<Source>,
+    /// No member is away or behind. One that is might have the block.
+    pub are_all: bool,
+    pub now: Duration,
+}
+
+/// The result of a rescue that matters beyond the resync.
+#[derive(Debug)]
+pub enum Finding {
+    /// One member had the block, and these did not.
+    Intact { block: BlockIndex, data: Bytes, damaged_at: BTreeSet<StoreId> },
+    /// No member has it.
+    Unreadable { view: View, block: BlockIndex },
+}
+
+/// The blocks that were set aside; at most as many as may be in flight.
+#[derive(Debug, Default)]
+pub(super) struct Rescues {
+    blocks: BTreeMap<BlockIndex, Rescue>,
+    sources: Sources,
+    finding: Option<Finding>,
+}
+
+#[derive(Debug, Default)]
+struct Rescue {
+    damaged_at: BTreeSet<StoreId>,
+    /// The replica whose answer is awaited.
+    asked: Option<Whom>,
+    /// Set once a replica has refused to carry the damage.
+    retry_at: Option<Duration>,
+}
+
+impl Rescues {
+    pub(super) fn add(&mut self, blocks: Neighbours) {
+        self.blocks.extend(blocks.blocks().map(|block| (BlockIndex(block), Rescue::default())));
+    }
+
+    pub(super) fn obstacle(&self) -> Option<ResyncObstacle> {
+        self.blocks.values().any(|rescue| rescue.retry_at.is_some()).then_some(ResyncObstacle::NeedsUpgrade)
+    }
+}
+
+impl Resync {
+    /// Sets the members to ask. Requests to any other one are repeated.
+    pub fn set_rescue_sources(&mut self, sources: Sources) {
+        let is_gone = |whom: &mut Whom| match *whom {
+            Whom::Source(store, generation) => !sources.usable.contains(&(store, generation)),
+            Whom::Target => false,
+        };
+        for rescue in self.rescues.blocks.values_mut() {
+            rescue.asked.take_if(is_gone);
+        }
+        self.rescues.sources = sources;
+    }
+
+    /// The finding of the last answer, if it had one.
+    pub fn take_finding(&mut self) -> Option<Finding> {
+        self.rescues.finding.take()
+    }
+
+    pub(super) fn next_rescue(&mut self) -> Option<SyncRequest> {
+        let (id, view) = (RequestId(0), self.leg.view);
+        let Rescues { blocks, sources, .. } = &mut self.rescues;
+        blocks.iter_mut().find_map(|(&block, rescue)| {
+            if rescue.asked.is_some() || rescue.retry_at.is_some_and(|at| sources.now < at) {
+                return None;
+            }
+            let untried = sources.usable.iter().find(|(store, _)| !rescue.damaged_at.contains(store));
+            let (&(store, generation), ask, request) = match untried {
+                Some(source) => {
+                    (source, SyncAsk::Rescue(block), Request::Fetch { id, view, first: block, count: 1 })
+                }
+                None => {
+                    let source = sources.usable.first().filter(|_| sources.are_all)?;
+                    (source, SyncAsk::Inspect(block), Request::Inspect { id, view, block })
+                }
+            };
+            let whom = *rescue.asked.insert(Whom::Source(store, generation));
+            Some(SyncRequest { whom, ask, request, data: Bytes::new() })
+        })
+    }
+
+    pub(super) fn rescue_answered(
+        &mut self,
+        ask: SyncAsk,
+        block: BlockIndex,
+        from: Option<Source>,
+        answer: Answer,
+        data: &Bytes,
+    ) -> Result<Option<SyncRequest>, SyncError> {
+        let whom = from.map_or(Whom::Target, |(store, generation)| Whom::Source(store, generation));
+        let (is_wanted, view) = (self.wanted(), self.leg.view);
+        let Rescues { blocks, sources, finding } = &mut self.rescues;
+        let Some(rescue) = blocks.get_mut(&block).filter(|rescue| rescue.asked == Some(whom)) else {
+            return Ok(None);
+        };
+        rescue.asked = None;
+        match (ask, answer, from) {
+            (SyncAsk::Rescue(_), Answer::Damaged, Some((store, _))) => _ = rescue.damaged_at.insert(store),
+            (SyncAsk::Rescue(_), Answer::Runs(runs), _) => {
+                let asked = Neighbours { first: block, count: 1 };
+                match self.copies.fetched(self.volume, asked, &runs, data, is_wanted) {
+                    Ok(stored) => {
+                        let damaged_at = std::mem::take(&mut rescue.damaged_at);
+                        if stored.is_some() && !data.is_empty() {
+                            *finding = Some(Finding::Intact { block, data: data.clone(), damaged_at });
+                        }
+                        blocks.remove(&block);
+                        return Ok(stored.map(|stored| copy(asked, stored)));
+                    }
+                    Err(NotWhatWasAsked) => self.give_up_source(from),
+                }
+            }
+            // It was overwritten meanwhile.
+            (SyncAsk::Inspect(_), Answer::Inspected { version, .. }, _) if !is_wanted(version) => {
+                self.end_rescue(block);
+            }
+            (SyncAsk::Inspect(_), Answer::Inspected { version, checksum: Some(checksum) }, _) => {
+                *finding = Some(Finding::Unreadable { view, block });
+                let whom = *rescue.asked.insert(Whom::Target);
+                let request = Request::CopyDamaged { id: RequestId(0), block, version, checksum };
+                let ask = SyncAsk::CopyDamaged(block);
+                return Ok(Some(SyncRequest { whom, ask, request, data: Bytes::new() }));
+            }
+            (SyncAsk::CopyDamaged(_), Answer::Done, _) => {
+                tracing::error!(volume = %self.volume, ?view, %block, "a lost block was copied as damaged");
+                self.end_rescue(block);
+            }
+            (_, Answer::Failed { cause }, _) if cause == NEEDS_UPGRADE => {
+                *finding = Some(Finding::Unreadable { view, block });
+                *rescue = Rescue { retry_at: Some(sources.now + UPGRADE_RETRY), ..Rescue::default() };
+            }
+            (_, _, Some(_)) => self.give_up_source(from),
+            (ask, answer, None) => return Err(SyncError::new(ask, &answer)),
+        }
+        Ok(None)
+    }
+
+    fn end_rescue(&mut self, block: BlockIndex) {
+        self.rescues.blocks.remove(&block);
+        self.copies.settle_aside(block);
+    }
+}

@@ -1,0 +1,97 @@
+//! Blocks that no in-sync replica can read. The list is in memory only: a read or a scrub finds them again for the next owner.
+
+use super::Owner;
+use super::writes::{Write, WriteKind};
+use crate::owner::faults::UnreadableBlocks;
+use crate::types::{View, VolumeOp};
+use std::collections::BTreeSet;
+use types::BlockIndex;
+use types::limits::BLOCK_BYTES;
+
+/// Blocks that are remembered: a dying disk may have millions.
+const REMEMBERED_MAX: usize = 4096;
+
+/// Offsets that are reported.
+const OFFSETS_MAX: usize = 8;
+
+/// The known unreadable blocks of all views.
+#[derive(Debug, Default)]
+pub struct Unreadable {
+    blocks: BTreeSet<(View, u64)>,
+    is_partial: bool,
+}
+
+impl Unreadable {
+    fn note(&mut self, view: View, block: BlockIndex) {
+        if self.blocks.len() < REMEMBERED_MAX {
+            self.blocks.insert((view, block.0));
+        } else {
+            self.is_partial |= !self.blocks.contains(&(view, block.0));
+        }
+    }
+
+    /// These blocks were read or replaced.
+    pub fn forget(&mut self, view: View, first: BlockIndex, count: u32) {
+        self.forget_range(view, first.0, first.0.saturating_add(u64::from(count)));
+    }
+
+    fn forget_range(&mut self, view: View, first: u64, end: u64) {
+        if !self.blocks.is_empty() {
+            self.blocks.extract_if((view, first)..(view, end), |_| true).for_each(drop);
+            self.is_partial &= !self.blocks.is_empty();
+        }
+    }
+
+    /// A write or an operation was acknowledged.
+    pub fn forget_replaced(&mut self, write: &Write) {
+        match write.kind {
+            WriteKind::Data(_) | WriteKind::Zeros => self.forget(View::Live, write.first, write.count),
+            WriteKind::Op(VolumeOp::Revert { .. }) => self.forget_range(View::Live, 0, u64::MAX),
+            WriteKind::Op(VolumeOp::DeleteSnapshot { snapshot }) => {
+                self.forget_range(View::Snapshot(snapshot), 0, u64::MAX);
+            }
+            WriteKind::Op(VolumeOp::Snapshot { .. } | VolumeOp::Clone { .. }) => {}
+        }
+    }
+
+    /// Counts and first offsets.
+    pub fn summary(&self) -> UnreadableBlocks {
+        let live = self.blocks.range((View::Live, 0)..(View::Live, u64::MAX));
+        let count = live.clone().count();
+        let offsets = live.take(OFFSETS_MAX).map(|(_, block)| block.saturating_mul(BLOCK_BYTES as u64));
+        UnreadableBlocks {
+            count: count as u64,
+            in_snapshots: (self.blocks.len() - count) as u64,
+            is_partial: self.is_partial,
+            offsets: offsets.collect(),
+        }
+    }
+}
+
+impl Owner {
+    /// Every member has failed to read a block.
+    pub(super) fn note_unreadable(&mut self, view: View, block: BlockIndex) {
+        // Members give the same answer for a snapshot that was deleted meanwhile.
+        if self.unknown(view).is_none() {
+            self.unreadable.note(view, block);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::SnapshotId;
+
+    #[test]
+    fn the_list_is_bounded_and_says_when_it_is_partial() {
+        let mut list = Unreadable::default();
+        list.note(View::Snapshot(SnapshotId(1)), BlockIndex(3));
+        (0..10_000).for_each(|block| list.note(View::Live, BlockIndex(block)));
+        list.forget(View::Live, BlockIndex(1), 3);
+        let summary = list.summary();
+        assert_eq!((summary.count, summary.in_snapshots), (REMEMBERED_MAX as u64 - 4, 1));
+        assert_eq!(summary.offsets, [0, 4, 5, 6, 7, 8, 9, 10].map(|block| block * BLOCK_BYTES as u64));
+        assert!(summary.is_partial);
+    }
+}

@@ -1,0 +1,81 @@
+//! The faults that an owner knows of: unreadable blocks, and resyncs that do not advance.
+
+use crate::replica::OpError;
+use std::fmt;
+use types::StoreId;
+
+/// The faults of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VolumeFaults {
+    /// Blocks that no in-sync replica can read.
+    pub unreadable: UnreadableBlocks,
+    /// Replicas outside the in-sync set that do not advance.
+    pub stalled: Vec<StalledResync>,
+}
+
+/// Blocks that reads, scrubs and resyncs of this owner have found unreadable on every in-sync replica.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct UnreadableBlocks {
+    /// Blocks of the current content.
+    pub count: u64,
+    /// Blocks of snapshots, counted for each snapshot in which they were found.
+    pub in_snapshots: u64,
+    /// More were found than are remembered: the counts are lower bounds.
+    pub is_partial: bool,
+    /// Byte offsets of the first few blocks of the current content, ascending.
+    pub offsets: Vec<u64>,
+}
+
+/// A replica whose resync does not advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StalledResync {
+    /// Its store.
+    pub store: StoreId,
+    /// The reason.
+    pub obstacle: ResyncObstacle,
+}
+
+/// Why a resync does not advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResyncObstacle {
+    /// There is no connection to the replica's store.
+    Unreachable,
+    /// The store does not let the owner attach, or the pool refuses the replica as a member.
+    Refused,
+    /// The replica's disk is full.
+    NoSpace,
+    /// No in-sync replica can be read.
+    NoSource,
+    /// A linked clone waits for its origin to reach the same disk.
+    AwaitsOrigin,
+    /// The replica fell too far behind the writes, and is left alone for a while.
+    TooSlow,
+    /// The replica failed a step of the resync.
+    Failed,
+    /// A block is damaged everywhere, and the pool's feature level does not allow copying it as damaged.
+    NeedsUpgrade,
+}
+
+impl ResyncObstacle {
+    /// The obstacle behind a store's failure. The protocol carries only its text.
+    pub(super) fn of_failure(cause: &str) -> Self {
+        if cause == OpError::NoSpace.to_string() { Self::NoSpace } else { Self::Failed }
+    }
+}
+
+impl fmt::Display for ResyncObstacle {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str(match self {
+            Self::Unreachable => "its store can't be reached",
+            Self::Refused => "its store or the pool refuses it",
+            Self::NoSpace => "its disk has no space",
+            Self::NoSource => "no in-sync replica can be read",
+            Self::AwaitsOrigin => "it waits until its origin has been copied to the same disk",
+            Self::TooSlow => "its disk or network is too slow for the volume's writes",
+            Self::Failed => "its store failed a step of the resync",
+            Self::NeedsUpgrade => {
+                "a block is damaged on every in-sync replica, and copying the rest needs feature level 6"
+            }
+        })
+    }
+}

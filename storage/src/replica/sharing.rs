@@ -1,0 +1,486 @@
+//! A new replica of a linked clone shares blocks with its relatives in the same store.
+//!
+//! ```text
+//!  attach ──the origin snapshot is here──▶ cloned again; the resync copies only the clone's own writes
+//!     ├──── the origin is on its way ────▶ refused for now; the owner asks again
+//!     └──▶ the resync starts from nothing ──a relative is here──▶ unverified ──Freeze, Complete──▶ verified
+//! ```
+//! The store does this alone, from the [`Kin`] that the pool names; the owner runs an ordinary resync.
+//!
+//! Without the origin snapshot no layer is known to equal the clone's first content. The replica then starts on the current content
+//! of a relative, its *base*, and the owner sends every block. A block that equals the base's is dropped, and every other block of
+//! the base is *masked* with zeros unless the clone has its own.
+//!
+//! Invariant: a block of a relative is visible in the clone only if the clone's owner has sent the same content. Until the whole
+//! base is matched or masked the replica is *unverified*: it can't be read, and after a restart its resync starts again.
+
+use super::catalog::Catalog;
+use super::engine::Engine;
+use super::layers::Layer;
+use super::merged::Precision;
+use super::op::{CopiedRun, OpError, OpKind};
+use super::state::{Replica, WriteRefused};
+use super::views::Changes;
+use crate::limits::BLOCKS_MAX;
+use crate::log::{LogError, Record, RecordKind, Room, Survives, block_checksum};
+use crate::map::{Content, TreeId};
+use crate::safety::Rule;
+use crate::types::{Kin, Origin, Relative, ReplicaHistory, Tail, View, VolumeOp};
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use types::limits::BLOCK_BYTES;
+use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
+
+#[cfg(test)]
+mod tests;
+
+/// The version of inherited blocks and masks. No version is lower, so every copy replaces them.
+const INHERITED: Tail = Tail { epoch: Epoch(1), sequence: Sequence(1) };
+
+/// In place of the time of cloning, marks a replica that was put on a base. No owner has epoch 0.
+const ON_BASE: Tail = Tail { epoch: Epoch(0), ..INHERITED };
+
+/// Attachments in a row that are refused while the store receives no copy at all. Owners ask twice a second: one minute.
+const IDLE_ATTEMPTS_MAX: u32 = 120;
+
+/// Attachments that are refused in all: twelve hours.
+const ATTEMPTS_MAX: u32 = 86_400;
+
+/// Runs of copied blocks that are remembered before the base is masked up to them. Copies arrive only roughly in order, and one that
+/// is overtaken by more than these is stored instead of shared.
+const RUNS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+
+/// Blocks that are listed, and masked in one batch.
+const MASK_BLOCKS: usize = 512;
+
+/// Blocks that one operation may mask, 4 GiB: all writes to the store wait meanwhile. Beyond, the clone gets a full copy.
+const MASKED_MAX: usize = if cfg!(test) { 4096 } else { 1 << 20 };
+
+/// Each run of masks counts as so many more blocks, since it may need a page of the map for itself.
+const RUN_COST: usize = 64;
+
+/// The result of a step: the outer error ends the store, the inner one only the operation.
+type Outcome<R> = Result<Result<R, OpError>, LogError>;
+
+/// The linked clones that are attached to a store.
+#[derive(Debug, Default)]
+pub(super) struct Clones {
+    all: HashMap<VolumeId, NewClone>,
+    /// Copies that the store has received, of any volume.
+    copies: u64,
+}
+
+#[derive(Debug, Default)]
+struct NewClone {
+    kin: Kin,
+    wait: Wait,
+    /// Present while the current attachment fills an unverified replica.
+    comparison: Option<Comparison>,
+    /// Masking its relative took too long.
+    is_too_different: bool,
+}
+
+/// How long a clone has waited for its origin. The engine has no clock, so it counts attempts.
+#[derive(Debug, Default)]
+struct Wait {
+    attempts: u32,
+    idle_attempts: u32,
+    copies_seen: u64,
+}
+
+/// The progress of comparing a clone with its base.
+#[derive(Debug, Default)]
+struct Comparison {
+    /// The base is matched or masked before this block.
+    cursor: u64,
+    /// Runs that arrived since, by their first block: their end, and whether they equal the base.
+    runs: BTreeMap<u64, (u64, bool)>,
+}
+
+impl Clones {
+    pub(super) fn forget(&mut self, volume: VolumeId) {
+        self.all.remove(&volume);
+    }
+
+    fn comparison(&mut self, volume: VolumeId) -> &mut Option<Comparison> {
+        &mut self.all.entry(volume).or_default().comparison
+    }
+
+    fn is_comparing(&self, volume: VolumeId) -> bool {
+        self.all.get(&volume).is_some_and(|clone| clone.comparison.is_some())
+    }
+}
+
+impl Wait {
+    /// Counts an attempt; whether it is refused. Once the wait is over it does not start again.
+    fn goes_on(&mut self, copies: u64) -> bool {
+        if self.idle_attempts >= IDLE_ATTEMPTS_MAX || self.attempts >= ATTEMPTS_MAX {
+            return false;
+        }
+        let is_idle = std::mem::replace(&mut self.copies_seen, copies) == copies;
+        self.idle_attempts = if is_idle { self.idle_attempts + 1 } else { 0 };
+        self.attempts += 1;
+        true
+    }
+}
+
+impl Comparison {
+    /// Moves the cursor past all but `keep` runs; returns the ranges that it passed and that did not match.
+    fn advance(&mut self, keep: usize) -> Vec<Range<u64>> {
+        let mut unmatched: Vec<Range<u64>> = Vec::new();
+        while self.runs.len() > keep
+            && let Some((first, (end, is_match))) = self.runs.pop_first()
+        {
+            let passed = self.cursor..if is_match { first } else { end };
+            match unmatched.last_mut() {
+                _ if passed.is_empty() => {}
+                Some(last) if last.end == passed.start => last.end = passed.end,
+                _ => unmatched.push(passed),
+            }
+            self.cursor = self.cursor.max(end);
+        }
+        unmatched
+    }
+
+    /// The ranges that did not match, up to the end of any volume: the clone may grow beyond its relative's blocks.
+    fn finish(mut self) -> Vec<Range<u64>> {
+        let mut unmatched = self.advance(0);
+        unmatched.push(self.cursor..BLOCKS_MAX);
+        unmatched
+    }
+}
+
+impl OpKind {
+    /// Whether it leaves the current content empty, with nothing below it.
+    pub(super) fn starts_empty(&self) -> bool {
+        matches!(
+            self,
+            Self::Truncate { cut: Tail { sequence: Sequence(0), .. } } | Self::Rebase { parent: None, .. }
+        )
+    }
+}
+
+impl Catalog {
+    /// The layer of a relative's snapshot or current content, if it is complete here and at this position.
+    fn base(&self, relative: VolumeId, snapshot: Option<SnapshotId>, at: Tail) -> Option<TreeId> {
+        let volume = self.volumes.get(&relative)?;
+        let held = volume.replica.tail();
+        match snapshot {
+            None => (!volume.replica.is_incomplete() && held == at).then_some(volume.top),
+            Some(snapshot) => {
+                let snapshot = volume.snapshots.get(&snapshot)?;
+                (snapshot.tail == at && at.sequence <= held.sequence).then_some(snapshot.tree)
+            }
+        }
+    }
+
+    fn has_origin(&self, origin: &Origin) -> bool {
+        self.base(origin.volume, Some(origin.snapshot), origin.at).is_some()
+    }
+
+    /// The position of a relative whose current content can be a base.
+    fn position_of(&self, relative: Relative) -> Option<Tail> {
+        let volume = self.volumes.get(&relative.volume)?;
+        let is_settled = volume.snapshots.keys().next_back().copied() <= relative.newest_snapshot;
+        (is_settled && !volume.replica.is_incomplete()).then(|| volume.replica.tail())
+    }
+
+    /// Applies [`RecordKind::Share`]. Only views are used as bases: replay may find the layers below them in another state.
+    pub(super) fn share(&mut self, record: &Record, relative: VolumeId, snapshot: Option<SnapshotId>) {
+        let (id, at) = (record.volume, Tail { epoch: record.epoch, sequence: record.sequence });
+        let top = self.volume(id).top;
+        let base = self.base(relative, snapshot, at).filter(|_| relative != id);
+        let (Some(base), Some(layer)) = (base, self.layers.get(top)) else { return self.take_out(id) };
+        if snapshot.is_none() {
+            let next = Layer { volume: relative, parent: Some(base), begun: at.sequence, anew: Sequence(0) };
+            self.layers.add(record.layer, next);
+            self.without_voids.insert(record.layer);
+            self.volume(relative).top = record.layer;
+        }
+        self.layers.add(top, Layer { parent: Some(base), ..layer });
+        self.volume(id).cloned_at = Some(ON_BASE);
+        self.is_restructured = true;
+    }
+
+    /// Whether a replica lies on a base that may show blocks which are not its own.
+    pub(super) fn is_unverified(&self, id: VolumeId) -> bool {
+        self.volumes.get(&id).is_some_and(|volume| {
+            volume.replica.tail().sequence == Sequence(0)
+                && volume.cloned_at == Some(ON_BASE)
+                && self.layers.chain(volume.top).any(|(_, layer)| layer.volume != id)
+        })
+    }
+
+    /// Whether a clone may have void blocks.
+    fn has_inherited_voids(&self, id: VolumeId) -> bool {
+        self.volumes.get(&id).filter(|volume| volume.cloned_at.is_some()).is_some_and(|volume| {
+            let layers = self.since_snapshot(id, volume.top);
+            layers.iter().any(|(tree, layer)| layer.volume == id && !self.without_voids.contains(tree))
+        })
+    }
+}
+
+impl<T> Engine<T> {
+    /// Before an attachment: starts an empty replica of a linked clone on its origin, or makes it wait for that.
+    pub(super) fn prepare_clone(&mut self, volume: VolumeId, history: ReplicaHistory) -> Outcome<()> {
+        let ReplicaHistory::LinkedClone(kin) = history else {
+            self.clones.forget(volume);
+            if history == ReplicaHistory::ChosenHalfMade && self.reader.look(|it| it.is_unverified(volume)) {
+                let cause = "the partial replica was still being compared with another volume".to_owned();
+                return Ok(Err(OpError::Failed { cause }));
+            }
+            return Ok(Ok(()));
+        };
+        let kin = if Rule::ResyncKeepsSharing.holds() { kin } else { Kin::default() };
+        let (replica, origin) = self.reader.look(|catalog| {
+            let replica = catalog.volumes.get(&volume).map(|volume| volume.replica);
+            (replica, kin.origin.filter(|origin| catalog.has_origin(origin)))
+        });
+        let clone = self.clones.all.entry(volume).or_default();
+        (clone.kin, clone.comparison) = (kin, None);
+        if replica.is_some_and(|replica| replica.tail().sequence > Sequence(0)) {
+            return Ok(Ok(()));
+        }
+        if origin.is_none() && kin.is_awaited && clone.wait.goes_on(self.clones.copies) {
+            return Ok(Err(OpError::AwaitsOrigin));
+        }
+        let mut steps = Vec::new();
+        if origin.is_some() || replica.is_none() {
+            // A clone is never empty: without its origin all of it is missing.
+            steps.push((Tail::default(), RecordKind::Truncate));
+        }
+        if let Some(Origin { volume: origin, snapshot, at, cloned_in, oldest_epoch }) = origin {
+            let first_in = |epoch| Tail { epoch, sequence: Sequence(1) };
+            let op = VolumeOp::Clone { origin, snapshot, at };
+            steps.push((cloned_in.map_or(INHERITED, first_in), RecordKind::Op(op)));
+            // The owner trusts a position only if its epoch is in the history.
+            steps.push((first_in(cloned_in.unwrap_or(oldest_epoch)), RecordKind::Truncate));
+        }
+        self.write_steps(volume, steps)
+    }
+
+    /// After an operation that [starts empty](OpKind::starts_empty): puts the replica on a base, if there is one.
+    pub(super) fn start_on_relative(&mut self, volume: VolumeId) -> Result<(), LogError> {
+        let Some(clone) = self.clones.all.get_mut(&volume) else { return Ok(()) };
+        clone.comparison = None;
+        let (kin, is_too_different) = (clone.kin, clone.is_too_different);
+        let step = self.reader.look(|catalog| {
+            // The operation may have failed.
+            let own = catalog.volumes.get(&volume)?;
+            let is_empty = own.replica.is_incomplete()
+                && own.replica.tail().sequence == Sequence(0)
+                && catalog.layers.get(own.top)?.parent.is_none();
+            if !is_empty || is_too_different {
+                return None;
+            }
+            if let Some(Origin { volume, snapshot, at, .. }) = kin.origin.filter(|it| catalog.has_origin(it))
+            {
+                return Some((at, RecordKind::Share { relative: volume, snapshot: Some(snapshot) }));
+            }
+            let relative = kin.relative?;
+            let share = RecordKind::Share { relative: relative.volume, snapshot: None };
+            Some((catalog.position_of(relative)?, share))
+        });
+        if let Some(step) = step
+            && self.write_steps(volume, vec![step])?.is_ok()
+        {
+            *self.clones.comparison(volume) = Some(Comparison::default());
+        }
+        Ok(())
+    }
+
+    /// An unverified replica takes only the steps that lead to its verification, or that discard its base.
+    pub(super) fn check_unverified(
+        &self,
+        volume: VolumeId,
+        replica: Replica,
+        kind: &OpKind,
+    ) -> Result<(), WriteRefused> {
+        if !replica.is_incomplete() || !self.reader.look(|catalog| catalog.is_unverified(volume)) {
+            return Ok(());
+        }
+        let is_allowed = match kind {
+            OpKind::Truncate { .. } | OpKind::Rebase { .. } => kind.starts_empty(),
+            OpKind::Forget { .. } => true,
+            OpKind::Op { .. } | OpKind::Repair { .. } => false,
+            OpKind::Write { .. }
+            | OpKind::Flush
+            | OpKind::Copy { .. }
+            | OpKind::CopyDamaged { .. }
+            | OpKind::Begin { .. }
+            | OpKind::Freeze { .. }
+            | OpKind::Complete { .. } => self.clones.is_comparing(volume),
+        };
+        if is_allowed { Ok(()) } else { Err(WriteRefused::Superseded) }
+    }
+
+    /// Drops the blocks of a copy that the base has, and masks the rest of the base before the replica counts.
+    pub(super) fn compare_with_base(&mut self, volume: VolumeId, kind: OpKind) -> Outcome<OpKind> {
+        match kind {
+            OpKind::Copy { runs } => {
+                self.clones.copies += 1;
+                if !self.clones.is_comparing(volume) {
+                    return Ok(Ok(OpKind::Copy { runs }));
+                }
+                // If masking fails the comparison is gone, and the resync starts again.
+                let mut comparison = self.clones.comparison(volume).take().unwrap_or_default();
+                let runs = runs.iter().flat_map(|run| self.differing(volume, run, &mut comparison)).collect();
+                let unmatched = match comparison.runs.len() > 2 * RUNS_MAX {
+                    true => comparison.advance(RUNS_MAX),
+                    false => Vec::new(),
+                };
+                Ok(self.mask_base(volume, unmatched)?.map(|()| {
+                    *self.clones.comparison(volume) = Some(comparison);
+                    OpKind::Copy { runs }
+                }))
+            }
+            OpKind::Freeze { .. } | OpKind::Complete { .. } => {
+                let comparison = self.clones.all.get_mut(&volume).and_then(|clone| clone.comparison.take());
+                let masked = match comparison {
+                    Some(comparison) => self.mask_base(volume, comparison.finish())?,
+                    None => self.mask_voids(volume)?,
+                };
+                Ok(masked.map(|()| kind))
+            }
+            kind => Ok(Ok(kind)),
+        }
+    }
+
+    /// The parts of a run that must be stored.
+    fn differing(&self, volume: VolumeId, run: &CopiedRun, comparison: &mut Comparison) -> Vec<CopiedRun> {
+        let matches = |index: usize| {
+            let block = BlockIndex(run.first.0 + index as u64);
+            // A block that the clone wrote keeps its own version.
+            let content = run.content.as_ref().filter(|_| run.version.sequence == INHERITED.sequence)?;
+            let (of, checksum) = self.inherited(volume, block).ok()??;
+            Some(block_checksum(of, block, &content.data()[index * BLOCK_BYTES..][..BLOCK_BYTES]) == checksum)
+        };
+        let matches: Vec<bool> = (0..run.count as usize).map(|index| matches(index) == Some(true)).collect();
+        let (mut differing, mut from) = (Vec::new(), 0);
+        for same in matches.chunk_by(|one, next| one == next) {
+            let (first, to) = (run.first.0 + from as u64, from + same.len());
+            comparison.runs.insert(first, (first + same.len() as u64, same[0]));
+            if !same[0] {
+                let content = run.content.as_ref().map(|content| content.part(from..to));
+                let (first, count) = (BlockIndex(first), same.len() as u32);
+                differing.push(CopiedRun { first, count, version: run.version, content });
+            }
+            from = to;
+        }
+        differing
+    }
+
+    /// Volume and checksum of a block, if the replica shows another volume's data there.
+    fn inherited(&self, volume: VolumeId, block: BlockIndex) -> Result<Option<(VolumeId, u64)>, OpError> {
+        let seen = self.reader.look_up(|catalog, pages| {
+            let top = catalog.top_of(volume, View::Live);
+            top.map(|top| catalog.see(pages, volume, top, block, Precision::Exact)).transpose()
+        });
+        Ok(seen.map_err(failed)?.and_then(|seen| match seen.content {
+            Content::Data { checksum, .. } if seen.volume != volume => Some((seen.volume, checksum)),
+            Content::Data { .. } | Content::Zero | Content::Void => None,
+        }))
+    }
+
+    /// Masks the data of the base in some ranges. A base that is too different or unreadable is not used again.
+    fn mask_base(&mut self, volume: VolumeId, ranges: Vec<Range<u64>>) -> Outcome<()> {
+        let masked = self.try_mask_base(volume, ranges)?;
+        if let Err(OpError::Failed { cause }) = &masked {
+            tracing::warn!(%volume, cause, "a clone can't share blocks and gets a full copy");
+            self.clones.all.entry(volume).or_default().is_too_different = true;
+        }
+        Ok(masked)
+    }
+
+    fn try_mask_base(&mut self, volume: VolumeId, mut ranges: Vec<Range<u64>>) -> Outcome<()> {
+        let mut cost = 0;
+        while let Some(range) = ranges.pop() {
+            let blocks = match self.shown_of_base(volume, &range, &mut ranges) {
+                Ok(blocks) => blocks,
+                Err(error) => return Ok(Err(error)),
+            };
+            let masks = masks(volume, &blocks);
+            cost += blocks.len() + masks.len() * RUN_COST;
+            if cost > MASKED_MAX {
+                return Ok(Err(failed("the relative has too much data that the clone lacks")));
+            }
+            if let Err(error) = self.write_records(masks, Survives::Process)? {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Some blocks of a range in which the base shows through. The rest of the range is added to `left`.
+    fn shown_of_base(
+        &self,
+        volume: VolumeId,
+        range: &Range<u64>,
+        left: &mut Vec<Range<u64>>,
+    ) -> Result<Vec<BlockIndex>, OpError> {
+        let changes = Changes {
+            view: View::Live,
+            since: None,
+            written: INHERITED.sequence..=INHERITED.sequence,
+            range: BlockIndex(range.start)..BlockIndex(range.end),
+            limit: MASK_BLOCKS,
+        };
+        let listed = self.reader.changed(volume, &changes).map_err(failed)?;
+        left.extend(listed.get(MASK_BLOCKS - 1).map(|last| last.0 + 1..range.end));
+        let shown = |block| self.inherited(volume, block).map(|found| found.map(|_| block)).transpose();
+        listed.into_iter().filter_map(shown).collect()
+    }
+
+    /// Blocks that are still void at the end of a resync were never written. Forgetting them could uncover a base, since the voided
+    /// write may have replaced a mask.
+    fn mask_voids(&mut self, volume: VolumeId) -> Outcome<()> {
+        let mut from = self.reader.look(|catalog| catalog.has_inherited_voids(volume)).then_some(0);
+        while let Some(first) = from {
+            let range = BlockIndex(first)..BlockIndex(BLOCKS_MAX);
+            let voids = match self.reader.voided(volume, range, MASK_BLOCKS) {
+                Ok(voids) => voids,
+                Err(error) => return Ok(Err(failed(error))),
+            };
+            if let Err(error) = self.write_records(masks(volume, &voids), Survives::Process)? {
+                return Ok(Err(error));
+            }
+            from = voids.get(MASK_BLOCKS - 1).map(|last| last.0 + 1);
+        }
+        Ok(Ok(()))
+    }
+
+    /// Writes records that may each make a layer, durably and as one batch.
+    fn write_steps(&mut self, volume: VolumeId, steps: Vec<(Tail, RecordKind)>) -> Outcome<()> {
+        let record = |(Tail { epoch, sequence }, kind)| {
+            let layer = self.reader.change(Catalog::fresh_tree);
+            Record { volume, layer, epoch, sequence, first: BlockIndex(0), count: 0, kind }
+        };
+        self.write_records(steps.into_iter().map(record).collect(), Survives::Power)
+    }
+
+    fn write_records(&mut self, records: Vec<Record>, survives: Survives) -> Outcome<()> {
+        if records.is_empty() {
+            return Ok(Ok(()));
+        }
+        match self.append(records.clone(), &[], Room::All, survives) {
+            Ok(written) => self.index(records, written.data),
+            Err(LogError::NoSpace) => return Ok(Err(OpError::NoSpace)),
+            Err(error) => return Err(error),
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// Records that make blocks zero unless the clone has written them.
+fn masks(volume: VolumeId, blocks: &[BlockIndex]) -> Vec<Record> {
+    let Tail { epoch, sequence } = INHERITED;
+    let mask = |run: &[BlockIndex]| {
+        let (first, count) = (run[0], run.len() as u32);
+        Record { volume, layer: TreeId(0), epoch, sequence, first, count, kind: RecordKind::CopyZero }
+    };
+    blocks.chunk_by(|one, next| one.0 + 1 == next.0).map(mask).collect()
+}
+
+fn failed(cause: impl ToString) -> OpError {
+    OpError::Failed { cause: cause.to_string() }
+}
