@@ -4,6 +4,7 @@ use crate::parts::{Asker, Conn};
 use crate::terms::{Terms, accepted, attachment, refused};
 use crate::world::World;
 use bytes::Bytes;
+use pool_state::PoolState;
 use storage::replica::{Engine, Op, OpError, OpKind, Told, Watermark, WriteRefused};
 use storage::simulation::asking::What;
 use storage::simulation::owner::{Generation, Input};
@@ -89,10 +90,13 @@ impl World {
     }
 
     fn attach(&mut self, conn: Generation, (volume, store): (VolumeId, StoreId), epoch: Epoch) -> Answer {
-        let permitted = match attachment(&self.state, store, volume, epoch) {
-            Err(refused) => return Answer::AttachRefused(refused),
-            Ok(permitted) => permitted,
-        };
+        let knows = |state: &PoolState| state.volumes.get(&volume).is_some_and(|known| known.epoch >= epoch);
+        let lagging = self.lagging.as_ref().filter(|(host, state)| *host == self.home(store) && knows(state));
+        let permitted =
+            match attachment(lagging.map_or(&self.state, |(_, state)| state), store, volume, epoch) {
+                Err(refused) => return Answer::AttachRefused(refused),
+                Ok(permitted) => permitted,
+            };
         let mut told = Vec::new();
         let tell = &mut |asker: Asker, what: Told| told.push((asker, what));
         let attached = self.engine(store).attach(volume, epoch, permitted.history, tell);
@@ -108,6 +112,7 @@ impl World {
             Err(OpError::Refused(WriteRefused::Fenced { promised })) => {
                 Answer::AttachRefused(AttachRefused::StaleEpoch { current: promised })
             }
+            Err(error @ OpError::AwaitsOrigin) => Answer::AttachRefused(error.into()),
             Err(error) => panic!("{store}: {error}"),
         }
     }

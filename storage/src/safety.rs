@@ -70,6 +70,12 @@ pub enum Rule {
     CloneOfWholeSnapshot,
     /// What the origin of a clone went back to is no beginning of the clone.
     CloneBeginsByItself,
+    /// A resync takes each block from any replica that has it, and carries a block that none has as damaged.
+    ResyncPassesDamage,
+    /// A replica that the pool has dropped or keeps refusing stops joining, and does not hold up the others.
+    FormerReplicasStopJoining,
+    /// A new replica of a linked clone shares blocks with its origin or another relative in the same store.
+    ResyncKeepsSharing,
 }
 
 impl Rule {
@@ -155,6 +161,10 @@ impl Rule {
 
 #[cfg(any(test, feature = "simulation"))]
 impl Rule {
+    /// Those that let a resync finish, and in little space. No data is lost without them.
+    pub const OF_RESYNCS: [Self; 3] =
+        [Self::ResyncPassesDamage, Self::FormerReplicasStopJoining, Self::ResyncKeepsSharing];
+
     /// Those that matter where several volumes share a store and its layers. The simulation of the whole pool can take them out.
     pub const OF_CLONES: [Self; 5] = [
         Self::OriginCountsAsCloned,

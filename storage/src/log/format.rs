@@ -1,7 +1,7 @@
 //! The bytes of a batch.
 
 use super::SegmentId;
-use crate::map::{PageKey, TreeId};
+use crate::map::{BlockVersion, PageKey, TreeId};
 use crate::types::VolumeOp;
 use serde::{Deserialize, Serialize};
 use types::limits::BLOCK_BYTES;
@@ -56,9 +56,30 @@ pub enum RecordKind {
     Freeze { snapshot: SnapshotId },
     /// There is no such snapshot.
     Forget { snapshot: SnapshotId },
+    /// As `Copy`, of blocks that no replica could read. Filler takes the place of their content, so reads fail until they are
+    /// repaired or overwritten. Since feature level 6.
+    CopyDamaged { checksums: Vec<u64> },
+    /// As `Moved`, of such blocks. Since feature level 6.
+    MovedDamaged { checksums: Vec<u64> },
+    /// The empty replica of a clone starts on a snapshot or the current content of a relative, whose position the record has. In
+    /// the second case the relative goes on in the record's layer. Since feature level 6.
+    Share { relative: VolumeId, snapshot: Option<SnapshotId> },
 }
 
 impl RecordKind {
+    /// Whether its content is filler that is not meant to match its checksums.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        matches!(self, Self::CopyDamaged { .. } | Self::MovedDamaged { .. })
+    }
+
+    /// The kind that moves some of its blocks.
+    #[must_use]
+    pub fn moved(&self, blocks: std::ops::Range<usize>) -> Self {
+        let checksums = self.checksums()[blocks].to_vec();
+        if self.is_damaged() { Self::MovedDamaged { checksums } } else { Self::Moved { checksums } }
+    }
+
     /// Whether it is a step of a resync, which counts on all steps before it.
     #[must_use]
     pub fn is_of_resync(&self) -> bool {
@@ -69,12 +90,15 @@ impl RecordKind {
             | Self::CopyZero
             | Self::Freeze { .. }
             | Self::Forget { .. }
+            | Self::CopyDamaged { .. }
+            | Self::Share { .. }
             | Self::Complete => true,
             Self::Write { .. }
             | Self::Zero
             | Self::Op(_)
             | Self::Moved { .. }
             | Self::Pages { .. }
+            | Self::MovedDamaged { .. }
             | Self::Delete => false,
         }
     }
@@ -86,6 +110,8 @@ impl RecordKind {
             Self::Write { checksums }
             | Self::Copy { checksums }
             | Self::Moved { checksums }
+            | Self::CopyDamaged { checksums }
+            | Self::MovedDamaged { checksums }
             | Self::Pages { checksums, .. } => checksums,
             Self::Zero
             | Self::Truncate
@@ -95,6 +121,7 @@ impl RecordKind {
             | Self::Op(_)
             | Self::Rebase { .. }
             | Self::Freeze { .. }
+            | Self::Share { .. }
             | Self::Forget { .. } => &[],
         }
     }
@@ -117,6 +144,16 @@ pub struct Record {
     pub count: u32,
     /// What it does.
     pub kind: RecordKind,
+}
+
+impl Record {
+    /// The copy of a block that no replica could read.
+    #[must_use]
+    pub fn damaged(volume: VolumeId, block: BlockIndex, version: BlockVersion, checksum: u64) -> Self {
+        let BlockVersion { epoch, sequence } = version;
+        let kind = RecordKind::CopyDamaged { checksums: vec![checksum] };
+        Self { volume, layer: TreeId(0), epoch, sequence, first: block, count: 1, kind }
+    }
 }
 
 /// The header of a batch.
@@ -218,6 +255,8 @@ impl BatchHeader {
         let sound = header.records.iter().all(|record| match &record.kind {
             RecordKind::Write { checksums }
             | RecordKind::Copy { checksums }
+            | RecordKind::CopyDamaged { checksums }
+            | RecordKind::MovedDamaged { checksums }
             | RecordKind::Moved { checksums } => checksums.len() == record.count as usize,
             RecordKind::Pages { keys, checksums } => {
                 checksums.len() == record.count as usize && keys.len() == checksums.len()

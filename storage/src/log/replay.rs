@@ -210,6 +210,9 @@ fn data_is_whole(disk: &dyn Disk, segment: SegmentId, data: u64, header: &BatchH
         content.resize(checksums.len() * BLOCK_BYTES, 0);
         disk.read(segment, offset, &mut content)?;
         offset += content.len() as u64;
+        if record.kind.is_damaged() {
+            continue;
+        }
         let blocks = (record.first.0..).zip(content.chunks_exact(BLOCK_BYTES)).zip(checksums);
         for ((index, block), checksum) in blocks {
             if block_checksum(record.volume, BlockIndex(index), block) != *checksum {

@@ -2,6 +2,7 @@
 
 use super::config::{ActivateError, ActivationStart, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus};
 use super::core::Owner;
+use super::faults::VolumeFaults;
 use super::meter::{IoKind, IoMeter, IoStats, Traffic};
 use super::spans::{Span, Spans};
 use super::task::{Message, VolumeTask};
@@ -42,7 +43,7 @@ pub struct VolumeHandle {
     spans: Arc<Spans>,
     size: Arc<AtomicU64>,
     meter: Arc<IoMeter>,
-    resyncs: watch::Receiver<Vec<ResyncStatus>>,
+    resyncs: watch::Receiver<(Vec<ResyncStatus>, VolumeFaults)>,
     traffic: Arc<Traffic>,
 }
 
@@ -54,7 +55,7 @@ impl VolumeHandle {
         let (volume, owner) = (config.volume, Owner::new(config.clone()));
         let (messages, queue) = mpsc::channel(MESSAGES_MAX);
         let (publish, published) = watch::channel(owner.status());
-        let (publish_resyncs, resyncs) = watch::channel(Vec::new());
+        let (publish_resyncs, resyncs) = watch::channel(Default::default());
         let traffic = Arc::<Traffic>::default();
         let task = VolumeTask::new(owner, queue, (publish, publish_resyncs), traffic.clone());
         tokio::spawn(task.run(config));
@@ -125,7 +126,13 @@ impl VolumeHandle {
     /// The replicas that are being made equal, some moments ago.
     #[must_use]
     pub fn resyncs(&self) -> Vec<ResyncStatus> {
-        self.resyncs.borrow().clone()
+        self.resyncs.borrow().0.clone()
+    }
+
+    /// Unreadable blocks and stalled resyncs, some moments ago.
+    #[must_use]
+    pub fn faults(&self) -> VolumeFaults {
+        self.resyncs.borrow().1.clone()
     }
 
     /// Bytes that went to each host's replica since the volume was opened: writes, copies and requests.

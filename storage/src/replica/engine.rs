@@ -13,6 +13,7 @@ use super::checkpoint::{CheckpointError, Checkpoints};
 use super::op::{Attached, CopiedRun, Op, OpError, OpKind, Refused, Told, Watermark};
 use super::promise::Promises;
 use super::reader::Reader;
+use super::sharing::Clones;
 use super::space::{Pressure, SpaceWatch};
 use super::state::{Replica, WriteRefused};
 use crate::hashed::HashedBlocks;
@@ -57,6 +58,7 @@ pub struct Engine<T> {
     /// The segment in which the last checkpoint ended, if there is one.
     pub(super) checkpointed_at: Option<SegmentId>,
     pub(super) looks: Looks,
+    pub(super) clones: Clones,
     /// A checkpoint is due; so many times more are pages written ahead of it.
     pub(super) steps_ahead: Option<usize>,
 }
@@ -149,6 +151,7 @@ impl<T> Engine<T> {
             cleaning: Cleaning::default(),
             checkpointed_at,
             looks: Looks::default(),
+            clones: Clones::default(),
             steps_ahead: None,
         };
         if must_save {
@@ -211,12 +214,19 @@ impl<T> Engine<T> {
             _ => replica.check(session),
         };
         let allowed = allowed.and_then(|()| self.check_snapshots(volume, &kind));
-        if let Err(refused) = allowed {
+        if let Err(refused) = allowed.and_then(|()| self.check_unverified(volume, replica, &kind)) {
             tell(asker, refusal(&kind, refused));
             return Ok(());
         }
-        self.take(volume, kind, asker);
-        if is_alone { self.commit(tell) } else { Ok(()) }
+        let starts_empty = kind.starts_empty();
+        match self.compare_with_base(volume, kind)? {
+            Ok(kind) => self.take(volume, kind, asker),
+            Err(error) => tell(asker, Told::Done(Err(error))),
+        }
+        if is_alone {
+            self.commit(tell)?;
+        }
+        if starts_empty { self.start_on_relative(volume) } else { Ok(()) }
     }
 
     /// Whether there is room for a snapshot, if the operation makes one.
@@ -262,6 +272,12 @@ impl<T> Engine<T> {
                     let blocks = first..BlockIndex(first.0 + u64::from(count));
                     self.gathered.push(volume, tail, blocks, content, true);
                 }
+                self.gathered.dones.push(asker);
+            }
+            OpKind::CopyDamaged { block, version, checksum } => {
+                self.gathered.records.push(Record::damaged(volume, block, version, checksum));
+                self.gathered.data.push(vec![0; BLOCK_BYTES].into());
+                self.gathered.blocks += 1;
                 self.gathered.dones.push(asker);
             }
             OpKind::Repair { first, data } => {
@@ -323,6 +339,9 @@ impl<T> Engine<T> {
             Err(refused) => return Ok(Err(refused.into())),
             Ok(is_new) => is_new,
         };
+        if let Err(error) = self.prepare_clone(volume, history)? {
+            return Ok(Err(error));
+        }
         let is_lost = history != ReplicaHistory::Blank
             && self.reader.look(|catalog| !catalog.volumes.contains_key(&volume))
             && Rule::LostIsNotEmpty.holds();
@@ -412,6 +431,7 @@ impl<T> Engine<T> {
         tell: &mut impl FnMut(T, Told),
     ) -> Result<(), LogError> {
         self.commit(tell)?;
+        self.clones.forget(volume);
         self.gathered.mark(volume, Tail::default(), RecordKind::Delete, TreeId(0), asker);
         self.commit(tell)?;
         if let Err(error) = self.promises.remove(volume) {

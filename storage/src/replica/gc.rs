@@ -77,6 +77,7 @@ impl Copies {
             self.data = aligned(COPY_BLOCKS_MAX * BLOCK_BYTES);
         }
         self.data.resize(from + checksums.len() * BLOCK_BYTES, 0);
+        let checksums = if record.kind.is_damaged() { &[] } else { checksums };
         let copied = read(&mut self.data[from..])
             .and_then(|()| verify_all(record.volume, record.first, &self.data[from..], checksums));
         match copied {
@@ -274,7 +275,7 @@ impl<T> Engine<T> {
         };
         for run in runs {
             let (from, to) = (run.skip as usize, (run.skip + run.count) as usize);
-            let kind = RecordKind::Moved { checksums: record.kind.checksums()[from..to].to_vec() };
+            let kind = record.kind.moved(from..to);
             let first = BlockIndex(record.first.0 + u64::from(run.skip));
             let Record { volume, layer, epoch, sequence, .. } = *record;
             let moved = Record { volume, layer, epoch, sequence, first, count: run.count, kind };

@@ -10,7 +10,7 @@
 //! blocks below many of them, [`shadowed`] what becomes of a clone's deleted origins, [`usage`] what each volume takes, [`views`] what
 //! readers see, [`misses`] how maps are read, [`lists`] what is asked of whole ones, [`gc`] and [`upkeep`] give space back ([`backlog`]: where they stand),
 //! [`checkpoint`] bounds a restart, [`space`] is about full disks, [`survey`] tells an operator what a copy holds, [`entangled`] lets go
-//! of what the first release has mixed.
+//! of what the first release has mixed, [`sharing`] starts a new replica of a clone on its relatives.
 
 mod arrivals;
 mod backlog;
@@ -32,6 +32,7 @@ mod promise;
 mod reader;
 mod recent;
 mod shadowed;
+mod sharing;
 mod space;
 mod state;
 mod store;

@@ -7,6 +7,7 @@
 //! kilobyte and ask the pool once at a time.
 
 mod connection;
+mod inspect;
 mod overtaken;
 mod port;
 mod quic;
@@ -14,6 +15,7 @@ mod superblock;
 mod thread;
 pub(crate) mod work;
 
+pub use inspect::inspect;
 pub use port::ReplicaPort;
 #[cfg(test)]
 pub(crate) use quic::fingerprint_of_pem;
@@ -25,7 +27,7 @@ use crate::log::{Disk, FaultyDisk, FileDisk};
 use crate::pinned::PinnedFolder;
 use crate::replica::{Reach, RepairCounts, Store, StoreError, StoredCopy, Usage};
 use crate::types::Authority;
-use crate::types::Tail;
+use crate::types::{Lineage, Tail};
 use connection::Connection;
 use sockets::QuietStream;
 use std::collections::BTreeMap;
@@ -280,6 +282,12 @@ impl ReplicaServer {
     #[must_use]
     pub fn reach(&self, volume: VolumeId) -> Option<Reach> {
         self.shared.store.reach(volume)
+    }
+
+    /// The snapshots of a volume's replica.
+    #[must_use]
+    pub fn lineage(&self, volume: VolumeId) -> Lineage {
+        self.shared.store.lineage(volume)
     }
 
     /// Volumes whose copies here lack a part.
