@@ -135,6 +135,14 @@ impl VolumeHandle {
         self.resyncs.borrow().1.clone()
     }
 
+    /// The blocks that are known as unreadable right now, in the current content or in a snapshot; ascending.
+    ///
+    /// # Errors
+    /// Closed.
+    pub async fn unreadable_blocks(&self) -> Result<Vec<BlockIndex>, VolumeError> {
+        self.ask(VolumeError::Closed, |answer| Message::Unreadable { answer }).await
+    }
+
     /// Bytes that went to each host's replica since the volume was opened: writes, copies and requests.
     #[must_use]
     pub fn sent_bytes(&self) -> BTreeMap<StoreId, u64> {

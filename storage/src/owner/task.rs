@@ -71,6 +71,9 @@ pub enum Message {
         answer: Answer<Sequence, VolumeError>,
     },
     Resume,
+    Unreadable {
+        answer: Answer<Vec<BlockIndex>, VolumeError>,
+    },
     Close {
         closed: oneshot::Sender<()>,
     },
@@ -193,6 +196,11 @@ impl VolumeTask {
                 self.command(Command::Close, None);
                 return ControlFlow::Break(closed);
             }
+            if let Message::Unreadable { answer } = message {
+                // The caller may have gone.
+                let _ = answer.send(Ok(self.owner.unreadable_blocks()));
+                continue;
+            }
             commands.push(self.message(message));
         }
         self.apply_all(commands);
@@ -219,7 +227,7 @@ impl VolumeTask {
             Message::Drain { answer } => (Command::Drain, Asker::Drain(answer), None),
             Message::Update { config } => return self.input(Command::Update { config }, None),
             Message::Resume => return self.input(Command::Resume, None),
-            Message::Close { .. } => unreachable!("handled by whoever takes messages"),
+            Message::Close { .. } | Message::Unreadable { .. } => unreachable!("the caller handles these"),
         };
         self.input(command, Some(UnderWay { asker, _permit: permit }))
     }

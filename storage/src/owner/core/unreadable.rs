@@ -69,6 +69,13 @@ impl Unreadable {
 }
 
 impl Owner {
+    /// The blocks that are known as unreadable in any view, ascending.
+    #[must_use]
+    pub fn unreadable_blocks(&self) -> Vec<BlockIndex> {
+        let blocks: BTreeSet<u64> = self.unreadable.blocks.iter().map(|(_, block)| *block).collect();
+        blocks.into_iter().map(BlockIndex).collect()
+    }
+
     /// Every member has failed to read a block.
     pub(super) fn note_unreadable(&mut self, view: View, block: BlockIndex) {
         // Members give the same answer for a snapshot that was deleted meanwhile.
