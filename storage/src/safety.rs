@@ -24,6 +24,10 @@ pub enum Rule {
     DivergentTailIsCut,
     /// A voided block is remembered until it is overwritten, also by a replica that restarts.
     VoidIsRemembered,
+    /// A replica that is being resynced stores a tombstone for every discarded block, also for one that it has not received yet.
+    ResyncKeepsDiscards,
+    /// A batch is admitted only if the disk still has room for a checkpoint and for garbage collection.
+    CheckpointHasRoom,
     /// A batch counts only if all of it is there.
     BatchIsWhole,
     /// A write is acknowledged when every member of the in-sync set has it.
@@ -126,7 +130,7 @@ impl Rule {
 #[cfg(test)]
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 31] = [
         Self::PromiseIsDurable,
         Self::EpochIsChecked,
         Self::SessionIsChecked,
@@ -134,6 +138,8 @@ impl Rule {
         Self::NoGap,
         Self::DivergentTailIsCut,
         Self::VoidIsRemembered,
+        Self::ResyncKeepsDiscards,
+        Self::CheckpointHasRoom,
         Self::BatchIsWhole,
         Self::AllMembersAcknowledge,
         Self::JoiningCounts,

@@ -1,6 +1,6 @@
 //! Appending batches.
 
-use super::disk::Disk;
+use super::disk::{Disk, is_out_of_space};
 use super::format::{BatchHeader, Record};
 use super::{Location, LogError, SegmentId};
 use crate::safety::Rule;
@@ -23,6 +23,8 @@ pub struct LogWriter {
     is_fresh: bool,
     /// A part of a batch that found no space lies behind the end.
     has_remains: bool,
+    /// The segment was created in an emergency, and may lack its space.
+    is_sparse: bool,
     failed: bool,
 }
 
@@ -43,17 +45,18 @@ pub enum Survives {
     Power,
 }
 
-/// What a batch may take of the disk.
+/// The class of a batch, which decides how much of a nearly full disk it may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Room {
-    /// All but a reserve: data of guests.
+    /// Data of guests.
     Data,
-    /// Everything: what cleaning, trimming, deleting and checkpoints write, all of which gives space back.
+    /// Discards and writes of zeros, which dirty pages and may free space.
+    Discard,
+    /// Copies of garbage collection.
+    Cleaning,
+    /// Checkpoints, deletions and other records that dirty no page. They may take everything, the disk's reserve too.
     All,
 }
-
-/// Segments that guests' data leaves free: one to copy into, one for a checkpoint's pages, and one for trims meanwhile.
-const RESERVE_SEGMENTS: u64 = 3;
 
 /// Where replay found the log's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,7 @@ impl LogWriter {
             unsynced: end.segment.into_iter().collect(),
             is_fresh: true,
             has_remains: false,
+            is_sparse: false,
             failed: false,
         }
     }
@@ -101,6 +105,17 @@ impl LogWriter {
     #[must_use]
     pub fn end(&self) -> LogEnd {
         LogEnd { segment: self.segment, offset: self.offset, lsn: self.lsn, previous: self.previous }
+    }
+
+    /// Preallocated blocks behind the end of the log.
+    #[must_use]
+    pub fn blocks_left(&self) -> u64 {
+        let is_allocated = self.segment.is_some() && !self.is_sparse;
+        if is_allocated {
+            self.disk.segment_bytes().saturating_sub(self.offset) / BLOCK_BYTES as u64
+        } else {
+            0
+        }
     }
 
     /// The number for the next new segment.
@@ -124,15 +139,33 @@ impl LogWriter {
             // Batches of the run before may lie beyond the end, where a loss of power has left them without those before them.
             // Were the same batch written again, as it is when an owner brings the same writes again, they would follow it.
             // No batch that was ever lost is empty.
-            self.write_batch(Vec::new(), &[], Room::All, Survives::Process)?;
+            self.write_with_reserve(Vec::new(), &[], Room::All, Survives::Process)?;
             self.sync()?;
             self.is_fresh = false;
         }
-        let written = self.write_batch(records, data, room, survives)?;
+        let written = self.write_with_reserve(records, data, room, survives)?;
         if survives == Survives::Power {
             self.sync()?;
         }
         Ok(written)
+    }
+
+    fn write_with_reserve(
+        &mut self,
+        records: Vec<Record>,
+        data: &[&[u8]],
+        room: Room,
+        survives: Survives,
+    ) -> Result<Written, LogError> {
+        if room != Room::All {
+            return self.write_batch(records, data, room, survives);
+        }
+        loop {
+            match self.write_batch(records.clone(), data, room, survives) {
+                Err(LogError::NoSpace) if self.disk.release_reserve() => {}
+                written => return written,
+            }
+        }
     }
 
     fn write_batch(
@@ -211,15 +244,13 @@ impl LogWriter {
     }
 
     fn open_segment(&mut self, room: Room) -> Result<SegmentId, LogError> {
-        if room == Room::Data {
-            let usage = self.disk.usage().map_err(LogError::List)?;
-            let free = usage.capacity.saturating_sub(usage.used);
-            if free < (1 + RESERVE_SEGMENTS) * self.disk.segment_bytes() {
-                return Err(LogError::NoSpace);
-            }
-        }
         let segment = SegmentId(self.next_segment);
-        self.io("create", segment, |disk| disk.create(segment))?;
+        self.is_sparse = match self.io("create", segment, |disk| disk.create(segment)) {
+            Err(LogError::NoSpace) if room == Room::All => {
+                self.io("create", segment, |disk| disk.create_in_emergency(segment)).map(|()| true)?
+            }
+            created => created.map(|()| false)?,
+        };
         self.next_segment += 1;
         self.segment = Some(segment);
         self.offset = 0;
@@ -233,13 +264,11 @@ impl LogWriter {
         act: impl FnOnce(&dyn Disk) -> io::Result<()>,
     ) -> Result<(), LogError> {
         assert!(!self.failed, "the log is not used after a failed sync");
-        act(&*self.disk).map_err(|source| match source.kind() {
-            // Some file systems promise space when a segment is created, and have none when it is written. What a sync could not write is
-            // lost, whatever the reason.
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded if action != "sync" => {
-                LogError::NoSpace
-            }
-            _ => LogError::Io { action, segment, source },
+        // Some file systems promise space when a segment is created, and have none when it is written. What a sync could not write is
+        // lost, whatever the reason.
+        act(&*self.disk).map_err(|source| match is_out_of_space(&source) && action != "sync" {
+            true => LogError::NoSpace,
+            false => LogError::Io { action, segment, source },
         })
     }
 }

@@ -147,6 +147,18 @@ impl Maps {
         self.live_total
     }
 
+    /// Pages of all trees, in the log or dirty; an upper bound.
+    #[must_use]
+    pub fn pages_total(&self) -> u64 {
+        self.live_total.saturating_sub(self.held_total()) + self.dirty.len() as u64
+    }
+
+    /// Blocks of data in all trees.
+    #[must_use]
+    pub fn held_total(&self) -> u64 {
+        self.held.values().sum()
+    }
+
     /// Blocks of data in a tree.
     #[must_use]
     pub fn held(&self, tree: TreeId) -> u64 {

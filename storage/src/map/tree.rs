@@ -6,7 +6,37 @@ use crate::log::SegmentId;
 use std::ops::Range;
 use types::{BlockIndex, Sequence};
 
+/// The slots of a leaf that are in use, one bit each.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Occupancy {
+    /// Slots with any entry.
+    pub entries: u128,
+    /// Slots with a tombstone.
+    pub tombstones: u128,
+}
+
+const _: () = assert!(LEAF_BLOCKS == u128::BITS as u64);
+
 impl Maps {
+    /// The slots that are in use in a leaf; none if the tree lacks it.
+    ///
+    /// # Errors
+    /// A page can't be had.
+    pub fn occupancy(&mut self, reader: &dyn PageReader, leaf: PageKey) -> Result<Occupancy, MapError> {
+        let mut found = Occupancy::default();
+        if self.cached(leaf).is_none() && (self.is_absent(leaf) || !self.load(reader, leaf)?) {
+            return Ok(found);
+        }
+        let page = self.page(leaf);
+        for slot in (0..LEAF_BLOCKS).map(slot_of) {
+            let Some(entry) = page.entry(slot) else { continue };
+            found.entries |= 1 << slot;
+            found.tombstones |= u128::from(entry.content == Content::Zero) << slot;
+        }
+        self.shrink();
+        Ok(found)
+    }
+
     /// What is known of a block.
     ///
     /// # Errors

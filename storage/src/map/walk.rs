@@ -41,6 +41,20 @@ impl Maps {
         self.list(reader, tree, after, range, limit, |entry| entry.content == Content::Void)
     }
 
+    /// At most `limit` blocks of `range` whose entry is not a tombstone; one slice of them.
+    ///
+    /// # Errors
+    /// A page can't be had.
+    pub fn with_data(
+        &mut self,
+        reader: &dyn PageReader,
+        tree: TreeId,
+        range: Range<BlockIndex>,
+        limit: usize,
+    ) -> Result<Listed, MapError> {
+        self.list(reader, tree, Sequence(0), range, limit, |entry| entry.content != Content::Zero)
+    }
+
     fn list(
         &mut self,
         reader: &dyn PageReader,

@@ -67,6 +67,35 @@ pub(super) struct Cleaning {
     pub(super) goes_on: bool,
     /// There was no space for copies while this segment was written.
     pub(super) no_space_at: Option<SegmentId>,
+    /// The victims that a disk which is short of space has had lately.
+    pub(super) series: Option<Series>,
+}
+
+/// Victims after which the log must have become shorter.
+const SERIES_VICTIMS: u32 = 8;
+
+/// Consecutive victims. Collecting a segment rewrites pages and so makes garbage elsewhere, which could go on for ever.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Series {
+    /// Blocks that were needed for data and recent writes when it began.
+    data_blocks: u64,
+    /// The length of the log then.
+    log_blocks: u64,
+    victims: u32,
+}
+
+impl Cleaning {
+    /// Counts a victim; `false` if the latest ones have freed nothing, and nothing was deleted since.
+    pub(super) fn is_worthwhile(&mut self, data_blocks: u64, log_blocks: u64) -> bool {
+        let fresh = Series { data_blocks, log_blocks, victims: 0 };
+        let series = self.series.get_or_insert(fresh);
+        let is_over = series.victims >= SERIES_VICTIMS;
+        if data_blocks != series.data_blocks || (is_over && log_blocks < series.log_blocks) {
+            *series = fresh;
+        }
+        series.victims = series.victims.saturating_add(1);
+        series.victims <= SERIES_VICTIMS
+    }
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -10,13 +10,14 @@
 use super::backlog::{Cleaning, Looks, Share};
 use super::catalog::Catalog;
 use super::checkpoint::{CheckpointError, Checkpoints};
+use super::gathered::Gathered;
 use super::op::{Attached, CopiedRun, Op, OpError, OpKind, Refused, Told, Watermark};
 use super::promise::Promises;
 use super::reader::Reader;
+use super::room::{Admission, room_for};
 use super::sharing::Clones;
 use super::space::{Pressure, SpaceWatch};
 use super::state::{Replica, WriteRefused};
-use crate::hashed::HashedBlocks;
 use crate::limits::SNAPSHOTS_HELD_MAX;
 use crate::log::format::{BATCH_BLOCKS_MAX, BATCH_RECORDS_MAX};
 use crate::log::{
@@ -40,6 +41,9 @@ pub(super) const OP_BLOCKS_MAX: usize = DATA_BYTES_MAX / BLOCK_BYTES;
 /// Pages of the map in memory: with what keeps them in order 256 MiB, whatever the volumes are.
 pub const MAP_PAGES_MAX: usize = 60_000;
 
+/// Blocks that the discards of one batch cover: their tombstones dirty 8 MiB of pages, besides one or two for each discard.
+const BATCH_DISCARD_BLOCKS_MAX: u64 = 1 << 18;
+
 const _: () = assert!(OP_BLOCKS_MAX <= BATCH_BLOCKS_MAX);
 
 /// The engine. `T`: who asks.
@@ -50,6 +54,7 @@ pub struct Engine<T> {
     pub(super) reader: Reader,
     gathered: Gathered<T>,
     pub(super) space: SpaceWatch,
+    pub(super) admission: Admission,
     /// All segments that exist, without those that leave.
     pub(super) segments: BTreeSet<SegmentId>,
     /// Segments that nothing needs, also not after a crash: to be removed.
@@ -61,25 +66,6 @@ pub struct Engine<T> {
     pub(super) clones: Clones,
     /// A checkpoint is due; so many times more are pages written ahead of it.
     pub(super) steps_ahead: Option<usize>,
-}
-
-/// What is gathered for one batch, and who is told when it is written.
-struct Gathered<T> {
-    records: Vec<Record>,
-    data: Vec<Bytes>,
-    blocks: usize,
-    /// Operations in order that are in this batch: the replicas count them only when it is written.
-    tails: HashMap<VolumeId, Tail>,
-    marks: Vec<(VolumeId, T)>,
-    dones: Vec<T>,
-    sync: bool,
-}
-
-impl<T> Default for Gathered<T> {
-    fn default() -> Self {
-        let (records, data, marks, dones) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self { records, data, blocks: 0, tails: HashMap::new(), marks, dones, sync: false }
-    }
 }
 
 impl<T> Engine<T> {
@@ -146,6 +132,7 @@ impl<T> Engine<T> {
             reader,
             gathered: Gathered::default(),
             space: SpaceWatch::default(),
+            admission: Admission::default(),
             segments,
             leaving: VecDeque::new(),
             cleaning: Cleaning::default(),
@@ -154,6 +141,7 @@ impl<T> Engine<T> {
             clones: Clones::default(),
             steps_ahead: None,
         };
+        engine.space.measure(engine.reader.disk());
         if must_save {
             // What is not to be trusted must stay so, before anything new is promised or written.
             engine.checkpoint()?;
@@ -189,6 +177,7 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.gathered.blocks + OP_BLOCKS_MAX <= BATCH_BLOCKS_MAX
+            && self.gathered.discarded < BATCH_DISCARD_BLOCKS_MAX
             && self.gathered.records.len() + FETCH_BLOCKS_MAX <= BATCH_RECORDS_MAX
     }
 
@@ -200,6 +189,8 @@ impl<T> Engine<T> {
     pub fn gather(&mut self, op: Op<T>, tell: &mut impl FnMut(T, Told)) -> Result<(), LogError> {
         let Op { volume, session, kind, asker } = op;
         let is_alone = !matches!(kind, OpKind::Write { .. } | OpKind::Flush | OpKind::Copy { .. });
+        // A full disk refuses a batch with data as a whole, and admits discards one by one.
+        let is_alone = is_alone || (self.is_full() && matches!(kind, OpKind::Write { content: None, .. }));
         if is_alone || !self.has_room() {
             self.commit(tell)?;
         }
@@ -216,6 +207,11 @@ impl<T> Engine<T> {
         let allowed = allowed.and_then(|()| self.check_snapshots(volume, &kind));
         if let Err(refused) = allowed.and_then(|()| self.check_unverified(volume, replica, &kind)) {
             tell(asker, refusal(&kind, refused));
+            return Ok(());
+        }
+        if self.is_full() && matches!(kind, OpKind::Copy { .. } | OpKind::CopyDamaged { .. }) {
+            // The space that is left is for the writes that guests have in flight.
+            tell(asker, Told::Done(Err(OpError::NoSpace)));
             return Ok(());
         }
         let starts_empty = kind.starts_empty();
@@ -335,6 +331,7 @@ impl<T> Engine<T> {
             self.commit(tell)?;
         }
         self.space.look_now(self.reader.disk());
+        self.watch_headroom();
         let is_new = match self.replica(volume).check_attach(epoch) {
             Err(refused) => return Ok(Err(refused.into())),
             Ok(is_new) => is_new,
@@ -358,10 +355,10 @@ impl<T> Engine<T> {
                 written => written?,
             }
         }
-        if is_new && let Err(error) = self.promises.save(volume, epoch) {
+        if is_new && let Err(error) = self.with_reserve(|| self.promises.save(volume, epoch)) {
             return Ok(Err(OpError::Failed { cause: error.to_string() }));
         }
-        let full = self.space.is_full();
+        let full = self.is_full();
         Ok(Ok(self.reader.change(|catalog| {
             let replica = &mut catalog.volume(volume).replica;
             let before = replica.promised();
@@ -434,7 +431,8 @@ impl<T> Engine<T> {
         self.clones.forget(volume);
         self.gathered.mark(volume, Tail::default(), RecordKind::Delete, TreeId(0), asker);
         self.commit(tell)?;
-        if let Err(error) = self.promises.remove(volume) {
+        let is_gone = self.reader.look(|catalog| !catalog.volumes.contains_key(&volume));
+        if is_gone && let Err(error) = self.promises.remove(volume) {
             // It is found at the next start, and removed then.
             tracing::warn!(%error, %volume, "the promise of a deleted volume stays");
         }
@@ -460,7 +458,7 @@ impl<T> Engine<T> {
         let is_idle = records.is_empty() && marks.is_empty() && dones.is_empty();
         if !records.is_empty() {
             let parts: Vec<&[u8]> = data.iter().map(|part| &part[..]).collect();
-            let room = if blocks > 0 { Room::Data } else { Room::All };
+            let room = room_for(&records);
             let survives = if sync { Survives::Power } else { Survives::Process };
             match self.append(records.clone(), &parts, room, survives) {
                 Ok(written) => self.index(records, written.data),
@@ -475,7 +473,8 @@ impl<T> Engine<T> {
         if sync {
             self.sync()?;
         }
-        let full = self.space.is_full();
+        self.watch_headroom();
+        let full = self.is_full();
         for (volume, asker) in marks {
             let (replica, durable) = self.reader.position(volume);
             let written = replica.last_write().sequence;
@@ -509,8 +508,14 @@ impl<T> Engine<T> {
         room: Room,
         survives: Survives,
     ) -> Result<Written, LogError> {
+        let blocks = data.iter().map(|part| (part.len() / BLOCK_BYTES) as u64).sum();
+        if !self.admits(room, blocks) {
+            return Err(LogError::NoSpace);
+        }
         let written = self.log.append(records, data, room, survives);
-        self.segments.extend(self.log.segment());
+        if self.log.segment().is_some_and(|segment| self.segments.insert(segment)) {
+            self.space.measure(self.reader.disk());
+        }
         written
     }
 
@@ -561,45 +566,4 @@ fn no_space<T>(marks: Vec<(VolumeId, T)>, dones: Vec<T>, tell: &mut impl FnMut(T
     let mark = Watermark { full: true, refused: Some(Refused::Broken), ..Watermark::default() };
     marks.into_iter().for_each(|(_, asker)| tell(asker, Told::Mark(mark)));
     dones.into_iter().for_each(|asker| tell(asker, Told::Done(Err(OpError::NoSpace))));
-}
-
-impl<T> Gathered<T> {
-    fn push(
-        &mut self,
-        volume: VolumeId,
-        tail: Tail,
-        blocks: std::ops::Range<BlockIndex>,
-        content: Option<HashedBlocks>,
-        is_copy: bool,
-    ) {
-        let (data, checksums) = content.map(HashedBlocks::into_parts).unzip();
-        let kind = match &checksums {
-            Some(checksums) => {
-                let checksums = checksums.to_vec();
-                if is_copy { RecordKind::Copy { checksums } } else { RecordKind::Write { checksums } }
-            }
-            None if is_copy => RecordKind::CopyZero,
-            None => RecordKind::Zero,
-        };
-        let Tail { epoch, sequence } = tail;
-        let count = u32::try_from(blocks.end.0 - blocks.start.0).expect("a request is small");
-        let (first, layer) = (blocks.start, TreeId(0));
-        self.records.push(Record { volume, layer, epoch, sequence, first, count, kind });
-        if let Some(data) = data {
-            self.blocks += data.len() / BLOCK_BYTES;
-            self.data.push(data);
-        }
-    }
-
-    /// A record without data, durable when it is told of.
-    fn record(&mut self, volume: VolumeId, tail: Tail, kind: RecordKind, layer: TreeId) {
-        let Tail { epoch, sequence } = tail;
-        self.records.push(Record { volume, layer, epoch, sequence, first: BlockIndex(0), count: 0, kind });
-        self.sync = true;
-    }
-
-    fn mark(&mut self, volume: VolumeId, tail: Tail, kind: RecordKind, layer: TreeId, asker: T) {
-        self.record(volume, tail, kind, layer);
-        self.dones.push(asker);
-    }
 }

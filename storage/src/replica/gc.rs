@@ -49,7 +49,7 @@ const LIVE_PERCENT: RangeInclusive<u64> = 50..=70;
 /// Percent of a victim that may be live: beyond, cleaning gives back next to nothing.
 const VICTIM_PERCENT_MAX: u64 = 95;
 
-/// Segments that are never worth the effort.
+/// Segments that are not worth the effort while the disk has space.
 const SEGMENTS_MIN: u64 = 6;
 
 /// Blocks of a batch of copies: guests wait while it is written.
@@ -118,31 +118,50 @@ impl<T> Engine<T> {
     /// Does a share of the work, if there is any. `written`: blocks of the batch that was just committed; `looks`: whether it may
     /// look for another victim.
     pub(super) fn clean(&mut self, written: usize, looks: bool) -> Result<(), LogError> {
-        if self.cleaning.no_space_at.is_some() && self.cleaning.no_space_at == self.log.segment() {
+        if written > 0 {
+            self.cleaning.series = None;
+        }
+        if !looks && self.cleaning.no_space_at.is_some() && self.cleaning.no_space_at == self.log.segment() {
             return Ok(());
         }
+        self.cleaning.no_space_at = None;
         if self.cleaning.cursor.is_none() {
             if !looks && !self.cleaning.goes_on {
                 return Ok(());
             }
-            let victim = self.victim();
+            let victim = self.victim().filter(|_| self.is_worth_cleaning());
             self.cleaning.goes_on = victim.is_some();
             self.cleaning.begin(victim);
         }
         let looks = written as u64 * self.cleaning.pace / 100;
         let looks = usize::try_from(looks).expect("a batch is small") + LOOKS_MIN;
         match self.try_clean(looks) {
-            // Nothing is lost: the originals stay, and it is tried again when there is another segment.
+            // Nothing is lost: the originals stay, and it is tried again with the next look at all segments.
             Err(LogError::NoSpace) => {
                 self.cleaning.no_space_at = self.log.segment();
+                if self.is_full() {
+                    // A cheaper victim may fit.
+                    (self.cleaning.cursor, self.cleaning.goes_on) = (None, false);
+                }
                 Ok(())
             }
             result => result,
         }
     }
 
+    /// Whether one more victim is likely to free space. Only a disk that is short of space frees each victim at once.
+    fn is_worth_cleaning(&mut self) -> bool {
+        let data_blocks = self.reader.look(|catalog| catalog.maps.held_total() + catalog.kept.total());
+        let log_blocks = self.log_blocks();
+        !self.is_short_of_space() || self.cleaning.is_worthwhile(data_blocks, log_blocks)
+    }
+
     fn try_clean(&mut self, mut looks: usize) -> Result<(), LogError> {
         let Some(from) = self.cleaning.cursor else { return Ok(()) };
+        if !self.admits(Room::Cleaning, 0) {
+            // Live pages are only marked, and would take their space with the next checkpoint.
+            return Err(LogError::NoSpace);
+        }
         let mut window = self.cleaning.window.take().unwrap_or_else(|| Window::new(from.segment));
         let mut copies = Copies::default();
         let mut cursor = from;
@@ -186,16 +205,20 @@ impl<T> Engine<T> {
         let current = self.log.segment()?;
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
         let live_percent = self.space.percent().clamp(*LIVE_PERCENT.start(), *LIVE_PERCENT.end());
+        let (is_short, budget) = (self.is_short_of_space(), self.cleaning_budget());
         self.reader.look(|catalog| {
             let in_use = self.in_use(catalog);
             let live = catalog.maps.live_total() + catalog.kept.total();
             let is_wasteful = in_use.len() as u64 * blocks * live_percent > live * 100;
-            if in_use.len() as u64 <= SEGMENTS_MIN || !(is_wasteful || self.is_short_of_space()) {
+            if !(is_short || (is_wasteful && in_use.len() as u64 > SEGMENTS_MIN)) {
                 return None;
             }
+            let pages = catalog.maps.pages_total();
             let value = |segment: &SegmentId| {
                 let live = catalog.live_of(*segment).min(blocks);
-                let is_hopeless = live * 100 > blocks * VICTIM_PERCENT_MAX;
+                // Each copy may dirty a page of its own.
+                let cost = live + catalog.maps.live().get(segment).map_or(0, |mapped| pages.min(*mapped));
+                let is_hopeless = live * 100 > blocks * VICTIM_PERCENT_MAX || cost > budget;
                 if *segment == current || is_hopeless || self.cleaning.stuck.get(segment) == Some(&live) {
                     return None;
                 }
@@ -308,7 +331,7 @@ impl<T> Engine<T> {
         }
         let data = full(copies.data);
         let parts: &[&[u8]] = if data.is_empty() { &[] } else { &[&data] };
-        let written = self.append(copies.records.clone(), parts, Room::All, Survives::Process)?;
+        let written = self.append(copies.records.clone(), parts, Room::Cleaning, Survives::Process)?;
         self.index(copies.records, written.data);
         Ok(())
     }
@@ -339,9 +362,12 @@ impl<T> Engine<T> {
 
     /// Removes dead segments: one with each commit, since each takes a while; all where space or nobody waits for it.
     pub(super) fn remove_some(&mut self, share: Share) {
+        if self.leaving.is_empty() {
+            return;
+        }
         let all = share.is_idle || self.is_short_of_space();
         let count = if all { self.leaving.len() } else { 1 };
-        for segment in self.leaving.drain(..count.min(self.leaving.len())) {
+        for segment in self.leaving.drain(..count) {
             // The catalog leads nobody there any more. Who has looked before finds something else, or nothing, and looks again.
             if let Err(error) = self.reader.disk().remove(segment) {
                 tracing::warn!(%error, segment = segment.0, "a dead segment can't be removed");
@@ -349,6 +375,7 @@ impl<T> Engine<T> {
                 self.segments.insert(segment);
             }
         }
+        self.space.look_now(self.reader.disk());
     }
 }
 

@@ -6,8 +6,8 @@
 use super::catalog::Catalog;
 use super::merged::Precision;
 use super::reader::{Reader, lose_map, of_map, unknown};
-use super::views::{Changes, EVER};
-use crate::map::{Listed, MapError, PageReader};
+use super::views::Changes;
+use crate::map::{Content, Listed, MapError, PageReader};
 use crate::types::View;
 use std::io;
 use std::ops::Range;
@@ -63,8 +63,12 @@ impl Reader {
         let mut from = range.start;
         loop {
             let (limit_now, range) = (limit - found.len(), from..range.end);
-            let written =
-                self.changed(volume, &Changes { view, since: None, written: EVER, range, limit: limit_now })?;
+            let written = Listed::gather(range, limit_now, |range, limit| {
+                self.look_or_lose(volume, |catalog, pages| {
+                    catalog.written_with_data(pages, (volume, view), &range, limit)
+                })
+            });
+            let written = written?.ok_or_else(unknown)?;
             let Some(last) = written.last().copied() else { return Ok(found) };
             let is_all = written.len() < limit_now;
             for some in written.chunks(LOOK_BLOCKS) {
@@ -83,7 +87,8 @@ impl Reader {
             let mut found = Vec::new();
             for block in blocks {
                 let seen = catalog.see(pages, volume, top, *block, Precision::Content)?;
-                found.extend(seen.content.place().map(|_| *block));
+                // Owners skip the holes of a discard, so a block whose content is lost must not look like one.
+                found.extend((seen.content != Content::Zero).then_some(*block));
             }
             Ok(found)
         })

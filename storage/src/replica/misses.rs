@@ -132,6 +132,9 @@ impl Catalog {
             if let RecordKind::Copy { .. } | RecordKind::CopyZero = &record.kind {
                 missed.extend(self.missed_by_copy(record));
             }
+            if record.kind == RecordKind::Zero {
+                missed.extend(self.missed_by_discard(record));
+            }
             for tree in trees {
                 missed.extend(self.missed_in(tree, record.first, record.count));
             }

@@ -9,16 +9,19 @@
 //! [`engine`] writes, [`catalog`] says what records mean, [`layers`] how snapshots work, [`merged`] and [`merging`] how readers find
 //! blocks below many of them, [`shadowed`] what becomes of a clone's deleted origins, [`usage`] what each volume takes, [`views`] what
 //! readers see, [`misses`] how maps are read, [`lists`] what is asked of whole ones, [`gc`] and [`upkeep`] give space back ([`backlog`]: where they stand),
-//! [`checkpoint`] bounds a restart, [`space`] is about full disks, [`survey`] tells an operator what a copy holds, [`entangled`] lets go
-//! of what the first release has mixed, [`sharing`] starts a new replica of a clone on its relatives.
+//! [`checkpoint`] bounds a restart, [`space`] and [`room`] are about full disks, [`discards`] about tombstones, [`survey`] tells an
+//! operator what a copy holds, [`entangled`] lets go of what the first release has mixed, [`sharing`] starts a new replica of a clone on
+//! its relatives.
 
 mod arrivals;
 mod backlog;
 mod catalog;
 mod checkpoint;
+mod discards;
 mod engine;
 mod entangled;
 mod files;
+mod gathered;
 mod gc;
 mod later;
 mod layers;
@@ -31,6 +34,7 @@ mod op;
 mod promise;
 mod reader;
 mod recent;
+mod room;
 mod shadowed;
 mod sharing;
 mod space;

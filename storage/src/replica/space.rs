@@ -6,6 +6,8 @@
 //! | 85 | no new volumes |
 //! | 90 | writes are slowed down, so that cleaning keeps up |
 //! | 95 | guests get ENOSPC for writes with data; trim, delete, cleaning and checkpoints go on in what is left |
+//!
+//! The last few segments have rules of their own: [`room`](super::room).
 
 use crate::log::Disk;
 use crate::log::disk::DiskUsage;
@@ -81,6 +83,8 @@ impl Pressure {
 pub struct SpaceWatch {
     pressure: Pressure,
     percent: u64,
+    /// Bytes that were free when the disk was last measured.
+    free: u64,
     full: bool,
     until_look: u32,
     refusal: Option<Refusal>,
@@ -105,6 +109,17 @@ impl SpaceWatch {
         self.percent
     }
 
+    /// Bytes that were free when the disk was last measured.
+    pub fn free(&self) -> u64 {
+        self.free
+    }
+
+    /// Updates the free bytes alone.
+    pub fn measure(&mut self, disk: &dyn Disk) {
+        // The next look reports an error.
+        self.free = disk.usage().map_or(self.free, DiskUsage::free);
+    }
+
     /// Whether writes with data are refused.
     pub fn is_full(&self) -> bool {
         self.full
@@ -115,7 +130,7 @@ impl SpaceWatch {
         self.full = true;
         self.pressure = Pressure::Full;
         self.until_look = LOOK_EVERY;
-        let free = disk.usage().map_or(0, |usage| usage.capacity.saturating_sub(usage.used));
+        let free = disk.usage().map_or(0, DiskUsage::free);
         self.refusal = Some(Refusal { free, looks: LOOKS_AFTER_REFUSAL });
     }
 
@@ -137,8 +152,9 @@ impl SpaceWatch {
     }
 
     fn saw(&mut self, DiskUsage { used, capacity }: DiskUsage) {
+        self.free = capacity.saturating_sub(used);
         if let Some(refusal) = &mut self.refusal {
-            let has_more = capacity.saturating_sub(used) > refusal.free;
+            let has_more = self.free > refusal.free;
             if !has_more && refusal.looks > 0 {
                 refusal.looks -= 1;
                 return;

@@ -5,7 +5,6 @@ use super::catalog::Catalog;
 use super::checkpoint::Encoded;
 use super::engine::Engine;
 use super::layers::LayerWork;
-use super::space::Pressure;
 use crate::log::disk::full;
 use crate::log::{LogError, Record, RecordKind, Room, SegmentId, Survives, block_checksum};
 use crate::map::{CHECKPOINT_PAGES_MAX, Leaving, MapError, PageReader, Place, TreeId};
@@ -21,6 +20,9 @@ const DIRTY_PAGES_MAX: usize = 24_000;
 
 /// Pages that a commit writes ahead of a checkpoint.
 const STEP_PAGES: usize = 2 * CHECKPOINT_PAGES_MAX;
+
+/// Blocks that the header of a batch of pages takes, at most.
+const PAGES_HEADER_BLOCKS: u64 = 3;
 
 /// Pages that are copied, or get their places, while readers wait: some dozens of microseconds.
 const HELD_PAGES: usize = 64;
@@ -54,9 +56,11 @@ impl<T> Engine<T> {
     fn tidy_layers(&mut self, leaves: usize) {
         let ahead = self.reader.change(|catalog| {
             catalog.plan_anew();
-            catalog.work_ahead()
+            catalog.work.zip(catalog.work_ahead())
         });
-        if let Some(Ahead { tree, from, beside }) = ahead {
+        if let Some((work, Ahead { tree, from, beside })) = ahead
+            && !self.must_wait(work)
+        {
             self.reader.look_ahead(tree, from, leaves, &beside);
             self.reader.change(|catalog| catalog.tidy_layers(self.reader.pages(), leaves));
         }
@@ -65,7 +69,12 @@ impl<T> Engine<T> {
     /// Writes pages ahead of a checkpoint, some with each commit: all at once would hold up whoever writes next. What is written
     /// again meanwhile is written again by the checkpoint.
     fn go_on_with_checkpoint(&mut self, looks: bool) -> Result<(), LogError> {
-        let pages = self.reader.look(|catalog| catalog.maps.dirty_pages());
+        let (pages, work) = self.reader.look(|catalog| (catalog.maps.dirty_pages(), catalog.work));
+        if matches!(work, Some(LayerWork::Release(_))) && self.headroom() == 0 {
+            // The pages that don't fit may be those of the layer that is being released.
+            self.steps_ahead = None;
+            return Ok(());
+        }
         let steps = match self.steps_ahead {
             Some(steps) => steps,
             None if self.wants_checkpoint(looks) => pages / STEP_PAGES,
@@ -89,24 +98,23 @@ impl<T> Engine<T> {
     /// Whether there is something to do that nobody waits for: a commit without operations does some of it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
+        let (work, is_restructured) = self.reader.look(|catalog| (catalog.work, catalog.is_restructured));
         self.looks.idle < IDLE_LOOKS
             || self.is_cleaning()
             || self.steps_ahead.is_some()
             || !self.leaving.is_empty()
-            || self.reader.look(|catalog| catalog.work.is_some() || catalog.is_restructured)
-    }
-
-    /// Whether segments are needed more than time.
-    pub(super) fn is_short_of_space(&self) -> bool {
-        self.space.pressure() >= Pressure::Throttled
+            || is_restructured
+            || work.is_some_and(|work| !self.must_wait(work))
     }
 
     fn wants_checkpoint(&self, looks: bool) -> bool {
         let Some(current) = self.log.segment() else { return false };
         let behind = self.checkpointed_at.map_or(0, |segment| segment.0);
         let enough = if self.is_short_of_space() { 1 } else { self.enough_dead() };
+        // A dirty page keeps its former place until it is written.
+        let dirty_max = if self.is_full() { self.segment_blocks() as usize / 4 } else { DIRTY_PAGES_MAX };
         if current.0 - behind >= CHECKPOINT_SEGMENTS
-            || self.reader.look(|catalog| catalog.maps.dirty_pages()) >= DIRTY_PAGES_MAX
+            || self.dirty_pages() >= dirty_max
             || self.cleaning.cleaned.len() >= enough
         {
             return true;
@@ -131,11 +139,16 @@ impl<T> Engine<T> {
     pub fn checkpoint(&mut self) -> Result<(), LogError> {
         match self.write_pages() {
             Err(LogError::NoSpace) => {
-                tracing::warn!("no space for a checkpoint");
+                if !std::mem::replace(&mut self.admission.lacks_checkpoint, true) {
+                    tracing::warn!(
+                        "no space for a checkpoint; delete a volume, or free space on the file system"
+                    );
+                }
                 return Ok(());
             }
             result => result?,
         }
+        self.admission.lacks_checkpoint = false;
         self.sync()?;
         let (end, next_segment) = (self.log.end(), self.log.next_segment());
         // What nothing needs at the moment that is saved: a reader may let go of more until that is durable.
@@ -143,7 +156,7 @@ impl<T> Engine<T> {
             let dead = end.segment.map(|segment| self.dead_before(catalog, segment));
             (Encoded::of(end, next_segment, catalog), dead)
         });
-        if let Err(error) = self.checkpoints.save(&checkpoint) {
+        if let Err(error) = self.with_reserve(|| self.checkpoints.save(&checkpoint)) {
             // The one before counts, and everything that it needs is still there.
             tracing::warn!(%error, "no checkpoint");
             return Ok(());
@@ -156,6 +169,9 @@ impl<T> Engine<T> {
     }
 
     fn write_pages(&mut self) -> Result<(), LogError> {
+        if !self.checkpoint_fits() {
+            return Err(LogError::NoSpace);
+        }
         while self.write_some_pages()? {}
         Ok(())
     }
@@ -164,8 +180,10 @@ impl<T> Engine<T> {
     fn write_some_pages(&mut self) -> Result<bool, LogError> {
         let reader = self.reader.clone();
         // A batch lies in one segment, with its header.
-        let segment_pages = reader.disk().segment_bytes() as usize / BLOCK_BYTES;
-        let mut leaving = Leaving::up_to(segment_pages / 2);
+        let most = self.segment_blocks() / 2;
+        // The rest of the segment is used up first: there may be no space for another one.
+        let fitting = self.log.blocks_left().saturating_sub(PAGES_HEADER_BLOCKS);
+        let mut leaving = Leaving::up_to(if fitting > 0 { fitting.min(most) } else { most } as usize);
         while reader.take_turn(|catalog| catalog.maps.copy_dirty(&mut leaving, HELD_PAGES)) {}
         if leaving.is_empty() {
             return Ok(false);
@@ -207,6 +225,18 @@ impl<T> Engine<T> {
         let stuck = self.cleaning.stuck.len() as u64;
         // Twice what is needed, what a checkpoint waits for, and what can't be cleaned.
         usize::try_from(2 * live / blocks + 2 * CHECKPOINT_SEGMENTS + stuck).expect("a few")
+    }
+
+    /// Bytes of the log that are needed.
+    #[cfg(test)]
+    pub fn live_bytes(&self) -> u64 {
+        self.reader.look(|catalog| catalog.maps.live_total() + catalog.kept.total()) * BLOCK_BYTES as u64
+    }
+
+    /// Pages that only memory has.
+    #[must_use]
+    pub fn dirty_pages(&self) -> usize {
+        self.reader.look(|catalog| catalog.maps.dirty_pages())
     }
 
     /// Segments that exist.

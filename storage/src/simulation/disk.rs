@@ -40,6 +40,8 @@ struct State {
     durable_names: BTreeMap<String, usize>,
     /// Much of it is free.
     is_roomy: bool,
+    /// Segments that fit, if the usage is that of the segments and not a fixed one.
+    capacity: Option<u64>,
     /// No further segment can be created.
     is_full: bool,
     /// Nor is there the space that was promised for those that exist: writes are cut off after some pages.
@@ -173,6 +175,12 @@ impl SimDisk {
         self.with(|state| (state.is_full, state.has_lied) = (is_full, false));
     }
 
+    /// Limits the disk to so many segments, and reports their space as its usage. The first call must precede the first segment: they
+    /// are larger, so that they relate to an owner's window as real ones do.
+    pub fn set_capacity(&self, segments: u64) {
+        self.with(|state| state.capacity = Some(segments));
+    }
+
     /// The disk is full, and so are the segments that have space left.
     pub fn break_promise(&self) {
         self.with(|state| (state.is_full, state.has_lied) = (true, true));
@@ -281,7 +289,11 @@ fn tear(before: Option<&Bytes>, after: Option<&Bytes>, random: &mut Random) -> B
 
 impl Disk for SimDisk {
     fn segment_bytes(&self) -> u64 {
-        if self.with(|state| state.is_roomy) { 2 * SEGMENT_BYTES } else { SEGMENT_BYTES }
+        self.with(|state| match (state.capacity, state.is_roomy) {
+            (Some(_), _) => 16 * SEGMENT_BYTES,
+            (None, true) => 2 * SEGMENT_BYTES,
+            (None, false) => SEGMENT_BYTES,
+        })
     }
 
     fn list(&self) -> io::Result<Vec<SegmentId>> {
@@ -292,7 +304,8 @@ impl Disk for SimDisk {
         self.let_readers_go_on();
         self.with(|state| {
             state.step()?;
-            if state.is_full {
+            if state.is_full || state.capacity.is_some_and(|capacity| state.segments.len() as u64 >= capacity)
+            {
                 return Err(io::Error::from(io::ErrorKind::StorageFull));
             }
             if state.segments.contains_key(&segment) {
@@ -387,6 +400,10 @@ impl Disk for SimDisk {
 
     /// Full enough for much to be cleaned, unless it is roomy.
     fn usage(&self) -> io::Result<DiskUsage> {
+        if let (used, Some(capacity)) = self.with(|state| (state.segments.len() as u64, state.capacity)) {
+            let bytes = self.segment_bytes();
+            return Ok(DiskUsage { used: used * bytes, capacity: capacity.max(used) * bytes });
+        }
         let used = self.with(|state| match (state.is_full, state.is_roomy) {
             (true, _) => 96 << 20,
             (false, true) => 40 << 20,

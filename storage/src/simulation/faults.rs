@@ -1,6 +1,6 @@
 //! What goes wrong, and how a run goes.
 
-use super::oracle::{Blocks, Violation};
+use super::oracle::{Blocks, Tombstones, Violation};
 use super::process::Role;
 use super::world::{BLOCKS, ProcessId, Stats, VOLUME, World};
 use crate::replica::Engine;
@@ -344,7 +344,8 @@ impl World {
 
     /// All members hold the same, and what was issued.
     fn check_equal(&mut self) -> Result<(), Violation> {
-        let line = self.oracle.whole_line()?;
+        let line = self.oracle.whole_line(Tombstones::All)?;
+        let least = self.oracle.whole_line(Tombstones::Needed)?;
         for (id, store) in &self.stores {
             let Some(engine) = &store.engine else { return Err(format!("{id} is down")) };
             let lineage = engine.reader().lineage(VOLUME);
@@ -353,9 +354,10 @@ impl World {
             if held != wanted {
                 return Err(format!("{id} has the snapshots {held:?}, there should be {wanted:?}"));
             }
-            check_view(*id, engine, self.pool.epoch, View::Live, &line.blocks)?;
+            check_view(*id, engine, self.pool.epoch, View::Live, (&least.blocks, &line.blocks))?;
             for (snapshot, blocks) in &line.snapshots {
-                check_view(*id, engine, self.pool.epoch, View::Snapshot(*snapshot), blocks)?;
+                let wanted = (&least.snapshots[snapshot], blocks);
+                check_view(*id, engine, self.pool.epoch, View::Snapshot(*snapshot), wanted)?;
             }
             let (segments, most) = (engine.segments().len(), engine.segments_wanted());
             if segments > most {
@@ -366,12 +368,13 @@ impl World {
     }
 }
 
+/// A block with data has one possible version. A discarded one has any from the discard that removed its data to the latest.
 fn check_view<T>(
     id: StoreId,
     engine: &Engine<T>,
     epoch: Epoch,
     view: View,
-    wanted: &Blocks,
+    (least, wanted): (&Blocks, &Blocks),
 ) -> Result<(), Violation> {
     let blocks = engine.reader().read(VOLUME, epoch, view, BlockIndex(0)..BlockIndex(BLOCKS));
     let blocks = blocks.map_err(|refused| format!("{id}: {refused}"))?;
@@ -379,7 +382,7 @@ fn check_view<T>(
         let block = block.map_err(|error| format!("{id}: {view:?}: {error}"))?;
         let found = block.data.map_or(0, |data| u64::from_le_bytes(data[..8].try_into().expect("8 bytes")));
         let held = (block.version.epoch, block.version.sequence);
-        if (held, found) != (*version, *content) {
+        if found != *content || !(least[index].0..=*version).contains(&held) {
             return Err(format!(
                 "{id} holds {held:?} {found} in block {index} of {view:?}, {version:?} {content} was written"
             ));

@@ -42,6 +42,15 @@ pub struct Line {
     reverted: Version,
 }
 
+/// The discards that give a block their version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tombstones {
+    /// All, as on a replica that is being resynced.
+    All,
+    /// Only a discard of a block with data: every replica must have recorded that one, or a later one.
+    Needed,
+}
+
 impl Issued {
     fn covers(&self, block: usize) -> bool {
         let block = block as u64;
@@ -173,6 +182,10 @@ impl Oracle {
 
     /// Version and content of each block after everything on the line below a sequence, and the snapshots.
     pub fn line(&self, below: Sequence) -> Result<Line, Violation> {
+        self.line_with(below, Tombstones::All)
+    }
+
+    fn line_with(&self, below: Sequence, tombstones: Tombstones) -> Result<Line, Violation> {
         let blocks = vec![(NEVER, 0); self.floors.len()];
         let mut line = Line { blocks, snapshots: BTreeMap::new(), reverted: NEVER };
         let mut next = Sequence(1);
@@ -185,7 +198,10 @@ impl Oracle {
             match &write.op {
                 None => {
                     for block in write.first.0..write.first.0 + u64::from(write.count) {
-                        line.blocks[block as usize] = (*version, write.content);
+                        let block = &mut line.blocks[block as usize];
+                        if tombstones == Tombstones::All || (block.1, write.content) != (0, 0) {
+                            *block = (*version, write.content);
+                        }
                     }
                 }
                 Some(VolumeOp::Snapshot { snapshot }) => {
@@ -203,10 +219,10 @@ impl Oracle {
     }
 
     /// The line up to the last write on it.
-    pub fn whole_line(&self) -> Result<Line, Violation> {
+    pub fn whole_line(&self, tombstones: Tombstones) -> Result<Line, Violation> {
         let on_line = self.issued.keys().filter(|version| self.is_on_line(**version));
         let last = on_line.map(|version| version.1).max().unwrap_or_default();
-        self.line(last.next())
+        self.line_with(last.next(), tombstones)
     }
 
     /// A read has found this; `floors` is from when it began.

@@ -1,6 +1,6 @@
 //! What guests do with snapshots, and how damage is found and mended.
 
-use super::oracle::Blocks;
+use super::oracle::{Blocks, Tombstones};
 use super::process::{Pending, content_of};
 use super::world::{BLOCKS, ProcessId, World};
 use crate::owner::core::{Command, CommandId, Look, Looked};
@@ -53,7 +53,8 @@ impl World {
     /// Compares what a host holds with its checksums.
     pub fn verify(&mut self, store: StoreId) {
         let Some(id) = self.current() else { return };
-        let snapshots = self.oracle.whole_line().map(|line| line.snapshots).unwrap_or_default();
+        let snapshots =
+            self.oracle.whole_line(Tombstones::All).map(|line| line.snapshots).unwrap_or_default();
         for view in snapshots.into_keys().map(View::Snapshot).chain([View::Live]) {
             let look = Look::Verify { store, view, from: BlockIndex(0) };
             self.command(id, Command::Look { look }, Some(Pending::Verify { store, view }));
@@ -87,7 +88,7 @@ impl World {
         };
         let is_idle = process.pending.is_empty();
         // An owner before may have left some.
-        let Ok(line) = self.oracle.whole_line() else { return };
+        let Ok(line) = self.oracle.whole_line(Tombstones::All) else { return };
         let known: Vec<SnapshotId> = line.snapshots.keys().copied().collect();
         if known.is_empty() {
             return;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Seeds of a normal test run.
 const SEEDS: u64 = 2_000;
 
-fn number(name: &str) -> Option<u64> {
+pub(super) fn number(name: &str) -> Option<u64> {
     std::env::var(name)
         .ok()
         .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
@@ -80,9 +80,14 @@ const SEEDS_PER_RULE: u64 = 5_000;
 /// Shown by tests of their own. A run would have to write the same batch again in the place of one that was cut off, with another
 /// one of that time right behind it; and to misdirect an older page of a map to where the latest one of it is, while pages are
 /// written by checkpoints alone, of which a run has few. The last two cover for each other, and are shown by the simulation of
-/// several volumes.
-const SHOWN_ELSEWHERE: [Rule; 4] =
-    [Rule::LostBatchesStayLost, Rule::PageIsTheLatest, Rule::MemberKeepsItsLog, Rule::LostIsNotEmpty];
+/// several volumes. The first is shown by the simulation of small disks.
+const SHOWN_ELSEWHERE: [Rule; 5] = [
+    Rule::CheckpointHasRoom,
+    Rule::LostBatchesStayLost,
+    Rule::PageIsTheLatest,
+    Rule::MemberKeepsItsLog,
+    Rule::LostIsNotEmpty,
+];
 
 #[test]
 fn without_any_of_these_rules_a_promise_is_broken() {

@@ -5,7 +5,7 @@ use crate::log::SEGMENT_BYTES;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 /// How files are written.
@@ -59,7 +59,18 @@ impl Access {
 
 /// Reserves the space of a segment.
 pub(super) fn reserve(file: &File) -> io::Result<()> {
-    let len = i64::try_from(SEGMENT_BYTES).expect("a segment is small");
+    allocate(file, SEGMENT_BYTES)
+}
+
+/// The bytes that a file takes on its file system.
+pub(super) fn allocated_bytes(file: &fs::Metadata) -> u64 {
+    // `stat` counts in units of 512 bytes, whatever the block size.
+    file.blocks() * 512
+}
+
+/// Preallocates the first bytes of a file.
+pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    let len = i64::try_from(bytes).map_err(io::Error::other)?;
     // SAFETY: a valid descriptor of ours; no memory is touched.
     let result = unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, len) };
     if result == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(result)) }

@@ -87,6 +87,19 @@ impl<D: Disk> Disk for FaultyDisk<D> {
     fn usage(&self) -> io::Result<DiskUsage> {
         self.disk.usage()
     }
+
+    fn available(&self) -> io::Result<u64> {
+        self.disk.available()
+    }
+
+    fn create_in_emergency(&self, segment: SegmentId) -> io::Result<()> {
+        self.faults.check(DiskOperation::Write)?;
+        self.faults.around_sync(|| self.disk.create_in_emergency(segment))
+    }
+
+    fn release_reserve(&self) -> bool {
+        self.disk.release_reserve()
+    }
 }
 
 #[cfg(test)]

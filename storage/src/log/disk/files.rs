@@ -7,13 +7,14 @@
 //!
 //! Absent on purpose: io_uring for writes. A group commit is one write, the next one gathers meanwhile, and a ring would save no call.
 
-use super::access::{Access, reserve, sync_dir};
+use super::access::{Access, allocated_bytes, reserve, sync_dir};
 use super::aligned::{aligned, is_aligned};
 use super::open_files::OpenFiles;
 use super::overwrite::Overwrite;
 use super::reads::{ReadDone, ReadQueue, ReadRequest};
+use super::reserve::{Reserve, STEP_BYTES};
 use super::spares::Spares;
-use super::{Disk, DiskUsage};
+use super::{Disk, DiskUsage, is_out_of_space};
 use crate::log::{SEGMENT_BYTES, SegmentId};
 use crate::pinned::PinnedFolder;
 use bytes::BytesMut;
@@ -24,6 +25,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Segments that are kept open for reading: a store may have more than a process may have descriptors.
@@ -38,12 +40,18 @@ const PARTS_MAX: usize = 1024;
 /// Pause before a write that the kernel could not take is tried again.
 const PAUSE: Duration = Duration::from_millis(1);
 
+/// Free space below which a removed segment goes back to the file system and is not kept as a spare; a quarter of a smaller one.
+const FREE_FOR_SPARES_BYTES: u64 = 8 * SEGMENT_BYTES;
+
 /// Segments as files of one folder.
 pub struct FileDisk {
     dir: PinnedFolder,
     limit: Option<u64>,
     access: Access,
     spares: Spares,
+    reserve: Reserve,
+    /// The number of segments.
+    segments: AtomicU64,
     reads: ReadQueue,
     read: OpenFiles,
     /// The segment that is being written.
@@ -70,7 +78,60 @@ impl FileDisk {
         let spares = Spares::open(pinned.clone(), access, overwrite)?;
         let (reads, read) = (ReadQueue::new()?, OpenFiles::new(OPEN_MAX));
         let (written, uncached) = (OpenFiles::new(1), OpenFiles::new(UNCACHED_OPEN_MAX));
-        Ok(Self { dir: pinned, limit, access, spares, reads, read, written, uncached })
+        let (reserve, segments) = (Reserve::open(pinned.clone()), AtomicU64::new(0));
+        let disk =
+            Self { dir: pinned, limit, access, spares, reserve, segments, reads, read, written, uncached };
+        disk.count_segments(disk.list()?.len() as i64);
+        Ok(disk)
+    }
+
+    /// Notes that the number of segments has changed, and resizes the reserve for it.
+    fn count_segments(&self, added: i64) {
+        let segments = self.segments.load(Ordering::Relaxed).saturating_add_signed(added);
+        self.segments.store(segments, Ordering::Relaxed);
+        self.reserve.adjust(segments, self.space().map_or(0, |space| space.available));
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        let stat = nix::sys::statvfs::statvfs(self.dir.path())?;
+        let unit = stat.fragment_size();
+        Ok(Space {
+            total: stat.blocks() * unit,
+            free: stat.blocks_free() * unit,
+            available: stat.blocks_available() * unit,
+        })
+    }
+
+    /// Whether the file of a removed segment should become a spare.
+    fn is_worth_keeping(&self, path: &Path) -> bool {
+        let is_ample = |space: Space| space.available >= FREE_FOR_SPARES_BYTES.min(space.total / 4);
+        let is_whole = |file: fs::Metadata| allocated_bytes(&file) >= SEGMENT_BYTES;
+        self.space().is_ok_and(is_ample) && fs::metadata(path).is_ok_and(is_whole)
+    }
+
+    /// Makes the file of a segment: from a spare, from free space, or from the reserve.
+    fn create_file(&self, path: &Path) -> io::Result<()> {
+        if let Some(spare) = self.spares.take() {
+            return fs::rename(spare, path);
+        }
+        match self.create_anew(path, reserve) {
+            Err(error) if is_out_of_space(&error) && self.reserve.bytes() >= SEGMENT_BYTES => {
+                self.reserve.release(SEGMENT_BYTES);
+                // The file system needs some blocks of its own for the file.
+                self.create_anew(path, reserve).or_else(|_| self.create_anew(path, sparse))
+            }
+            created => created,
+        }
+    }
+
+    /// Makes the name of a new segment durable.
+    fn publish(&self, path: &Path) -> io::Result<()> {
+        if let Err(error) = sync_dir(self.dir.path()) {
+            // It is tried again, under the same name.
+            fs::remove_file(path)?;
+            return Err(error);
+        }
+        Ok(())
     }
 
     fn path(&self, segment: SegmentId) -> PathBuf {
@@ -118,15 +179,20 @@ impl FileDisk {
         write_all(&file, offset, &mut slices, flags)
     }
 
-    fn create_anew(&self, path: &Path) -> io::Result<()> {
+    fn create_anew(&self, path: &Path, extend: fn(&File) -> io::Result<()>) -> io::Result<()> {
         let file = self.access.create(path)?;
-        if let Err(error) = reserve(&file).and_then(|()| file.sync_all()) {
+        if let Err(error) = extend(&file).and_then(|()| file.sync_all()) {
             // Half a segment is of no use, and its space is needed.
             fs::remove_file(path)?;
             return Err(error);
         }
         Ok(())
     }
+}
+
+/// Gives a file the size of a segment without its space.
+fn sparse(file: &File) -> io::Result<()> {
+    file.set_len(SEGMENT_BYTES)
 }
 
 /// Tells the kernel how a part of a file is read; an empty one is all of it.
@@ -159,15 +225,9 @@ impl Disk for FileDisk {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
         let path = self.path(segment);
-        match self.spares.take() {
-            Some(spare) => fs::rename(spare, &path)?,
-            None => self.create_anew(&path)?,
-        }
-        if let Err(error) = sync_dir(self.dir.path()) {
-            // It is tried again, under the same name.
-            fs::remove_file(&path)?;
-            return Err(error);
-        }
+        self.create_file(&path)?;
+        self.publish(&path)?;
+        self.count_segments(1);
         if let Some(limit) = self.limit
             && self.usage()?.used + self.spares.bytes() + SEGMENT_BYTES > limit
         {
@@ -178,12 +238,34 @@ impl Disk for FileDisk {
     }
 
     fn remove(&self, segment: SegmentId) -> io::Result<()> {
-        let removed = self.spares.keep(&self.path(segment));
+        let path = self.path(segment);
+        let removed =
+            if self.is_worth_keeping(&path) { self.spares.keep(&path) } else { fs::remove_file(&path) };
         // Now that nobody finds it by its name: a reader that comes late would open it again, and keep its space.
         for files in [&self.read, &self.written, &self.uncached] {
             files.close(segment);
         }
-        removed
+        removed.inspect(|()| self.count_segments(-1))
+    }
+
+    fn create_in_emergency(&self, segment: SegmentId) -> io::Result<()> {
+        let path = self.path(segment);
+        match self.create_file(&path) {
+            Err(error) if is_out_of_space(&error) => self.create_anew(&path, sparse)?,
+            created => created?,
+        }
+        self.publish(&path)?;
+        self.count_segments(1);
+        Ok(())
+    }
+
+    fn release_reserve(&self) -> bool {
+        // The reserve goes first: spares are whole segments, which the next step may need.
+        self.reserve.release(STEP_BYTES) || (self.spares.bytes() > 0 && self.spares.give_up().is_ok())
+    }
+
+    fn available(&self) -> io::Result<u64> {
+        Ok(self.space()?.available + self.spares.bytes() + self.reserve.bytes())
     }
 
     fn write(&self, segment: SegmentId, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -240,14 +322,7 @@ impl Disk for FileDisk {
             let used = self.list()?.len() as u64 * SEGMENT_BYTES;
             return Ok(DiskUsage { used, capacity });
         }
-        let stat = nix::sys::statvfs::statvfs(self.dir.path())?;
-        let unit = stat.fragment_size();
-        let space = Space {
-            total: stat.blocks() * unit,
-            free: stat.blocks_free() * unit,
-            available: stat.blocks_available() * unit,
-        };
-        Ok(space.usage(self.spares.bytes()))
+        Ok(self.space()?.usage(self.spares.bytes() + self.reserve.bytes()))
     }
 }
 

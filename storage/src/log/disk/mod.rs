@@ -2,7 +2,7 @@
 //!
 //! - [`files`]: segments as files, written without the page cache.   - [`spares`]: files that are ready to become segments.
 //! - [`reads`]: many reads at once.   - [`access`]: how files are created and made durable.
-//! - [`overwrite`]: file systems that copy on write.
+//! - [`overwrite`]: file systems that copy on write.   - [`reserve`]: space that is held for checkpoints.
 //! - [`aligned`]: memory that a device can take data from directly.   - [`faulty`]: faults, for campaigns.
 
 mod access;
@@ -12,6 +12,7 @@ mod files;
 mod open_files;
 mod overwrite;
 mod reads;
+mod reserve;
 mod spares;
 
 pub use aligned::{ALIGNMENT, aligned, filled_by, full, is_aligned};
@@ -73,6 +74,25 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Bytes in use and the bytes that may be used, of the file system or of a set limit.
     fn usage(&self) -> io::Result<DiskUsage>;
+    /// Bytes that can still be written in an emergency, whatever the limit.
+    fn available(&self) -> io::Result<u64> {
+        self.usage().map(DiskUsage::free)
+    }
+    /// Creates a segment after `create` found no space: beyond the limit, and without its space if need be, so that writes to it
+    /// may fail. Only for writes that free space.
+    fn create_in_emergency(&self, _segment: SegmentId) -> io::Result<()> {
+        Err(io::Error::from(io::ErrorKind::StorageFull))
+    }
+    /// Returns some of the space that is held for checkpoints to the file system; `false` if there is none left.
+    fn release_reserve(&self) -> bool {
+        false
+    }
+}
+
+/// Whether an operation failed for lack of space.
+#[must_use]
+pub fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// How full the disk is.
@@ -82,4 +102,12 @@ pub struct DiskUsage {
     pub used: u64,
     /// Bytes in all.
     pub capacity: u64,
+}
+
+impl DiskUsage {
+    /// Bytes that are not used.
+    #[must_use]
+    pub fn free(self) -> u64 {
+        self.capacity.saturating_sub(self.used)
+    }
 }

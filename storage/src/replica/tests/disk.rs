@@ -38,7 +38,7 @@ fn a_scrub_finds_and_a_repair_mends_what_is_damaged_below_an_intact_copy_in_memo
 }
 
 /// A file system of our own on a loop device, which ends with this thread; none where that is not allowed.
-fn mounted(image: &Path, dir: &Path) -> Option<()> {
+pub(super) fn mounted(image: &Path, bytes: u64, dir: &Path) -> Option<()> {
     // SAFETY: no memory is touched; mounts of this thread are its own from now on.
     let is_apart = unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0;
     let run = |program: &str, args: &[&OsStr]| {
@@ -47,7 +47,7 @@ fn mounted(image: &Path, dir: &Path) -> Option<()> {
     };
     is_apart.then_some(())?;
     run("mount", &["--make-rprivate".as_ref(), "/".as_ref()])?;
-    File::create(image).unwrap().set_len(256 << 20).unwrap();
+    File::create(image).unwrap().set_len(bytes).unwrap();
     run("mkfs.ext4", &["-q".as_ref(), "-b4096".as_ref(), image.as_ref()])?;
     run("mount", &["-o".as_ref(), "loop".as_ref(), image.as_ref(), dir.as_ref()])
 }
@@ -82,7 +82,7 @@ fn a_scrub_finds_what_has_changed_on_a_device_below_a_warm_page_cache() {
     let (image, dir) = (outside.path().join("image"), outside.path().join("mounted"));
     std::fs::create_dir(&dir).unwrap();
     let at_device = move || {
-        mounted(&image, &dir)?;
+        mounted(&image, 256 << 20, &dir)?;
         let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(&dir.join("segments"), None).unwrap());
         let folder = || Folder::open(&dir.join("small")).unwrap();
         let open =

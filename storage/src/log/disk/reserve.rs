@@ -1,0 +1,99 @@
+//! A file that holds space for checkpoints and garbage collection, so that other programs can't take it.
+//!
+//! Freeing a segment needs a checkpoint, and a checkpoint needs space. The reserve counts as free in the disk's usage; the engine
+//! decides which writes may use the last segments. A file system that copies on write can't reserve space.
+
+use super::access::allocate;
+use crate::log::SEGMENT_BYTES;
+use crate::pinned::PinnedFolder;
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
+
+const NAME: &str = "reserve";
+
+/// Enough for promises, a checkpoint file, or a batch of pages. The reserve is released in steps of this size.
+pub(super) const STEP_BYTES: u64 = 4 << 20;
+
+/// The reserve never takes the last free space: the Raft log may be on the same file system.
+const LEFT_FREE_BYTES: u64 = 32 << 20;
+
+/// The size of the reserve of a store with so many segments. Garbage collection needs one segment for copies and one for the pages
+/// that they change; a large store may also have two segments of dirty pages. A store with two segments has little to collect, and a single
+/// segment is never freed.
+fn wanted(segments: u64) -> u64 {
+    match segments {
+        0..2 => 0,
+        2 => STEP_BYTES,
+        3..128 => STEP_BYTES + 2 * SEGMENT_BYTES,
+        128.. => STEP_BYTES + 4 * SEGMENT_BYTES,
+    }
+}
+
+/// The reserve of a folder of segments.
+pub(super) struct Reserve {
+    dir: PinnedFolder,
+    bytes: Mutex<u64>,
+}
+
+impl Reserve {
+    /// Takes over the file of an earlier run.
+    pub(super) fn open(dir: PinnedFolder) -> Self {
+        // A copy of the folder may have made the file sparse.
+        let allocated = |file: fs::Metadata| file.len().min(super::access::allocated_bytes(&file));
+        let bytes = fs::metadata(dir.path().join(NAME)).map_or(0, allocated);
+        Self { dir, bytes: Mutex::new(bytes) }
+    }
+
+    /// Its present size.
+    pub(super) fn bytes(&self) -> u64 {
+        *self.lock()
+    }
+
+    /// Resizes it for a store with so many segments, as far as `available` bytes of the file system allow.
+    pub(super) fn adjust(&self, segments: u64, available: u64) {
+        let mut bytes = self.lock();
+        let possible = *bytes + available.saturating_sub(LEFT_FREE_BYTES) / STEP_BYTES * STEP_BYTES;
+        if let Err(error) = self.resize(&mut bytes, wanted(segments).min(possible)) {
+            tracing::warn!(%error, "no space can be reserved for checkpoints");
+        }
+    }
+
+    /// Returns up to `wanted` bytes to the file system; `false` if nothing was released.
+    pub(super) fn release(&self, wanted: u64) -> bool {
+        let mut bytes = self.lock();
+        let before = *bytes;
+        if let Err(error) = self.resize(&mut bytes, before.saturating_sub(wanted)) {
+            tracing::warn!(%error, "the space reserved for checkpoints can't be released");
+        }
+        *bytes < before
+    }
+
+    fn resize(&self, bytes: &mut u64, to: u64) -> io::Result<()> {
+        if to == *bytes {
+            return Ok(());
+        }
+        let file = File::options().write(true).create(true).truncate(false).open(self.path())?;
+        let grown = if to > *bytes { allocate(&file, to) } else { Ok(()) };
+        let size = if grown.is_ok() { to } else { *bytes };
+        file.set_len(size)?;
+        *bytes = size;
+        if size == 0 {
+            fs::remove_file(self.path())?;
+        }
+        // The newest file of the folder tells when the store was last written.
+        file.set_modified(UNIX_EPOCH)?;
+        // A journaling file system reuses freed blocks only after a commit.
+        file.sync_all().and(grown)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.dir.path().join(NAME)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, u64> {
+        self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,175 @@
+//! Admission to the last segments of a disk, so that deleting frees space at any fill level.
+//!
+//! *Headroom* is the space that the log has left after a checkpoint of all dirty pages. Each kind of write stops at its own floor:
+//!
+//! | headroom in segments | |
+//! |---|---|
+//! | 4 | garbage is collected at once |
+//! | 3½ | the disk is full: owners issue no more data, and resyncs stop |
+//! | 1½ | data that was already in flight is refused |
+//! | ¾ | discards are refused and merges of layers wait; the rest is for garbage collection |
+//! | 0 | only deletions and checkpoints are written, if necessary into a segment that is not preallocated |
+//!
+//! Invariant: a batch is admitted only if the next checkpoint still fits. On a large disk the percentages of [`space`](super::space)
+//! apply long before these floors, unless another program fills the file system.
+
+use super::engine::Engine;
+use super::layers::LayerWork;
+use super::space::Pressure;
+use crate::log::disk::is_out_of_space;
+use crate::log::{Record, RecordKind, Room};
+use crate::safety::Rule;
+use std::io;
+use types::limits::BLOCK_BYTES;
+
+/// Headroom in segments below which garbage is collected at once.
+const SHORT_SEGMENTS: u64 = 4;
+
+/// Headroom in half segments below which the disk is full. The half takes the writes in flight, so that three segments stay free:
+/// two for the disk's reserve, and one for a Raft log on the same file system.
+const FULL_HALF_SEGMENTS: u64 = 7;
+
+/// Blocks that are left above each floor, at least: the pages that one write of zeros can dirty, and their headers.
+const SLACK_BLOCKS_MIN: u64 = 48;
+
+/// A store with fewer segments has no garbage to collect, and its disk holds no segments in reserve.
+const SEGMENTS_WITH_RESERVE: usize = 3;
+
+/// The state of admission.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// The headroom is below [`FULL_HALF_SEGMENTS`].
+    is_tight: bool,
+    /// There was headroom for garbage collection at some time in this run. If not, discards are the better use of the space.
+    had_headroom: bool,
+    /// The last checkpoint found no space, and that was logged.
+    pub(super) lacks_checkpoint: bool,
+}
+
+/// The class of a batch of operations.
+pub(super) fn room_for(records: &[Record]) -> Room {
+    if records.iter().any(|record| !record.kind.checksums().is_empty()) {
+        Room::Data
+    } else if records.iter().any(|record| matches!(record.kind, RecordKind::Zero | RecordKind::CopyZero)) {
+        Room::Discard
+    } else {
+        Room::All
+    }
+}
+
+impl<T> Engine<T> {
+    pub(super) fn segment_blocks(&self) -> u64 {
+        self.reader.disk().segment_bytes() / BLOCK_BYTES as u64
+    }
+
+    fn slack(&self) -> u64 {
+        (self.segment_blocks() / 16).max(SLACK_BLOCKS_MIN)
+    }
+
+    /// Blocks that the next checkpoint writes: dirty pages, and the headers of their batches.
+    fn checkpoint_blocks(&self) -> u64 {
+        let pages = self.dirty_pages() as u64;
+        pages + pages.div_ceil(64)
+    }
+
+    /// Blocks that the log has left after a checkpoint, as the disk was last measured.
+    pub(super) fn headroom(&self) -> u64 {
+        if !Rule::CheckpointHasRoom.holds() {
+            return u64::MAX;
+        }
+        let segments = self.space.free() / self.reader.disk().segment_bytes();
+        let blocks = segments * self.segment_blocks() + self.log.blocks_left();
+        blocks.saturating_sub(self.checkpoint_blocks())
+    }
+
+    /// Blocks that the log takes after a checkpoint.
+    pub(super) fn log_blocks(&self) -> u64 {
+        let blocks = self.segments.len() as u64 * self.segment_blocks() + self.checkpoint_blocks();
+        blocks.saturating_sub(self.log.blocks_left())
+    }
+
+    /// The headroom that a batch must leave.
+    fn floor(&self, room: Room) -> u64 {
+        let segment = self.segment_blocks();
+        let has_reserve = self.admission.had_headroom && self.segments.len() >= SEGMENTS_WITH_RESERVE;
+        match room {
+            Room::Data if self.segments.len() >= SEGMENTS_WITH_RESERVE => segment * 3 / 2 + self.slack(),
+            Room::Discard if has_reserve => segment * 3 / 4 + self.slack(),
+            Room::Data | Room::Discard | Room::Cleaning => self.slack(),
+            Room::All => 0,
+        }
+    }
+
+    /// Whether a batch with so many blocks of data may be written.
+    pub(super) fn admits(&mut self, room: Room, blocks: u64) -> bool {
+        if room == Room::All {
+            return true;
+        }
+        let needed = self.floor(room) + blocks;
+        let opens_segment = self.log.blocks_left() < blocks + self.slack();
+        if opens_segment || self.headroom() < needed {
+            self.space.measure(self.reader.disk());
+        }
+        self.headroom() >= needed
+    }
+
+    /// Decides whether the headroom makes the disk full.
+    pub(super) fn watch_headroom(&mut self) {
+        if self.admission.is_tight {
+            self.space.measure(self.reader.disk());
+        }
+        let (headroom, segment) = (self.headroom(), self.segment_blocks());
+        // A disk at the limit would otherwise change its state with each write.
+        let margin = if self.admission.is_tight { segment / 4 } else { 0 };
+        self.admission.is_tight = headroom < FULL_HALF_SEGMENTS * segment / 2 + margin;
+        self.admission.had_headroom |= headroom >= segment;
+    }
+
+    /// Whether owners must issue no more data.
+    pub(super) fn is_full(&self) -> bool {
+        self.space.is_full() || self.admission.is_tight
+    }
+
+    /// Whether segments are needed more than time.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.space.pressure() >= Pressure::Throttled
+            || self.headroom() < SHORT_SEGMENTS * self.segment_blocks()
+    }
+
+    /// The most blocks that the collection of one segment may write, with the pages that it dirties.
+    pub(super) fn cleaning_budget(&self) -> u64 {
+        let (usable, segment) = (self.headroom().saturating_sub(self.slack()), self.segment_blocks());
+        // A collection that writes more than it frees must leave room for one that does not.
+        usable.min(segment).max(usable.saturating_sub(segment))
+    }
+
+    /// Whether work on layers must wait for space, because it dirties pages.
+    pub(super) fn must_wait(&self, work: LayerWork) -> bool {
+        match work {
+            LayerWork::Release(_) | LayerWork::ReleaseMerged(_) => false,
+            // It frees space as discards do, and gives way to a collection that is under way.
+            LayerWork::Merge { .. } | LayerWork::Compare { .. } => {
+                let floor = if self.is_cleaning() { 2 * self.segment_blocks() } else { 0 };
+                self.headroom() < floor.max(self.floor(Room::Discard))
+            }
+            LayerWork::Add { .. } => self.admission.is_tight,
+        }
+    }
+
+    /// Whether the disk has space for all dirty pages. A checkpoint that fails halfway would take the space for recording a deletion.
+    pub(super) fn checkpoint_fits(&self) -> bool {
+        let missing = self.checkpoint_blocks().saturating_sub(self.log.blocks_left());
+        missing == 0
+            || self.reader.disk().available().is_ok_and(|bytes| bytes >= missing * BLOCK_BYTES as u64)
+    }
+
+    /// Writes a small file, with the disk's reserve if the file system is full.
+    pub(super) fn with_reserve(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        loop {
+            match write() {
+                Err(error) if is_out_of_space(&error) && self.reader.disk().release_reserve() => {}
+                result => return result,
+            }
+        }
+    }
+}

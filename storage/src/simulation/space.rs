@@ -1,0 +1,327 @@
+//! One store on a small disk, from a seed: volumes, snapshots and clones fill it, another program takes the rest, and the daemon is
+//! killed or loses power at any fill level.
+//!
+//! Checks: every view holds what was written; a discard of unwritten space changes no map; a checkpoint always fits; a deletion is
+//! always admitted; background work ends; a disk stays full only while most of it is live; and when everything is deleted or
+//! discarded, the space is back.
+//!
+//! `SPACE_SEED` sets the first seed, `SPACE_SEEDS` how many are run.
+
+use super::contents::{block_of, content_of};
+use super::disk::SimDisk;
+use super::histories::played;
+use super::random::Random;
+use super::tests::number;
+use crate::hashed::HashedBlocks;
+use crate::limits::ZERO_BLOCKS_MAX;
+use crate::log::Disk;
+use crate::log::disk::DiskUsage;
+use crate::replica::{Checkpoints, Engine, Op, OpKind, Promises, Session, Told};
+use crate::safety::Rule;
+use crate::types::{ReplicaHistory, Tail, View, VolumeOp};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
+
+const EPOCH: Epoch = Epoch(1);
+
+/// Blocks of a volume that are written: more than fit on the disk. Those behind them are only discarded.
+const BLOCKS: u64 = 8192;
+
+const VOLUMES_MAX: usize = 4;
+
+/// Segments that the real disk holds in reserve when another program fills the file system.
+const RESERVE_SEGMENTS: u64 = 2;
+
+/// Commits without operations after which background work must have ended.
+const IDLE_COMMITS_MAX: usize = 5_000;
+
+const SEEDS: u64 = 8;
+
+/// The number of the write that each block with data holds.
+type Blocks = BTreeMap<u64, u64>;
+
+#[derive(Default)]
+struct Volume {
+    last: u64,
+    live: Blocks,
+    snapshots: BTreeMap<SnapshotId, (Tail, Blocks)>,
+}
+
+struct Run {
+    random: Random,
+    disk: SimDisk,
+    /// Segments that fit on the disk without the other program's files.
+    capacity: u64,
+    engine: Engine<()>,
+    volumes: BTreeMap<VolumeId, Volume>,
+    sessions: BTreeMap<VolumeId, Session>,
+    /// The store said so in its last answer.
+    is_full: bool,
+    next: u64,
+}
+
+fn open(disk: &SimDisk) -> Engine<()> {
+    Engine::open(Arc::new(disk.clone()), Promises::new(disk.clone()), Checkpoints::new(disk.clone())).unwrap()
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        let (mut random, disk) = (Random::new(seed), SimDisk::default());
+        let capacity = random.range(7, 11);
+        disk.set_capacity(capacity);
+        let (engine, volumes, sessions) = (open(&disk), BTreeMap::new(), BTreeMap::new());
+        Self { random, disk, capacity, engine, volumes, sessions, is_full: false, next: 0 }
+    }
+
+    fn fresh(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+
+    fn volume(&mut self, id: VolumeId) -> &mut Volume {
+        self.volumes.entry(id).or_default()
+    }
+
+    /// Whether the operation was admitted.
+    fn submit(&mut self, volume: VolumeId, kind: OpKind) -> bool {
+        let session = *self.sessions.entry(volume).or_insert_with(|| {
+            self.engine
+                .attach(volume, EPOCH, ReplicaHistory::Blank, &mut |(), _| {})
+                .unwrap()
+                .unwrap()
+                .session
+        });
+        let mut answer = None;
+        let mut tell = |(), told| answer = Some(told);
+        self.engine.gather(Op { volume, session, kind, asker: () }, &mut tell).unwrap();
+        self.engine.commit(&mut tell).unwrap();
+        let Some(Told::Mark(mark)) = answer else { panic!("{volume} got the answer {answer:?}") };
+        self.is_full = mark.full;
+        mark.refused.is_none()
+    }
+
+    /// The position of the operation, if it was admitted.
+    fn in_order(&mut self, id: VolumeId, kind: impl FnOnce(Tail) -> OpKind) -> Option<Tail> {
+        let tail = Tail { epoch: EPOCH, sequence: Sequence(self.volume(id).last + 1) };
+        self.submit(id, kind(tail)).then(|| {
+            self.volume(id).last += 1;
+            tail
+        })
+    }
+
+    fn operate(&mut self, id: VolumeId, op: VolumeOp) -> Tail {
+        self.in_order(id, |tail| OpKind::Op { tail, op }).unwrap_or_else(|| panic!("{op:?} is refused"))
+    }
+
+    fn write(&mut self, id: VolumeId, blocks: Range<u64>) -> bool {
+        let (number, first) = (self.fresh(), BlockIndex(blocks.start));
+        let data: Vec<u8> = blocks.clone().flat_map(|block| block_of(number, block)).collect();
+        let (content, count) =
+            (Some(HashedBlocks::new(id, first, data.into())), blocks.clone().count() as u32);
+        let written = self.in_order(id, |tail| OpKind::Write { tail, first, count, content });
+        if written.is_some() {
+            self.volume(id).live.extend(blocks.map(|block| (block, number)));
+        }
+        written.is_some()
+    }
+
+    fn discard(&mut self, id: VolumeId, blocks: Range<u64>) -> bool {
+        let (first, count) = (BlockIndex(blocks.start), (blocks.end - blocks.start) as u32);
+        let written = self.in_order(id, |tail| OpKind::Write { tail, first, count, content: None });
+        if written.is_some() {
+            self.volume(id).live.retain(|block, _| !blocks.contains(block));
+        }
+        written.is_some()
+    }
+
+    /// Several volumes write in turn, so that their blocks share segments. Some writes are in flight when the disk becomes full.
+    fn fill(&mut self) {
+        let ids: Vec<VolumeId> = self.volumes.keys().copied().collect();
+        let (longest, mut in_flight) = (*self.random.pick(&[3, 24, 96]), self.random.below(8));
+        for _ in 0..self.random.range(20, 300) {
+            let (id, count) = (*self.random.pick(&ids), self.random.range(1, longest));
+            let first = self.random.below(BLOCKS - count);
+            if !self.write(id, first..first + count) || (self.is_full && in_flight == 0) {
+                return;
+            }
+            in_flight -= u64::from(self.is_full);
+        }
+    }
+
+    fn discard_unwritten(&mut self, id: VolumeId) {
+        for _ in 0..8 {
+            let first = BLOCKS + self.random.below(1 << 30);
+            self.discard(id, first..first + u64::from(ZERO_BLOCKS_MAX));
+        }
+        let end = self.engine.reader().survey(id).unwrap().map_or(0, |copy| copy.end_bytes);
+        assert!(end <= BLOCKS * 4096, "{id} has entries for unwritten space, up to byte {end}");
+    }
+
+    fn delete_snapshot(&mut self, id: VolumeId) -> bool {
+        let Some((snapshot, _)) = self.volume(id).snapshots.pop_first() else { return false };
+        self.operate(id, VolumeOp::DeleteSnapshot { snapshot });
+        true
+    }
+
+    fn delete(&mut self, id: VolumeId) {
+        self.engine
+            .delete(id, (), &mut |(), told| assert!(matches!(told, Told::Done(Ok(()))), "{told:?}"))
+            .unwrap();
+        self.volumes.remove(&id);
+    }
+
+    fn restart(&mut self) {
+        if self.random.percent(50) {
+            for id in self.volumes.keys().copied().collect::<Vec<_>>() {
+                assert!(self.submit(id, OpKind::Flush));
+            }
+            self.disk.cut_power(&mut self.random);
+        }
+        self.engine = open(&self.disk);
+        self.sessions.clear();
+    }
+
+    fn segments(&self) -> u64 {
+        Disk::list(&self.disk).unwrap().len() as u64
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..IDLE_COMMITS_MAX {
+            self.engine.commit(&mut |(), _| {}).unwrap();
+            if !self.engine.is_busy() {
+                return;
+            }
+        }
+        panic!("background work has no end");
+    }
+
+    fn step(&mut self) {
+        let ids: Vec<VolumeId> = self.volumes.keys().copied().collect();
+        let has_room = ids.len() < VOLUMES_MAX;
+        let Some(id) = self.random.pick_any(&ids).filter(|_| !has_room || self.random.percent(85)) else {
+            let id = VolumeId(self.fresh());
+            self.volume(id);
+            assert!(self.submit(id, OpKind::Flush));
+            return;
+        };
+        match self.random.below(100) {
+            0..35 => self.fill(),
+            35..50 => {
+                let (first, count) = (self.random.below(BLOCKS), self.random.range(1, 3000));
+                self.discard(id, first..first + count);
+            }
+            50..57 => self.discard_unwritten(id),
+            57..65 => {
+                let snapshot = SnapshotId(self.fresh());
+                let kept = (self.operate(id, VolumeOp::Snapshot { snapshot }), self.volume(id).live.clone());
+                self.volume(id).snapshots.insert(snapshot, kept);
+            }
+            65..71 => drop(self.delete_snapshot(id)),
+            71..75 if has_room => {
+                let Some((&snapshot, (at, live))) = self.volumes[&id].snapshots.last_key_value() else {
+                    return;
+                };
+                let (op, live) = (VolumeOp::Clone { origin: id, snapshot, at: *at }, live.clone());
+                let clone = VolumeId(self.fresh());
+                self.operate(clone, op);
+                self.volume(clone).live = live;
+            }
+            75..79 => self.delete(id),
+            79..87 => self.restart(),
+            87..90 => {
+                // The reserve is whole when the store is at rest.
+                self.settle();
+                let left = (self.segments() + RESERVE_SEGMENTS).max(6);
+                self.disk.set_capacity(left.min(self.capacity));
+            }
+            90..92 => self.disk.set_capacity(self.capacity),
+            92..95 => {
+                self.engine.checkpoint().unwrap();
+                assert_eq!(self.engine.dirty_pages(), 0, "the checkpoint does not fit");
+            }
+            _ => self.settle(),
+        }
+    }
+
+    fn check_content(&self) {
+        for (id, volume) in &self.volumes {
+            let snapshots =
+                volume.snapshots.iter().map(|(snapshot, (_, kept))| (View::Snapshot(*snapshot), kept));
+            for (view, wanted) in snapshots.chain([(View::Live, &volume.live)]) {
+                let read =
+                    self.engine.reader().read(*id, EPOCH, view, BlockIndex(0)..BlockIndex(BLOCKS)).unwrap();
+                let data =
+                    (0..).zip(read).filter_map(|(at, block)| Some((at, content_of(&block.unwrap().data?))));
+                assert!(data.collect::<Blocks>() == *wanted, "{id} {view:?} differs from what was written");
+            }
+        }
+    }
+
+    /// A disk that stays full has little garbage.
+    fn check_collected(&mut self) {
+        self.settle();
+        let DiskUsage { used, capacity } = self.disk.usage().unwrap();
+        let segment = self.disk.segment_bytes();
+        let (live, is_full) = (self.engine.live_bytes(), capacity - used < 2 * segment);
+        assert!(
+            !is_full || 2 * live + 2 * segment >= used,
+            "the disk stays full: {live} of {used} bytes are live"
+        );
+    }
+
+    /// Frees everything, one volume after the other, while the other program keeps its files.
+    fn finish(&mut self) {
+        self.check_content();
+        let discards = self.random.percent(50);
+        for id in self.volumes.keys().copied().collect::<Vec<_>>() {
+            if self.random.percent(30) {
+                self.restart();
+            }
+            while self.delete_snapshot(id) {}
+            if discards {
+                self.settle();
+                for first in (0..BLOCKS).step_by(2048) {
+                    assert!(self.discard(id, first..first + 2048), "a discard of {id} is refused");
+                    self.settle();
+                }
+            } else {
+                self.delete(id);
+            }
+            self.check_collected();
+            self.check_content();
+        }
+        for id in self.volumes.keys().copied().collect::<Vec<_>>() {
+            self.delete(id);
+        }
+        self.settle();
+        self.engine.checkpoint().unwrap();
+        self.settle();
+        assert_eq!((self.engine.live_bytes(), self.segments().max(1)), (0, 1), "space is not freed");
+        let id = VolumeId(self.fresh());
+        assert!(self.write(id, 0..8), "an empty store refuses a write");
+    }
+}
+
+fn run(seed: u64) -> Result<(), String> {
+    played(|| {
+        let mut run = Run::new(seed);
+        (0..run.random.range(20, 60)).for_each(|_| run.step());
+        run.finish();
+        Ok(())
+    })
+}
+
+#[test]
+fn deleting_and_discarding_free_space_at_any_fill_level() {
+    let (first, seeds) = (number("SPACE_SEED").unwrap_or(0), number("SPACE_SEEDS").unwrap_or(SEEDS));
+    let failed =
+        (first..first + seeds).filter_map(|seed| Some(format!("SPACE_SEED={seed}: {}", run(seed).err()?)));
+    assert_eq!(failed.collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn without_room_for_checkpoints_a_disk_stays_full() {
+    assert!((0..SEEDS).any(|seed| Rule::CheckpointHasRoom.taken_out(|| run(seed)).is_err()));
+}
