@@ -7,7 +7,7 @@ use super::meter::{IoKind, IoMeter, IoStats, Traffic};
 use super::spans::{Span, Spans};
 use super::task::{Message, VolumeTask};
 use crate::hashed::HashedBlocks;
-use crate::limits::{WINDOW_BYTES, ZERO_BLOCKS_MAX, write_cost};
+use crate::limits::{WINDOW_BYTES, write_cost};
 use crate::log::disk::{aligned, full};
 use crate::types::View;
 use crate::wire::DATA_BYTES_MAX;
@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, StoreId, VolumeId};
+
+mod discard;
 
 /// Bytes of reads that may be on their way: bounds what their answers take.
 const READ_WINDOW_BYTES: usize = 16 << 20;
@@ -307,22 +309,6 @@ impl VolumeHandle {
         self.write_bytes(offset, zeroes(first - offset)).await?;
         self.write_bytes(end, zeroes(offset + len - end)).await?;
         self.zero_blocks(first / BLOCK, end / BLOCK).await
-    }
-
-    async fn zero_blocks(&self, first: u64, end: u64) -> Result<(), VolumeError> {
-        if first >= end {
-            return Ok(());
-        }
-        let _held = self.spans.hold(Span::whole(first..end)).await;
-        let mut at = first;
-        while at < end {
-            let count = (end - at).min(u64::from(ZERO_BLOCKS_MAX));
-            let blocks = u32::try_from(count).expect("bounded above");
-            let answer = self.submit(BlockIndex(at), blocks, None).await?;
-            answer.await.map_err(|_| VolumeError::Closed)??;
-            at += count;
-        }
-        Ok(())
     }
 
     /// Waits for everything in flight, flushes, and refuses I/O from then on until [`resume`](Self::resume). Returns the

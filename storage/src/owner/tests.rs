@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, BlockIndex, ByteCount, Epoch, IsrVersion, Sequence, StoreId, VolumeId};
 
+mod discards;
 mod features;
 mod resyncs;
 mod unaligned;

@@ -19,10 +19,11 @@ use super::engine::Engine;
 use super::layers::Layer;
 use super::merged::Precision;
 use super::op::{CopiedRun, OpError, OpKind};
+use super::room::room_for;
 use super::state::{Replica, WriteRefused};
 use super::views::Changes;
 use crate::limits::BLOCKS_MAX;
-use crate::log::{LogError, Record, RecordKind, Room, Survives, block_checksum};
+use crate::log::{LogError, Record, RecordKind, Survives, block_checksum};
 use crate::map::{Content, TreeId};
 use crate::safety::Rule;
 use crate::types::{Kin, Origin, Relative, ReplicaHistory, Tail, View, VolumeOp};
@@ -462,7 +463,7 @@ impl<T> Engine<T> {
         if records.is_empty() {
             return Ok(Ok(()));
         }
-        match self.append(records.clone(), &[], Room::All, survives) {
+        match self.append(records.clone(), &[], room_for(&records), survives) {
             Ok(written) => self.index(records, written.data),
             Err(LogError::NoSpace) => return Ok(Err(OpError::NoSpace)),
             Err(error) => return Err(error),
