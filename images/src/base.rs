@@ -2,12 +2,14 @@
 
 use crate::{
     ImageError,
+    digest::{Digest, for_data},
     disk::Disk,
     folder::{LocalFolder, open_image},
     found::Found,
-    increment::{self, Chain, sample},
+    increment::{self, Chain, Verify, sample},
     qcow2::{Header, Identity, Mark},
     source::ends,
+    sparse::runs,
 };
 use std::{
     fs, io,
@@ -20,6 +22,8 @@ pub struct Base {
     format: &'static str,
     mark: Option<Mark>,
     sample: Identity,
+    /// A hash of its content, once that was compared with the snapshot.
+    digest: Identity,
     /// What it shows; or why that can't be read here, though qemu may.
     disk: Result<Disk, Option<ImageError>>,
 }
@@ -36,11 +40,18 @@ impl Base {
             Found::Raw => {
                 let mut disk = Disk::raw(file)?;
                 let sample = sample(&mut disk)?;
-                Ok(Self { name, format: "raw", mark: None, sample, disk: Ok(disk) })
+                Ok(Self {
+                    name,
+                    format: "raw",
+                    mark: None,
+                    sample,
+                    digest: Identity::default(),
+                    disk: Ok(disk),
+                })
             }
             Found::Qcow2 => {
                 let mark = Header::read(&file)?.mark;
-                let (sample, disk) = match increment::open(file, &LocalFolder::of(path)) {
+                let (sample, disk) = match increment::open(file, &LocalFolder::of(path), Verify::Samples) {
                     Ok(Chain { mut disk, .. }) => (sample(&mut disk)?, Ok(disk)),
                     // It may stand on files that only qemu opens.
                     Err(error @ (ImageError::ForeignBase { .. } | ImageError::Base { .. })) => {
@@ -48,7 +59,7 @@ impl Base {
                     }
                     Err(error) => return Err(error),
                 };
-                Ok(Self { name, format: "qcow2", mark, sample, disk })
+                Ok(Self { name, format: "qcow2", mark, sample, digest: Identity::default(), disk })
             }
             Found::Disk(_) => Err(ImageError::OtherSnapshot),
             Found::Foreign(foreign) => Err(ImageError::Foreign(foreign)),
@@ -64,17 +75,24 @@ impl Base {
     /// The mark of an increment on top of it.
     pub fn mark(&self, own: Identity, snapshot: Identity) -> Mark {
         let base = self.mark.map_or(Identity::default(), |mark| mark.own);
-        Mark { own, base, base_sample: self.sample, snapshot }
+        Mark { own, base, base_sample: self.sample, snapshot, base_digest: self.digest }
     }
 
-    /// Checks that it may be this snapshot, since which the file above has the changes. On top of another one they would show a disk that
-    /// never was. Raw files and older exports don't say what they are.
+    /// The snapshot that its mark names. Raw files, converted files and older exports name none: they need a [`Comparison`].
+    pub fn snapshot(&self) -> Option<Identity> {
+        self.mark.map(|mark| mark.snapshot).filter(|known| *known != Identity::default())
+    }
+
+    /// Checks that its mark names no other snapshot than the one that the increment starts from.
     ///
     /// # Errors
-    /// It is another one.
+    /// It is the export of another snapshot.
     pub fn check(&self, snapshot: Identity) -> Result<(), ImageError> {
-        let known = self.mark.map(|mark| mark.snapshot).filter(|known| *known != Identity::default());
-        if known.is_some_and(|known| known != snapshot) { Err(ImageError::OtherSnapshot) } else { Ok(()) }
+        if self.snapshot().is_some_and(|known| known != snapshot) {
+            Err(ImageError::OtherSnapshot)
+        } else {
+            Ok(())
+        }
     }
 
     /// What it shows.
@@ -86,6 +104,65 @@ impl Base {
             Ok(disk) => Ok(disk),
             Err(error) => Err(error.take().unwrap_or(ImageError::Empty)),
         }
+    }
+}
+
+/// Compares a base with the content of a snapshot, byte for byte.
+pub struct Comparison {
+    base: Base,
+    /// Both are equal up to here.
+    at: u64,
+    digest: Digest,
+}
+
+impl Comparison {
+    /// Starts at the beginning of the disk.
+    pub fn new(base: Base) -> Self {
+        Self { base, at: 0, digest: Digest::default() }
+    }
+
+    /// Compares the next piece of the snapshot. Pieces are whole blocks in ascending order, with zeros between them.
+    ///
+    /// # Errors
+    /// The base differs, or can't be read.
+    pub fn piece(&mut self, offset: u64, data: &[u8]) -> Result<(), ImageError> {
+        self.zeros_until(offset)?;
+        let mut found = vec![0; data.len()];
+        self.base.readable()?.read(offset, &mut found)?;
+        if found != data {
+            let equal = found.iter().zip(data).take_while(|(found, byte)| found == byte).count();
+            return Err(ImageError::OtherContent { offset: offset + equal as u64 });
+        }
+        self.digest.update(offset, data);
+        self.at = offset + data.len() as u64;
+        Ok(())
+    }
+
+    /// Accepts the base's content for a piece that the pool can't read.
+    ///
+    /// # Errors
+    /// As [`piece`](Self::piece).
+    pub fn skip(&mut self, offset: u64, len: usize) -> Result<(), ImageError> {
+        let mut own = vec![0; len];
+        self.base.readable()?.read(offset, &mut own)?;
+        self.piece(offset, &own)
+    }
+
+    /// Ends after the last piece, and returns the verified base.
+    ///
+    /// # Errors
+    /// The base has more data, or can't be read.
+    pub fn finish(mut self) -> Result<Base, ImageError> {
+        let size = self.base.readable()?.size();
+        self.zeros_until(size)?;
+        Ok(Base { digest: self.digest.finish(), ..self.base })
+    }
+
+    fn zeros_until(&mut self, end: u64) -> Result<(), ImageError> {
+        for_data(self.base.readable()?, self.at..end, |offset, data| {
+            let within = runs(data).next().and_then(|_| data.iter().position(|byte| *byte != 0));
+            within.map_or(Ok(()), |within| Err(ImageError::OtherContent { offset: offset + within as u64 }))
+        })
     }
 }
 

@@ -63,6 +63,18 @@ pub enum ImageError {
     /// The base of a new increment is not the snapshot that the increment begins at.
     #[error("it is not an export of the snapshot given with --since")]
     OtherSnapshot,
+    /// The base of a new increment has other content than the snapshot that the increment begins at.
+    #[error("it is not an export of the snapshot given with --since: they differ at byte {offset}")]
+    OtherContent {
+        /// The first byte that differs.
+        offset: u64,
+    },
+    /// A delta disk that can't be merged with its parent.
+    #[error("it holds only the differences from a parent disk, and {problem}")]
+    Delta {
+        /// Why it can't be merged.
+        problem: &'static str,
+    },
     /// Somebody writes to it.
     #[error("it changed while it was read")]
     Changed,
@@ -177,7 +189,10 @@ impl ImageError {
             Self::CutOff { .. } | Self::EndsEarly { .. } | Self::Empty | Self::Damaged { .. } => {
                 "copy or download it again, and compare its checksum"
             }
-            Self::OtherSnapshot => "give the export of that snapshot with --backing",
+            Self::OtherSnapshot | Self::OtherContent { .. } => {
+                "give the export of that snapshot with --backing"
+            }
+            Self::Delta { .. } => "delete the snapshots of the VM where it comes from, and export it again",
             Self::InArchive => "unpack the archive, and import from its directory",
             Self::Changed => "wait until no download and no VM writes to the file, then try again",
             Self::Base { .. } => "copy that file, unchanged, to the directory of the image",

@@ -8,9 +8,10 @@
 use crate::{
     ImageError,
     bytes::index,
+    digest::digest,
     disk::Disk,
     folder::Folder,
-    qcow2::{Header, Identity, Qcow2},
+    qcow2::{Header, Identity, Mark, Qcow2},
 };
 use std::{fs::File, path::Path};
 
@@ -29,6 +30,15 @@ pub struct Chain {
     pub bases: Vec<String>,
 }
 
+/// How thoroughly the bases of a chain are verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verify {
+    /// By their marks and samples, for adding an increment on top.
+    Samples,
+    /// Also by the hashes of their content, for a restore.
+    Content,
+}
+
 /// A qcow2 file of a chain.
 struct Layer {
     file: File,
@@ -39,7 +49,7 @@ struct Layer {
 ///
 /// # Errors
 /// One of the files is damaged, missing, or another one than at the export.
-pub fn open(file: File, folder: &dyn Folder) -> Result<Chain, ImageError> {
+pub fn open(file: File, folder: &dyn Folder, verify: Verify) -> Result<Chain, ImageError> {
     let mut layers = vec![Layer { header: Header::read(&file)?, file }];
     let mut bases = Vec::new();
     // From the top down, and then opened from the bottom up.
@@ -76,7 +86,7 @@ pub fn open(file: File, folder: &dyn Folder) -> Result<Chain, ImageError> {
             None => ImageError::Damaged { problem },
         };
         if let (Some((disk, found)), Some(mark)) = (&mut below, &header.mark)
-            && !mark.knows(found.as_ref(), || sample(disk))?
+            && !is_base(mark, disk, found.as_ref(), verify)?
         {
             return Err(wrong(
                 layers.len(),
@@ -93,6 +103,17 @@ pub fn open(file: File, folder: &dyn Folder) -> Result<Chain, ImageError> {
     }
     let (disk, _) = below.ok_or(ImageError::Empty)?;
     Ok(Chain { disk, bases })
+}
+
+/// Whether a disk, with the mark of its file, is the base that an increment was exported on.
+fn is_base(
+    increment: &Mark,
+    disk: &mut Disk,
+    mark: Option<&Mark>,
+    verify: Verify,
+) -> Result<bool, ImageError> {
+    let has_digest = verify == Verify::Content && increment.base_digest != Identity::default();
+    Ok(increment.knows(mark, || sample(disk))? && (!has_digest || increment.base_digest == digest(disk)?))
 }
 
 /// A hash of some of a disk's content, whatever file it is in.

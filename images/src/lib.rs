@@ -19,6 +19,7 @@ mod announced;
 mod base;
 mod blocks;
 mod bytes;
+mod digest;
 mod disk;
 mod error;
 mod folder;
@@ -41,16 +42,19 @@ mod vhdx;
 mod vmdk;
 
 #[cfg(test)]
+mod layer_tests;
+#[cfg(test)]
 mod tests;
 
 pub use advice::quoted;
-pub use base::Base;
+pub use base::{Base, Comparison};
 pub use error::ImageError;
 pub use folder::{Folder, LocalFolder, open_image};
 pub use names::{detour, format_of};
 pub use new_file::NewFile;
+pub use packing::Packing;
 pub use qcow2::{Identity, identity};
-pub use source::{Format, Source, Step, join};
+pub use source::{Format, Layout, Source, Step, join};
 pub use sparse::runs;
 pub use stream::VmdkStream;
 pub use tar::{Member, members};

@@ -17,7 +17,7 @@ use crate::{
     disk::{Disk, Run},
     folder::Folder,
     found::{Ends, Foreign, Found, HEAD_BYTES, Kind, TAIL_BYTES, Way},
-    increment::{self, Chain},
+    increment::{self, Chain, Verify},
     packing::Packing,
     sparse::runs,
     tar::{self, Member},
@@ -42,14 +42,26 @@ pub enum Format {
     Qcow2,
 }
 
+/// How a file holds its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// Byte for byte. Any file of an unknown format looks like this.
+    Raw,
+    /// Byte for byte, and compressed as a whole.
+    PackedRaw,
+    /// In a format that has a header, such as qcow2 or vmdk.
+    Structured,
+}
+
 /// A disk image that is being read.
 pub struct Source {
     size: u64,
     at: u64,
     content: Content,
     bases: Vec<String>,
-    /// The image's own file, and what it looked like when it was opened.
-    watched: (File, Stamp),
+    layout: Layout,
+    /// The image's own file and those of its parents, each with its state when it was opened.
+    watched: Vec<(File, Stamp)>,
 }
 
 /// What changes when somebody writes to a file.
@@ -94,9 +106,9 @@ impl Source {
         folder: &dyn Folder,
         report: Report<'_>,
     ) -> Result<Self, ImageError> {
-        let watched = (file.try_clone()?, Stamp::of(&file)?);
-        let Opened { content, size, bases } = Opened::new(file, format, folder, report)?;
-        Ok(Self { size, at: 0, content, bases, watched })
+        let watched = vec![(file.try_clone()?, Stamp::of(&file)?)];
+        let Opened { content, size, bases, layout } = Opened::new(file, format, folder, report)?;
+        Ok(Self { size, at: 0, content, bases, layout, watched })
     }
 
     /// Opens the disk in an archive. Disks of hypervisors are read where they are; others take a file without a name in `folder`.
@@ -109,7 +121,7 @@ impl Source {
         folder: &dyn Folder,
         report: Report<'_>,
     ) -> Result<Self, ImageError> {
-        let watched = (archive.try_clone()?, Stamp::of(archive)?);
+        let watched = vec![(archive.try_clone()?, Stamp::of(archive)?)];
         let mut whole = archive;
         let archive_bytes = whole.seek(SeekFrom::End(0))?;
         if member.start.checked_add(member.len).is_none_or(|end| end > archive_bytes) {
@@ -128,7 +140,7 @@ impl Source {
                 report,
             ),
         };
-        let Opened { content, size, bases } = opened.map_err(|error| match error {
+        let Opened { content, size, bases, layout } = opened.map_err(|error| match error {
             // What helps there are commands for a file of its own.
             ImageError::Foreign(_)
             | ImageError::ForeignInside { .. }
@@ -142,7 +154,47 @@ impl Source {
             | ImageError::Base { .. } => ImageError::InArchive,
             error => error,
         })?;
-        Ok(Self { size, at: 0, content, bases, watched })
+        Ok(Self { size, at: 0, content, bases, layout, watched })
+    }
+
+    /// Opens a delta disk in a part of a file, on top of its parent. The caller names the parent; a name in the image is ignored.
+    ///
+    /// # Errors
+    /// It is no vmdk, is smaller than its parent, or can't be read as a whole.
+    pub fn open_delta(
+        (file, mut start, mut len): (&File, u64, u64),
+        parent: Self,
+        folder: &dyn Folder,
+    ) -> Result<Self, ImageError> {
+        let Self { size, content, bases, mut watched, .. } = parent;
+        watched.push((file.try_clone()?, Stamp::of(file)?));
+        let mut file = file.try_clone()?;
+        if let Found::Packed(packing) = part_ends(&file, start, len)?.look() {
+            let packed = join(&[(&file, start, len)], folder)?;
+            (start, len) = (0, unpacker::measure(&packed, packing, &mut |_| {}, |_| Ok(()))?.len);
+            let mut unpacker = Unpacker::new(&packed, packing)?;
+            file = unpack(len, folder, &mut |buffer| unpacker.fill(buffer))?;
+        }
+        if !part_ends(&file, start, len)?.head.starts_with(vmdk::MAGIC) {
+            return Err(ImageError::Delta { problem: "such disks are read only in vmdk format" });
+        }
+        let below = match content {
+            Content::Disk(disk) => disk,
+            Content::Packed(mut packed) => {
+                Disk::raw(unpack(size, folder, &mut |buffer| packed.fill(buffer))?)?
+            }
+        };
+        let disk = vmdk::open(file, start, len, Some(below))?;
+        if disk.size() < size {
+            return Err(ImageError::Delta { problem: "it is smaller than its parent" });
+        }
+        let (size, layout) = (disk.size(), Layout::Structured);
+        Ok(Self { size, at: 0, content: Content::Disk(disk), bases, layout, watched })
+    }
+
+    /// How the file holds the disk.
+    pub fn layout(&self) -> Layout {
+        self.layout
     }
 
     /// Bytes of the disk.
@@ -163,10 +215,13 @@ impl Source {
     /// another.
     pub fn next(&mut self, buffer: &mut [u8]) -> Result<Step, ImageError> {
         let step = self.step(buffer);
-        let (file, stamp) = &self.watched;
         // Whatever else seems to be wrong comes of that.
-        if matches!(step, Err(_) | Ok(Step::End)) && Stamp::of(file)? != *stamp {
-            return Err(ImageError::Changed);
+        if matches!(step, Err(_) | Ok(Step::End)) {
+            for (file, stamp) in &self.watched {
+                if Stamp::of(file)? != *stamp {
+                    return Err(ImageError::Changed);
+                }
+            }
         }
         step
     }
@@ -206,6 +261,7 @@ struct Opened {
     content: Content,
     size: u64,
     bases: Vec<String>,
+    layout: Layout,
 }
 
 impl Opened {
@@ -221,7 +277,7 @@ impl Opened {
             return Err(ImageError::Empty);
         }
         if format == Some(Format::Raw) {
-            return Ok(Self::flat(raw(file), ends.len));
+            return Ok(Self::flat(raw(file), ends.len, Layout::Raw));
         }
         match ends.look() {
             Found::Qcow2 => Self::qcow2(file, folder),
@@ -230,7 +286,7 @@ impl Opened {
             Found::Disk(kind) => Self::of(kind, file, 0, ends.len),
             Found::Raw => {
                 announced::check(&ends)?;
-                Ok(Self::flat(raw(file), ends.len))
+                Ok(Self::flat(raw(file), ends.len, Layout::Raw))
             }
             Found::Foreign(Foreign { name, way: way @ Way::Unpack(_), .. }) => {
                 Err(ImageError::Foreign(Foreign { name, way, disks: tar::disks(&file) }))
@@ -239,29 +295,29 @@ impl Opened {
         }
     }
 
-    fn flat(content: Content, size: u64) -> Self {
-        Self { content, size, bases: Vec::new() }
+    fn flat(content: Content, size: u64, layout: Layout) -> Self {
+        Self { content, size, bases: Vec::new(), layout }
     }
 
     fn qcow2(file: File, folder: &dyn Folder) -> Result<Self, ImageError> {
-        let Chain { disk, bases, .. } = increment::open(file, folder)?;
+        let Chain { disk, bases, .. } = increment::open(file, folder, Verify::Content)?;
         let size = disk.size();
         if size == 0 {
             return Err(ImageError::Empty);
         }
-        Ok(Self { content: Content::Disk(disk), size, bases })
+        Ok(Self { content: Content::Disk(disk), size, bases, layout: Layout::Structured })
     }
 
     /// The disk of a hypervisor in a part of a file.
     fn of(kind: Kind, file: File, start: u64, len: u64) -> Result<Self, ImageError> {
         let disk = match kind {
-            Kind::Vmdk => vmdk::open(file, start, len)?,
+            Kind::Vmdk => vmdk::open(file, start, len, None)?,
             Kind::Vdi => vdi::open(file, start, len)?,
             Kind::Vhd => vhd::open(file, start, len)?,
             Kind::Vhdx => vhdx::open(file, start, len)?,
         };
         let size = disk.size();
-        Ok(Self::flat(Content::Disk(disk), size))
+        Ok(Self::flat(Content::Disk(disk), size, Layout::Structured))
     }
 
     fn packed(
@@ -287,7 +343,7 @@ impl Opened {
         let mut unpacker = Unpacker::new(file, packing)?;
         if ends.look() == Found::Raw {
             announced::check(&ends)?;
-            return Ok(Self::flat(Content::Packed(Box::new(unpacker)), ends.len));
+            return Ok(Self::flat(Content::Packed(Box::new(unpacker)), ends.len, Layout::PackedRaw));
         }
         let unpacked = unpack(ends.len, folder, &mut |buffer| unpacker.fill(buffer))?;
         match ends.look() {

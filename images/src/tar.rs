@@ -1,7 +1,7 @@
 //! The members of a tar archive, to name the disks in it, and to read those of appliances where they are.
 
 use crate::bytes::{big, index};
-use std::{fs::File, os::unix::fs::FileExt as _, path::Path};
+use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
 /// What a header and the content of a member are padded to.
 const BLOCK_BYTES: u64 = 512;
@@ -91,7 +91,7 @@ pub fn member(header: &[u8]) -> Option<Member> {
 }
 
 /// Where the content of a sparse file begins: the places of its parts may take more blocks than its header.
-fn behind_parts(archive: &File, mut start: u64, mut is_continued: bool) -> u64 {
+fn behind_parts(archive: &impl FileExt, mut start: u64, mut is_continued: bool) -> u64 {
     let mut block = [0; 512];
     for _ in 0..PART_BLOCKS_MAX {
         if !is_continued || archive.read_exact_at(&mut block, start).is_err() {
@@ -105,7 +105,7 @@ fn behind_parts(archive: &File, mut start: u64, mut is_continued: bool) -> u64 {
 
 /// The files in an archive; none if it is no archive.
 #[must_use]
-pub fn members(archive: &File) -> Vec<Member> {
+pub fn members(archive: &impl FileExt) -> Vec<Member> {
     let mut members = Vec::new();
     let (mut at, mut header, mut more) = (0_u64, [0; 512], More::default());
     for _ in 0..MEMBERS_MAX {

@@ -493,8 +493,8 @@ fn an_increment_is_not_written_on_top_of_the_export_of_another_snapshot() {
     let target = Draft::on_top(&top, base).unwrap().of(identity("tuesday")).start(1 << 20).unwrap();
     target.finish().unwrap();
     assert!(Base::open(&top, &mon).unwrap().check(snapshot).is_err());
-    // A raw file can't say what it is.
-    Base::open(&lab.path("raw"), &top).unwrap().check(snapshot).unwrap();
+    // A raw file has no mark, so its content must be compared.
+    assert_eq!(Base::open(&lab.path("raw"), &top).unwrap().snapshot(), None);
 }
 
 #[test]
@@ -514,7 +514,9 @@ fn an_increment_of_a_huge_disk_keeps_what_its_clusters_have_from_the_base() {
     target.finish().unwrap();
     for at in [low, high] {
         let expected = if at == low { [[1; 4096], [2; 4096]] } else { [[0; 4096], [1; 4096]] }.concat();
-        let mut source = increment::open(open_image(&top).unwrap(), &LocalFolder::of(&top)).unwrap();
+        let mut source =
+            increment::open(open_image(&top).unwrap(), &LocalFolder::of(&top), increment::Verify::Content)
+                .unwrap();
         let mut found = vec![7; 8192];
         source.disk.read(at, &mut found).unwrap();
         assert!(found == expected, "at {at}");

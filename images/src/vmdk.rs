@@ -17,7 +17,7 @@ use std::{fs::File, os::unix::fs::FileExt as _};
 
 const SECTOR: u64 = 512;
 const HEADER_BYTES: usize = 512;
-const MAGIC: &[u8] = b"KDMV";
+pub const MAGIC: &[u8] = b"KDMV";
 
 /// Flags of the header: an entry of 1 means zeros, and grains are compressed.
 const ZERO_ENTRIES: u64 = 1 << 2;
@@ -59,13 +59,15 @@ struct Vmdk {
     table: (usize, Vec<u64>),
     /// The compressed grain that was read last, by its place in the file.
     grain: (u64, Vec<u8>),
+    /// For a delta disk: the disk that shows through where no grain is allocated.
+    parent: Option<Disk>,
 }
 
-/// Opens the disk in a part of a file.
+/// Opens the disk in a part of a file, on top of its parent if it is a delta disk.
 ///
 /// # Errors
 /// It is damaged, cut off, or of a kind that nobody writes.
-pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
+pub fn open(file: File, start: u64, len: u64, parent: Option<Disk>) -> Result<Disk, ImageError> {
     let header_at = |at: u64| {
         let mut header = [0; HEADER_BYTES];
         let is_there = at.checked_add(SECTOR).is_some_and(|end| end <= len);
@@ -106,6 +108,7 @@ pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
         is_compressed,
         table: (usize::MAX, Vec::new()),
         grain: (0, Vec::new()),
+        parent,
     };
     disk.directory = disk.places(field(56, 8), tables)?;
     for number in 0..disk.directory.len() {
@@ -166,12 +169,12 @@ impl Vmdk {
         place > 1 || (place == 1 && !self.has_zero_entries)
     }
 
-    /// The sector at which the grain with a place of the disk lies, and where in the grain that place is.
-    fn grain_of(&mut self, offset: u64) -> Result<(Option<u64>, u64), ImageError> {
+    /// The table entry of the grain with a place of the disk, and where in the grain that place is.
+    fn grain_of(&mut self, offset: u64) -> Result<(u64, u64), ImageError> {
         let number = offset / self.grain_bytes;
         self.load(index(number / self.table_entries))?;
         let place = self.table.1.get(index(number % self.table_entries)).copied().unwrap_or(0);
-        Ok((Some(place).filter(|place| self.is_data(*place)), offset % self.grain_bytes))
+        Ok((place, offset % self.grain_bytes))
     }
 
     /// Unpacks a grain, unless it is the last one that was.
@@ -204,11 +207,15 @@ impl Vmdk {
 impl Content for Vmdk {
     fn run(&mut self, offset: u64) -> Result<(Run, u64), ImageError> {
         let (place, within) = self.grain_of(offset)?;
-        let kind = |is_data| if is_data { Run::Data } else { Run::Zeros };
         let first = index(offset / self.grain_bytes % self.table_entries);
         let rest = self.table.1.get(first..).unwrap_or_default();
-        let alike = rest.iter().take_while(|other| self.is_data(**other) == place.is_some()).count() as u64;
-        Ok((kind(place.is_some()), alike.max(1) * self.grain_bytes - within))
+        let is_data = self.is_data(place);
+        let is_alike = |other: &&u64| if is_data { self.is_data(**other) } else { **other == place };
+        let len = rest.iter().take_while(is_alike).count().max(1) as u64 * self.grain_bytes - within;
+        match &mut self.parent {
+            Some(parent) if place == 0 => parent.run(offset).map(|(run, below)| (run, below.min(len))),
+            _ => Ok((if is_data { Run::Data } else { Run::Zeros }, len)),
+        }
     }
 
     fn read(&mut self, mut offset: u64, mut buffer: &mut [u8]) -> Result<(), ImageError> {
@@ -216,8 +223,11 @@ impl Content for Vmdk {
             let (place, within) = self.grain_of(offset)?;
             let len = index(self.grain_bytes - within).min(buffer.len());
             let (part, rest) = buffer.split_at_mut(len);
-            match place {
-                None => part.fill(0),
+            match Some(place).filter(|place| self.is_data(*place)) {
+                None => match &mut self.parent {
+                    Some(parent) if place == 0 => parent.read(offset, part)?,
+                    _ => part.fill(0),
+                },
                 Some(sector) if self.is_compressed => {
                     self.unpack(sector)?;
                     part.copy_from_slice(&self.grain.1[index(within)..][..len]);

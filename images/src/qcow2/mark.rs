@@ -2,10 +2,10 @@
 //!
 //! A file that comes from anywhere may name any other file as its backing file, and an import would carry that into the pool. So
 //! a backing file is read only under a mark that knows it: by the mark of the base, or, when the base was converted since or is a raw
-//! file, by a sample of its content. The same check finds a base that was exported anew and is another one now.
+//! file, by a sample of its content and a hash of all of it. The same check finds a base that was replaced by another export.
 //!
 //! ```text
-//!  extension "pool":  this file 16 │ its base 16 │ sample of the base's content 16 │ the snapshot that it shows 16
+//!  extension "pool":  this file 16 │ its base 16 │ sample of the base's content 16 │ the snapshot that it shows 16 │ hash of the base 16
 //! ```
 
 use super::extensions::{extensions, first_cluster};
@@ -37,14 +37,16 @@ pub struct Mark {
     pub base_sample: Identity,
     /// The snapshot that it shows. Older exports don't say.
     pub snapshot: Identity,
+    /// A hash of the whole base, if the export compared it with its snapshot. Release 0.2 writes none.
+    pub base_digest: Identity,
 }
 
 impl Mark {
     /// The data of an extension. Longer ones are of a later version, which has these fields too.
     pub(super) fn parse(data: &[u8]) -> Option<Self> {
         let field = |at: usize| data.get(at..at + 16)?.try_into().ok();
-        let snapshot = field(48).unwrap_or_default();
-        Some(Self { own: field(0)?, base: field(16)?, base_sample: field(32)?, snapshot })
+        let (snapshot, base_digest) = (field(48).unwrap_or_default(), field(64).unwrap_or_default());
+        Some(Self { own: field(0)?, base: field(16)?, base_sample: field(32)?, snapshot, base_digest })
     }
 
     /// Whether the file was made on top of this base.
@@ -70,7 +72,7 @@ impl Mark {
         let name = usize::try_from(big(&cluster, 8, 8)).map_err(io::Error::other)?;
         let name_len = usize::try_from(big(&cluster, 16, 4)).map_err(io::Error::other)?;
         let behind = if name == 0 { end + 8 } else { name + name_len };
-        let data = [self.own, self.base, self.base_sample, self.snapshot].concat();
+        let data = [self.own, self.base, self.base_sample, self.snapshot, self.base_digest].concat();
         let mut extension = Vec::new();
         extension.extend((MARK_TYPE as u32).to_be_bytes());
         extension.extend((data.len() as u32).to_be_bytes());
