@@ -102,6 +102,7 @@ pub fn has_network_section(data: &[u8]) -> bool {
     let is_config =
         text.trim_start().lines().next().is_some_and(|it| it.trim().eq_ignore_ascii_case(CLOUD_CONFIG));
     is_config
+        && yaml::check_limits(&text).is_ok()
         && serde_norway::from_str::<BTreeMap<String, IgnoredAny>>(&text)
             .is_ok_and(|keys| keys.contains_key("network"))
 }
@@ -232,6 +233,27 @@ mod tests {
         assert!(matches!(user_data(large.as_bytes()), Err(UserDataError::TooLarge { .. })));
         let long_word = user_data(format!("#cloud-config\n{}\n", "a".repeat(60_000)).as_bytes()).unwrap_err();
         assert!(long_word.to_string().len() < 500 && long_word.to_string().contains("line 2"), "{long_word}");
+    }
+
+    #[test]
+    fn deep_or_huge_yaml_is_refused_before_it_is_parsed() {
+        let refusal = |file: &[u8]| user_data(file).unwrap_err().to_string();
+        // Closing brackets in strings must not hide the depth.
+        for level in ["[", "{a: ", "[\"]\",", "- "] {
+            let text = |levels| format!("#cloud-config\nnetwork:\n  {}", level.repeat(levels));
+            for file in [text(10_000).into_bytes(), packed(&text(500_000))] {
+                assert!(refusal(&file).contains("more than 64 levels of nesting at line 3"), "{level}");
+                assert!(!has_network_section(&file));
+            }
+        }
+        assert!(
+            refusal(format!("#cloud-config-archive\n{}", "[".repeat(100)).as_bytes()).contains("nesting")
+        );
+        assert!(
+            refusal(&packed(&format!("#cloud-config\na: [{}]", "1,".repeat(200_000)))).contains("tokens")
+        );
+        let script = format!("#cloud-config\nruncmd:\n  - |\n    echo {}\n", "[".repeat(1000));
+        assert!(user_data(script.as_bytes()).is_ok(), "brackets in a script are no nesting");
     }
 
     /// References within a file can stand for any number of bytes.
