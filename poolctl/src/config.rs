@@ -133,11 +133,10 @@ impl Config {
         if metadata.is_dir() {
             return Err(refuse("it is a directory".to_owned()).with_remedy(of_user(path)));
         }
-        let bytes = metadata.len();
-        if bytes > CONFIG_BYTES_MAX {
-            return Err(refuse(format!("{bytes} bytes is too large for a configuration")));
-        }
-        let bytes = std::fs::read(path).map_err(unread)?;
+        let bytes = proto::files::read(path, CONFIG_BYTES_MAX).map_err(|error| match error.kind() {
+            std::io::ErrorKind::FileTooLarge => refuse(format!("too large for a configuration: {error}")),
+            _ => unread(error),
+        })?;
         let text = text::decode(bytes).map_err(|error| refuse(error.to_string()))?;
         let config: Self = toml::from_str(&text).map_err(|error| {
             if is_of_a_host(&text) {
@@ -192,11 +191,7 @@ impl HostsFile {
     /// What is known; nothing when there is no file or it is damaged.
     #[must_use]
     pub fn read(&self) -> Vec<SocketAddr> {
-        let size = std::fs::metadata(&self.path).map(|meta| meta.len());
-        if size.is_ok_and(|bytes| bytes > CONFIG_BYTES_MAX) {
-            return Vec::new();
-        }
-        let text = std::fs::read_to_string(&self.path).unwrap_or_default();
+        let text = proto::files::read_text(&self.path).unwrap_or_default();
         let contents = toml::from_str::<HostsContents>(&text);
         contents.map(|contents| contents.addresses).unwrap_or_default()
     }

@@ -33,7 +33,7 @@ pub struct OwnCatalogue {
 impl OwnCatalogue {
     fn text(&self) -> Result<String, Failure> {
         let Some(path) = &self.catalogue else { return Ok(String::new()) };
-        std::fs::read_to_string(path).map_err(|error| {
+        proto::files::read_text(path).map_err(|error| {
             Failure::new(Exit::Failed, "BAD_FILE", format!("file {}", path.display()), error.to_string())
         })
     }

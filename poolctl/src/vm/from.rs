@@ -10,12 +10,12 @@ use crate::{
     reference,
     session::Session,
     sizes,
-    upgrade::{GUEST_SETTINGS_LEVEL, require_level},
+    upgrade::{LEVEL_OF_0_3, require_level},
     wait,
 };
 use clap::{Args, ValueHint};
 use proto::{
-    ByteCount, TaskId,
+    ByteCount, TaskId, files,
     v1::{
         self, CreateVmFromTemplateRequest, VmRef, template_service_client::TemplateServiceClient,
         vm_service_client::VmServiceClient,
@@ -23,7 +23,7 @@ use proto::{
 };
 use std::{
     fmt::Display,
-    io::{IsTerminal as _, Read as _},
+    io::{ErrorKind, IsTerminal as _},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -33,9 +33,6 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often it is asked for.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Most that is read of a file: more than is accepted, so that the refusal says how much it is.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// What a VM gets that is made from a template.
 #[derive(Debug, Args)]
@@ -72,10 +69,16 @@ fn bad_file(path: &Path, error: impl Display) -> Failure {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut content = Vec::new();
-    let file = input::open_once(path);
-    let read = file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut content));
-    read.map(|_| content).map_err(|error| Failure { exit: Exit::Failed, ..bad_file(path, error) })
+    let read = input::open_once(path).and_then(|file| files::read_open(&file, files::TEXT_BYTES_MAX));
+    read.map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => {
+            let most = ByteCount(seed::USER_DATA_BYTES_MAX as u64);
+            bad_file(path, error).with_remedy(format!(
+                "a VM takes at most {most} of user data: compress it with gzip, or use `#include`"
+            ))
+        }
+        _ => Failure { exit: Exit::Failed, ..bad_file(path, error) },
+    })
 }
 
 /// The keys of a file, or the one that was given itself.
@@ -178,7 +181,7 @@ pub async fn run(
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     let request = arguments.request(name.clone(), template, spec)?;
     if request.replace_ssh_keys {
-        require_level(session, GUEST_SETTINGS_LEVEL, "--replace-keys").await?;
+        require_level(session, LEVEL_OF_0_3, "--replace-keys").await?;
     }
     let asked = request.template.clone();
     let task = call!(session.client, TemplateServiceClient, create_vm, request).await;

@@ -66,7 +66,7 @@ impl Reporter {
             processes: self.process_logs(),
             metrics,
             config: redact(&hide_credentials(
-                &fs::read_to_string(context.data_dir.join("poold.toml")).unwrap_or_default(),
+                &proto::files::read_text(&context.data_dir.join("poold.toml")).unwrap_or_default(),
             )),
         }
     }

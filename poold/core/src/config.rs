@@ -11,7 +11,6 @@ use catalogue::proxy::{Proxy, ProxySettings, hide_credentials};
 use pool_state::features;
 use proto::{HostId, units::text};
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -170,7 +169,7 @@ impl HostConfig {
     /// It can't be read or is invalid.
     pub fn load(data_dir: &Path) -> Result<Option<Self>, ConfigError> {
         let path = data_dir.join("poold.toml");
-        let bytes = match fs::read(&path) {
+        let bytes = match proto::files::read(&path, proto::files::TEXT_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
@@ -284,7 +283,7 @@ impl HostConfig {
     pub fn set_listen(data_dir: &Path, listen: SocketAddr) -> Result<(), ConfigError> {
         let path = data_dir.join("poold.toml");
         let io = |source| ConfigError::Io { path: path.clone(), source };
-        let text = fs::read(&path).map_err(io)?;
+        let text = proto::files::read(&path, proto::files::TEXT_BYTES_MAX).map_err(io)?;
         let invalid = |cause: String| ConfigError::Invalid { path: path.clone(), cause };
         let text = text::decode(text).map_err(|error| invalid(error.to_string()))?;
         let is_listen = |line: &str| line.split_once('=').is_some_and(|(key, _)| key.trim() == "listen");

@@ -63,7 +63,7 @@ impl IdentityDir {
 
     fn key_at(&self, name: &str) -> Result<String, IdentityError> {
         let path = self.dir.join(name);
-        match fs::read_to_string(&path) {
+        match proto::files::read_text(&path) {
             Ok(pem) => Ok(pem),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let key = super::generate_key();
@@ -114,7 +114,7 @@ impl IdentityDir {
     pub fn load(&self) -> Result<HostIdentity, IdentityError> {
         let read = |name: &str| {
             let path = self.dir.join(name);
-            fs::read_to_string(&path).map_err(|source| IdentityError { path, source })
+            proto::files::read_text(&path).map_err(|source| IdentityError { path, source })
         };
         Ok(HostIdentity { ca_pem: read("ca.pem")?, cert_pem: read("cert.pem")?, key_pem: read("key.pem")? })
     }

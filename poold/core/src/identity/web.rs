@@ -92,7 +92,7 @@ fn own(dir: &IdentityDir) -> Result<Option<WebIdentity>, IdentityError> {
 
 fn read(dir: &IdentityDir, name: &str) -> Result<Option<String>, IdentityError> {
     let path = dir.path(name);
-    match std::fs::read_to_string(&path) {
+    match proto::files::read_text(&path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(source) => Err(IdentityError { path, source }),
