@@ -1,84 +1,215 @@
 //! The devices of a machine (CIM_ResourceAllocationSettingData): `Item`, and since OVF 2.0 `StorageItem` and `EthernetPortItem`.
 
 use roxmltree::Node;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// What a device is.
+/// Longest piece of the text that an error shows.
+const SHOWN_CHARS_MAX: usize = 80;
+
+/// Longest field of a device that is read. Only descriptions are longer, and fields are searched many times.
+const FIELD_BYTES_MAX: usize = 4096;
+
+/// The type of a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Processors.
     Cpu,
     /// Memory.
     Memory,
-    /// What disks are attached to.
+    /// A disk controller.
     Controller,
     /// A hard disk.
     Disk,
     /// A network interface.
     Nic,
-    /// Something that pools have no use for, in words.
+    /// A device that VMs of a pool lack, by its name.
     Other(&'static str),
 }
 
 /// A device.
-pub struct Item<'a, 'input> {
-    node: Node<'a, 'input>,
+pub struct Item<'a> {
+    /// Its fields, by their names in lower case.
+    fields: BTreeMap<String, &'a str>,
+    /// It depends on the configuration.
+    is_conditional: bool,
+}
+
+/// Text of a descriptor, made fit for a message.
+pub fn shown(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(SHOWN_CHARS_MAX).collect()
+}
+
+/// Whether a node is an element of this name, in any namespace.
+pub fn is_named(node: &Node<'_, '_>, name: &str) -> bool {
+    node.is_element() && node.tag_name().name() == name
+}
+
+/// Whether a node is this section. Before OVF 1.0 a section had its name in `xsi:type`.
+pub fn is_section(node: &Node<'_, '_>, name: &str) -> bool {
+    let is_typed = || attribute(*node, "type").is_some_and(|kind| kind.contains(name));
+    is_named(node, name) || (is_named(node, "Section") && is_typed())
+}
+
+/// The text of an element; none if it is blank.
+pub fn text<'a>(node: Node<'a, '_>) -> Option<&'a str> {
+    let texts = node.children().filter(Node::is_text).filter_map(|child| child.text());
+    texts.map(str::trim).find(|text| !text.is_empty())
 }
 
 /// Text in a child of an element, by the name without its namespace.
 pub fn text_of<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
-    let is_it =
-        |child: &Node<'_, '_>| child.is_element() && child.tag_name().name().eq_ignore_ascii_case(name);
-    node.children().find(is_it)?.text().map(str::trim).filter(|text| !text.is_empty())
+    text(
+        node.children()
+            .find(|child| child.is_element() && child.tag_name().name().eq_ignore_ascii_case(name))?,
+    )
 }
 
-/// An attribute by its name without its namespace.
+/// An attribute by its name without its namespace; none if it is blank.
 pub fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
-    node.attributes().find(|attribute| attribute.name() == name).map(|attribute| attribute.value().trim())
+    let found = node.attributes().find(|attribute| attribute.name() == name)?;
+    Some(found.value().trim()).filter(|value| !value.is_empty())
 }
 
-impl<'a, 'input> Item<'a, 'input> {
-    /// The device that an element describes, if it does so and the configuration has it.
-    pub fn of(node: Node<'a, 'input>, configuration: Option<&str>) -> Option<Self> {
-        let is_item = matches!(node.tag_name().name(), "Item" | "StorageItem" | "EthernetPortItem");
-        let belongs = match attribute(node, "configuration") {
-            None | Some("") => true,
-            Some(all) => all.split_whitespace().any(|one| Some(one) == configuration),
-        };
-        (node.is_element() && is_item && belongs).then_some(Self { node })
+/// A boolean of XML Schema, also as .NET and Python spell it.
+pub fn is_true(value: Option<&str>) -> bool {
+    value.is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
+}
+
+/// Whether an element applies to a configuration.
+pub fn applies(node: Node<'_, '_>, configuration: Option<&str>) -> bool {
+    attribute(node, "configuration")
+        .is_none_or(|all| all.split_whitespace().any(|one| Some(one) == configuration))
+}
+
+/// The devices of a hardware section in one configuration.
+///
+/// Elements with the same `InstanceID` describe one device, and later fields replace earlier ones. The limits of a range are not settings.
+pub fn items<'a>(hardware: Node<'a, '_>, configuration: Option<&str>) -> Vec<Item<'a>> {
+    let is_item =
+        |node: &Node<'_, '_>| matches!(node.tag_name().name(), "Item" | "StorageItem" | "EthernetPortItem");
+    let is_normal =
+        |node: &Node<'_, '_>| attribute(*node, "bound").is_none_or(|it| it.eq_ignore_ascii_case("normal"));
+    let (mut items, mut positions) = (Vec::<Item<'a>>::new(), BTreeMap::new());
+    for node in hardware.children().filter(is_item).filter(is_normal).filter(|it| applies(*it, configuration))
+    {
+        let item = Item::of(node);
+        let id = item.text("instanceid");
+        let same = id.and_then(|id| positions.get(id)).and_then(|at: &usize| items.get_mut(*at));
+        match same {
+            Some(same) if same.is_refined_by(&item) => same.fields.extend(item.fields),
+            _ => {
+                positions.extend(id.map(|id| (id, items.len())));
+                items.push(item);
+            }
+        }
+    }
+    items
+}
+
+impl<'a> Item<'a> {
+    fn of(node: Node<'a, '_>) -> Self {
+        let field = |child: Node<'a, '_>| Some((child.tag_name().name().to_ascii_lowercase(), text(child)?));
+        // The first of several values counts, as for `Connection`.
+        let fields = node
+            .children()
+            .rev()
+            .filter_map(field)
+            .filter(|(_, text)| text.len() <= FIELD_BYTES_MAX)
+            .collect();
+        Self { fields, is_conditional: attribute(node, "configuration").is_some() }
     }
 
-    /// A field.
+    /// Whether a later element with the same ID describes this device. Descriptors that were edited by hand repeat IDs by mistake,
+    /// which must not cost a disk.
+    fn is_refined_by(&self, later: &Self) -> bool {
+        let types = self.text("resourcetype").zip(later.text("resourcetype"));
+        let is_single = matches!(self.kind(), Kind::Cpu | Kind::Memory);
+        types.is_none_or(|(own, other)| own == other)
+            && (is_single || self.is_conditional || later.is_conditional)
+    }
+
+    /// A field, by its name in lower case.
     pub fn text(&self, name: &str) -> Option<&'a str> {
-        text_of(self.node, name)
+        self.fields.get(name).copied()
     }
 
-    /// What it is.
+    /// A field that is a number.
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.text(name)?.parse().ok()
+    }
+
+    /// Its type.
     pub fn kind(&self) -> Kind {
-        match self.text("ResourceType").unwrap_or_default() {
-            "3" => Kind::Cpu,
-            "4" => Kind::Memory,
-            // What older files of one maker call their graphics adapters.
-            "20" if self.text("Type") == Some("video") => Kind::Other("graphics adapter"),
-            "5" | "6" | "7" | "8" | "20" => Kind::Controller,
-            "10" => Kind::Nic,
-            "14" => Kind::Other("floppy drive"),
-            "15" | "16" => Kind::Other("CD-ROM drive"),
-            "17" => Kind::Disk,
-            "21" => Kind::Other("serial port"),
-            "22" => Kind::Other("parallel port"),
-            "23" => Kind::Other("USB controller"),
-            "24" => Kind::Other("graphics adapter"),
-            "35" => Kind::Other("sound device"),
-            _ => Kind::Other("another device"),
+        let has_disk = self.text("hostresource").is_some_and(|resource| resource.contains("/disk/"));
+        match self.number("resourcetype") {
+            Some(3) => Kind::Cpu,
+            Some(4) => Kind::Memory,
+            Some(10) => Kind::Nic,
+            Some(14) => Kind::Other("floppy drive"),
+            Some(15 | 16) => Kind::Other("CD-ROM drive"),
+            // Disk drive, storage extent (Xen), logical disk (OVF 2.0), storage volume.
+            Some(17 | 19 | 31 | 32) => Kind::Disk,
+            // Such as VMware's NVDIMMs: their content must not be lost.
+            _ if has_disk => Kind::Disk,
+            // oVirt.
+            Some(20) if self.text("type") == Some("video") => Kind::Other("graphics adapter"),
+            Some(5..=8 | 20) => Kind::Controller,
+            Some(21) => Kind::Other("serial port"),
+            Some(22) => Kind::Other("parallel port"),
+            Some(23) => Kind::Other("USB controller"),
+            Some(24) => Kind::Other("graphics adapter"),
+            Some(35) => Kind::Other("sound device"),
+            _ => Kind::Other("vendor-specific device"),
         }
     }
 
-    /// Processors: as many as are said, or as sockets with cores.
-    pub fn vcpus(&self) -> Option<u64> {
-        let number = |name| self.text(name).and_then(|text| text.parse::<u64>().ok());
-        match self.text("VirtualQuantity") {
-            Some(text) => text.parse().ok(),
-            None => number("num_of_sockets")?.checked_mul(number("cpu_per_socket").unwrap_or(1)),
-        }
+    /// Its position on its controller. Xen may have it in `Connection`, and oVirt has it in `Address`.
+    pub fn unit(&self) -> Option<u64> {
+        let setting = |field, key: &str| {
+            let mut settings = self.text(field)?.split([',', '{', '}']);
+            settings.find_map(|setting| setting.trim().strip_prefix(key)?.parse().ok())
+        };
+        self.number("addressonparent")
+            .or_else(|| setting("connection", "device="))
+            .or_else(|| setting("address", "unit="))
     }
+}
+
+/// The disks among the devices of a machine, in the order in which a guest finds them: by bus and unit. The standard gives no order to
+/// controllers of different types, so the type whose disk is listed first comes first.
+pub fn disks<'i, 'a>(items: &'i [Item<'a>]) -> Vec<&'i Item<'a>> {
+    let by_id: BTreeMap<&str, (usize, &Item<'_>)> = items
+        .iter()
+        .enumerate()
+        .filter_map(|(at, item)| Some((item.text("instanceid")?, (at, item))))
+        .collect();
+    let parent = |item: &Item<'_>| by_id.get(item.text("parent")?).copied();
+    let all = || items.iter().filter(|item| item.kind() == Kind::Disk);
+    // Hyper-V and Xen put a drive between the controller and the disk. The same goes for an ISO image in its drive.
+    let drives: BTreeSet<&str> = all().filter_map(|disk| disk.text("parent")).collect();
+    let is_drive = |item: &Item<'_>| {
+        item.kind() == Kind::Disk
+            && item.text("hostresource").is_none()
+            && item.text("instanceid").is_some_and(|id| drives.contains(id))
+    };
+    let is_medium = |item: &Item<'_>| {
+        parent(item).is_some_and(|(_, it)| matches!(it.number("resourcetype"), Some(14..=16)))
+    };
+    let mut types = BTreeMap::new();
+    let mut disks = Vec::new();
+    for disk in all().filter(|disk| !is_drive(disk) && !is_medium(disk)) {
+        let drive = parent(disk).map(|(_, it)| it).filter(|it| is_drive(it)).unwrap_or(disk);
+        let controller = parent(drive);
+        // Type 20 stands for SATA, NVMe and others.
+        let kind = controller.map(|(_, it)| {
+            let kind = it.number("resourcetype");
+            (kind, it.text("resourcesubtype").filter(|_| kind == Some(20)))
+        });
+        let next = types.len();
+        let rank = *types.entry(kind).or_insert(next);
+        let bus = controller.map(|(at, it)| (it.number("address").or(it.number("busnumber")), at));
+        disks.push(((rank, bus, drive.unit().unwrap_or(u64::MAX)), disk));
+    }
+    disks.sort_by_key(|(position, _)| *position);
+    disks.into_iter().map(|(_, disk)| disk).collect()
 }

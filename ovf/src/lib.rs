@@ -1,27 +1,42 @@
-//! Descriptors of appliances (OVF, DMTF DSP0243), read as their makers write them, and written as most of them read: what machines there
-//! are, with which disks and networks.
+//! Appliances in the Open Virtualization Format (DMTF DSP0243): their descriptors, read and written, and the packages around them.
+//! `poolctl` and the daemon both import with this crate.
 //!
 //! ```text
-//!  text ─▶ XML ─┬─ files, disks, configurations ─┐
-//!               ├─ virtual systems ─▶ items ─────┴─▶ machines
-//!               └─ startup section ──────────────▶ their order
+//!  .ova, .ovf ─▶ contents ─▶ text ─▶ read (items, references, properties) ─▶ Appliance ─▶ plan: names, networks, group
+//!                   └─▶ package: manifest, disks ─▶ images::Source
 //! ```
-//! Always holds:
-//! - Names of elements count without their namespaces, since makers use old, new and wrong ones.
-//! - Of several configurations the default one counts, and nothing that belongs to another one.
-//! - No input panics or takes more than the text's own size many times over; entities are not expanded.
+//! Invariants:
+//! - An appliance is complete or refused: no disk is dropped, shortened, or read without its parent.
+//! - Names of elements count without their namespaces, since exporters use old, new and wrong ones.
+//! - Of several configurations only the default one counts.
+//! - No input panics, and memory and time are bounded. Entities are not expanded.
+//! - A descriptor names no file outside its own directory tree.
 //!
-//! Deliberately absent: files and archives. Whoever reads a descriptor finds its disks.
+//! Deliberately absent: signatures, encryption, files on web servers, and the OVF environment.
 
+mod contents;
+mod excerpts;
 mod items;
+mod manifest;
+mod package;
+mod plan;
+mod properties;
 mod read;
+mod references;
 #[cfg(test)]
 mod tests;
+mod text;
 mod units;
 mod write;
 
+pub use contents::PackageError;
+pub use excerpts::{Inspection, inspect};
+pub use package::{OpenDisk, Package};
+pub use plan::{Network, Options, Plan, PlanError, Planned, PlannedDisk, PlannedGroup, TakenNames};
 pub use read::parse;
 pub use write::{Hardware, write};
+
+use std::collections::BTreeMap;
 
 /// Longest descriptor in bytes; those of large appliances have some 100 KiB.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -29,13 +44,38 @@ pub const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Most machines of an appliance.
 pub const MACHINES_MAX: usize = 64;
 
-/// What a descriptor says.
+/// Most disks of a machine, as in the pool.
+pub const DISKS_MAX: usize = 16;
+
+/// Most files that make up one disk: a delta disk and its ancestors. VMware allows 32 snapshots in a chain.
+pub const LAYERS_MAX: usize = 33;
+
+/// The content of a descriptor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Appliance {
     /// As they stand in the file.
     pub machines: Vec<Machine>,
-    /// Files that no disk names: NVRAM, installation media, or disks that somebody forgot.
+    /// The files of their disks and of the parents of these, by name.
+    pub files: BTreeMap<String, DiskFile>,
+    /// Files that no disk names, such as NVRAM and installation media.
     pub unused: Vec<String>,
+    /// Defaults that stand in for missing settings, in sentences.
+    pub assumptions: Vec<String>,
+}
+
+/// The file of a disk, as the descriptor declares it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskFile {
+    /// Its length; of all chunks together.
+    pub size_bytes: Option<u64>,
+    /// The length of each chunk but the last, if it is split.
+    pub chunk_bytes: Option<u64>,
+    /// It is compressed as a whole.
+    pub is_compressed: bool,
+    /// Its format, if that is one with a header.
+    pub format: Option<&'static str>,
+    /// For a delta disk: the file of its parent.
+    pub parent: Option<String>,
 }
 
 /// A virtual machine.
@@ -49,7 +89,7 @@ pub struct Machine {
     pub memory_bytes: u64,
     /// It boots by UEFI only.
     pub is_uefi: bool,
-    /// In their order.
+    /// The boot disk first, then by controller and unit.
     pub disks: Vec<Disk>,
     /// In their order.
     pub nics: Vec<Nic>,
@@ -64,7 +104,7 @@ pub struct Machine {
 pub struct Disk {
     /// The file with its content; none: it is empty.
     pub file: Option<String>,
-    /// Its size, if the descriptor says it; the image is right where they differ.
+    /// Its size, if the descriptor says it. An image may be larger.
     pub capacity_bytes: Option<u64>,
 }
 
@@ -90,8 +130,14 @@ pub struct Start {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OvfError {
     /// No XML, or with a document type.
-    #[error("it is no XML: {0}")]
+    #[error("its descriptor is not valid XML: {0}")]
     NotXml(String),
+    /// XML that would take too long to parse.
+    #[error("its descriptor has too many {0}")]
+    TooComplex(&'static str),
+    /// A feature of the standard that is not read.
+    #[error("it has {0}, which can't be imported")]
+    Unsupported(&'static str),
     /// Something else.
     #[error("it describes no virtual machine")]
     NoMachine,
@@ -123,5 +169,21 @@ pub enum OvfError {
         machine: String,
         /// As the machine names it.
         disk: String,
+    },
+    /// More disks than a VM has.
+    #[error("virtual machine {machine} has {count} disks; a VM has at most {DISKS_MAX}")]
+    TooManyDisks {
+        /// The machine.
+        machine: String,
+        /// Its disks.
+        count: usize,
+    },
+    /// A disk or file whose description is invalid.
+    #[error("disk `{disk}` {problem}")]
+    BadDisk {
+        /// Its ID.
+        disk: String,
+        /// The fault, as the rest of the sentence.
+        problem: String,
     },
 }

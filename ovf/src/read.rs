@@ -1,9 +1,11 @@
 //! Reads a descriptor.
 
 use crate::{
-    Appliance, Disk, MACHINES_MAX, Machine, Nic, OvfError, Start,
-    items::{Item, Kind, attribute, text_of},
-    units::size,
+    Appliance, DISKS_MAX, Disk, MACHINES_MAX, Machine, Nic, OvfError, Start,
+    items::{self, Item, Kind, attribute, is_named, is_section, is_true, shown, text_of},
+    properties::Properties,
+    references::References,
+    units::{bytes_of, size},
 };
 use roxmltree::{Document, Node, ParsingOptions};
 use std::collections::BTreeSet;
@@ -11,43 +13,59 @@ use std::collections::BTreeSet;
 /// Elements, texts and comments of a descriptor.
 const NODES_MAX: u32 = 200_000;
 
-/// Longest piece of the text that an error shows.
-const SHOWN_CHARS_MAX: usize = 80;
+/// Attributes of one element, and namespace prefixes of a descriptor. The parser's time is quadratic in both; oVirt writes 25 attributes.
+const ATTRIBUTES_MAX: usize = 256;
+const PREFIXES_MAX: usize = 64;
+
+/// White space around the value of an attribute, which is trimmed at each of many lookups.
+const PADDING_BYTES_MAX: usize = 1024;
 
 /// Reads the text of a descriptor.
 ///
 /// # Errors
 /// It is none, or does not say what a machine needs.
 pub fn parse(text: &str) -> Result<Appliance, OvfError> {
+    // Editors add a byte order mark or blank lines, and some archivers pad with zeros.
+    let text =
+        text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\0'));
+    check_complexity(text)?;
     let options = ParsingOptions { nodes_limit: NODES_MAX, ..ParsingOptions::default() };
-    // Some makers begin with a mark of the order of bytes.
-    let text = text.trim_start_matches('\u{feff}');
-    let document =
-        Document::parse_with_options(text, options).map_err(|error| OvfError::NotXml(error.to_string()))?;
-    let envelope = Envelope::of(document.root_element());
-    let systems: Vec<Node<'_, '_>> = envelope.root.descendants().filter(is_system).collect();
+    let document = Document::parse_with_options(text, options)
+        .map_err(|error| OvfError::NotXml(shown(&error.to_string())))?;
+    let root = document.root_element();
+    for node in root.descendants() {
+        if node.attributes().any(|it| it.value().len() - it.value().trim().len() > PADDING_BYTES_MAX) {
+            return Err(OvfError::TooComplex("blanks around a value"));
+        }
+        match node.tag_name().name() {
+            "EncryptedData" | "EncryptionMethod" => return Err(OvfError::Unsupported("encrypted content")),
+            "SharedDisk" => return Err(OvfError::Unsupported("a disk that several virtual machines share")),
+            _ => {}
+        }
+    }
+    let systems: Vec<Node<'_, '_>> = root.descendants().filter(is_system).collect();
     match systems.len() {
         0 => return Err(OvfError::NoMachine),
         1..=MACHINES_MAX => {}
         many => return Err(OvfError::TooMany(many)),
     }
+    let mut envelope = Envelope::of(root)?;
     let machines: Vec<Machine> =
         systems.into_iter().map(|system| envelope.machine(system)).collect::<Result<_, _>>()?;
-    let disks = machines.iter().flat_map(|machine| &machine.disks);
-    let used: BTreeSet<&str> = disks.filter_map(|disk| disk.file.as_deref()).collect();
-    let files = envelope.files.iter().filter_map(|file| attribute(*file, "href"));
-    let unused = files.filter(|file| !used.contains(file)).map(str::to_owned).collect();
-    Ok(Appliance { machines, unused })
+    let (files, unused) = envelope.references.finish(&machines)?;
+    Ok(Appliance { machines, files, unused, assumptions: envelope.assumptions })
 }
 
-fn is_named(node: &Node<'_, '_>, name: &str) -> bool {
-    node.is_element() && node.tag_name().name() == name
-}
-
-/// Before OVF 1.0 a section said by its type what it is.
-fn is_section(node: &Node<'_, '_>, name: &str) -> bool {
-    let is_typed = || attribute(*node, "type").is_some_and(|kind| kind.contains(name));
-    is_named(node, name) || (is_named(node, "Section") && is_typed())
+fn check_complexity(text: &str) -> Result<(), OvfError> {
+    // No `<` occurs within a tag, and each attribute has a quote after its `=`.
+    let attributes =
+        |tag: &str| tag.split('=').filter(|rest| rest.trim_start().starts_with(['"', '\''])).count();
+    if text.split('<').any(|tag| attributes(tag) > ATTRIBUTES_MAX) {
+        return Err(OvfError::TooComplex("attributes in one element"));
+    }
+    let prefixes: BTreeSet<&str> =
+        text.split("xmlns:").skip(1).filter_map(|rest| rest.split('=').next()).collect();
+    if prefixes.len() > PREFIXES_MAX { Err(OvfError::TooComplex("namespaces")) } else { Ok(()) }
 }
 
 fn is_system(node: &Node<'_, '_>) -> bool {
@@ -55,147 +73,170 @@ fn is_system(node: &Node<'_, '_>) -> bool {
     is_named(node, "VirtualSystem") || (is_named(node, "Content") && is_typed())
 }
 
-fn shown(text: &str) -> String {
-    text.chars().filter(|letter| !letter.is_control()).take(SHOWN_CHARS_MAX).collect()
-}
-
-/// What all machines of a descriptor refer to.
+/// The parts of a descriptor that all machines refer to.
 struct Envelope<'a, 'input> {
-    root: Node<'a, 'input>,
-    files: Vec<Node<'a, 'input>>,
-    disks: Vec<Node<'a, 'input>>,
-    turns: Vec<Node<'a, 'input>>,
+    references: References<'a, 'input>,
+    startup: Vec<Node<'a, 'input>>,
     configuration: Option<&'a str>,
+    assumptions: Vec<String>,
 }
 
 impl<'a, 'input> Envelope<'a, 'input> {
-    fn of(root: Node<'a, 'input>) -> Self {
-        let all = |name: &'static str| root.descendants().filter(move |node| is_named(node, name));
-        let configurations: Vec<Node<'a, 'input>> = all("Configuration").collect();
-        let is_default = |node: &&Node<'_, '_>| attribute(**node, "default") == Some("true");
-        let default = configurations.iter().find(is_default).or(configurations.first());
+    fn of(root: Node<'a, 'input>) -> Result<Self, OvfError> {
+        let configurations = || root.descendants().filter(|node| is_named(node, "Configuration"));
+        let default = configurations().find(|node| is_true(attribute(*node, "default")));
         let startup = root.descendants().filter(|node| is_section(node, "StartupSection"));
-        Self {
-            root,
-            files: all("File").collect(),
-            disks: all("Disk").filter(|disk| attribute(*disk, "diskId").is_some()).collect(),
-            turns: startup
+        Ok(Self {
+            references: References::of(root)?,
+            assumptions: Vec::new(),
+            startup: startup
                 .flat_map(|section| section.children())
                 .filter(|node| is_named(node, "Item"))
                 .collect(),
-            configuration: default.and_then(|node| attribute(*node, "id")),
-        }
+            configuration: default.or_else(|| configurations().next()).and_then(|node| attribute(node, "id")),
+        })
     }
 
-    fn machine(&self, system: Node<'a, 'input>) -> Result<Machine, OvfError> {
+    fn machine(&mut self, system: Node<'a, 'input>) -> Result<Machine, OvfError> {
         let id = attribute(system, "id").unwrap_or_default();
         let name = shown(text_of(system, "Name").unwrap_or(id));
         let missing = |what| OvfError::Missing { machine: name.clone(), what };
-        let bad = |what, text: Option<&str>| {
-            let text = shown(text.unwrap_or_default());
-            OvfError::BadValue { machine: name.clone(), what, text }
-        };
+        let bad = |what, text: &str| OvfError::BadValue { machine: name.clone(), what, text: shown(text) };
         // One for each family of machines; they differ in details.
         let hardware = system.children().find(|node| is_section(node, "VirtualHardwareSection"));
         let hardware = hardware.ok_or_else(|| missing("hardware"))?;
-        let (mut vcpus, mut memory_bytes) = (None, None);
-        let (mut disks, mut nics, mut others) = (Vec::new(), Vec::new(), Vec::new());
-        for item in hardware.children().filter_map(|node| Item::of(node, self.configuration)) {
-            let quantity = item.text("VirtualQuantity");
-            match item.kind() {
-                Kind::Cpu => {
-                    vcpus = Some(item.vcpus().ok_or_else(|| bad("number of processors", quantity))?);
+        let items = items::items(hardware, self.configuration);
+        let properties = Properties::of(system, self.configuration);
+        let (mut vcpus, mut memory_bytes, mut others) = (None, None, BTreeSet::new());
+        for item in &items {
+            let quantity = item.text("virtualquantity").map(|text| properties.resolve(text));
+            match (item.kind(), quantity) {
+                (Kind::Cpu, Some(text)) => {
+                    vcpus = Some(text.parse().map_err(|_| bad("number of processors", text))?)
                 }
-                Kind::Memory => {
-                    let bytes = size(quantity.unwrap_or_default(), item.text("AllocationUnits"), 1 << 20);
-                    memory_bytes = Some(bytes.ok_or_else(|| bad("size of memory", quantity))?);
+                (Kind::Cpu, None) => vcpus = ovirt_vcpus(item).or(vcpus),
+                (Kind::Memory, Some(text)) => {
+                    let own = item.text("virtualquantityunits").filter(|unit| bytes_of(unit).is_some());
+                    let unit = item.text("allocationunits").or(own);
+                    let invalid =
+                        || bad("size of memory", format!("{text} {}", unit.unwrap_or_default()).trim_end());
+                    memory_bytes = Some(size(text, unit, 1 << 20).ok_or_else(invalid)?);
                 }
-                Kind::Disk => disks.push(self.disk(&name, item.text("HostResource").unwrap_or_default())?),
-                Kind::Nic => {
-                    let network = item.text("Connection").unwrap_or_default().to_owned();
-                    nics.push(Nic {
-                        network,
-                        mac: item.text("Address").filter(|it| is_mac(it)).map(str::to_owned),
-                    });
+                // The examples of OVF 2.0 give the size as a reservation alone.
+                (Kind::Memory, None) => {
+                    let reserved = item
+                        .text("reservation")
+                        .and_then(|it| size(it, item.text("allocationunits"), 1 << 20));
+                    memory_bytes = memory_bytes.or(reserved);
                 }
-                Kind::Controller => {}
-                Kind::Other(what) => others.push(what.to_owned()),
+                (Kind::Other(device), _) => drop(others.insert(device)),
+                (Kind::Controller | Kind::Disk | Kind::Nic, _) => {}
             }
         }
-        // VirtualBox says it in its own section alone, of each interface that is switched on.
-        let adapters = system
+        if system
             .descendants()
-            .filter(|node| is_named(node, "Adapter") && attribute(*node, "enabled") == Some("true"));
-        for (nic, adapter) in nics.iter_mut().zip(adapters).filter(|(nic, _)| nic.mac.is_none()) {
-            nic.mac = attribute(adapter, "MACAddress").and_then(with_colons);
+            .any(|it| is_named(&it, "Property") && is_true(attribute(it, "userConfigurable")))
+        {
+            others.insert("first-boot settings (OVF properties)");
         }
-        others.sort_unstable();
-        others.dedup();
+        let mut assume = |setting: &str, text: &str, value: u64| {
+            self.assumptions.push(format!("virtual machine {name} declares no {setting}, and gets {text}"));
+            value
+        };
         Ok(Machine {
-            vcpus: vcpus.ok_or_else(|| missing("processors"))?,
-            memory_bytes: memory_bytes.ok_or_else(|| missing("memory"))?,
+            // The standard requires neither.
+            vcpus: nutanix_vcpus(hardware).or(vcpus).unwrap_or_else(|| assume("processors", "1 vCPU", 1)),
+            memory_bytes: memory_bytes.unwrap_or_else(|| assume("memory", "1 GiB", 1 << 30)),
             is_uefi: is_uefi(system, hardware),
-            disks,
-            nics,
-            others,
+            disks: self.disks(&name, system, &items, &properties)?,
+            nics: nics(system, &items),
+            others: others.into_iter().map(str::to_owned).collect(),
             start: self.start(id),
             name,
         })
     }
 
-    /// The disk that a machine names as `ovf:/disk/ID`, with or without the beginning, or a file by itself.
-    fn disk(&self, machine: &str, resource: &str) -> Result<Disk, OvfError> {
-        let id = resource.rsplit('/').next().unwrap_or_default();
-        let is_file = |file: &&Node<'_, '_>, id: &str| {
-            attribute(**file, "id") == Some(id) || attribute(**file, "href") == Some(id)
-        };
-        let file = |id: &str| {
-            let file = self.files.iter().find(|file| is_file(file, id))?;
-            attribute(*file, "href").map(str::to_owned)
-        };
-        let unknown = || OvfError::NoSuchDisk { machine: machine.to_owned(), disk: shown(resource) };
-        let Some(disk) = self.disks.iter().find(|disk| attribute(**disk, "diskId") == Some(id)) else {
-            return file(id).map(|file| Disk { file: Some(file), capacity_bytes: None }).ok_or_else(unknown);
-        };
-        let capacity_bytes = attribute(*disk, "capacity")
-            .and_then(|capacity| size(capacity, attribute(*disk, "capacityAllocationUnits"), 1));
-        match attribute(*disk, "fileRef").filter(|id| !id.is_empty()) {
-            Some(id) => Ok(Disk { file: Some(file(id).ok_or_else(unknown)?), capacity_bytes }),
-            None if capacity_bytes.is_some() => Ok(Disk { file: None, capacity_bytes }),
-            None => Err(unknown()),
+    /// The disks of a machine. A VM boots from its first disk, so a disk that the descriptor marks for booting comes first.
+    fn disks(
+        &mut self,
+        machine: &str,
+        system: Node<'_, '_>,
+        items: &[Item<'a>],
+        properties: &Properties<'a>,
+    ) -> Result<Vec<Disk>, OvfError> {
+        let mut disks = items::disks(items);
+        if disks.len() > DISKS_MAX {
+            return Err(OvfError::TooManyDisks { machine: machine.to_owned(), count: disks.len() });
         }
+        let order = system.children().filter(|node| is_named(node, "BootOrderSection"));
+        let named = order
+            .filter_map(|section| attribute(section, "instanceId"))
+            .find_map(|id| disks.iter().position(|disk| disk.text("instanceid") == Some(id)));
+        if let Some(boot) = named.or_else(|| disks.iter().position(|disk| self.references.is_bootable(disk)))
+        {
+            disks[..=boot].rotate_right(1);
+        }
+        disks.into_iter().map(|disk| self.references.disk(machine, disk, properties)).collect()
     }
 
     fn start(&self, machine: &str) -> Option<Start> {
-        let turn = self.turns.iter().find(|turn| attribute(**turn, "id") == Some(machine))?;
-        let number = |name| attribute(*turn, name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+        let item = self.startup.iter().find(|item| attribute(**item, "id") == Some(machine))?;
+        let number = |name| attribute(*item, name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         let order = number("order");
-        // 0 waits for nobody, and nobody for it.
+        // 0 means that the order does not matter.
         (order > 0).then(|| Start { order, delay_s: number("startDelay") })
     }
 }
 
-fn is_mac(text: &str) -> bool {
-    let parts: Vec<&str> = text.split(':').collect();
-    parts.len() == 6
-        && parts.iter().all(|part| part.len() == 2 && part.bytes().all(|it| it.is_ascii_hexdigit()))
+fn nics(system: Node<'_, '_>, items: &[Item<'_>]) -> Vec<Nic> {
+    // VirtualBox has the addresses only in its own section, for each interface that is enabled.
+    let mut adapters =
+        system.descendants().filter(|node| is_named(node, "Adapter") && is_true(attribute(*node, "enabled")));
+    let nic = |item: &Item<'_>| {
+        let of_virtualbox = adapters.next().and_then(|adapter| attribute(adapter, "MACAddress"));
+        let addresses = [item.text("address"), item.text("macaddress"), of_virtualbox];
+        let network = item.text("connection").unwrap_or_default().replace(char::is_control, "");
+        Nic { network, mac: addresses.into_iter().flatten().find_map(mac) }
+    };
+    items.iter().filter(|item| item.kind() == Kind::Nic).map(nic).collect()
 }
 
-/// A hardware address that is written as one number.
-fn with_colons(text: &str) -> Option<String> {
-    let is_one = text.len() == 12 && text.bytes().all(|it| it.is_ascii_hexdigit());
-    is_one.then(|| (0..12).step_by(2).map(|at| &text[at..at + 2]).collect::<Vec<_>>().join(":"))
+/// A MAC address with colons, from one with colons, dashes or no separator.
+fn mac(text: &str) -> Option<String> {
+    let digits = text.replace([':', '-'], "");
+    let is_one = digits.len() == 12 && digits.bytes().all(|it| it.is_ascii_hexdigit());
+    is_one.then(|| (0..12).step_by(2).map(|at| &digits[at..at + 2]).collect::<Vec<_>>().join(":"))
 }
 
-/// VMware says so in a setting of the hardware, VirtualBox in its own section.
+/// oVirt may give a topology without a quantity.
+fn ovirt_vcpus(item: &Item<'_>) -> Option<u64> {
+    let factor = |name| item.number(name).unwrap_or(1);
+    item.number("num_of_sockets")?
+        .checked_mul(factor("cpu_per_socket"))?
+        .checked_mul(factor("threads_per_cpu"))
+}
+
+/// Nutanix gives the topology in settings of its own, which take precedence over the quantity.
+fn nutanix_vcpus(hardware: Node<'_, '_>) -> Option<u64> {
+    let number = |key| setting(hardware, key)?.parse::<u64>().ok().filter(|number| *number > 0);
+    let cores = number("num_sockets")?.checked_mul(number("num_vcpus_per_socket")?)?;
+    cores.checked_mul(number("num_threads_per_core").unwrap_or(1))
+}
+
+/// A vendor's setting in the form `<Config key="…" value="…"/>`.
+fn setting<'a>(parent: Node<'a, '_>, key: &str) -> Option<&'a str> {
+    let is_it = |node: &Node<'_, '_>| {
+        node.tag_name().name().ends_with("Config") && attribute(*node, "key") == Some(key)
+    };
+    attribute(parent.descendants().find(is_it)?, "value")
+}
+
+/// VMware and Nutanix say so in a setting, VirtualBox in its own section.
 fn is_uefi(system: Node<'_, '_>, hardware: Node<'_, '_>) -> bool {
     let is_efi =
         |value: Option<&str>| value.is_some_and(|value| value.to_ascii_lowercase().starts_with("efi"));
-    let says_vmware = |node: Node<'_, '_>| {
-        is_named(&node, "Config")
-            && attribute(node, "key") == Some("firmware")
-            && is_efi(attribute(node, "value"))
-    };
     let says_virtualbox = |node: Node<'_, '_>| is_named(&node, "Firmware") && is_efi(attribute(node, "type"));
-    hardware.children().any(says_vmware) || system.descendants().any(says_virtualbox)
+    is_efi(setting(hardware, "firmware"))
+        || is_true(setting(system, "uefi_boot"))
+        || system.descendants().any(says_virtualbox)
 }

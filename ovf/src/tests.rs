@@ -1,5 +1,7 @@
 //! Descriptors in the manner of each maker.
 
+mod disks;
+
 use crate::{Appliance, Disk, Hardware, MACHINES_MAX, Machine, Nic, OvfError, Start, parse, write};
 
 const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
@@ -23,8 +25,11 @@ fn system(id: &str, items: &str) -> String {
     )
 }
 
+/// Reads a descriptor, which declares the disk with content only if the body uses it.
 fn read(body: &str) -> Result<Appliance, OvfError> {
-    parse(&format!("{HEAD}{body}</Envelope>"))
+    let head =
+        if body.contains("vmdisk1") { HEAD.to_owned() } else { HEAD.replace(" ovf:fileRef=\"file1\"", "") };
+    parse(&format!("{head}{body}</Envelope>"))
 }
 
 fn disk(resource: &str) -> String {
@@ -110,12 +115,19 @@ fn what_is_no_descriptor_is_refused_with_its_reason() {
     assert!(matches!(parse(bomb), Err(OvfError::NotXml(_))));
     assert_eq!(read(""), Err(OvfError::NoMachine));
     assert_eq!(read(&system("a", "").repeat(MACHINES_MAX + 1)), Err(OvfError::TooMany(MACHINES_MAX + 1)));
-    let missing = read("<VirtualSystem ovf:id=\"a\"><VirtualHardwareSection/></VirtualSystem>");
-    assert_eq!(missing, Err(OvfError::Missing { machine: "a".into(), what: "processors" }));
+    let missing = read("<VirtualSystem ovf:id=\"a\"/>");
+    assert_eq!(missing, Err(OvfError::Missing { machine: "a".into(), what: "hardware" }));
     let unknown = read(&system("a", &disk("ovf:/disk/none")));
     assert_eq!(unknown, Err(OvfError::NoSuchDisk { machine: "a".into(), disk: "ovf:/disk/none".into() }));
     let bad = read(&system("a", &MEMORY.replace("1024", "much")));
-    assert!(bad.unwrap_err().to_string().contains("`much`"));
+    assert!(bad.unwrap_err().to_string().contains("`much byte * 2^20`"));
+}
+
+#[test]
+fn missing_processors_and_memory_get_defaults_and_a_note() {
+    let appliance = read("<VirtualSystem ovf:id=\"a\"><VirtualHardwareSection/></VirtualSystem>").unwrap();
+    assert_eq!((appliance.machines[0].vcpus, appliance.machines[0].memory_bytes), (1, 1 << 30));
+    assert_eq!(appliance.notes()[1], "virtual machine a declares no memory, and gets 1 GiB");
 }
 
 #[test]
@@ -136,7 +148,8 @@ fn what_is_written_reads_the_same() {
         [(Hardware::Vmware, "VirtualSCSI", "VmxNet3"), (Hardware::VirtualBox, "VirtioSCSI", "virtio-net")];
     for (hardware, scsi, nic) in drivers {
         let text = write(&machine, hardware);
-        assert_eq!(parse(&text), Ok(Appliance { machines: vec![machine.clone()], unused: vec![] }));
+        let read = parse(&text).unwrap();
+        assert_eq!((read.machines, read.unused), (vec![machine.clone()], vec![]));
         let document = roxmltree::Document::parse(&text).unwrap();
         let all = |name: &str| -> Vec<&str> {
             document
@@ -154,4 +167,22 @@ fn what_is_written_reads_the_same() {
         // Proxmox reads no other form.
         assert_eq!(text.matches("capacityAllocationUnits=\"byte * 2^").count(), 3);
     }
+}
+
+#[test]
+fn sixteen_disks_are_written_in_order_and_not_at_the_unit_of_the_controller() {
+    let disk = |number| Disk { file: Some(format!("{number}.vmdk")), capacity_bytes: Some(4096) };
+    let machine =
+        Machine { disks: (0..16).map(disk).collect(), ..read(&system("a", "")).unwrap().machines.remove(0) };
+    let text = write(&machine, Hardware::Vmware);
+    assert_eq!(parse(&text).unwrap().machines, [machine]);
+    assert!(!text.contains("AddressOnParent>7<") && text.contains("AddressOnParent>14<"));
+}
+
+#[test]
+fn xml_that_takes_quadratic_time_is_refused_before_it_is_parsed() {
+    let attributes: String = (0..1000).map(|number| format!(" a{number} = ''")).collect();
+    assert!(matches!(read(&format!("<a{attributes}/>")), Err(OvfError::TooComplex(_))));
+    let namespaces: String = (0..1000).map(|number| format!("<a xmlns:n{number}='a'>")).collect();
+    assert!(matches!(read(&namespaces), Err(OvfError::TooComplex(_))));
 }

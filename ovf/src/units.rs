@@ -5,14 +5,17 @@ pub fn bytes_of(unit: &str) -> Option<u64> {
     let unit = unit.trim().to_ascii_lowercase();
     let word = match unit.as_str() {
         "byte" | "bytes" => 0,
-        "kilobytes" | "kilobyte" | "kb" => 10,
-        "megabytes" | "megabyte" | "mb" => 20,
-        "gigabytes" | "gigabyte" | "gb" => 30,
-        "terabytes" | "terabyte" | "tb" => 40,
+        "kilobytes" | "kilobyte" | "kb" | "kib" => 10,
+        "megabytes" | "megabyte" | "mb" | "mib" => 20,
+        "gigabytes" | "gigabyte" | "gb" | "gib" => 30,
+        "terabytes" | "terabyte" | "tb" | "tib" => 40,
         _ => {
-            let (base, power) = unit.strip_prefix("byte")?.trim_start().strip_prefix('*')?.split_once('^')?;
-            let (base, power): (u64, u32) = (base.trim().parse().ok()?, power.trim().parse().ok()?);
-            return base.checked_pow(power);
+            let (name, factors) = unit.split_once('*')?;
+            let one = matches!(name.trim(), "byte" | "bytes").then_some(1_u64)?;
+            return factors.split('*').try_fold(one, |bytes, factor| {
+                let (base, power) = factor.split_once('^').unwrap_or((factor, "1"));
+                bytes.checked_mul(base.trim().parse::<u64>().ok()?.checked_pow(power.trim().parse().ok()?)?)
+            });
         }
     };
     Some(1 << word)
@@ -36,6 +39,7 @@ mod tests {
         assert_eq!(size("10", Some("byte * 2^20"), 1), Some(10 << 20));
         assert_eq!(size("10", Some("byte*10^6"), 1), Some(10_000_000));
         assert_eq!(size(" 384 ", Some("MegaBytes"), 1), Some(384 << 20));
+        assert_eq!(size("3", Some("byte * 1024 * 2 ^ 10"), 1), Some(3 << 20));
         assert_eq!(size("512", None, 1 << 20), Some(512 << 20));
         assert_eq!(size("4", Some(" "), 1), Some(4));
         for (number, unit) in

@@ -21,6 +21,9 @@ const FIRST_DISK: usize = 5;
 /// Disks on one IDE controller.
 const IDE_DISKS: usize = 2;
 
+/// The SCSI unit that VMware reserves for the controller itself.
+const SCSI_CONTROLLER_UNIT: usize = 7;
+
 /// The paravirtual devices of a hypervisor. No NIC that all of them have has a driver in cloud kernels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hardware {
@@ -117,7 +120,10 @@ pub fn write(machine: &Machine, hardware: Hardware) -> String {
     for (number, disk) in machine.disks.iter().enumerate() {
         let file = escaped(disk.file.as_deref().unwrap_or_default());
         let (capacity, exponent) = capacity(disk.capacity_bytes.unwrap_or(0));
-        let (parent, unit) = if number < IDE_DISKS { (IDE, number) } else { (SCSI, number - IDE_DISKS) };
+        let (parent, unit) = match number.checked_sub(IDE_DISKS) {
+            None => (IDE, number),
+            Some(unit) => (SCSI, unit + usize::from(unit >= SCSI_CONTROLLER_UNIT)),
+        };
         let _ = writeln!(files, "    <File ovf:href=\"{file}\" ovf:id=\"file{number}\"/>");
         let _ = writeln!(
             disks,

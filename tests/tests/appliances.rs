@@ -56,6 +56,91 @@ fn an_exported_vm_comes_back_with_its_disks_and_a_damaged_one_leaves_nothing() -
     Ok(())
 }
 
+/// A descriptor with these files and disks, and a machine that has the disks `a` and `b` at units 1 and 0.
+fn descriptor(declared: &str) -> String {
+    let disk = |id, unit| {
+        format!(
+            "<Item><ResourceType>17</ResourceType><HostResource>/disk/{id}</HostResource><AddressOnParent>{unit}</AddressOnParent></Item>"
+        )
+    };
+    let (hardware, _) = TWO_DISKS[TWO_DISKS.find("<VirtualSystem").unwrap_or(0)..]
+        .split_once("<Item><ResourceType>17")
+        .unwrap_or_default();
+    format!(
+        "<Envelope>{declared}{hardware}{}{}</VirtualHardwareSection></VirtualSystem></Envelope>",
+        disk("a", 1),
+        disk("b", 0)
+    )
+}
+
+#[test]
+fn an_import_is_complete_or_refused_and_can_be_repeated() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let file = |name: &str| pool.dir().join(name).to_string_lossy().into_owned();
+    let declared = r#"<File id="a" href="a.raw" size="2097152"/><File id="b" href="b.raw" size="1048576"/>
+        <Disk diskId="a" fileRef="a" capacity="2097152"/><Disk diskId="b" fileRef="b" capacity="3145728"/>"#;
+    fs::write(file("web.ovf"), descriptor(declared))?;
+    fs::write(file("a.raw"), vec![1; 1 << 20])?;
+    fs::write(file("b.raw"), vec![2; 1 << 20])?;
+    let import = ["vm", "import", &file("web.ovf")];
+    let refused = pool.poolctl(&import)?.expect_code(1)?;
+    ensure!(refused.stderr.contains("\"a.raw\" is cut off"), "{}", refused.stderr);
+    ensure!(pool.items(&["volume", "list"])?.is_empty());
+
+    fs::write(file("a.raw"), vec![1; 2 << 20])?;
+    for (first, second) in [("web-disk", "web-disk2"), ("web-disk1", "web-disk2-2")] {
+        pool.json(&import)?;
+        assert_eq!(pool.vm("web")?["disks"], serde_json::json!([first, second]));
+        pool.json(&["vm", "delete", "web"])?;
+        pool.json(&["volume", "export", first, &file(first), "--format", "raw"])?;
+        ensure!(
+            fs::read(file(first))? == [vec![2; 1 << 20], vec![0; 2 << 20]].concat(),
+            "unit 0, at its capacity"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn an_increment_is_refused_on_the_raw_export_of_another_snapshot() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let file = |name: &str| pool.dir().join(name).to_string_lossy().into_owned();
+    pool.create_volume("data", "8MiB", 1)?;
+    let uri = pool.serve_nbd("data", "h1")?;
+    for (day, mib) in [("sun", 0), ("mon", 5), ("tue", 7)] {
+        qemu_io(&uri, &[&format!("write -P 1 {mib}M 4k"), "flush"])?;
+        pool.json(&["volume", "snapshot", "data", day])?;
+        pool.json(&["volume", "export", "data", "--snapshot", day, &file(&format!("{day}.raw"))])?;
+    }
+    let top = file("tue.qcow2");
+    let export = |base| {
+        pool.poolctl(&[
+            "volume",
+            "export",
+            "data",
+            "--snapshot",
+            "tue",
+            "--since",
+            "mon",
+            "--backing",
+            &file(base),
+            &top,
+        ])
+    };
+    for (base, byte) in [("sun.raw", 5 << 20), ("tue.raw", 7 << 20)] {
+        let refused = export(base)?.expect_code(2)?;
+        ensure!(refused.stderr.contains(&format!("differ at byte {byte}")), "{}", refused.stderr);
+        ensure!(!fs::exists(&top)?);
+    }
+    export("mon.raw")?.ok()?;
+    pool.json(&["volume", "import", "back", &top])?;
+    pool.json(&["volume", "export", "back", &file("back.raw")])?;
+    ensure!(fs::read(file("back.raw"))? == fs::read(file("tue.raw"))?);
+    Ok(())
+}
+
 /// A machine with a small disk and one that takes its time.
 const TWO_DISKS: &str = r#"<Envelope><References><File id="a" href="small.raw"/><File id="b" href="large.raw"/></References>
     <DiskSection><Disk diskId="a" fileRef="a"/><Disk diskId="b" fileRef="b"/></DiskSection><VirtualSystem id="web">

@@ -5,29 +5,30 @@
 //! ```
 //! Whatever ends this program or its connection, the pool itself keeps nothing of a call that is not whole.
 
-mod package;
-mod plan;
-mod text;
-
 use super::warn_of_macs;
 use crate::{
-    client::new_meta,
-    failure::Failure,
+    client::{call, new_meta},
+    failure::{Exit, Failure},
+    input::reading,
     output::warning,
+    progress::Upload,
     reference,
     session::Session,
-    volume::{DiskFile, opened, upload_disks},
+    volume::{DiskFile, upload_disks},
 };
 use clap::{Args, ValueHint};
-use package::Package;
-use plan::{Network, Plan, Planned, PlannedDisk};
+use ovf::{Network, OpenDisk, Options, Package, PackageError, Plan, Planned, TakenNames};
 use proto::{
     limits::volume_bytes,
     v1::{
-        self, CreateVmRequest, ImportVolumeHeader, NewDisk, NewVm, NewVms, vm_service_client::VmServiceClient,
+        self, CreateVmRequest, ImportVolumeHeader, ListVmsRequest, ListVolumesRequest, NewDisk, NewVm,
+        NewVms, vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// `poolctl vm import …`
 #[derive(Debug, Args)]
@@ -35,7 +36,7 @@ pub struct ImportArguments {
     /// Appliance: an .ova file, or an .ovf file with its disks in the same folder
     #[arg(value_hint = ValueHint::FilePath)]
     file: PathBuf,
-    /// Name of the new VM, or of the group of VMs that start in order [default: as in the file]
+    /// Name of the new VM. For several VMs: name of their group, and prefix for their names if these are taken [default: as in the file]
     #[arg(long, value_parser = reference::name)]
     name: Option<String>,
     /// Network of the pool for a network of the appliance, such as "VM Network=lan"; may be repeated. `lan` alone is for all others, and
@@ -53,23 +54,28 @@ pub struct ImportArguments {
 /// The file is damaged or lacks something, or as the pool answers. Nothing is left then.
 pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<(), Failure> {
     let ImportArguments { file, name, nets, replicas } = arguments;
-    let package = Arc::new(opened(&file, |path| Ok(Package::open(path))).await??);
-    let plan = Plan::new(&package.appliance, &file, name, &nets)?;
-    for note in &plan.notes {
-        warning(note);
-    }
-    for file in &package.unchecked {
-        warning(&format!("the manifest has no checksum that can be compared with {file:?}"));
-    }
-    let machines = plan.in_order();
+    let path = file.clone();
+    let package = Arc::new(read(&file, move || Package::open(&path)).await?);
+    let options = Options { file: &file, name: name.as_deref(), nets: &nets };
+    let plan = |taken: &TakenNames| {
+        Plan::new(package.appliance(), options, taken).map_err(|error| {
+            Failure::new(Exit::Usage, "BAD_FILE", format!("file {}", file.display()), error.to_string())
+                .with_remedy(error.remedy())
+        })
+    };
+    // Wrong options are refused before the disks are read and the pool is called.
+    plan(&TakenNames::default())?;
+    package.appliance().notes().iter().for_each(|note| warning(note));
+    let shared = Arc::clone(&package);
+    let mut opened = read(&file, move || open_disks(&shared)).await?.into_iter();
+    let plan = plan(&taken_names(session).await?)?;
+    let machines = &plan.machines;
     let (mut files, mut vms) = (Vec::new(), Vec::new());
-    for machine in &machines {
+    for machine in machines {
         let mut disks = Vec::new();
-        for disk in &machine.disks {
-            let file = open_disk(&package, disk).await?;
-            let size = file.source.as_ref().map_or(disk.size_bytes, images::Source::size);
-            disks.push(NewDisk { name: disk.name.clone(), size_bytes: volume_bytes(size) });
-            files.push(file);
+        for (disk, OpenDisk { source, size_bytes, path, .. }) in machine.disks.iter().zip(&mut opened) {
+            disks.push(NewDisk { name: disk.name.clone(), size_bytes: volume_bytes(size_bytes) });
+            files.push(DiskFile { path, source });
         }
         vms.push(NewVm { vm: Some(request_of(machine)), disks });
     }
@@ -115,11 +121,35 @@ fn request_of(machine: &Planned) -> CreateVmRequest {
     }
 }
 
-async fn open_disk(package: &Arc<Package>, disk: &PlannedDisk) -> Result<DiskFile, Failure> {
-    let Some(file) = disk.file.clone() else {
-        return Ok(DiskFile { path: PathBuf::new(), source: None });
-    };
-    let (path, package) = (package.path_of(&file), Arc::clone(package));
-    let source = opened(&path, move |_| package.disk(&file)).await?;
-    Ok(DiskFile { path, source: Some(source) })
+/// Reads the appliance on a thread of its own, so that a signal still ends the command.
+async fn read<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, PackageError> + Send + 'static,
+) -> Result<T, Failure> {
+    let result = reading(work).await.map_err(|panic| Failure::local("reading of the appliance", panic))?;
+    result.map_err(|error| {
+        Failure::new(Exit::Failed, "BAD_FILE", format!("file {}", path.display()), error.to_string())
+            .with_remedy(error.remedy(path))
+    })
+}
+
+/// Verifies the manifest, and opens all disks in the order of the plan.
+fn open_disks(package: &Package) -> Result<Vec<OpenDisk>, PackageError> {
+    let mut bar = None;
+    let (disks, warnings) = package.open_disks(&mut |done, len| {
+        bar.get_or_insert_with(|| Upload::checked(len)).sent(done);
+        bar.take_if(|_| done == len);
+    })?;
+    warnings.iter().for_each(|text| warning(text));
+    Ok(disks)
+}
+
+async fn taken_names(session: &Session) -> Result<TakenNames, Failure> {
+    let vms = call!(session.client, VmServiceClient, list, ListVmsRequest::default()).await?.vms;
+    let volumes =
+        call!(session.client, VolumeServiceClient, list, ListVolumesRequest::default()).await?.volumes;
+    Ok(TakenNames {
+        vms: vms.into_iter().map(|vm| vm.name).collect(),
+        volumes: volumes.into_iter().map(|volume| volume.name).collect(),
+    })
 }

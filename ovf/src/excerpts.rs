@@ -1,0 +1,57 @@
+//! Inspects an archive of which only excerpts are at hand, so that a browser can show an appliance before it uploads it.
+
+use crate::{
+    Appliance,
+    contents::{Contents, PackageError},
+};
+use std::{cell::OnceCell, collections::BTreeMap, io, ops::Range, os::unix::fs::FileExt};
+
+/// The result of an inspection.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Inspection {
+    /// The inspection needs these bytes of the archive, too.
+    Needs(Range<u64>),
+    /// All files of the appliance are there in full length. Their content is not checked.
+    Complete(Appliance),
+}
+
+/// Inspects an archive of `len` bytes. `excerpts` holds parts of it by their offsets.
+///
+/// # Errors
+/// It is no appliance, or an incomplete one.
+pub fn inspect(len: u64, excerpts: BTreeMap<u64, Vec<u8>>) -> Result<Inspection, PackageError> {
+    let archive = Excerpts { len, parts: excerpts, missing: OnceCell::new() };
+    let contents = Contents::read(&archive, len, None);
+    match archive.missing.into_inner() {
+        Some(range) => Ok(Inspection::Needs(range)),
+        None => Ok(Inspection::Complete(contents?.appliance)),
+    }
+}
+
+struct Excerpts {
+    len: u64,
+    parts: BTreeMap<u64, Vec<u8>>,
+    /// The first read that failed.
+    missing: OnceCell<Range<u64>>,
+}
+
+impl FileExt for Excerpts {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if offset >= self.len {
+            return Ok(0);
+        }
+        let part = self.parts.range(..=offset).next_back();
+        let rest = part.and_then(|(start, data)| data.get(usize::try_from(offset - start).ok()?..));
+        let Some(rest) = rest.filter(|rest| !rest.is_empty()) else {
+            self.missing.get_or_init(|| offset..offset.saturating_add(buffer.len() as u64).min(self.len));
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        let len = rest.len().min(buffer.len());
+        buffer[..len].copy_from_slice(&rest[..len]);
+        Ok(len)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}

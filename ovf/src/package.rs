@@ -1,0 +1,258 @@
+//! An appliance in files: an archive (.ova), or a descriptor (.ovf) with its disks beside it.
+
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    Appliance, Disk, DiskFile,
+    contents::{Contents, PackageError, Place, chunk_name, chunk_number, has_extension, read_whole},
+    items::shown,
+    manifest::checksum,
+    text::{decoded, western},
+};
+use images::{ImageError, Layout, LocalFolder, Member, Source, join, open_image};
+use ring::digest::{Algorithm, Context};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Seek as _, SeekFrom},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+/// Bytes that are read at once for a checksum.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// An appliance whose files are all there.
+pub struct Package {
+    path: PathBuf,
+    file: File,
+    contents: Contents,
+}
+
+/// A disk that is ready to be read.
+pub struct OpenDisk {
+    /// Its content; none for an empty disk.
+    pub source: Option<Source>,
+    /// The larger of its capacity and the size of its image.
+    pub size_bytes: u64,
+    /// The file that it is read from.
+    pub path: PathBuf,
+    /// A doubt that the operator should hear of.
+    warning: Option<String>,
+}
+
+impl Package {
+    /// Opens an appliance, and checks that each file of a disk is there in full length.
+    ///
+    /// # Errors
+    /// It is no appliance, or an incomplete one.
+    pub fn open(path: &Path) -> Result<Self, PackageError> {
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        Self::read(path, Some(directory.unwrap_or(Path::new("."))))
+    }
+
+    /// The same for an archive alone: no other file is opened.
+    ///
+    /// # Errors
+    /// It is no archive of an appliance, or an incomplete one.
+    pub fn open_archive(path: &Path) -> Result<Self, PackageError> {
+        Self::read(path, None)
+    }
+
+    fn read(path: &Path, directory: Option<&Path>) -> Result<Self, PackageError> {
+        let mut file = open_image(path)?;
+        let len = file.seek(SeekFrom::End(0))?;
+        let contents = Contents::read(&file, len, directory)?;
+        Ok(Self { path: path.to_owned(), file, contents })
+    }
+
+    /// The content of its descriptor.
+    #[must_use]
+    pub fn appliance(&self) -> &Appliance {
+        &self.contents.appliance
+    }
+
+    /// Verifies the manifest, and opens the disks of all machines in [their start order](Appliance::in_start_order). Also returns
+    /// warnings for the operator. `progress` gets the bytes that are verified of the present file, and its length.
+    ///
+    /// # Errors
+    /// A file differs from the manifest, or an image can't be read as a whole.
+    pub fn open_disks(
+        &self,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<(Vec<OpenDisk>, Vec<String>), PackageError> {
+        let mut warnings = self.verify(progress)?;
+        let disks = self.appliance().in_start_order().into_iter().flat_map(|machine| &machine.disks);
+        let disks: Vec<OpenDisk> = disks.map(|disk| self.disk(disk)).collect::<Result<_, _>>()?;
+        warnings.extend(disks.iter().filter_map(|disk| disk.warning.clone()));
+        Ok((disks, warnings))
+    }
+
+    /// The open file that holds a member.
+    fn holder(&self, member: &Member) -> io::Result<File> {
+        match &self.contents.place {
+            Place::Archive { .. } => self.file.try_clone(),
+            Place::Directory(directory) => open_image(&directory.join(&member.name)),
+        }
+    }
+
+    fn manifest(&self) -> Result<Option<String>, PackageError> {
+        let member = match &self.contents.place {
+            Place::Archive { members, .. } => members.values().find(|it| has_extension(it, "mf")).cloned(),
+            Place::Directory(_) => {
+                let path = self.path.with_extension("mf");
+                self.contents.place.find(&path.file_name().unwrap_or_default().to_string_lossy())?
+            }
+        };
+        let Some(member) = member else { return Ok(None) };
+        let bytes = read_whole(&self.holder(&member)?, &member, "manifest")?;
+        Ok(Some(decoded(&bytes).unwrap_or_else(|_| western(&bytes))))
+    }
+
+    /// Compares all files with the manifest, if there is one. Returns a warning for each disk that it has no checksum of.
+    fn verify(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Vec<String>, PackageError> {
+        let Some(manifest) = self.manifest()? else { return Ok(Vec::new()) };
+        let mut unchecked: BTreeSet<&str> =
+            self.contents.parts.values().flatten().map(|it| it.name.as_str()).collect();
+        let mut verified = BTreeSet::new();
+        for (algorithm, name, expected) in manifest.lines().filter_map(checksum) {
+            let parts = self.listed(name)?;
+            // A file that is not there belongs to no disk. A repeated line is not worth reading a disk again.
+            let names: Vec<String> = parts.iter().map(|part| part.name.clone()).collect();
+            if parts.is_empty() || !verified.insert((names, expected.clone())) {
+                continue;
+            }
+            if self.digest(&parts, algorithm, progress)? != expected {
+                return Err(PackageError::Checksum(shown(name)));
+            }
+            unchecked.retain(|name| parts.iter().all(|part| part.name != *name));
+        }
+        Ok(unchecked
+            .iter()
+            .map(|name| format!("the manifest has no checksum that can be compared with {name:?}"))
+            .collect())
+    }
+
+    /// The parts of a file that the manifest lists.
+    fn listed(&self, name: &str) -> Result<Vec<Member>, PackageError> {
+        let Contents { place, parts, .. } = &self.contents;
+        for name in Place::spellings(name) {
+            match place.find(&name) {
+                Ok(Some(member)) => return Ok(vec![member]),
+                // Such as a path on the exporter's machine. The disk then counts as unchecked.
+                Ok(None) | Err(PackageError::Outside(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for (file, parts) in parts {
+            let is_split =
+                |file: &str| parts.first().is_some_and(|first| first.name.ends_with(&chunk_name(file, 0)));
+            for file in Place::spellings(file).filter(|file| is_split(file)) {
+                if Place::spellings(name).any(|name| name == file) {
+                    return Ok(parts.clone());
+                }
+                if Place::spellings(name).any(|name| chunk_number(&file, &name).is_some()) {
+                    return Err(PackageError::Missing(shown(name)));
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn digest(
+        &self,
+        parts: &[Member],
+        algorithm: &'static Algorithm,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> io::Result<Vec<u8>> {
+        let (mut context, mut buffer) = (Context::new(algorithm), vec![0; BUFFER_BYTES]);
+        for part in parts {
+            let (file, mut at) = (self.holder(part)?, 0);
+            while at < part.len {
+                let len = usize::try_from(part.len - at).unwrap_or(usize::MAX).min(BUFFER_BYTES);
+                file.read_exact_at(&mut buffer[..len], part.start + at)?;
+                context.update(&buffer[..len]);
+                at += len as u64;
+                progress(at, part.len);
+            }
+        }
+        Ok(context.finish().as_ref().to_vec())
+    }
+
+    /// Opens a disk of the appliance, on top of its parents.
+    fn disk(&self, disk: &Disk) -> Result<OpenDisk, PackageError> {
+        let capacity = disk.capacity_bytes.unwrap_or(0);
+        let Some(name) = &disk.file else {
+            return Ok(OpenDisk {
+                source: None,
+                size_bytes: capacity,
+                path: self.path.clone(),
+                warning: None,
+            });
+        };
+        let source = self.image(name, capacity)?;
+        let (file, parts) = self.file_of(name)?;
+        let is_unproved =
+            source.layout() == Layout::Raw && source.size() < capacity && file.size_bytes.is_none();
+        if is_unproved && parts.last().is_some_and(|last| Some(last.len) == file.chunk_bytes) {
+            return Err(PackageError::Missing(chunk_name(name, parts.len())));
+        }
+        let warning = is_unproved.then(|| {
+            let size = source.size();
+            format!("the raw image {name:?} has {size} of its disk's {capacity} bytes, and may be cut off; the rest is zeros")
+        });
+        let path = match (&self.contents.place, parts) {
+            (Place::Directory(directory), [part]) => directory.join(&part.name),
+            _ => self.path.clone(),
+        };
+        Ok(OpenDisk { size_bytes: source.size().max(capacity), source: Some(source), path, warning })
+    }
+
+    fn file_of(&self, name: &str) -> Result<(&DiskFile, &[Member]), PackageError> {
+        let found = self.appliance().files.get(name).zip(self.contents.parts.get(name).map(Vec::as_slice));
+        found.ok_or_else(|| PackageError::Missing(name.to_owned()))
+    }
+
+    /// The descriptor reader bounds the depth of this recursion.
+    fn image(&self, name: &str, capacity: u64) -> Result<Source, PackageError> {
+        let (file, parts) = self.file_of(name)?;
+        let parent = file.parent.as_deref().map(|parent| self.image(parent, capacity)).transpose()?;
+        let source = self.source(parts, parent);
+        let source = source.map_err(|source| PackageError::Disk { name: name.to_owned(), source })?;
+        // Any damaged file passes for a raw image. Only one of exactly the disk's size is believed against the descriptor.
+        let declared = match source.layout() {
+            _ if source.size() == capacity => None,
+            Layout::Raw => file.format.or(file.is_compressed.then_some("compressed")),
+            Layout::PackedRaw => file.format,
+            Layout::Structured => None,
+        };
+        declared
+            .map_or(Ok(source), |declared| Err(PackageError::WrongFormat { name: name.to_owned(), declared }))
+    }
+
+    fn source(&self, parts: &[Member], parent: Option<Source>) -> Result<Source, ImageError> {
+        let folder = LocalFolder::of(&self.path);
+        let (file, member) = match parts {
+            [part] => (self.holder(part)?, Some(part)),
+            chunks => {
+                let files = chunks.iter().map(|chunk| self.holder(chunk)).collect::<io::Result<Vec<_>>>()?;
+                let chunks: Vec<_> =
+                    files.iter().zip(chunks).map(|(file, it)| (file, it.start, it.len)).collect();
+                (join(&chunks, &folder)?, None)
+            }
+        };
+        match (parent, member, &self.contents.place) {
+            (Some(parent), Some(member), _) => {
+                Source::open_delta((&file, member.start, member.len), parent, &folder)
+            }
+            (Some(parent), None, _) => {
+                Source::open_delta((&file, 0, file.metadata()?.len()), parent, &folder)
+            }
+            (None, Some(member), Place::Archive { .. }) => {
+                Source::open_member(&file, member, &folder, &mut |_| {})
+            }
+            (None, ..) => Source::open(file, None, &folder, &mut |_| {}),
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! Plans the objects that an appliance becomes in a pool: VMs and volumes with valid, free names, networks, and a group for the start order.
+
+use crate::{Appliance, Disk, Machine};
+use std::{collections::BTreeSet, convert::Infallible, path::Path, str::FromStr};
+use types::{
+    MacAddress,
+    limits::{BLOCK_BYTES, is_valid_name},
+    names::disk_name,
+    units::name::alike,
+};
+
+/// Longest wait between two starts in a pool, in seconds.
+const DELAY_S_MAX: u64 = 120;
+
+/// Maps a network of the appliance to one of the pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Network {
+    /// The network of the appliance; none: all others.
+    pub theirs: Option<String>,
+    /// The network of the pool; empty: the interfaces are left out.
+    pub ours: String,
+}
+
+impl FromStr for Network {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Infallible> {
+        Ok(match text.rsplit_once('=') {
+            Some((theirs, ours)) => Self { theirs: Some(theirs.to_owned()), ours: ours.trim().to_owned() },
+            None => Self { theirs: None, ours: text.trim().to_owned() },
+        })
+    }
+}
+
+/// The operator's choices.
+#[derive(Debug, Clone, Copy)]
+pub struct Options<'a> {
+    /// The file of the appliance, whose stem is the default name of a group.
+    pub file: &'a Path,
+    /// The name of the only VM. For several VMs: the name of their group, and the prefix of their names if these can't be used.
+    pub name: Option<&'a str>,
+    /// The networks.
+    pub nets: &'a [Network],
+}
+
+/// Names that are in use in the pool.
+#[derive(Debug, Clone, Default)]
+pub struct TakenNames {
+    /// Of VMs.
+    pub vms: BTreeSet<String>,
+    /// Of volumes.
+    pub volumes: BTreeSet<String>,
+}
+
+/// A planned VM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Planned {
+    pub name: String,
+    pub vcpus: u32,
+    pub memory_bytes: u64,
+    pub networks: Vec<String>,
+    /// MAC addresses of its interfaces, in their order; empty: the pool chooses.
+    pub macs: Vec<String>,
+    pub disks: Vec<PlannedDisk>,
+}
+
+/// A planned volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedDisk {
+    pub name: String,
+    pub disk: Disk,
+}
+
+/// The group in which the VMs start one after the other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedGroup {
+    pub name: String,
+    pub delay_s: u32,
+}
+
+/// All objects that an import creates.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// In the order of [`Appliance::in_start_order`].
+    pub machines: Vec<Planned>,
+    pub group: Option<PlannedGroup>,
+}
+
+/// The operator's choices are insufficient.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlanError {
+    /// A name that is invalid in a pool.
+    #[error("the name {0:?} in it can't be used in a pool")]
+    BadName(String),
+    /// A name that occurs twice.
+    #[error("two of its virtual machines are called {0}")]
+    SameName(String),
+    /// A mapping for a network that the appliance lacks.
+    #[error("it has no network {name:?}, but: {}", .known.join(", "))]
+    NoSuchNetwork {
+        /// The name in the mapping.
+        name: String,
+        /// The networks of the appliance.
+        known: Vec<String>,
+    },
+    /// Networks without a mapping.
+    #[error("it uses networks that the pool does not know: {}", .0.join(", "))]
+    Unmapped(Vec<String>),
+}
+
+impl PlanError {
+    /// The options of `poolctl vm import` that help.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::BadName(_) | Self::SameName(_) => "choose one with --name".to_owned(),
+            Self::NoSuchNetwork { .. } => "correct --net".to_owned(),
+            Self::Unmapped(names) => {
+                let option =
+                    |name| format!("--net {}", images::quoted(Path::new(&format!("{name}=NETWORK"))));
+                format!(
+                    "say which networks of the pool are meant: {}",
+                    names.iter().map(option).collect::<Vec<_>>().join(" ")
+                )
+            }
+        }
+    }
+}
+
+impl Appliance {
+    /// Whether its machines start one after the other.
+    #[must_use]
+    pub fn is_ordered(&self) -> bool {
+        self.machines.len() > 1 && self.machines.iter().any(|machine| machine.start.is_some())
+    }
+
+    /// Its machines in their start order. Those without one come last.
+    #[must_use]
+    pub fn in_start_order(&self) -> Vec<&Machine> {
+        let mut machines: Vec<&Machine> = self.machines.iter().collect();
+        machines.sort_by_key(|machine| machine.start.map_or(u64::MAX, |start| start.order));
+        machines
+    }
+
+    /// The names of its networks, sorted.
+    #[must_use]
+    pub fn networks(&self) -> Vec<String> {
+        let nics = self.machines.iter().flat_map(|machine| &machine.nics);
+        nics.map(|nic| nic.network.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The name that its only VM or its group gets by default, if there is a valid one.
+    #[must_use]
+    pub fn default_name(&self, file: &Path) -> Option<String> {
+        match &self.machines[..] {
+            [only] => valid(&only.name).ok(),
+            _ => valid(&file.file_stem()?.to_string_lossy()).ok().filter(|_| self.is_ordered()),
+        }
+    }
+
+    /// The parts that an import leaves out or assumes, in sentences.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = self.assumptions.clone();
+        for Machine { name, others, disks, .. } in &self.machines {
+            if !others.is_empty() {
+                notes.push(format!("virtual machine {name} gets no {}", others.join(", ")));
+            }
+            for (number, _) in (1..).zip(disks).filter(|(_, disk)| disk.file.is_none()) {
+                notes.push(format!(
+                    "disk {number} of virtual machine {name} is empty: the appliance has no file for it"
+                ));
+            }
+        }
+        notes.extend(self.unused.iter().map(|file| format!("no virtual machine uses the file {file:?}")));
+        notes
+    }
+}
+
+impl Plan {
+    /// Plans an import. Volumes get free names. The pool refuses a VM or group whose name is taken.
+    ///
+    /// # Errors
+    /// A name or a network must be chosen first.
+    pub fn new(appliance: &Appliance, options: Options<'_>, taken: &TakenNames) -> Result<Self, PlanError> {
+        check_networks(appliance, options.nets)?;
+        let machines = appliance.in_start_order();
+        let names = vm_names(&machines, options.name, &taken.vms)?;
+        let mut volumes = taken.volumes.clone();
+        let planned = machines
+            .iter()
+            .zip(names)
+            .map(|(it, name)| planned(it, name, options.nets, &mut volumes))
+            .collect();
+        if !appliance.is_ordered() {
+            return Ok(Self { machines: planned, group: None });
+        }
+        let stem = options.file.file_stem().unwrap_or_default().to_string_lossy();
+        let name = options.name.map_or_else(|| valid(&stem), |name| Ok(name.to_owned()))?;
+        let delay_s = machines.iter().filter_map(|machine| Some(machine.start?.delay_s)).max().unwrap_or(0);
+        let delay_s = u32::try_from(delay_s.min(DELAY_S_MAX)).unwrap_or(0);
+        Ok(Self { machines: planned, group: Some(PlannedGroup { name, delay_s }) })
+    }
+}
+
+fn valid(name: &str) -> Result<String, PlanError> {
+    let valid = if is_valid_name(name) { Some(name.to_owned()) } else { alike(name) };
+    valid.ok_or_else(|| PlanError::BadName(name.to_owned()))
+}
+
+/// The names of the VMs. Where several VMs can't keep their own, they become `NAME-OWN`, or else `NAME-1`, `NAME-2`.
+fn vm_names(
+    machines: &[&Machine],
+    given: Option<&str>,
+    taken: &BTreeSet<String>,
+) -> Result<Vec<String>, PlanError> {
+    let own = machines.iter().try_fold(Vec::new(), |mut names, machine| {
+        let name = valid(&machine.name)?;
+        if names.contains(&name) {
+            return Err(PlanError::SameName(name));
+        }
+        names.push(name);
+        Ok(names)
+    });
+    let Some(given) = given else { return own };
+    let numbered = || (1..=machines.len()).map(|number| format!("{given}-{number}")).collect();
+    Ok(match own {
+        _ if machines.len() == 1 => vec![given.to_owned()],
+        Ok(own) if own.iter().all(|name| !taken.contains(name)) => own,
+        Ok(own) => {
+            let prefixed: Vec<String> = own.iter().map(|name| format!("{given}-{name}")).collect();
+            if prefixed.iter().all(|name| is_valid_name(name)) { prefixed } else { numbered() }
+        }
+        Err(_) => numbered(),
+    })
+}
+
+/// The network of the pool for one of the appliance; none if it has no mapping.
+fn ours<'a>(theirs: &str, nets: &'a [Network]) -> Option<&'a str> {
+    let named = nets.iter().find(|net| net.theirs.as_deref() == Some(theirs));
+    named.or_else(|| nets.iter().find(|net| net.theirs.is_none())).map(|net| net.ours.as_str())
+}
+
+fn check_networks(appliance: &Appliance, nets: &[Network]) -> Result<(), PlanError> {
+    let mut known = appliance.networks();
+    if let Some(name) =
+        nets.iter().filter_map(|net| net.theirs.clone()).find(|name| known.binary_search(name).is_err())
+    {
+        return Err(PlanError::NoSuchNetwork { name, known });
+    }
+    known.retain(|theirs| ours(theirs, nets).is_none());
+    if known.is_empty() { Ok(()) } else { Err(PlanError::Unmapped(known)) }
+}
+
+fn planned(machine: &Machine, name: String, nets: &[Network], volumes: &mut BTreeSet<String>) -> Planned {
+    // One that no interface can have is as good as none.
+    let own = |mac: &Option<String>| mac.clone().filter(|mac| mac.parse::<MacAddress>().is_ok());
+    let nics = machine.nics.iter().filter_map(|nic| Some((ours(&nic.network, nets)?, own(&nic.mac))));
+    let nics = nics.filter(|(network, _)| !network.is_empty());
+    let (networks, macs) = nics.map(|(network, mac)| (network.to_owned(), mac.unwrap_or_default())).unzip();
+    let disks = (1..).zip(&machine.disks).map(|(number, disk)| {
+        // Scripts know the first disk of an imported VM by a name without a number.
+        let first = Some(format!("{name}-disk"))
+            .filter(|it| number == 1 && is_valid_name(it) && !volumes.contains(it));
+        let name = first.unwrap_or_else(|| disk_name(&name, number, |name| volumes.contains(name)));
+        volumes.insert(name.clone());
+        PlannedDisk { name, disk: disk.clone() }
+    });
+    Planned {
+        vcpus: u32::try_from(machine.vcpus).unwrap_or(u32::MAX),
+        // Decimal units give no whole pages.
+        memory_bytes: machine.memory_bytes.checked_next_multiple_of(BLOCK_BYTES as u64).unwrap_or(u64::MAX),
+        networks,
+        macs,
+        disks: disks.collect(),
+        name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Nic, Start};
+
+    fn machine(name: &str, order: u64) -> Machine {
+        Machine {
+            name: name.to_owned(),
+            vcpus: 2,
+            memory_bytes: 1 << 30,
+            is_uefi: false,
+            disks: vec![
+                Disk { file: Some("a.vmdk".into()), capacity_bytes: None },
+                Disk { file: None, capacity_bytes: Some(7) },
+            ],
+            nics: vec![Nic { network: "VM Network".into(), mac: Some("00:50:56:00:00:01".into()) }],
+            others: vec!["floppy drive".into()],
+            start: (order > 0).then_some(Start { order, delay_s: 600 }),
+        }
+    }
+
+    fn plan(machines: Vec<Machine>, name: Option<&str>, nets: &[&str]) -> Result<Plan, PlanError> {
+        plan_beside(machines, name, nets, &TakenNames::default())
+    }
+
+    fn plan_beside(
+        machines: Vec<Machine>,
+        name: Option<&str>,
+        nets: &[&str],
+        taken: &TakenNames,
+    ) -> Result<Plan, PlanError> {
+        let nets: Vec<Network> = nets.iter().map(|net| net.parse().unwrap()).collect();
+        let appliance = Appliance { machines, ..Appliance::default() };
+        Plan::new(&appliance, Options { file: Path::new("my shop.ova"), name, nets: &nets }, taken)
+    }
+
+    #[test]
+    fn networks_are_those_that_the_operator_says() {
+        let refused = plan(vec![machine("web", 0)], None, &[]).unwrap_err();
+        assert!(refused.remedy().ends_with("--net 'VM Network=NETWORK'"), "{refused:?}");
+        assert!(plan(vec![machine("web", 0)], None, &["LAN=lan"]).is_err());
+        for (net, expected) in
+            [("VM Network=lan", vec!["lan"]), ("lan", vec!["lan"]), ("VM Network=", vec![])]
+        {
+            let web = plan(vec![machine("web", 0)], None, &[net]).unwrap().machines.remove(0);
+            assert_eq!(web.networks, expected);
+            assert_eq!(web.macs, vec!["00:50:56:00:00:01"; expected.len()]);
+        }
+    }
+
+    #[test]
+    fn names_are_made_valid_or_asked_for() {
+        let name = |own: &str, given| {
+            plan(vec![machine(own, 0)], given, &["lan"]).map(|plan| plan.machines[0].clone())
+        };
+        let web = name("Web Server", None).unwrap();
+        assert_eq!((web.name.as_str(), web.disks[1].name.as_str()), ("Web-Server", "Web-Server-disk2"));
+        assert!(name("虚拟机", None).unwrap_err().remedy().contains("--name"));
+        assert_eq!(name("虚拟机", Some("web")).unwrap().name, "web");
+    }
+
+    #[test]
+    fn machines_with_turns_become_a_group() {
+        let machines = vec![machine("web", 2), machine("log", 0), machine("db", 1)];
+        let ordered = plan(machines.clone(), None, &["lan"]).unwrap();
+        let group = ordered.group.unwrap();
+        assert_eq!((group.name.as_str(), group.delay_s), ("my-shop", 120));
+        assert_eq!(ordered.machines.iter().map(|vm| &vm.name).collect::<Vec<_>>(), ["db", "web", "log"]);
+        assert_eq!(plan(machines[..1].to_vec(), None, &["lan"]).unwrap().group, None);
+        assert!(plan(vec![machine("a", 0), machine("a", 0)], None, &["lan"]).is_err());
+    }
+
+    #[test]
+    fn a_second_import_gets_free_names() {
+        let names = |machines, name, taken: &TakenNames| -> Vec<String> {
+            let plan = plan_beside(machines, name, &["lan"], taken).unwrap();
+            let of = |vm: Planned| [vm.name].into_iter().chain(vm.disks.into_iter().map(|disk| disk.name));
+            plan.machines.into_iter().flat_map(of).collect()
+        };
+        let mut taken = TakenNames::default();
+        assert_eq!(names(vec![machine("web", 0)], None, &taken), ["web", "web-disk", "web-disk2"]);
+        taken.volumes.extend(["web-disk".to_owned(), "web-disk2".to_owned()]);
+        assert_eq!(names(vec![machine("web", 0)], None, &taken), ["web", "web-disk1", "web-disk2-2"]);
+        let longest = "n".repeat(63);
+        assert!(names(vec![machine(&longest, 0)], None, &taken).iter().all(|name| is_valid_name(name)));
+
+        let vms = |own: [&str; 2], taken| {
+            names(own.map(|name| machine(name, 0)).to_vec(), Some("b"), taken)
+                .into_iter()
+                .step_by(3)
+                .collect::<Vec<_>>()
+        };
+        let second = TakenNames { vms: ["db".to_owned()].into(), ..TakenNames::default() };
+        assert_eq!(vms(["web", "db"], &taken), ["web", "db"]);
+        assert_eq!(vms(["web", "db"], &second), ["b-web", "b-db"]);
+        assert_eq!(vms(["虚拟机", "db"], &taken), ["b-1", "b-2"]);
+    }
+}

@@ -1,0 +1,57 @@
+//! Properties of product sections, to which capacities and quantities may refer as `${key}`.
+
+use crate::items::{applies, attribute, is_named, is_section};
+use roxmltree::Node;
+use std::collections::BTreeMap;
+
+/// Properties that may refer to each other in a row; a longer row is taken for a cycle.
+const REFERENCES_MAX: usize = 8;
+
+/// Longest key, class and instance in bytes. Each property would hold a copy of the latter two.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The values that one machine sees: its own, then those of the collections around it.
+pub struct Properties<'a> {
+    scopes: Vec<BTreeMap<String, &'a str>>,
+}
+
+impl<'a> Properties<'a> {
+    /// The default values for a machine in one configuration.
+    pub fn of(system: Node<'a, '_>, configuration: Option<&str>) -> Self {
+        let scopes = system.ancestors().map(|entity| scope(entity, configuration));
+        Self { scopes: scopes.filter(|scope| !scope.is_empty()).collect() }
+    }
+
+    /// The value that a text stands for. A reference without a value is returned as it is, so that an error can show it.
+    pub fn resolve(&self, mut text: &'a str) -> &'a str {
+        for _ in 0..REFERENCES_MAX {
+            let Some(key) = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) else { break };
+            // A machine passes on the value of its collection under the same key.
+            let mut values = self.scopes.iter().filter_map(|scope| scope.get(key).copied());
+            let Some(value) = values.find(|value| *value != text) else { break };
+            text = value;
+        }
+        text
+    }
+}
+
+/// The properties of one machine or collection, as `key` and as `class.key.instance`.
+fn scope<'a>(entity: Node<'a, '_>, configuration: Option<&str>) -> BTreeMap<String, &'a str> {
+    let mut values = BTreeMap::new();
+    let name = |node, name| attribute(node, name).filter(|text| text.len() <= NAME_BYTES_MAX);
+    for section in entity.children().filter(|node| is_section(node, "ProductSection")) {
+        let (class, instance) = (name(section, "class"), name(section, "instance"));
+        for property in section.children().filter(|node| is_named(node, "Property")) {
+            let special =
+                property.children().rfind(|node| is_named(node, "Value") && applies(*node, configuration));
+            let value = special.and_then(|node| attribute(node, "value")).or(attribute(property, "value"));
+            let Some((key, value)) = name(property, "key").zip(value) else { continue };
+            values.entry(key.to_owned()).or_insert(value);
+            values.insert(
+                [class, Some(key), instance].into_iter().flatten().collect::<Vec<_>>().join("."),
+                value,
+            );
+        }
+    }
+    values
+}

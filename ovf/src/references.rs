@@ -1,0 +1,246 @@
+//! The disks and files of a descriptor, and the references between them: device ─▶ disk ─▶ file, and disk ─▶ parent disk.
+
+use crate::{
+    Disk, DiskFile, LAYERS_MAX, Machine, OvfError,
+    items::{Item, attribute, is_named, is_true, shown, text},
+    properties::Properties,
+    units::{bytes_of, size},
+};
+use roxmltree::Node;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Longest name of a file in bytes, as on Linux.
+const PATH_BYTES_MAX: usize = 4096;
+
+/// Words in the URIs of formats that have a header, and the names of these formats.
+const FORMATS: [(&str, &str); 6] = [
+    ("streamoptimized", "vmdk"),
+    ("sparse", "vmdk"),
+    ("vmdk.html#compressed", "vmdk"),
+    ("qcow", "qcow2"),
+    ("vhd", "vhd"),
+    ("vdi", "vdi"),
+];
+
+/// All disks and files of a descriptor.
+pub struct References<'a, 'input> {
+    root: Node<'a, 'input>,
+    /// By ID and by name: oVirt refers to them by name.
+    files: BTreeMap<&'a str, Node<'a, 'input>>,
+    disks: BTreeMap<&'a str, Node<'a, 'input>>,
+    /// The files of the disks that were resolved so far.
+    used: BTreeMap<String, DiskFile>,
+}
+
+fn bad(disk: &str, problem: impl Into<String>) -> OvfError {
+    OvfError::BadDisk { disk: shown(disk), problem: problem.into() }
+}
+
+/// Looks up a reference such as `ovf:/disk/ID`, `/disk/ID`, `GROUP/ID` or `ID`.
+fn find<'a, 'input>(all: &BTreeMap<&'a str, Node<'a, 'input>>, reference: &str) -> Option<Node<'a, 'input>> {
+    let id = ["/disk/", "/file/"].iter().find_map(|kind| reference.split_once(kind)).map(|(_, id)| id);
+    let last = reference.rsplit('/').next();
+    [Some(reference), id, last].into_iter().flatten().find_map(|id| all.get(id).copied())
+}
+
+impl<'a, 'input> References<'a, 'input> {
+    /// Collects the disks and files.
+    ///
+    /// # Errors
+    /// Two of them have the same ID.
+    pub fn of(root: Node<'a, 'input>) -> Result<Self, OvfError> {
+        let (mut files, mut disks) = (BTreeMap::new(), BTreeMap::new());
+        for node in root.descendants() {
+            let (all, id, target) = match node.tag_name().name() {
+                "File" if attribute(node, "href").is_some() => (&mut files, "id", "href"),
+                "Disk" => (&mut disks, "diskId", "fileRef"),
+                _ => continue,
+            };
+            let Some(id) = attribute(node, id) else { continue };
+            if all.insert(id, node).is_some_and(|other| attribute(other, target) != attribute(node, target)) {
+                return Err(bad(id, "is defined twice, with different files"));
+            }
+        }
+        for file in root.descendants().filter(|node| is_named(node, "File")) {
+            if let Some(name) = attribute(file, "href") {
+                files.entry(name).or_insert(file);
+            }
+        }
+        Ok(Self { root, files, disks, used: BTreeMap::new() })
+    }
+
+    /// The `Disk` element of a device. Xen may give it the device's ID instead of naming it.
+    fn element(&self, item: &Item<'a>) -> Option<Node<'a, 'input>> {
+        match item.text("hostresource") {
+            Some(resource) if resource.contains("/file/") => None,
+            Some(resource) => find(&self.disks, resource),
+            None => self.disks.get(item.text("instanceid")?).copied(),
+        }
+    }
+
+    /// Whether oVirt or Xen mark the disk of a device as the one to boot from.
+    pub fn is_bootable(&self, item: &Item<'a>) -> bool {
+        self.element(item)
+            .is_some_and(|disk| is_true(attribute(disk, "boot").or(attribute(disk, "isBootable"))))
+    }
+
+    /// The disk of a device.
+    ///
+    /// # Errors
+    /// A reference leads nowhere, or a size is invalid.
+    pub fn disk(
+        &mut self,
+        machine: &str,
+        item: &Item<'a>,
+        properties: &Properties<'a>,
+    ) -> Result<Disk, OvfError> {
+        if let Some(disk) = self.element(item) {
+            return self.declared(disk, properties);
+        }
+        let Some(resource) = item.text("hostresource") else {
+            let missing = || OvfError::Missing {
+                machine: machine.to_owned(),
+                what: "file and no size for one of its disks",
+            };
+            return Ok(Disk {
+                file: None,
+                capacity_bytes: Some(own_capacity(item, properties).ok_or_else(missing)?),
+            });
+        };
+        let unknown = || OvfError::NoSuchDisk { machine: machine.to_owned(), disk: shown(resource) };
+        let file = find(&self.files, resource).ok_or_else(unknown)?;
+        Ok(Disk { file: Some(self.add(resource, file, None, None)?), capacity_bytes: None })
+    }
+
+    fn declared(&mut self, disk: Node<'a, 'input>, properties: &Properties<'a>) -> Result<Disk, OvfError> {
+        let id = attribute(disk, "diskId").unwrap_or_default();
+        let mut chain = vec![disk];
+        while let Some(parent) = chain.last().and_then(|child| attribute(*child, "parentRef")) {
+            let unknown =
+                || bad(id, format!("has the parent `{}`, which the descriptor lacks", shown(parent)));
+            chain.push(find(&self.disks, parent).ok_or_else(unknown)?);
+            if chain.len() > LAYERS_MAX {
+                return Err(bad(
+                    id,
+                    format!("is its own parent, or has a chain of more than {LAYERS_MAX} disks"),
+                ));
+            }
+        }
+        // A disk without a file adds nothing to its parent.
+        let (mut file, mut capacity_bytes) = (None, None);
+        for layer in chain.into_iter().rev() {
+            let id = attribute(layer, "diskId").unwrap_or_default();
+            capacity_bytes = capacity(id, layer, properties)?.max(capacity_bytes);
+            let Some(reference) = attribute(layer, "fileRef") else { continue };
+            let unknown =
+                || bad(id, format!("has the file `{}`, which the descriptor lacks", shown(reference)));
+            let own = find(&self.files, reference).ok_or_else(unknown)?;
+            file = Some(self.add(id, own, attribute(layer, "format"), file)?);
+        }
+        if file.is_none() && capacity_bytes.is_none() {
+            return Err(bad(id, "has neither a file nor a capacity"));
+        }
+        Ok(Disk { file, capacity_bytes })
+    }
+
+    /// Records the file of a disk, and returns its name.
+    fn add(
+        &mut self,
+        disk: &str,
+        file: Node<'_, '_>,
+        format: Option<&str>,
+        parent: Option<String>,
+    ) -> Result<String, OvfError> {
+        let name = attribute(file, "href").filter(|name| name.len() <= PATH_BYTES_MAX);
+        let name = name.ok_or_else(|| bad(disk, "has a file whose name is too long"))?;
+        // Exporters that stream write 0 or -1 for a length that they don't know yet.
+        let length = |key: &str| {
+            let Some(text) = attribute(file, key) else { return Ok(None) };
+            let invalid = |_| bad(disk, format!("has a file whose {key} `{}` is not a number", shown(text)));
+            Ok(u64::try_from(text.parse::<i64>().map_err(invalid)?).ok().filter(|bytes| *bytes > 0))
+        };
+        let format = format.map(shown).unwrap_or_default().to_ascii_lowercase();
+        let declared = DiskFile {
+            size_bytes: length("size")?,
+            chunk_bytes: length("chunkSize")?,
+            is_compressed: attribute(file, "compression")
+                .is_some_and(|it| !it.eq_ignore_ascii_case("identity")),
+            format: FORMATS.iter().find(|(word, _)| format.contains(word)).map(|(_, name)| *name),
+            parent,
+        };
+        // This also keeps cycles out of the chains of files.
+        if self.used.entry(name.to_owned()).or_insert_with(|| declared.clone()).parent != declared.parent {
+            return Err(bad(disk, "shares its file with a disk that has another parent"));
+        }
+        Ok(name.to_owned())
+    }
+
+    /// The files of all resolved disks, and the names of all other files.
+    ///
+    /// # Errors
+    /// A machine has no content, and a disk that may be its own belongs to no device.
+    pub fn finish(self, machines: &[Machine]) -> Result<(BTreeMap<String, DiskFile>, Vec<String>), OvfError> {
+        // Elsewhere such a disk is a leftover, as in VMware's vCenter appliance, and is reported as unused.
+        if machines.iter().any(|machine| machine.disks.iter().all(|disk| disk.file.is_none())) {
+            self.check_attached()?;
+        }
+        let names = self.files.values().filter_map(|file| attribute(*file, "href"));
+        let unused: BTreeSet<&str> = names.filter(|name| !self.used.contains_key(*name)).collect();
+        Ok((self.used, unused.into_iter().map(shown).collect()))
+    }
+
+    /// Checks that each disk with content belongs to a device in some configuration.
+    fn check_attached(&self) -> Result<(), OvfError> {
+        let mut attached = BTreeSet::new();
+        for node in self.root.descendants() {
+            let reference = match node.tag_name().name() {
+                "HostResource" => text(node),
+                "Disk" => attribute(node, "parentRef"),
+                _ => None,
+            };
+            attached.extend(
+                reference.and_then(|it| find(&self.disks, it)).and_then(|it| attribute(it, "diskId")),
+            );
+        }
+        for (id, disk) in self.disks.iter().filter(|(id, _)| !attached.contains(*id)) {
+            let file = attribute(*disk, "fileRef").and_then(|it| attribute(find(&self.files, it)?, "href"));
+            if let Some(file) = file.filter(|file| !self.used.contains_key(*file)) {
+                let problem =
+                    format!("(file `{}`) is attached to no virtual machine, and would be lost", shown(file));
+                return Err(bad(id, problem));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The capacity of a `Disk` element in bytes.
+fn capacity<'a>(id: &str, disk: Node<'a, '_>, properties: &Properties<'a>) -> Result<Option<u64>, OvfError> {
+    let Some(number) = attribute(disk, "capacity").map(|text| properties.resolve(text)) else {
+        return Ok(None);
+    };
+    let unit = attribute(disk, "capacityAllocationUnits");
+    let invalid = || {
+        bad(
+            id,
+            format!(
+                "has the capacity `{}` in `{}`, which is not a size",
+                shown(number),
+                shown(unit.unwrap_or("byte"))
+            ),
+        )
+    };
+    size(number, unit, 1).map(Some).ok_or_else(invalid)
+}
+
+/// The size of an empty disk that has no `Disk` element, as OVF 2.0 allows.
+fn own_capacity<'a>(item: &Item<'a>, properties: &Properties<'a>) -> Option<u64> {
+    let fields = [
+        ("virtualquantity", "virtualquantityunits"),
+        ("reservation", "allocationunits"),
+        ("virtualquantity", "allocationunits"),
+    ];
+    fields.into_iter().find_map(|(number, unit)| {
+        size(properties.resolve(item.text(number)?), None, bytes_of(item.text(unit)?)?)
+    })
+}
