@@ -24,6 +24,8 @@ pub enum Order {
     Fetch(Box<System>, Option<Checksum>),
     /// This file of its folder.
     Read(String),
+    /// All disks of the appliance in this file of its folder.
+    ReadAppliance(String),
 }
 
 fn unexpected(told: &Told) -> io::Error {
@@ -65,6 +67,7 @@ impl Inside {
                 Ok(Order::Fetch(system, known.and_then(|known| Checksum::parse(&known))))
             }
             Told::Uploaded { file } => Ok(Order::Read(file)),
+            Told::UploadedAppliance { file } => Ok(Order::ReadAppliance(file)),
             told => Err(unexpected(&told)),
         }
     }
@@ -99,6 +102,14 @@ impl Inside {
     /// The daemon has gone.
     pub fn opened(&self, bytes: u64) -> io::Result<()> {
         self.tell(&Ask::Whole { bytes, proof: Proof::Unproved, checksum: String::new() })
+    }
+
+    /// The uploaded appliance is complete, and disks of these sizes follow.
+    ///
+    /// # Errors
+    /// The daemon has gone.
+    pub fn opened_appliance(&self, disk_bytes: Vec<u64>, warnings: Vec<String>) -> io::Result<()> {
+        self.tell(&Ask::Appliance { disk_bytes, warnings })
     }
 
     /// Why nothing comes.

@@ -22,6 +22,8 @@ pub enum Event {
     Unchanged,
     /// It ends without a disk.
     Failed { problem: String },
+    /// The appliance is complete, and disks of these sizes follow.
+    Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
 }
 
 /// What a process is to make a disk of.
@@ -30,6 +32,8 @@ pub enum Work<'a> {
     Fetch { system: &'a System, known: Option<&'a str>, dial: &'a dyn Dial },
     /// A file of its folder. It gets no connection.
     Read { file: &'a str },
+    /// The same for the archive of an appliance.
+    ReadAppliance { file: &'a str },
 }
 
 /// Answers a process until it goes. Blocks.
@@ -50,6 +54,7 @@ pub fn serve(
                     Told::System(Box::new((*system).clone()), known.map(str::to_owned))
                 }
                 Work::Read { file } => Told::Uploaded { file: (*file).to_owned() },
+                Work::ReadAppliance { file } => Told::UploadedAppliance { file: (*file).to_owned() },
             },
             Ask::Dial { url, from } => match runtime.block_on(connected(work, &url, from)) {
                 Ok((stream, is_requested)) => {
@@ -70,6 +75,10 @@ pub fn serve(
             }
             Ask::Whole { bytes, proof, checksum } => {
                 tell(Event::Whole { bytes, proof, checksum });
+                Told::Done
+            }
+            Ask::Appliance { disk_bytes, warnings } => {
+                tell(Event::Appliance { disk_bytes, warnings });
                 Told::Done
             }
             Ask::Unchanged => {

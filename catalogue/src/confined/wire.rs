@@ -33,6 +33,8 @@ pub enum Ask {
     Unchanged,
     /// It can't go on.
     Failed { problem: String },
+    /// The appliance is complete, and disks of these sizes follow.
+    Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
 }
 
 /// The daemon's answer.
@@ -56,6 +58,10 @@ pub enum Told {
     },
     /// Instead of a system: the image has come already, as a file of its folder.
     Uploaded {
+        file: String,
+    },
+    /// The same for the archive of an appliance.
+    UploadedAppliance {
         file: String,
     },
 }

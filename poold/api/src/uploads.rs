@@ -6,6 +6,8 @@
 //! A piece is taken whole or not at all, so what is there is always the beginning of the image. Refusals are statuses of gRPC like all others;
 //! [`web`](crate::web) turns them into codes of HTTP.
 
+mod appliance;
+
 use crate::access::UPLOADS;
 use crate::views;
 use futures::Stream;
@@ -18,7 +20,8 @@ use poold_host::transfers::{
 };
 use proto::limits::volume_bytes;
 use proto::v1::{
-    self, ImportUploadPart, ImportUploadRequest, ImportVolumeHeader, upload_service_server::UploadService,
+    self, ImportAppliancePart, ImportApplianceRequest, ImportUploadPart, ImportUploadRequest,
+    ImportVolumeHeader, ReadApplianceRequest, ReadApplianceResponse, upload_service_server::UploadService,
 };
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -190,6 +193,31 @@ pub type ImportStream = Pin<Box<dyn Stream<Item = Result<ImportUploadPart, Statu
 #[tonic::async_trait]
 impl UploadService for UploadApi {
     type ImportStream = ImportStream;
+    type ImportApplianceStream = ReceiverStream<Result<ImportAppliancePart, Status>>;
+
+    async fn read_appliance(
+        &self,
+        request: tonic::Request<ReadApplianceRequest>,
+    ) -> Result<tonic::Response<ReadApplianceResponse>, Status> {
+        require_user(&request)?;
+        appliance::read(&self.copies, request.into_inner()).await.map(tonic::Response::new)
+    }
+
+    async fn import_appliance(
+        &self,
+        request: tonic::Request<ImportApplianceRequest>,
+    ) -> Result<tonic::Response<Self::ImportApplianceStream>, Status> {
+        let principal = require_user(&request)?;
+        let request = request.into_inner();
+        let (copies, uploads, id) = (self.copies.clone(), self.uploads.clone(), request.upload.clone());
+        let upload = blocking(&request.upload, move || uploads.whole(&id)).await?;
+        let (sender, parts) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let imported = appliance::import(&copies, &principal, (request, upload), sender.closed()).await;
+            drop(sender.send(imported).await);
+        });
+        Ok(tonic::Response::new(ReceiverStream::new(parts)))
+    }
 
     async fn import(
         &self,

@@ -14,6 +14,7 @@ use catalogue::checksums::Checksum;
 use catalogue::confined::{Inside, Order, write_piece};
 use catalogue::{Fetcher, System};
 use images::{LocalFolder, Source, Step, open_image, runs};
+use ovf::{OpenDisk, Package};
 use std::io::Write;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -40,6 +41,7 @@ pub fn run(directory: &Path, confined: &ConfineArguments) -> anyhow::Result<()> 
     let made = match inside.order().context("ask the daemon what to do")? {
         Order::Fetch(system, known) => fetch(&fetcher, &inside, views.own(), &system, known),
         Order::Read(file) => read(&inside, &views.own().join(file)),
+        Order::ReadAppliance(file) => read_appliance(&inside, &views.own().join(file)),
     };
     if let Err(error) = made {
         inside.failed(format!("{error:#}")).context("tell the daemon why there is no disk")?;
@@ -53,6 +55,22 @@ fn read(inside: &Inside, path: &Path) -> anyhow::Result<()> {
     let source = Source::open(image, None, &LocalFolder::of(path), &mut |_| {})?;
     inside.opened(source.size())?;
     hand_over(source)
+}
+
+/// Verifies an appliance, and hands over the disks of its machines in their start order.
+fn read_appliance(inside: &Inside, path: &Path) -> anyhow::Result<()> {
+    // The messages of these errors include their causes.
+    let flat = |error: ovf::PackageError| anyhow::anyhow!("{error}");
+    let package = Package::open_archive(path).map_err(flat)?;
+    let (disks, warnings) = package.open_disks(&mut |_, _| {}).map_err(flat)?;
+    inside.opened_appliance(disks.iter().map(|disk| disk.size_bytes).collect(), warnings)?;
+    for OpenDisk { source, size_bytes, .. } in disks {
+        match source {
+            Some(source) => hand_over(source)?,
+            None => write_piece(&mut std::io::stdout(), size_bytes, &[])?,
+        }
+    }
+    Ok(std::io::stdout().flush()?)
 }
 
 fn fetch(

@@ -1,6 +1,7 @@
 import type { ConnectRouter } from "@connectrpc/connect";
 import { UploadService } from "../api/gen/pool/v1/upload_pb.ts";
 import { type Send, sendBy } from "../api/upload.ts";
+import { refuse } from "./refuse.ts";
 import { GIB, type World } from "./world.ts";
 
 const STEPS = 10;
@@ -21,6 +22,25 @@ const take: Send = async (path, piece, tell) => {
 export function serveUploads(router: ConnectRouter, world: World): void {
   sendBy(take, async () => 204);
   router.service(UploadService, {
+    // Only a host reads an appliance: here each .ova file holds one VM, which is named like the file.
+    readAppliance({ file }) {
+      if (!file.endsWith(".ova")) refuse("BAD_FILE", `file ${file}`, "it is not an appliance");
+      const name = file.replace(/\.ova$/, "");
+      const vms = [{ name, vcpus: 2n, memoryBytes: GIB, disks: 1, hasMacs: true }];
+      return {
+        summary: {
+          vms,
+          networks: [name, "constructor"],
+          defaultName: name,
+          notes: [`${name} gets no CD-ROM drive`],
+        },
+      };
+    },
+    async *importAppliance({ file, options }) {
+      await wait();
+      const name = options?.name || file.replace(/\.ova$/, "");
+      yield { vms: [world.addVm({ name, state: "stopped", vcpus: 2, memoryBytes: GIB }).name] };
+    },
     async *import({ template, volume: name }) {
       const sizeBytes = 3n * GIB;
       yield { diskBytes: sizeBytes };

@@ -1,25 +1,23 @@
+import { execFileSync } from "node:child_process";
 import { expect, test } from "vitest";
 import { CLUSTER_BYTES, Qcow2 } from "./qcow2.ts";
-import { macOf, sizeOf } from "./read.ts";
-import { type Bytes, END, header, members, padded } from "./tar.ts";
+import { type Bytes, END, header, padded } from "./tar.ts";
 import { GRAIN_BYTES, VmdkStream } from "./vmdk.ts";
 import { descriptor } from "./write.ts";
 
 const encoded = (text: string): Bytes => new Uint8Array(new TextEncoder().encode(text));
 
-test("an archive has the files that were put into it", async () => {
+test("an archive has the files that were put into it", () => {
   const files = ["web.ovf", "web-disk1.vmdk"].map(name => ({ name, content: encoded(`content of ${name}`) }));
   const parts = files.flatMap(({ name, content }) => [
     header(name, content.length),
     content,
     new Uint8Array(padded(content.length) - content.length),
   ]);
-  const found = await members(new Blob([...parts, END]));
-  expect(found.map(member => member.name)).toEqual(files.map(file => file.name));
-  expect(await found[1]?.content.text()).toBe("content of web-disk1.vmdk");
-  expect(await members(new Blob([new Uint8Array(4096).fill(7)]))).toEqual([]);
-  expect(await members(new Blob(parts.slice(0, 4)))).toHaveLength(1);
-  expect(await members(new Blob([]))).toEqual([]);
+  const input = Buffer.concat([...parts, END]);
+  const tar = (...words: string[]) => execFileSync("tar", words, { input, encoding: "utf8" });
+  expect(tar("-tf", "-")).toBe("web.ovf\nweb-disk1.vmdk\n");
+  expect(tar("-xOf", "-", "web-disk1.vmdk")).toBe("content of web-disk1.vmdk");
 });
 
 test("lengths that eight digits have no room for are numbers of their own", () => {
@@ -121,22 +119,9 @@ test("a descriptor names disks and networks, and no name in it is markup", () =>
   expect(text.match(/<Network /g)).toHaveLength(1);
 });
 
-test("sizes have the units of all makers", () => {
-  expect(sizeOf("10", "byte * 2^20", 1)).toBe(10 * 2 ** 20);
-  expect(sizeOf("10", "byte*10^6", 1)).toBe(10_000_000);
-  expect(sizeOf(" 384 ", "MegaBytes", 1)).toBe(384 * 2 ** 20);
-  expect(sizeOf("512", "", 2 ** 20)).toBe(512 * 2 ** 20);
-  const wrong = [
-    ["1.5", "byte"],
-    ["1", "hertz * 10^6"],
-    ["99", "byte * 2^63"],
-  ] as const;
-  for (const [number, unit] of wrong) expect(sizeOf(number, unit, 1), `${number} ${unit}`).toBeUndefined();
-});
-
-test("hardware addresses have the forms of all makers, and only possible ones count", () => {
-  expect(macOf("00:50:56:AB:00:01")).toBe("00:50:56:ab:00:01");
-  expect(macOf("080027000004")).toBe("08:00:27:00:00:04");
-  for (const none of ["", "7", "01:00:5e:00:00:01", "000000000000", "00:50:56:ab:00", "00-50-56-ab-00-01"])
-    expect(macOf(none), none).toBe("");
+test("no disk is at the SCSI unit of the controller", () => {
+  const disks = Array.from({ length: 16 }, (_, at) => ({ file: `${at}.vmdk`, sizeBytes: 4096n }));
+  const text = descriptor({ name: "web", vcpus: 1, memoryBytes: 2n ** 30n, disks, nics: [] });
+  const units = [...text.matchAll(/<rasd:AddressOnParent>(\d+)/g)].map(match => Number(match[1]));
+  expect(units).toEqual([0, 1, 0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14]);
 });

@@ -17,7 +17,11 @@ const SCSI = 4;
 const FIRST_DISK = 5;
 /** Disks on one IDE controller. */
 const IDE_DISKS = 2;
+/** The SCSI unit that VMware reserves for the controller itself. */
+const SCSI_CONTROLLER_UNIT = 7;
 const MIB = 1024n ** 2n;
+
+const scsiUnit = (disk: number): number => (disk < SCSI_CONTROLLER_UNIT ? disk : disk + 1);
 
 const ENTITIES: Record<string, string> = { "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;" };
 const escaped = (text: string): string =>
@@ -64,7 +68,7 @@ export function descriptor({ name, vcpus, memoryBytes, disks, nics }: Machine): 
     ...(disks.length > IDE_DISKS ? [controller("SCSI Controller 0", SCSI, "VirtualSCSI", 6)] : []),
     ...disks.map((_, at) =>
       item({
-        AddressOnParent: at < IDE_DISKS ? at : at - IDE_DISKS,
+        AddressOnParent: at < IDE_DISKS ? at : scsiUnit(at - IDE_DISKS),
         ElementName: `Hard Disk ${at + 1}`,
         HostResource: `ovf:/disk/disk${at}`,
         InstanceID: FIRST_DISK + at,

@@ -9,6 +9,7 @@
 
 use crate::transfers::copies::Copies;
 use crate::transfers::imports::header_of;
+use futures::Stream;
 use pool_state::{
     Command, Outcome, PoolState,
     command::{CreateGroup, CreateVm, GroupCommand, ImportedDisk, VmCommand, VolumeCommand},
@@ -55,12 +56,24 @@ impl Copies {
         work.await.map_err(|panic| Status::internal(panic.to_string()))?
     }
 
-    async fn import_all(
+    /// Checks that the pool would accept these VMs, and changes nothing.
+    ///
+    /// # Errors
+    /// The refusal that an import would get.
+    pub async fn check_vms(&self, named: &NewVms) -> Result<(), Status> {
+        rehearsed(&*self.context.read().await?, named, None).map(drop)
+    }
+
+    /// Makes VMs of the parts of their disks. Run it to its end, so that it can remove what a failure leaves.
+    ///
+    /// # Errors
+    /// The parts break off, or the pool refuses something. Nothing is left then.
+    pub async fn import_all(
         &self,
         principal: &Principal,
         header: ImportVolumeHeader,
         named: NewVms,
-        parts: Streaming<ImportVolumePart>,
+        parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<ImportedVms, Status> {
         let replicas = (header.replicas > 0).then_some(header.replicas);
         let creates = rehearsed(&*self.context.read().await?, &named, replicas)?;
@@ -160,7 +173,7 @@ impl Import<'_> {
         &mut self,
         named: NewVms,
         creates: Vec<CreateVm>,
-        mut parts: Streaming<ImportVolumePart>,
+        mut parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<ImportedVms, Status> {
         let mut boots = Vec::new();
         for vm in &named.vms {
@@ -189,7 +202,7 @@ impl Import<'_> {
     async fn fill(
         &mut self,
         disk: &NewDisk,
-        parts: &mut Streaming<ImportVolumePart>,
+        parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<Option<BootInspection>, Status> {
         let context = &self.copies.context;
         let (loan, name) = (context.loans.begin(), disk.name.clone());

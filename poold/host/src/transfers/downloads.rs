@@ -11,7 +11,7 @@ use catalogue::confined::{self, Event, Work, read_piece};
 use catalogue::proxy::ProxySettings;
 use catalogue::{Proof, Resolver, System};
 use poold_core::status::detailed;
-use proto::v1::VolumePiece;
+use proto::v1::{ImportVolumePart, VolumeEnd, VolumePiece, import_volume_part::Part};
 use std::fs;
 use std::io::{self, BufReader};
 use std::net::IpAddr;
@@ -28,6 +28,12 @@ const UID: u32 = 0x7100_0000;
 
 /// Events that wait for whoever asked.
 const EVENTS_AHEAD: usize = 16;
+
+/// The problem of a process that ends without naming one.
+const ENDED: &str = "its process has ended; the log of poold says why";
+
+/// The object of errors in an uploaded appliance.
+const APPLIANCE: &str = "the uploaded appliance";
 
 /// How images are fetched at this host.
 #[derive(Debug, Clone)]
@@ -60,6 +66,10 @@ enum Subject {
     Uploaded {
         file: String,
     },
+    /// The archive of an appliance in its folder.
+    Appliance {
+        file: String,
+    },
 }
 
 impl Subject {
@@ -69,6 +79,7 @@ impl Subject {
                 Work::Fetch { system, known: known.as_deref(), dial: resolver }
             }
             Self::Uploaded { file } => Work::Read { file },
+            Self::Appliance { file } => Work::ReadAppliance { file },
         }
     }
 }
@@ -108,7 +119,10 @@ fn failed(object: &str, problem: &str) -> Status {
 }
 
 fn unreadable(object: &str, problem: &str) -> Status {
-    let remedy = "upload a whole disk image, raw or qcow2, also packed with gzip, xz, zstd or bzip2";
+    let remedy = match object {
+        APPLIANCE => "download the appliance again; `poolctl vm import` gives further advice",
+        _ => "upload a whole disk image, raw or qcow2, also packed with gzip, xz, zstd or bzip2",
+    };
     detailed(Code::FailedPrecondition, "IMAGE_UNREADABLE", object, remedy, problem)
 }
 
@@ -141,8 +155,19 @@ impl Downloads {
     /// # Errors
     /// The process can't be started.
     pub fn read(&self, upload: &Whole) -> Result<Download, Status> {
-        let object = "the uploaded image".to_owned();
-        let begun = self.spawn(upload.folder(), Subject::Uploaded { file: upload.file().to_owned() });
+        self.read_upload(upload, "the uploaded image", Subject::Uploaded { file: upload.file().to_owned() })
+    }
+
+    /// The same for an appliance. Continue with [`Download::appliance`].
+    ///
+    /// # Errors
+    /// The process can't be started.
+    pub fn read_appliance(&self, upload: &Whole) -> Result<Download, Status> {
+        self.read_upload(upload, APPLIANCE, Subject::Appliance { file: upload.file().to_owned() })
+    }
+
+    fn read_upload(&self, upload: &Whole, object: &str, subject: Subject) -> Result<Download, Status> {
+        let (object, begun) = (object.to_owned(), self.spawn(upload.folder(), subject));
         let (events, mut process) = begun.map_err(|error| unreadable(&object, &error.to_string()))?;
         let disk = process.0.stdout.take();
         Ok(Download { events, disk, _process: process, spent: None, object })
@@ -194,7 +219,21 @@ impl Download {
             Some(Event::Whole { bytes, proof, checksum }) => Ok(Next::Whole { bytes, proof, checksum }),
             Some(Event::Unchanged) => Ok(Next::Unchanged),
             Some(Event::Failed { problem }) => Err(self.failed(&problem)),
-            None => Err(self.failed("its process has ended; the log of poold says why")),
+            Some(Event::Appliance { .. }) | None => Err(self.failed(ENDED)),
+        }
+    }
+
+    /// Waits until an appliance is verified. Returns the sizes of its disks, and warnings.
+    ///
+    /// # Errors
+    /// It is incomplete or damaged.
+    pub async fn appliance(&mut self) -> Result<(Vec<u64>, Vec<String>), Status> {
+        match self.events.recv().await {
+            Some(Event::Appliance { disk_bytes, warnings }) => Ok((disk_bytes, warnings)),
+            Some(Event::Failed { problem }) => Err(self.failed(&problem)),
+            Some(Event::Reached { .. } | Event::Whole { .. } | Event::Unchanged) | None => {
+                Err(self.failed(ENDED))
+            }
         }
     }
 
@@ -203,27 +242,37 @@ impl Download {
         if self.spent.is_some() { failed(&self.object, problem) } else { unreadable(&self.object, problem) }
     }
 
-    /// The disk, from its beginning to its end. An error, or an end before the last piece, means that it is not whole.
-    pub fn pieces(self) -> mpsc::Receiver<Result<VolumePiece, Status>> {
+    /// This many disks as the parts of an import. A disk is whole only if its end comes.
+    pub fn parts(self, mut disks: usize) -> mpsc::Receiver<Result<ImportVolumePart, Status>> {
         let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
         tokio::task::spawn_blocking(move || {
             // With its process.
             let mut download = self;
             let Some(disk) = download.disk.take() else { return };
             let mut disk = BufReader::new(disk);
-            loop {
-                let piece = match read_piece(&mut disk) {
-                    Ok(piece) if piece.data.is_empty() => break,
-                    Ok(piece) => Ok(VolumePiece { offset: piece.offset, data: piece.data }),
+            while disks > 0 {
+                let part = match read_piece(&mut disk) {
+                    Ok(piece) if piece.data.is_empty() => {
+                        disks -= 1;
+                        Ok(Part::End(VolumeEnd {}))
+                    }
+                    Ok(piece) => Ok(Part::Piece(VolumePiece {
+                        offset: piece.offset,
+                        data: piece.data,
+                        damaged: false,
+                    })),
                     Err(error) => Err(download.why(&error)),
                 };
-                let is_over = piece.is_err();
-                if sender.blocking_send(piece).is_err() || is_over {
+                // Before the last end, so that a finished import has left no download behind.
+                if let (0, Some(folder)) = (disks, &download.spent) {
+                    remove(folder);
+                }
+                let is_over = part.is_err();
+                if sender.blocking_send(part.map(|part| ImportVolumePart { part: Some(part) })).is_err()
+                    || is_over
+                {
                     return;
                 }
-            }
-            if let Some(folder) = &download.spent {
-                remove(folder);
             }
         });
         pieces
@@ -233,7 +282,7 @@ impl Download {
     fn why(&mut self, seen: &io::Error) -> Status {
         let said = std::iter::from_fn(|| self.events.blocking_recv()).find_map(|event| match event {
             Event::Failed { problem } => Some(problem),
-            Event::Reached { .. } | Event::Whole { .. } | Event::Unchanged => None,
+            Event::Reached { .. } | Event::Whole { .. } | Event::Unchanged | Event::Appliance { .. } => None,
         });
         self.failed(&said.unwrap_or_else(|| seen.to_string()))
     }

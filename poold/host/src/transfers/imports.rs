@@ -82,11 +82,7 @@ impl Copies {
         (header, template): (ImportVolumeHeader, Option<NewTemplate>),
         download: Download,
     ) -> Result<Imported, Status> {
-        let part = |part| ImportVolumePart { part: Some(part) };
-        let pieces = ReceiverStream::new(download.pieces());
-        let pieces = pieces.map(move |piece| piece.map(|piece| part(Part::Piece(piece))));
-        let parts = pieces.chain(futures::stream::iter([Ok(part(Part::End(VolumeEnd {})))]));
-        self.import_parts(principal, header, parts, template).await
+        self.import_parts(principal, header, ReceiverStream::new(download.parts(1)), template).await
     }
 
     async fn import_parts(

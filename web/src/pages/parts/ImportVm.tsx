@@ -1,15 +1,6 @@
 import { useEffect, useRef, useState } from "react";
 import { FaultText } from "../../actions/ActionButton.tsx";
-import {
-  commandOf,
-  importAppliance,
-  isOrdered,
-  networksOf,
-  notesOf,
-  open,
-  type Package,
-  usualName,
-} from "../../actions/appliance.ts";
+import { commandOf, importAppliance, notesOf, open, type Package } from "../../actions/appliance.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
@@ -27,7 +18,16 @@ import { Text } from "../../ui/Text.tsx";
 import { vmPath } from "../../words.ts";
 import { FileField, type Progress, Sent } from "./Import.tsx";
 
-/** Makes VMs of an appliance (.ova) on this computer: its disks are sent one after the other. */
+/** The label and the hint of the name, and whether it is needed. */
+function nameField({ summary }: Package): { label: string; hint?: string; isNeeded: boolean } {
+  if (summary.vms.length === 1) return { label: "Name of the VM", isNeeded: true };
+  const hint = "VMs whose names are taken or invalid get it as a prefix.";
+  return summary.ordered
+    ? { label: "Name of their group", hint: `They start in the order of the file. ${hint}`, isNeeded: true }
+    : { label: "Name prefix", hint: `Optional. ${hint}`, isNeeded: false };
+}
+
+/** Makes VMs of an appliance (.ova) on this computer. The host reads it, as `poolctl vm import` does. */
 export default function ImportVm({ onClose }: { onClose: () => void }) {
   const [found, setFound] = useState<Package>();
   const [fault, setFault] = useState<Fault>();
@@ -52,21 +52,20 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
       const opened = await open(file);
       if (newest.current !== file) return;
       setFound(opened);
-      setName(usualName(opened));
+      setName(opened.summary.defaultName);
     } catch (error) {
       if (newest.current === file) setFault(faultOf(error));
     }
   };
 
   const ours = networks.value?.networks.map(network => network.name) ?? [];
-  const theirs = found ? networksOf(found.appliance) : [];
+  const theirs = found?.summary.networks ?? [];
   const wishes = {
     name: name.trim(),
     networks: new Map(theirs.map(each => [each, chosen.get(each) ?? ours[0] ?? ""])),
   };
-  const isNamed =
-    found !== undefined && (found.appliance.machines.length === 1 || isOrdered(found.appliance));
-  const isReady = found !== undefined && (!isNamed || wishes.name !== "") && !run.isBusy;
+  const field = found && nameField(found);
+  const isReady = field !== undefined && (!field.isNeeded || wishes.name !== "") && !run.isBusy;
 
   const begin = async () => {
     if (!found || !isReady) return;
@@ -115,28 +114,21 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
           <p>From an appliance (.ova) of VMware, VirtualBox or others. Its guests need drivers for virtio.</p>
           <FileField onChange={file => void choose(file)} />
           <FaultText fault={fault} />
-          {found && (
+          {found && field && (
             <>
               <ul className="list" aria-label="Virtual machines in the file">
-                {found.appliance.machines.map((machine, at) => (
+                {found.summary.vms.map((machine, at) => (
                   // biome-ignore lint/suspicious/noArrayIndexKey: names in a file may be the same, and its machines don't change
                   <li key={at} className="row">
                     <Text>{machine.name}</Text>
                     <span className="soft">
-                      {count(machine.vcpus, "vCPU")}, {bytes(machine.memoryBytes)},{" "}
-                      {count(machine.disks.length, "disk")}
+                      {count(Number(machine.vcpus), "vCPU")}, {bytes(machine.memoryBytes)},{" "}
+                      {count(machine.disks, "disk")}
                     </span>
                   </li>
                 ))}
               </ul>
-              {isNamed && (
-                <TextField
-                  label={found.appliance.machines.length === 1 ? "Name of the VM" : "Name of their group"}
-                  hint={isOrdered(found.appliance) ? "They start in the order of the file." : undefined}
-                  value={name}
-                  onChange={setName}
-                />
-              )}
+              <TextField label={field.label} hint={field.hint} value={name} onChange={setName} />
               {theirs.map(network => (
                 <Select
                   key={network}

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/upload.proto.
  */
 export const file_pool_v1_upload: GenFile = /*@__PURE__*/
-  fileDesc("ChRwb29sL3YxL3VwbG9hZC5wcm90bxIHcG9vbC52MSKTAQoTSW1wb3J0VXBsb2FkUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSJgoIdGVtcGxhdGUYAyABKAsyFC5wb29sLnYxLk5ld1RlbXBsYXRlEg4KBnZvbHVtZRgEIAEoCRIQCghyZXBsaWNhcxgFIAEoDSJkChBJbXBvcnRVcGxvYWRQYXJ0EhIKCmRpc2tfYnl0ZXMYASABKAQSGwoEdGFzaxgCIAEoCzINLnBvb2wudjEuVGFzaxIfCgZ2b2x1bWUYAyABKAsyDy5wb29sLnYxLlZvbHVtZTJUCg1VcGxvYWRTZXJ2aWNlEkMKBkltcG9ydBIcLnBvb2wudjEuSW1wb3J0VXBsb2FkUmVxdWVzdBoZLnBvb2wudjEuSW1wb3J0VXBsb2FkUGFydDABYgZwcm90bzM", [file_pool_v1_common, file_pool_v1_pool]);
+  fileDesc("ChRwb29sL3YxL3VwbG9hZC5wcm90bxIHcG9vbC52MSKTAQoTSW1wb3J0VXBsb2FkUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSJgoIdGVtcGxhdGUYAyABKAsyFC5wb29sLnYxLk5ld1RlbXBsYXRlEg4KBnZvbHVtZRgEIAEoCRIQCghyZXBsaWNhcxgFIAEoDSJkChBJbXBvcnRVcGxvYWRQYXJ0EhIKCmRpc2tfYnl0ZXMYASABKAQSGwoEdGFzaxgCIAEoCzINLnBvb2wudjEuVGFzaxIfCgZ2b2x1bWUYAyABKAsyDy5wb29sLnYxLlZvbHVtZSIrCgtGaWxlRXhjZXJwdBIOCgZvZmZzZXQYASABKAQSDAoEZGF0YRgCIAEoDCIrCglGaWxlUmFuZ2USDgoGb2Zmc2V0GAEgASgEEg4KBmxlbmd0aBgCIAEoDSKMAQoQQXBwbGlhbmNlT3B0aW9ucxIMCgRuYW1lGAEgASgJEjkKCG5ldHdvcmtzGAIgAygLMicucG9vbC52MS5BcHBsaWFuY2VPcHRpb25zLk5ldHdvcmtzRW50cnkaLwoNTmV0d29ya3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIowBChRSZWFkQXBwbGlhbmNlUmVxdWVzdBIMCgRmaWxlGAEgASgJEhIKCnNpemVfYnl0ZXMYAiABKAQSJgoIZXhjZXJwdHMYAyADKAsyFC5wb29sLnYxLkZpbGVFeGNlcnB0EioKB29wdGlvbnMYBCABKAsyGS5wb29sLnYxLkFwcGxpYW5jZU9wdGlvbnMiZgoVUmVhZEFwcGxpYW5jZVJlc3BvbnNlEiEKBW5lZWRzGAEgASgLMhIucG9vbC52MS5GaWxlUmFuZ2USKgoHc3VtbWFyeRgCIAEoCzIZLnBvb2wudjEuQXBwbGlhbmNlU3VtbWFyeSJ9ChBBcHBsaWFuY2VTdW1tYXJ5EiEKA3ZtcxgBIAMoCzIULnBvb2wudjEuQXBwbGlhbmNlVm0SEAoIbmV0d29ya3MYAiADKAkSDwoHb3JkZXJlZBgDIAEoCBIUCgxkZWZhdWx0X25hbWUYBCABKAkSDQoFbm90ZXMYBSADKAkiYQoLQXBwbGlhbmNlVm0SDAoEbmFtZRgBIAEoCRINCgV2Y3B1cxgCIAEoBBIUCgxtZW1vcnlfYnl0ZXMYAyABKAQSDQoFZGlza3MYBCABKA0SEAoIaGFzX21hY3MYBSABKAgihgEKFkltcG9ydEFwcGxpYW5jZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGdXBsb2FkGAIgASgJEgwKBGZpbGUYAyABKAkSKgoHb3B0aW9ucxgEIAEoCzIZLnBvb2wudjEuQXBwbGlhbmNlT3B0aW9ucyI0ChNJbXBvcnRBcHBsaWFuY2VQYXJ0EgsKA3ZtcxgBIAMoCRIQCgh3YXJuaW5ncxgCIAMoCTL4AQoNVXBsb2FkU2VydmljZRJDCgZJbXBvcnQSHC5wb29sLnYxLkltcG9ydFVwbG9hZFJlcXVlc3QaGS5wb29sLnYxLkltcG9ydFVwbG9hZFBhcnQwARJOCg1SZWFkQXBwbGlhbmNlEh0ucG9vbC52MS5SZWFkQXBwbGlhbmNlUmVxdWVzdBoeLnBvb2wudjEuUmVhZEFwcGxpYW5jZVJlc3BvbnNlElIKD0ltcG9ydEFwcGxpYW5jZRIfLnBvb2wudjEuSW1wb3J0QXBwbGlhbmNlUmVxdWVzdBocLnBvb2wudjEuSW1wb3J0QXBwbGlhbmNlUGFydDABYgZwcm90bzM", [file_pool_v1_common, file_pool_v1_pool]);
 
 /**
  * @generated from message pool.v1.ImportUploadRequest
@@ -89,6 +89,278 @@ export const ImportUploadPartSchema: GenMessage<ImportUploadPart> = /*@__PURE__*
   messageDesc(file_pool_v1_upload, 1);
 
 /**
+ * @generated from message pool.v1.FileExcerpt
+ */
+export type FileExcerpt = Message<"pool.v1.FileExcerpt"> & {
+  /**
+   * @generated from field: uint64 offset = 1;
+   */
+  offset: bigint;
+
+  /**
+   * @generated from field: bytes data = 2;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message pool.v1.FileExcerpt.
+ * Use `create(FileExcerptSchema)` to create a new message.
+ */
+export const FileExcerptSchema: GenMessage<FileExcerpt> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 2);
+
+/**
+ * @generated from message pool.v1.FileRange
+ */
+export type FileRange = Message<"pool.v1.FileRange"> & {
+  /**
+   * @generated from field: uint64 offset = 1;
+   */
+  offset: bigint;
+
+  /**
+   * @generated from field: uint32 length = 2;
+   */
+  length: number;
+};
+
+/**
+ * Describes the message pool.v1.FileRange.
+ * Use `create(FileRangeSchema)` to create a new message.
+ */
+export const FileRangeSchema: GenMessage<FileRange> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 3);
+
+/**
+ * The options of `poolctl vm import`.
+ *
+ * @generated from message pool.v1.ApplianceOptions
+ */
+export type ApplianceOptions = Message<"pool.v1.ApplianceOptions"> & {
+  /**
+   * Empty: as in the file.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The pool's network for each network of the appliance; empty: its interfaces are left out.
+   *
+   * @generated from field: map<string, string> networks = 2;
+   */
+  networks: { [key: string]: string };
+};
+
+/**
+ * Describes the message pool.v1.ApplianceOptions.
+ * Use `create(ApplianceOptionsSchema)` to create a new message.
+ */
+export const ApplianceOptionsSchema: GenMessage<ApplianceOptions> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 4);
+
+/**
+ * @generated from message pool.v1.ReadApplianceRequest
+ */
+export type ReadApplianceRequest = Message<"pool.v1.ReadApplianceRequest"> & {
+  /**
+   * Name and length of the file.
+   *
+   * @generated from field: string file = 1;
+   */
+  file: string;
+
+  /**
+   * @generated from field: uint64 size_bytes = 2;
+   */
+  sizeBytes: bigint;
+
+  /**
+   * @generated from field: repeated pool.v1.FileExcerpt excerpts = 3;
+   */
+  excerpts: FileExcerpt[];
+
+  /**
+   * If present, the call also fails if the pool would refuse an import with these options.
+   *
+   * @generated from field: pool.v1.ApplianceOptions options = 4;
+   */
+  options?: ApplianceOptions | undefined;
+};
+
+/**
+ * Describes the message pool.v1.ReadApplianceRequest.
+ * Use `create(ReadApplianceRequestSchema)` to create a new message.
+ */
+export const ReadApplianceRequestSchema: GenMessage<ReadApplianceRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 5);
+
+/**
+ * Exactly one field is present.
+ *
+ * @generated from message pool.v1.ReadApplianceResponse
+ */
+export type ReadApplianceResponse = Message<"pool.v1.ReadApplianceResponse"> & {
+  /**
+   * @generated from field: pool.v1.FileRange needs = 1;
+   */
+  needs?: FileRange | undefined;
+
+  /**
+   * @generated from field: pool.v1.ApplianceSummary summary = 2;
+   */
+  summary?: ApplianceSummary | undefined;
+};
+
+/**
+ * Describes the message pool.v1.ReadApplianceResponse.
+ * Use `create(ReadApplianceResponseSchema)` to create a new message.
+ */
+export const ReadApplianceResponseSchema: GenMessage<ReadApplianceResponse> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 6);
+
+/**
+ * @generated from message pool.v1.ApplianceSummary
+ */
+export type ApplianceSummary = Message<"pool.v1.ApplianceSummary"> & {
+  /**
+   * @generated from field: repeated pool.v1.ApplianceVm vms = 1;
+   */
+  vms: ApplianceVm[];
+
+  /**
+   * @generated from field: repeated string networks = 2;
+   */
+  networks: string[];
+
+  /**
+   * Its VMs become a group with a start order.
+   *
+   * @generated from field: bool ordered = 3;
+   */
+  ordered: boolean;
+
+  /**
+   * Of its only VM or its group; empty: it has no valid one.
+   *
+   * @generated from field: string default_name = 4;
+   */
+  defaultName: string;
+
+  /**
+   * The parts that an import leaves out.
+   *
+   * @generated from field: repeated string notes = 5;
+   */
+  notes: string[];
+};
+
+/**
+ * Describes the message pool.v1.ApplianceSummary.
+ * Use `create(ApplianceSummarySchema)` to create a new message.
+ */
+export const ApplianceSummarySchema: GenMessage<ApplianceSummary> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 7);
+
+/**
+ * @generated from message pool.v1.ApplianceVm
+ */
+export type ApplianceVm = Message<"pool.v1.ApplianceVm"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: uint64 vcpus = 2;
+   */
+  vcpus: bigint;
+
+  /**
+   * @generated from field: uint64 memory_bytes = 3;
+   */
+  memoryBytes: bigint;
+
+  /**
+   * @generated from field: uint32 disks = 4;
+   */
+  disks: number;
+
+  /**
+   * One of its interfaces has a MAC address, which the import keeps.
+   *
+   * @generated from field: bool has_macs = 5;
+   */
+  hasMacs: boolean;
+};
+
+/**
+ * Describes the message pool.v1.ApplianceVm.
+ * Use `create(ApplianceVmSchema)` to create a new message.
+ */
+export const ApplianceVmSchema: GenMessage<ApplianceVm> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 8);
+
+/**
+ * @generated from message pool.v1.ImportApplianceRequest
+ */
+export type ImportApplianceRequest = Message<"pool.v1.ImportApplianceRequest"> & {
+  /**
+   * @generated from field: pool.v1.RequestMeta meta = 1;
+   */
+  meta?: RequestMeta | undefined;
+
+  /**
+   * ID of the upload.
+   *
+   * @generated from field: string upload = 2;
+   */
+  upload: string;
+
+  /**
+   * Name of the file, which is the default name of a group.
+   *
+   * @generated from field: string file = 3;
+   */
+  file: string;
+
+  /**
+   * @generated from field: pool.v1.ApplianceOptions options = 4;
+   */
+  options?: ApplianceOptions | undefined;
+};
+
+/**
+ * Describes the message pool.v1.ImportApplianceRequest.
+ * Use `create(ImportApplianceRequestSchema)` to create a new message.
+ */
+export const ImportApplianceRequestSchema: GenMessage<ImportApplianceRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 9);
+
+/**
+ * @generated from message pool.v1.ImportAppliancePart
+ */
+export type ImportAppliancePart = Message<"pool.v1.ImportAppliancePart"> & {
+  /**
+   * @generated from field: repeated string vms = 1;
+   */
+  vms: string[];
+
+  /**
+   * @generated from field: repeated string warnings = 2;
+   */
+  warnings: string[];
+};
+
+/**
+ * Describes the message pool.v1.ImportAppliancePart.
+ * Use `create(ImportAppliancePartSchema)` to create a new message.
+ */
+export const ImportAppliancePartSchema: GenMessage<ImportAppliancePart> = /*@__PURE__*/
+  messageDesc(file_pool_v1_upload, 10);
+
+/**
  * Disk images that a browser, or a program without gRPC, sends to a host in pieces of at most 16 MiB, each as the content of
  * `PUT /upload/ID?size=BYTES&offset=BYTES`. The sender chooses the ID: 8 to 64 small letters, digits and dashes. Each answer, also one that
  * refuses a piece, says in its header `upload-offset` where the next piece begins. `DELETE /upload/ID` ends an upload; without progress it
@@ -107,6 +379,28 @@ export const UploadService: GenService<{
     methodKind: "server_streaming";
     input: typeof ImportUploadRequestSchema;
     output: typeof ImportUploadPartSchema;
+  },
+  /**
+   * Inspects an appliance (.ova) before it is uploaded, and changes nothing. The caller starts without excerpts, and adds the one that each
+   * answer asks for until it gets the summary. The host asks for the headers of the archive and for its descriptor, never for a disk.
+   *
+   * @generated from rpc pool.v1.UploadService.ReadAppliance
+   */
+  readAppliance: {
+    methodKind: "unary";
+    input: typeof ReadApplianceRequestSchema;
+    output: typeof ReadApplianceResponseSchema;
+  },
+  /**
+   * Creates all VMs of an uploaded appliance or none, and removes the upload. The only message comes at the end. A caller that goes away
+   * cancels the import.
+   *
+   * @generated from rpc pool.v1.UploadService.ImportAppliance
+   */
+  importAppliance: {
+    methodKind: "server_streaming";
+    input: typeof ImportApplianceRequestSchema;
+    output: typeof ImportAppliancePartSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_pool_v1_upload, 0);

@@ -1,0 +1,175 @@
+//! Appliances from a browser: read and planned by the same code as in `poolctl vm import`.
+//!
+//! The daemon parses the archive's headers and the descriptor. A confined process reads the manifest and the disks.
+
+use futures::StreamExt as _;
+use ovf::{Appliance, Inspection, Network, Options, Package, PackageError, Plan, Planned, TakenNames};
+use pool_state::PoolState;
+use poold_core::{
+    auth::Principal,
+    status::{detailed, found},
+};
+use poold_host::transfers::{Copies, Downloads, ImportedVms, Whole};
+use proto::{
+    ByteCount,
+    limits::volume_bytes,
+    v1::{
+        ApplianceOptions, ApplianceSummary, ApplianceVm, CreateVmRequest, FileRange, ImportAppliancePart,
+        ImportApplianceRequest, ImportVolumeHeader, NewDisk, NewVm, NewVms, ReadApplianceRequest,
+        ReadApplianceResponse, VmSpec,
+    },
+};
+use std::{path::Path, pin::pin};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+fn refused(file: &str, remedy: &str, cause: &str) -> Status {
+    detailed(
+        Code::InvalidArgument,
+        "BAD_FILE",
+        &format!("file {file}"),
+        remedy,
+        &format!("{file} can't be imported: {cause}"),
+    )
+}
+
+/// Runs the reader outside the runtime.
+async fn reading<T: Send + 'static>(
+    file: &str,
+    work: impl FnOnce() -> Result<T, PackageError> + Send + 'static,
+) -> Result<T, Status> {
+    let result =
+        tokio::task::spawn_blocking(work).await.map_err(|panic| Status::internal(panic.to_string()))?;
+    result.map_err(|error| refused(file, &error.remedy(Path::new(file)), &error.to_string()))
+}
+
+/// Inspects an appliance by excerpts of its file.
+pub async fn read(copies: &Copies, request: ReadApplianceRequest) -> Result<ReadApplianceResponse, Status> {
+    let ReadApplianceRequest { file, size_bytes, excerpts, options } = request;
+    if size_bytes > catalogue::IMAGE_BYTES_MAX {
+        let cause = format!("uploads are limited to {}", ByteCount(catalogue::IMAGE_BYTES_MAX));
+        return Err(refused(&file, "use `poolctl vm import`", &cause));
+    }
+    let excerpts = excerpts.into_iter().map(|excerpt| (excerpt.offset, excerpt.data)).collect();
+    let appliance = match reading(&file, move || ovf::inspect(size_bytes, excerpts)).await? {
+        Inspection::Complete(appliance) => appliance,
+        Inspection::Needs(range) => {
+            let length = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
+            return Ok(ReadApplianceResponse {
+                needs: Some(FileRange { offset: range.start, length }),
+                summary: None,
+            });
+        }
+    };
+    if let Some(options) = options {
+        let plan = plan(&*copies.context.read().await?, &appliance, &file, options)?;
+        let disks = plan.machines.iter().flat_map(|machine| &machine.disks);
+        copies.check_vms(&new_vms(&plan, disks.map(|it| it.disk.capacity_bytes.unwrap_or(0)))).await?;
+    }
+    Ok(ReadApplianceResponse { needs: None, summary: Some(summary(&appliance, &file)) })
+}
+
+fn summary(appliance: &Appliance, file: &str) -> ApplianceSummary {
+    let vms = appliance.machines.iter().map(|machine| ApplianceVm {
+        name: machine.name.clone(),
+        vcpus: machine.vcpus,
+        memory_bytes: machine.memory_bytes,
+        disks: u32::try_from(machine.disks.len()).unwrap_or(u32::MAX),
+        has_macs: machine.nics.iter().any(|nic| nic.mac.is_some()),
+    });
+    ApplianceSummary {
+        vms: vms.collect(),
+        networks: appliance.networks(),
+        ordered: appliance.is_ordered(),
+        default_name: appliance.default_name(Path::new(file)).unwrap_or_default(),
+        notes: appliance.notes(),
+    }
+}
+
+fn plan(
+    state: &PoolState,
+    appliance: &Appliance,
+    file: &str,
+    options: ApplianceOptions,
+) -> Result<Plan, Status> {
+    let ApplianceOptions { name, networks } = options;
+    let nets: Vec<Network> =
+        networks.into_iter().map(|(theirs, ours)| Network { theirs: Some(theirs), ours }).collect();
+    let taken = TakenNames {
+        vms: state.vms.values().map(|vm| vm.name.clone()).collect(),
+        volumes: state.volumes.values().map(|volume| volume.name.clone()).collect(),
+    };
+    let options = Options {
+        file: Path::new(file),
+        name: Some(name.as_str()).filter(|name| !name.is_empty()),
+        nets: &nets,
+    };
+    Plan::new(appliance, options, &taken).map_err(|error| {
+        refused(file, "choose a name, and a network for each one in the file", &error.to_string())
+    })
+}
+
+/// The VMs of a plan, with the sizes of all their disks.
+fn new_vms(plan: &Plan, mut disk_bytes: impl Iterator<Item = u64>) -> NewVms {
+    let vms =
+        plan.machines.iter().cloned().map(|Planned { name, vcpus, memory_bytes, networks, macs, disks }| {
+            let spec = Some(VmSpec { bus: Some("pci".to_owned()), ..VmSpec::default() });
+            let vm = CreateVmRequest {
+                name,
+                vcpus,
+                memory_bytes,
+                nets: networks,
+                macs,
+                spec,
+                ..Default::default()
+            };
+            let disks = disks.into_iter().zip(&mut disk_bytes);
+            let disks =
+                disks.map(|(disk, bytes)| NewDisk { name: disk.name, size_bytes: volume_bytes(bytes) });
+            NewVm { vm: Some(vm), disks: disks.collect() }
+        });
+    let (group, delay_s) = plan.group.clone().map(|group| (group.name, group.delay_s)).unwrap_or_default();
+    NewVms { vms: vms.collect(), group, delay_s }
+}
+
+/// Creates the VMs of an uploaded appliance. When `cancelled` completes before the last disk, nothing is left but the upload.
+pub async fn import(
+    copies: &Copies,
+    principal: &Principal,
+    (request, upload): (ImportApplianceRequest, Whole),
+    cancelled: impl Future<Output = ()> + Send,
+) -> Result<ImportAppliancePart, Status> {
+    let ImportApplianceRequest { meta, file, options, upload: _ } = request;
+    let path = upload.folder().join(upload.file());
+    let package = reading(&file, move || Package::open_archive(&path)).await?;
+    let downloads = Downloads { launch: copies.supervisor.launch(), folder: upload.folder().to_owned() };
+    let (mut reader, mut cancelled) = (downloads.read_appliance(&upload)?, pin!(cancelled));
+    let (disk_bytes, mut warnings) = tokio::select! {
+        opened = reader.appliance() => opened?,
+        () = &mut cancelled => return Err(Status::cancelled("the client has gone")),
+    };
+    let plan = plan(&*copies.context.read().await?, package.appliance(), &file, options.unwrap_or_default())?;
+    if disk_bytes.len() != plan.machines.iter().map(|machine| machine.disks.len()).sum::<usize>() {
+        return Err(Status::internal(
+            "poold and poold-vm find different disks; install the same version of both",
+        ));
+    }
+    let parts = ReceiverStream::new(reader.parts(disk_bytes.len())).take_until(cancelled);
+    let (header, named) =
+        (ImportVolumeHeader { meta, ..Default::default() }, new_vms(&plan, disk_bytes.into_iter()));
+    let ImportedVms { vms, state } = copies.import_all(principal, header, named, parts).await?;
+    for ((vm, boot), Planned { name, macs, disks, .. }) in vms.into_iter().zip(&plan.machines) {
+        let nics = &found(state.vm(vm))?.spec.nics;
+        let is_kept = |mac: &str| nics.iter().any(|nic| nic.mac == mac.parse().ok());
+        for mac in macs.iter().filter(|mac| !mac.is_empty() && !is_kept(mac)) {
+            warnings
+                .push(format!("vm {name} gets a new hardware address, since the pool can't give it {mac}"));
+        }
+        if let Some(boot) = boot.filter(|boot| !boot.boots) {
+            let alone = if disks.len() > 1 { " from its first disk alone" } else { "" };
+            warnings.push(format!("vm {name} can't boot{alone}: {}; {}", boot.found, boot.remedy));
+        }
+    }
+    drop(tokio::task::spawn_blocking(move || upload.remove()));
+    Ok(ImportAppliancePart { vms: plan.machines.into_iter().map(|machine| machine.name).collect(), warnings })
+}

@@ -1,0 +1,75 @@
+import { createHash } from "node:crypto";
+import type { Page } from "playwright-core";
+import { expect } from "vitest";
+import { END, header, padded } from "../src/ova/tar.ts";
+import { VmdkStream } from "../src/ova/vmdk.ts";
+import { descriptor } from "../src/ova/write.ts";
+import { goTo } from "./pool.ts";
+
+const MAC = "00:50:56:00:00:01";
+
+async function vmdk(): Promise<Buffer> {
+  const parts: Uint8Array[] = [];
+  const disk = new VmdkStream(2 ** 20, async bytes => void parts.push(bytes));
+  await disk.begin();
+  await disk.add(0, new Uint8Array(4096).fill(7));
+  await disk.finish();
+  return Buffer.concat(parts);
+}
+
+export const archive = (files: Record<string, Buffer>): Buffer =>
+  Buffer.concat([
+    ...Object.entries(files).flatMap(([name, content]) => [
+      header(name, content.length),
+      content,
+      new Uint8Array(padded(content.length) - content.length),
+    ]),
+    END,
+  ]);
+
+/** The import dialog against real hosts: an incomplete, a damaged and a whole appliance. */
+export async function importsAnAppliance(page: Page): Promise<void> {
+  const disks = [{ file: "a.vmdk", sizeBytes: 2n ** 22n }];
+  const nics = [{ network: "VM Network", mac: MAC }];
+  const text = descriptor({ name: "legacy", vcpus: 1, memoryBytes: 2n ** 26n, disks, nics });
+  const [ovf, disk] = [Buffer.from(`\ufeff${text}`, "utf16le"), await vmdk()];
+  const manifest = (content: Buffer) =>
+    Buffer.from(`SHA256(a.vmdk)= ${createHash("sha256").update(content).digest("hex")}\n`);
+  await goTo(page, "/vms");
+  await page.getByRole("button", { name: "Import VMs" }).click();
+  const dialog = page.getByRole("dialog");
+  const choose = (name: string, files: Record<string, Buffer>) => {
+    const file = { name, mimeType: "application/x-tar", buffer: archive(files) };
+    return dialog.getByLabel("File", { exact: true }).setInputFiles(file);
+  };
+  const alert = (words: string) => dialog.getByRole("alert").getByText(words).waitFor();
+  const submit = () => dialog.locator("button[type=submit]:not([aria-disabled])").click();
+
+  await choose("incomplete.ova", { "a.ovf": ovf });
+  await alert('"a.vmdk" is missing');
+
+  await choose("damaged.ova", { "a.ovf": ovf, "a.vmdk": disk, "a.mf": manifest(ovf) });
+  await dialog.getByText("switch the original off").waitFor();
+  await submit();
+  await alert("differs from its checksum");
+
+  await choose("whole.ova", { "a.ovf": ovf, "a.vmdk": disk, "a.mf": manifest(disk) });
+  await dialog.getByText("vm import whole.ova").waitFor();
+  await dialog.getByLabel("Name of the VM").fill("web");
+  await submit();
+  await alert("already exists");
+  await dialog.getByLabel("Name of the VM").fill("legacy");
+  await submit();
+  await dialog.getByText("vm legacy can't boot").waitFor();
+  await dialog.getByRole("button", { name: "Close" }).click();
+
+  // The first choice of a name shows that the failed attempts have left no volume.
+  await goTo(page, "/volumes/legacy-disk");
+  await page.getByText("4 MiB").first().waitFor();
+  await goTo(page, "/vms/legacy");
+  await page
+    .getByRole("navigation", { name: "Parts of legacy" })
+    .getByRole("link", { name: "Settings" })
+    .click();
+  expect(await page.getByLabel("Disks and network interfaces").inputValue()).toBe("pci");
+}
