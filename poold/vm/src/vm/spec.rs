@@ -23,8 +23,8 @@ const MEMORY_BYTES_MIN: u64 = 4 << 20;
 /// Largest guest memory in bytes.
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
 
-/// Disks of one machine: one window and one interrupt each.
-const DISKS_MAX: usize = 8;
+/// Disks of one machine: one PCI slot each. Without a PCI bus, the machine refuses more devices than it has interrupts.
+const DISKS_MAX: usize = pci::DISKS_MAX as usize;
 
 /// Network cards of one machine: a window and an interrupt each, beside those of disks.
 const NICS_MAX: usize = 8;
