@@ -1,11 +1,13 @@
 //! Volumes whose good copies are gone for good, and data that no volume names: an operator gets back what is there.
 
 use anyhow::{Context as _, Result};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
 use tests::contents::{exported, import};
+use tests::nbd::qemu_io;
 use tests::wait::{PATIENCE, wait_for};
-use tests::{Pool, in_turn, pool::Timing};
+use tests::{Host, Pool, in_turn, pool::Timing};
 
 fn health(pool: &Pool, name: &str) -> Result<Value> {
     Ok(pool.json(&["volume", "show", name])?["health"].clone())
@@ -110,5 +112,113 @@ fn data_that_a_recovered_pool_does_not_know_is_restored_under_a_name_or_deleted(
     let freed = |id: &str| log.lines().any(|line| line.contains("freed the data") && line.ends_with(id));
     assert!(freed(&rubbish) && !freed(&precious), "only what was given up is freed");
     pool.poolctl(&["volume", "lost-found", "delete", &rubbish, "h1", "--yes"])?.expect_code(3)?;
+    Ok(())
+}
+
+/// Recovers the pool on a stopped host that has lost its own state, and returns the plan.
+fn recover_without_state(pool: &Pool, host: &Host, backup: &str, more: &[&str]) -> Result<String> {
+    for part in ["raft", "snapshots", "before-recovery"].map(|part| host.data_dir().join(part)) {
+        if part.exists() {
+            fs::remove_dir_all(part)?;
+        }
+    }
+    recover(pool, host, backup, more)
+}
+
+fn recover(pool: &Pool, host: &Host, backup: &str, more: &[&str]) -> Result<String> {
+    let data = host.data_dir().to_string_lossy();
+    let recover = ["recover", "--data", &data, "--from", backup, "--the-majority-is-gone"];
+    Ok(pool.poold_at(host.index(), &[&recover, more].concat())?.ok()?.stderr)
+}
+
+fn snapshot_names(pool: &Pool, volume: &str) -> Result<Vec<String>> {
+    let snapshots = pool.items(&["snapshot", "list"])?;
+    let names = snapshots.iter().filter(|it| it["volume"] == volume).filter_map(|it| it["name"].as_str());
+    Ok(names.map(ToOwned::to_owned).collect())
+}
+
+#[test]
+fn a_recovery_keeps_a_clone_that_finished_after_the_backup_and_lists_the_snapshots_in_the_store() -> Result<()>
+{
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    let (host, backup) = (pool.host(0), pool.dir().join("nightly.bak").to_string_lossy().into_owned());
+    let original = import(&pool, "base", 0x11, "1")?;
+    pool.json(&["volume", "snapshot", "base", "gold"])?;
+    // The clone can't finish while the process that serves its origin is stopped.
+    pool.serve_nbd("base", "h1")?;
+    let origin = host.volume_processes().pop().context("the process of the origin")?;
+    origin.signal(Signal::SIGSTOP)?;
+    pool.json(&["volume", "clone", "base@gold", "copy", "--full", "--async"])?;
+    pool.poolctl(&["pool", "backup", &backup])?.ok()?;
+    origin.signal(Signal::SIGCONT)?;
+    let is_idle = || Ok(pool.items(&["task", "list", "--state", "running"])?.is_empty());
+    wait_for(PATIENCE, "the clone is done", is_idle)?;
+    qemu_io(&pool.serve_nbd("copy", "h1")?, &["write -P 0x22 0 4k", "flush"])?;
+    pool.json(&["volume", "nbd", "copy", "--stop"])?;
+    let (written, id) = (exported(&pool, "copy")?, pool.json(&["volume", "show", "copy"])?["id"].clone());
+    pool.json(&["snapshot", "delete", "base@gold"])?;
+    pool.json(&["volume", "snapshot", "base", "later"])?;
+
+    host.kill9_host()?;
+    let plan = recover(&pool, host, &backup, &[])?;
+    for line in
+        ["volume copy: its clone finished", "snapshot base@gold: deleted", "snapshot base@later: taken"]
+    {
+        assert!(plan.contains(line), "{plan}");
+    }
+    host.start_daemon()?;
+    wait_for(PATIENCE, "the clone is available", || {
+        Ok(health(&pool, "copy").is_ok_and(|it| it == "healthy"))
+    })?;
+    assert!(exported(&pool, "copy")? == written, "the clone was overwritten");
+    assert_eq!(snapshot_names(&pool, "base")?, ["later"]);
+
+    host.kill9_host()?;
+    let plan = recover_without_state(&pool, host, &backup, &[])?;
+    for line in
+        ["volume copy: its clone was in progress", "snapshot base@gold: deleted", "snapshot base@found"]
+    {
+        assert!(plan.contains(line), "{plan}");
+    }
+    host.start_daemon()?;
+    let listed = || pool.items(&["volume", "lost-found", "list"]);
+    wait_for(PATIENCE, "the clone is listed", || Ok(listed().is_ok_and(|found| found.len() == 1)))?;
+    pool.json(&["volume", "lost-found", "restore", id.as_str().context("an id")?, "h1", "copy"])?;
+    assert!(exported(&pool, "copy")? == written, "the clone was overwritten");
+    let found = snapshot_names(&pool, "base")?.pop().context("a snapshot")?;
+    pool.json(&["volume", "clone", &format!("base@{found}"), "again"])?;
+    assert!(exported(&pool, "again")? == original, "the snapshot has other content");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: `cargo xtask test --long` runs it"]
+fn a_survivor_reports_the_snapshots_that_the_recovering_host_does_not_store() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
+    let content = import(&pool, "data", 0x33, "1")?;
+    let shown = pool.json(&["volume", "show", "data"])?;
+    let holder = pool.host_named(shown["replicas"][0]["host"].as_str().context("a replica")?)?;
+    let leader = pool.host_besides(&[holder.name()])?;
+    pool.json(&["volume", "snapshot", "data", "old"])?;
+    let backup = pool.dir().join("nightly.bak").to_string_lossy().into_owned();
+    pool.poolctl(&["pool", "backup", &backup])?.ok()?;
+    pool.json(&["snapshot", "delete", "data@old"])?;
+    pool.json(&["volume", "snapshot", "data", "new"])?;
+    pool.hosts().iter().try_for_each(Host::kill9_host)?;
+    let plan = recover_without_state(&pool, leader, &backup, &["--survivor", holder.name()])?;
+    assert!(plan.contains("Other survivors may have newer data"), "{plan}");
+    let data = holder.data_dir().to_string_lossy();
+    pool.poold_at(holder.index(), &["recover", "--data", &data, "--follow", "--the-majority-is-gone"])?
+        .ok()?;
+    pool.hosts().iter().try_for_each(Host::start_daemon)?;
+    let is_found = |names: Vec<String>| matches!(&names[..], [name] if name.starts_with("found"));
+    wait_for(PATIENCE, "only the new snapshot is listed", || {
+        Ok(snapshot_names(&pool, "data").is_ok_and(is_found))
+    })?;
+    let found = snapshot_names(&pool, "data")?.concat();
+    pool.json(&["volume", "clone", &format!("data@{found}"), "again"])?;
+    assert!(exported(&pool, "again")? == content, "the snapshot has other content");
     Ok(())
 }

@@ -102,10 +102,19 @@ async fn recover(args: &RecoverArgs, config: &HostConfig, backup: Option<&[u8]>)
         eprintln!("Host {} now follows the recovered pool.\n{next}", config.host_name);
         return Ok(());
     }
-    let found = Found::read(place, backup).await.map_err(refused)?;
+    let mut found = Found::read(place, backup).await.map_err(refused)?;
+    if backup.is_some() {
+        let states: Vec<&PoolState> = found.newest.iter().chain([&found.state]).collect();
+        for inventory in poold_host::replica::inventories(data, host, &states) {
+            match inventory {
+                Ok(inventory) => found.stores.push(inventory),
+                Err(error) => eprintln!("The plan does not compare this store with the backup: {error}"),
+            }
+        }
+    }
     if let Some(error) = &found.unreadable {
         eprintln!(
-            "The state on this host can't be read, so that nothing newer than the backup is named: {}",
+            "The state on this host can't be read, so the backup is compared with its stores alone: {}",
             chain(error)
         );
     }
@@ -241,7 +250,9 @@ fn confirm(args: &RecoverArgs) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
+    // A backup is a snapshot of the state with a short header.
+    let bytes = proto::files::read(path, 2 * poold_core::consensus::snapshot_file::SNAPSHOT_BYTES_MAX);
+    bytes.map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
 }
 
 #[cfg(test)]

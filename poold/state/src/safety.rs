@@ -18,17 +18,23 @@ pub enum Rule {
     FurthestCopiesCount,
     /// The default number of replicas of a new volume counts hosts that are drained or down.
     WantedReplicasCountAbsentHosts,
+    /// A recovery ends the imports and full clones that its state lists, so that they are neither cleaned up nor repeated.
+    RecoveryEndsTransfers,
+    /// A recovered pool lists the snapshots that its stores have.
+    RecoveryFindsSnapshots,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::CopyKeepsItsStore,
         Self::FlushedCopiesGoFirst,
         Self::UnknownDataStays,
         Self::RecoveriesKeepApart,
         Self::FurthestCopiesCount,
         Self::WantedReplicasCountAbsentHosts,
+        Self::RecoveryEndsTransfers,
+        Self::RecoveryFindsSnapshots,
     ];
 
     /// Whether the rule holds: always, but for a simulation that has taken it out.

@@ -20,6 +20,7 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{BasicNode, CommittedLeaderId, LogId, Membership, RaftLogReader as _, StoredMembership, Vote};
 use pool_state::command::HostFacts;
 use pool_state::recovery::{Losses, Recovery, RecoveryError, recover};
+use pool_state::state::survey::StoreInventory;
 use pool_state::{PoolState, Seed};
 use proto::HostId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -190,6 +191,8 @@ pub struct Found {
     pub newest: Option<PoolState>,
     /// Why this host's own state can't be read; then a backup must do alone.
     pub unreadable: Option<RecoverError>,
+    /// The block stores of this host; the caller fills them in when a backup is recovered.
+    pub stores: Vec<StoreInventory>,
     term: u64,
 }
 
@@ -211,7 +214,7 @@ impl Found {
             (Ok((held, term)), Some(saved)) => Ok(Self { newest: Some(held), term, ..saved }),
             (Err(error), Some(saved)) => Ok(Self { unreadable: Some(error), ..saved }),
             (Ok((state, term)), None) if state.settings.is_initialised() => {
-                Ok(Self { state, newest: None, unreadable: None, term })
+                Ok(Self { state, newest: None, unreadable: None, stores: Vec::new(), term })
             }
             (Ok(_), None) => Err(RecoverError::NoState),
             (Err(error), None) => Err(error),
@@ -228,7 +231,7 @@ impl Found {
             return Err(RecoverError::NoState);
         }
         // Ahead of all elections that nobody here knows of.
-        Ok(Self { state, newest: None, unreadable: None, term: unix_ms() / 1000 })
+        Ok(Self { state, newest: None, unreadable: None, stores: Vec::new(), term: unix_ms() / 1000 })
     }
 
     /// Decides how the pool goes on with these hosts, of which the first one leads; or with a new machine.
@@ -241,7 +244,14 @@ impl Found {
         newcomer: Option<&HostFacts>,
     ) -> Result<PlannedRecovery, RecoverError> {
         let (now_ms, seed) = (unix_ms(), Seed(rand::random()));
-        let recovery = Recovery { survivors, now_ms, seed, newest: self.newest.as_ref(), newcomer };
+        let recovery = Recovery {
+            survivors,
+            now_ms,
+            seed,
+            newest: self.newest.as_ref(),
+            newcomer,
+            stores: &self.stores,
+        };
         let (state, losses) = recover(&self.state, &recovery)?;
         // The newest id is that of the host which has just joined.
         let joined = newcomer.and_then(|_| state.members().map(|host| host.id).max());
@@ -260,9 +270,9 @@ pub struct PlannedRecovery {
     pub losses: Losses,
     /// The host that is its first member.
     pub leader: HostId,
-    term: u64,
     /// Its folder belongs to no host yet.
-    is_new_machine: bool,
+    pub is_new_machine: bool,
+    term: u64,
 }
 
 impl PlannedRecovery {

@@ -4,7 +4,7 @@
 
 use super::labels::Labels;
 use super::lost;
-use super::reach::reported;
+use super::reach::{contents, reported};
 use super::stores::StoreFacts;
 use super::unclaimed::Unclaimed;
 use pool_state::{
@@ -40,7 +40,7 @@ pub struct Duties {
 }
 
 /// The part of the state on which the duties depend.
-type Interests = (Option<HostState>, u32, bool, Vec<VolumeId>);
+type Interests = (Option<HostState>, u32, bool, usize, Vec<VolumeId>);
 
 impl Duties {
     /// Those for a store.
@@ -55,6 +55,7 @@ impl Duties {
     pub async fn pass(&mut self) -> StoreFacts {
         let freed = self.settle().await;
         if self.account().await && self.report_copies().await {
+            self.report_snapshots().await;
             self.announce().await;
         }
         // Whatever waits for the disk has a thread of its own: a disk that hangs holds up nobody else.
@@ -92,7 +93,8 @@ impl Duties {
     fn interests(&self, state: &PoolState) -> Interests {
         let host = state.hosts.get(&self.context.host).map(|host| host.state);
         let has_problem = state.store(self.store).is_some_and(|store| store.problem().is_some());
-        (host, state.settings.feature_level, has_problem, state.volumes.keys().copied().collect())
+        let surveyed = state.survey.volumes.len();
+        (host, state.settings.feature_level, has_problem, surveyed, state.volumes.keys().copied().collect())
     }
 
     /// Remembers what the stored volumes are called, on the disk, too.
@@ -173,6 +175,19 @@ impl Duties {
             }
         }
         true
+    }
+
+    /// Reports the snapshots of in-sync replicas where a recovered state lists others.
+    async fn report_snapshots(&self) {
+        let state = self.context.consensus.local();
+        let (present, server) = (self.present().await, self.server.clone());
+        let reports = spawn_blocking(move || {
+            present
+                .snapshot_reports(&state, |volume| contents(server.reach(volume)?, &server.lineage(volume)))
+        });
+        let reports = futures::stream::iter(reports.await.unwrap_or_default());
+        let report = |report| self.context.report(Command::Unclaimed(report));
+        futures::StreamExt::for_each_concurrent(reports, STATEMENTS_AHEAD, report).await;
     }
 
     /// Tells the pool which copies are not what it believes. Returns whether the store may be announced.

@@ -3,9 +3,9 @@
 
 use pool_state::{
     command::ReportedCopy,
-    state::{CopyCondition, Position},
+    state::{CopyCondition, Position, survey::CopyContents},
 };
-use storage::{Condition, Reach};
+use storage::{Condition, Lineage, Reach, Tail};
 use types::{ByteCount, VolumeId};
 
 /// What is reported of a copy. `size`: that of the volume, as the store remembers it; 0: it does not.
@@ -16,6 +16,15 @@ pub fn reported(volume: VolumeId, reach: Reach, size: ByteCount) -> ReportedCopy
         Condition::Partial => CopyCondition::Partial,
         Condition::Damaged => CopyCondition::Damaged,
     };
-    let last = Position { epoch: last.epoch, sequence: last.sequence };
-    ReportedCopy { volume, last, promised, condition, size }
+    ReportedCopy { volume, last: position(last), promised, condition, size }
+}
+
+/// The snapshots of a replica, unless it is incomplete or damaged. `reach` must be read before `lineage`.
+pub fn contents(reach: Reach, lineage: &Lineage) -> Option<CopyContents> {
+    let snapshots = lineage.snapshots.iter().map(|found| (found.snapshot, position(found.tail))).collect();
+    (reach.condition == Condition::Whole).then_some(CopyContents { last: position(reach.last), snapshots })
+}
+
+fn position(tail: Tail) -> Position {
+    Position { epoch: tail.epoch, sequence: tail.sequence }
 }

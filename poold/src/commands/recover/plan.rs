@@ -8,11 +8,14 @@ use std::fmt::Write as _;
 /// Objects of one kind that are listed; of a large pool the rest are counted.
 const LISTED_MAX: usize = 100;
 
+/// The source of a recovery with `--from`.
+const BACKUP: &str = "the backup";
+
 /// The plan, a line for each object that changes.
 pub fn describe(found: &Found, planned: &PlannedRecovery) -> String {
     let (state, losses) = (&planned.state, &planned.losses);
-    let source = match found.newest.is_some() || found.unreadable.is_some() {
-        true => "the backup",
+    let source = match found.newest.is_some() || found.unreadable.is_some() || planned.is_new_machine {
+        true => BACKUP,
         false => "the state on this host",
     };
     let mut text = format!(
@@ -41,6 +44,9 @@ pub fn describe(found: &Found, planned: &PlannedRecovery) -> String {
             "volume {volume}: newer than the backup; the pool does not know it, and its data stays ({place})"
         )
     });
+    for differences in [&losses.differences.operations, &losses.differences.snapshots] {
+        list(&mut text, differences, |(object, message)| format!("{object}: {message}"));
+    }
     list(&mut text, &losses.unknown_vms, |vm| {
         format!("vm {vm}: newer than the backup; the pool does not know it, so create it again")
     });
@@ -50,6 +56,10 @@ pub fn describe(found: &Found, planned: &PlannedRecovery) -> String {
     list(&mut text, &losses.stopped_vms, |vm| {
         format!("vm {vm}: it was on a removed host, and is stopped; `poolctl vm start {vm}`")
     });
+    let is_alone = state.members().count() == 1;
+    if source == BACKUP && !is_alone {
+        text.push_str("Other survivors may have newer data than this plan knows. They report it when they start, and it is kept.\n");
+    }
     text
 }
 

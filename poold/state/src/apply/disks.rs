@@ -11,6 +11,7 @@
 use super::{Applied, Change, check_length, cut, find_mut, placement::check_no_witness};
 use crate::{
     command::DiskServes,
+    features::Feature,
     limits::{DISK_PATH_BYTES_MAX, DISKS_PER_HOST_MAX, FACT_BYTES_MAX, PLANNED_WORK_MS},
     outcome::Outcome,
     rejection::{DiskRejection, Field, ObjectKind, Rejection},
@@ -267,6 +268,10 @@ impl Change<'_> {
         };
         let here = self.state.volumes.values().filter(|volume| volume.replicas.contains(&id));
         for (volume, goes) in here.filter_map(twin).collect::<Vec<_>>() {
+            // After a recovery, either replica may be the only one with the data.
+            if self.state.is_surveyed(volume) && self.state.has_feature(Feature::RecoveredOperations) {
+                self.state.check_available(self.state.volume(volume)?)?;
+            }
             let volume = self.volume_mut(volume)?;
             volume.drop_replica(goes);
             volume.isr_version = volume.isr_version.next();

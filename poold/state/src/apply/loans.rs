@@ -58,6 +58,7 @@ impl Change<'_> {
         for disk in disks {
             self.end_loan_by_key(disk.volume, disk.key, &LoanEnd::Done)?;
         }
+        self.mark_own_disks(disks.iter().map(|disk| disk.volume))?;
         let imported = disks.iter().map(|disk| DiskSpec::from(disk.volume));
         let disks = imported.chain(create.spec.disks.iter().copied()).collect();
         self.create_vm(&CreateVm { name: create.name.clone(), spec: VmSpec { disks, ..create.spec.clone() } })

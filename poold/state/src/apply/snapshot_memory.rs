@@ -16,7 +16,7 @@ use crate::{
 use types::{Sequence, VmId, VmSnapshotId, VolumeId};
 
 /// Whether a machine of these settings can be made again: what they refer to may be gone, unless the VM still has it.
-fn is_there(then: &VmSpec, now: &VmSpec) -> bool {
+pub(super) fn is_there(then: &VmSpec, now: &VmSpec) -> bool {
     let disks = |spec: &VmSpec| spec.volumes().collect::<Vec<VolumeId>>();
     let boots_from = |spec: &VmSpec| (spec.kernel, spec.initrd);
     // The rest of a seed can change: the stored machine has its own seed disk.

@@ -20,6 +20,13 @@
 //! A copy that an operator had chosen stays the only one, unless somebody has written to it since, which the recovered state may not know.
 //!
 //! Invariants: the result does not depend on the order of reports; one that comes twice, or late, changes nothing.
+//!
+//! - `operations`: ends the operations that the recovered state lists as in progress.
+//! - `snapshots`, `memory`: snapshots and suspended VMs that have changed since.
+
+mod memory;
+mod operations;
+mod snapshots;
 
 use super::{Applied, Change, check_length, volumes::check_size};
 use crate::{

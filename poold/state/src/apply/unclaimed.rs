@@ -84,6 +84,9 @@ impl Change<'_> {
             UnclaimedCommand::DeleteUnclaimed { volume, store } => self.delete_unclaimed(*volume, *store),
             UnclaimedCommand::ExpireUnclaimed { volume, store } => self.expire_unclaimed(*volume, *store),
             UnclaimedCommand::RestoreVolume(restore) => self.restore_volume(restore),
+            UnclaimedCommand::ReportSnapshots { volume, epoch, isr_version, contents, seen } => {
+                self.report_snapshots((*volume, *epoch, *isr_version), contents, *seen)
+            }
         }
     }
 

@@ -1,6 +1,9 @@
 //! Copies of volumes that an operator chooses, and data that no volume names.
 
-use crate::{form::is_default, state::Position};
+use crate::{
+    form::is_default,
+    state::{Position, survey::CopyContents},
+};
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, Epoch, Incarnation, IsrVersion, SnapshotId, StoreId, VolumeId};
 
@@ -41,6 +44,19 @@ pub enum UnclaimedCommand {
     },
     /// Makes a volume of it. → `Outcome::Volume`
     RestoreVolume(RestoreVolume),
+    /// Report: an in-sync replica in a recovered pool has other snapshots than the state, or is ahead of a suspended VM.
+    ReportSnapshots {
+        /// The volume.
+        volume: VolumeId,
+        /// Its epoch in the state that the host saw.
+        epoch: Epoch,
+        /// The version of its in-sync set in that state.
+        isr_version: IsrVersion,
+        /// The replica, read after that state.
+        contents: CopyContents,
+        /// The revision of that state.
+        seen: u64,
+    },
 }
 
 /// Content of [`UnclaimedCommand::RestoreVolume`].

@@ -1,28 +1,66 @@
-//! What an older state that is recovered takes over from the newest one that is known: where copies are, how large volumes have become,
-//! and what was done since.
+//! Facts that a recovered state takes over from a newer one and from the local stores: where replicas are, how large volumes have become,
+//! and which objects it does not know.
 
-use super::{RecoveryError, Work};
+use super::{Recovery, Work, is_recovered_since};
 use crate::{
-    command::{Command, VolumeCommand},
-    state::{EpochStart, Event, EventKind, IsrMember, Position, SnapshotState, Volume, VolumeWork},
+    features::Feature,
+    limits::{DISKS_PER_HOST_MAX, VOLUME_BYTES_MAX},
+    state::{
+        DiskDuty, EpochStart, Event, EventKind, HostDisk, IsrMember, PoolState, Volume, is_same_log,
+        survey::{Evidence, StoreInventory},
+    },
 };
-use std::collections::BTreeSet;
-use types::{Epoch, Sequence, StoreId, VolumeId};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{StoreId, VolumeId, limits::BLOCK_BYTES};
 
 /// Events about volumes that the recovered state does not know: the others are in the hosts' lists.
 const UNKNOWN_EVENTS_MAX: usize = 256;
 
-/// What has become of something that an older state waits for.
-enum Fate {
-    /// It is still to be done.
-    Waits,
-    /// It was done, at this place in the order of the writes.
-    Done(Position),
-    /// Nobody knows, or it was given up.
-    Unknown,
+/// Selects the sources that say something about the time after `state`.
+pub(super) fn evidence<'a>(state: &PoolState, recovery: &Recovery<'a>) -> Evidence<'a> {
+    let newer = recovery.newest.filter(|newest| newest.revision >= state.revision);
+    // Another disk at the same path may be of another pool, whose ids mean other volumes.
+    let is_known = |found: &&StoreInventory| {
+        let mut known = recovery.newest.into_iter().chain([state]);
+        known.any(|state| {
+            let incarnation = state.store(found.store).and_then(|store| store.incarnation());
+            incarnation.is_some_and(|incarnation| is_same_log(incarnation, &found.incarnation))
+        })
+    };
+    Evidence {
+        revision: state.revision,
+        newer,
+        is_same_log: newer.is_some_and(|newer| !is_recovered_since(newer, state.revision)),
+        stores: recovery.stores.iter().filter(is_known).collect(),
+        survivors: recovery.survivors,
+        leader: recovery.survivors.first().copied().filter(|_| recovery.newcomer.is_none()),
+    }
 }
 
 impl Work<'_> {
+    /// Keeps the disks that survivors have added since: replicas may have moved there. Returns lines for the plan.
+    pub(super) fn keep_disks(&mut self, evidence: &Evidence<'_>) -> Vec<(String, String)> {
+        let mut lines = Vec::new();
+        let Some(newer) = evidence.newer else { return lines };
+        for disk in newer.disks.values() {
+            if self.state.disks.contains(&disk.id) || !self.survives(disk.host) {
+                continue;
+            }
+            let fits = self.state.has_feature(Feature::Disks)
+                && self.state.stores_of(disk.host).count() < DISKS_PER_HOST_MAX
+                && self.state.check_disk_path(disk.host, &disk.path).is_ok();
+            if fits {
+                self.state.disks.insert(disk.id, HostDisk { duty: DiskDuty::Active, ..disk.clone() });
+            }
+            let message = match fits {
+                true => "added after the backup, and stays in use",
+                false => "added after the backup; its data stays, and `poolctl disk add` makes it available",
+            };
+            lines.push((format!("disk {}", newer.store_name(disk.id)), message.to_owned()));
+        }
+        lines
+    }
+
     /// Which copies are in sync is a fact of the disks, whatever state is recovered: an older one names copies that have missed what was
     /// written since, or were freed when the volume moved away.
     pub(super) fn keep_copies(&mut self) {
@@ -39,7 +77,7 @@ impl Work<'_> {
             }
         }
         for now in newest.volumes.values() {
-            // Disks that were added since are not known, and a move from one disk of a host to another is not under way.
+            // Hosts that joined since are not known, and a move from one disk of a host to another is not under way.
             let mut hosts = BTreeSet::new();
             let members = now.isr.iter().map(|member| member.store);
             let mut replicas: Vec<StoreId> = members.chain(now.replicas.iter().copied()).collect();
@@ -69,62 +107,15 @@ impl Work<'_> {
         }
     }
 
-    /// Snapshots, reverts and clones that this state still waits for may have been done since, and written to: nothing is done twice. What
-    /// became of one is in the newest state. Where that is not known, the work is given up: a snapshot is deleted, and what a clone holds
-    /// stays unclaimed.
-    pub(super) fn end_work(&mut self) -> Result<(), RecoveryError> {
-        for id in self.state.volumes.keys().copied().collect::<Vec<_>>() {
-            while let Some(volume) = self.state.volumes.get(&id)
-                && let Some(work) = self.state.work_for(volume)
-            {
-                let epoch = volume.epoch;
-                let problem = "the pool was recovered, and it may have been done before".to_owned();
-                let given_up = VolumeCommand::VolumeWorkFailed { volume: id, epoch, work, problem };
-                let done = |at| VolumeCommand::VolumeWorkDone { volume: id, epoch, work, at };
-                let command = match self.fate_of(id, work) {
-                    Fate::Waits => break,
-                    Fate::Done(at) => done(at),
-                    Fate::Unknown => given_up,
-                };
-                self.apply(Command::Volume(command), self.recovery.now_ms)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn fate_of(&self, id: VolumeId, work: VolumeWork) -> Fate {
-        let nowhere = Position { epoch: Epoch(0), sequence: Sequence(0) };
-        let Some(newest) = self.recovery.newest else {
-            // Deleting once more harms nobody.
-            return if matches!(work, VolumeWork::DeleteSnapshot { .. }) {
-                Fate::Waits
-            } else {
-                Fate::Unknown
-            };
-        };
-        let Some(volume) = newest.volumes.get(&id) else { return Fate::Waits };
-        let snapshot = |id| newest.snapshots.get(&id);
-        match work {
-            VolumeWork::Revert { .. } | VolumeWork::Clone { .. } => match volume.rewriting {
-                Some(rewriting) if rewriting.work == work => Fate::Waits,
-                _ => Fate::Done(nowhere),
-            },
-            VolumeWork::Snapshot { snapshot: id } => match snapshot(id).map(|it| (it.taken_at(), it.state)) {
-                Some((Some(at), _)) => Fate::Done(at),
-                Some((None, SnapshotState::Taking { .. })) => Fate::Waits,
-                _ => Fate::Unknown,
-            },
-            VolumeWork::DeleteSnapshot { snapshot: id } if snapshot(id).is_none() => Fate::Done(nowhere),
-            VolumeWork::DeleteSnapshot { .. } => Fate::Waits,
-        }
-    }
-
     /// Volumes that have grown since stay as large: what was written beyond their old end would be cut off without a word.
-    pub(super) fn keep_sizes(&mut self) {
-        let Some(newest) = self.recovery.newest else { return };
-        for grown in newest.volumes.values() {
-            if let Some(volume) = self.state.volumes.get_mut(&grown.id).filter(|it| it.size < grown.size) {
-                volume.size = grown.size;
+    pub(super) fn keep_sizes(&mut self, evidence: &Evidence<'_>) {
+        let known = self.recovery.newest.into_iter().flat_map(|newest| newest.volumes.values());
+        let stored = evidence.stores.iter().flat_map(|store| &store.volumes).map(|(id, it)| (*id, it.size));
+        let stored = stored
+            .filter(|(_, size)| size.0 <= VOLUME_BYTES_MAX && size.0.is_multiple_of(BLOCK_BYTES as u64));
+        for (id, size) in known.map(|volume| (volume.id, volume.size)).chain(stored) {
+            if let Some(volume) = self.state.volumes.get_mut(&id).filter(|volume| volume.size < size) {
+                volume.size = size;
             }
         }
     }
@@ -145,17 +136,86 @@ impl Work<'_> {
         }
     }
 
-    /// Says which volumes are newer than this state, as far as this host has heard of them.
-    pub(super) fn name_unknown(&mut self) {
-        let Some(newest) = self.recovery.newest else { return };
-        let unknown = newest.volumes.values().filter(|volume| !self.state.volumes.contains(&volume.id));
-        let describe = |volume: &Volume| {
-            let hosts: Vec<String> = volume.replicas.iter().map(|store| newest.store_name(*store)).collect();
-            (volume.name.clone(), format!("{}, {} at {}", volume.id, volume.size, hosts.join(", ")))
-        };
-        self.losses.unknown_volumes = unknown.map(describe).collect();
-        let unknown = newest.vms.values().filter(|vm| !self.state.vms.contains(&vm.id));
-        self.losses.unknown_vms = unknown.map(|vm| vm.name.clone()).collect();
+    /// Lists the known objects that were created, resized or deleted after `before`, the state that is recovered.
+    pub(super) fn name_changed(&mut self, before: &PoolState, evidence: &Evidence<'_>) {
+        let mut note =
+            |object: String, message: String| self.losses.differences.operations.push((object, message));
+        for old in before.volumes.values() {
+            let Some(volume) = self.state.volumes.get(&old.id) else { continue };
+            let object = || format!("volume {}", volume.name);
+            if volume.size > old.size {
+                note(object(), format!("resized after the backup, and keeps its size of {}", volume.size));
+            }
+            let later = evidence.descendant().map(|newer| newer.volumes.get(&old.id));
+            let was_opened = old.epoch_history.iter().any(|epoch| epoch.start_seq.is_some());
+            let lacks = |store: &&&StoreInventory| {
+                was_opened && old.isr_member(store.store).is_some() && !store.volumes.contains_key(&old.id)
+            };
+            match (later, evidence.stores.iter().find(lacks)) {
+                (Some(None), _) => {
+                    let message = "deleted after the backup; it is listed again, but has data only if a host missed the deletion";
+                    note(object(), message.to_owned());
+                }
+                (Some(Some(later)), _) if later.replicas != old.replicas => {
+                    let stores: Vec<String> =
+                        later.replicas.iter().map(|it| self.state.store_name(*it)).collect();
+                    note(
+                        object(),
+                        format!("its replicas have moved after the backup, to {}", stores.join(", ")),
+                    );
+                }
+                (None, Some(store)) => {
+                    let store = self.state.store_name(store.store);
+                    note(
+                        object(),
+                        format!("{store} has no replica any more; it was moved or deleted after the backup"),
+                    );
+                }
+                (Some(Some(_)), _) | (None, None) => {}
+            }
+        }
+        let Some(newer) = evidence.newer else { return };
+        for host in newer.members().filter(|host| !before.hosts.contains(&host.id)) {
+            let message = "joined after the backup, and is no member; the replicas on its disks stay there and are not used";
+            note(format!("host {}", host.name), message.to_owned());
+        }
+        for template in newer.templates.values() {
+            let number = template.newest().number;
+            if before.templates.get(&template.id).is_none_or(|old| old.newest().number < number) {
+                let message = format!(
+                    "version {number} is newer than the backup; the data of its disks stays, so create it again"
+                );
+                note(format!("template {}", template.name), message);
+            }
+        }
+    }
+
+    /// Lists the volumes and VMs that are newer than `before`, as far as this host knows of them.
+    pub(super) fn name_unknown(&mut self, before: &PoolState, evidence: &Evidence<'_>) {
+        let is_unknown = |id: &VolumeId| !self.state.volumes.contains(id) && !before.volumes.contains(id);
+        let mut unknown = BTreeMap::new();
+        for store in &evidence.stores {
+            let is_new =
+                |id: &VolumeId| is_unknown(id) && !before.unclaimed.contains(id) && id.0 > before.revision;
+            for (id, found) in store.volumes.iter().filter(|(id, _)| is_new(id)) {
+                let name = if found.name.is_empty() { id.to_string() } else { found.name.clone() };
+                unknown.insert(*id, (name, format!("{id} at {}", self.state.store_name(store.store))));
+            }
+        }
+        if let Some(newest) = self.recovery.newest {
+            let describe = |volume: &Volume| {
+                let hosts: Vec<String> =
+                    volume.replicas.iter().map(|store| newest.store_name(*store)).collect();
+                (
+                    volume.id,
+                    (volume.name.clone(), format!("{}, {} at {}", volume.id, volume.size, hosts.join(", "))),
+                )
+            };
+            unknown.extend(newest.volumes.values().filter(|volume| is_unknown(&volume.id)).map(describe));
+            let vms = newest.vms.values().filter(|vm| !self.state.vms.contains(&vm.id));
+            self.losses.unknown_vms = vms.map(|vm| vm.name.clone()).collect();
+        }
+        self.losses.unknown_volumes = unknown.into_values().collect();
         for (ordinal, (name, place)) in (1..).zip(self.losses.unknown_volumes.iter().take(UNKNOWN_EVENTS_MAX))
         {
             self.state.events.push(Event {

@@ -8,8 +8,8 @@
 use super::{PoolState, Position, Table};
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use types::{ByteCount, Epoch, Incarnation, StoreId, VolumeId};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ByteCount, Epoch, HostId, Incarnation, SnapshotId, StoreId, VolumeId};
 
 /// What stores have said since the last recovery. Nothing is kept once all volumes go on.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -37,6 +37,75 @@ pub(crate) struct Doubts<'a> {
     pub(crate) before: &'a Survey,
     /// The state while it still knew the incarnations of its stores.
     pub(crate) named: &'a PoolState,
+}
+
+/// A store of the recovering host, read while its daemon is stopped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreInventory {
+    /// The store.
+    pub store: StoreId,
+    /// Identifies its log; the boot ID in it is ignored.
+    pub incarnation: Incarnation,
+    /// The volumes of which it has data.
+    pub volumes: BTreeMap<VolumeId, StoredVolume>,
+}
+
+/// A volume in a [`StoreInventory`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StoredVolume {
+    /// Its name as the store remembers it; empty if it does not.
+    pub name: String,
+    /// Its size as the store remembers it; 0 if it does not.
+    pub size: ByteCount,
+    /// None if the replica is incomplete or damaged.
+    pub contents: Option<CopyContents>,
+}
+
+/// The snapshots and the last write of a complete replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyContents {
+    /// Its last write or operation; read before the snapshots.
+    pub last: Position,
+    /// Its snapshots, and where each was taken.
+    pub snapshots: BTreeMap<SnapshotId, Position>,
+}
+
+/// The sources from which a recovery learns what happened after the state that it starts from.
+#[derive(Debug)]
+pub(crate) struct Evidence<'a> {
+    /// Revision of that state.
+    pub(crate) revision: u64,
+    /// A state that is at least as new. It is not necessarily the last one.
+    pub(crate) newer: Option<&'a PoolState>,
+    /// No recovery lies between both states, so an object that `newer` lacks was deleted.
+    pub(crate) is_same_log: bool,
+    /// The stores of the recovering host that are the ones the pool knows.
+    pub(crate) stores: Vec<&'a StoreInventory>,
+    /// The hosts that stay.
+    pub(crate) survivors: &'a [HostId],
+    /// The recovering host, unless it is a new machine.
+    pub(crate) leader: Option<HostId>,
+}
+
+impl<'a> Evidence<'a> {
+    /// The newer state, if it follows from the recovered one.
+    pub(crate) fn descendant(&self) -> Option<&'a PoolState> {
+        self.newer.filter(|_| self.is_same_log)
+    }
+
+    /// The complete replicas of a volume on the recovering host.
+    pub(crate) fn copies(&self, volume: VolumeId) -> impl Iterator<Item = &CopyContents> {
+        self.stores.iter().filter_map(move |store| store.volumes.get(&volume)?.contents.as_ref())
+    }
+}
+
+/// Differences between a recovered state and what happened since, each as an object (`volume data`) and a message.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Differences {
+    /// Operations that were in progress or happened since, other than those on snapshots.
+    pub operations: Vec<(String, String)>,
+    /// Snapshots that were taken or deleted.
+    pub snapshots: Vec<(String, String)>,
 }
 
 /// A store in a survey.

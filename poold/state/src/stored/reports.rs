@@ -1,9 +1,13 @@
-//! How far the copies in a store got, for a pool that was recovered.
+//! How far the copies in a store got, and which snapshots they have, for a pool that was recovered.
 
 use super::Present;
 use crate::{
     PoolState,
-    command::{ReportCopies, ReportedCopy},
+    command::{ReportCopies, ReportedCopy, UnclaimedCommand},
+    features::Feature,
+    recovery::JUMP,
+    safety::Rule,
+    state::{Volume, survey::CopyContents},
 };
 use types::VolumeId;
 
@@ -37,6 +41,30 @@ impl Present {
             last.is_last = true;
         }
         reports
+    }
+
+    /// Reports of in-sync replicas whose snapshots differ from the state, in a pool that was ever recovered. `read` must read the store after
+    /// the state was taken.
+    pub fn snapshot_reports(
+        &self,
+        state: &PoolState,
+        read: impl Fn(VolumeId) -> Option<CopyContents>,
+    ) -> Vec<UnclaimedCommand> {
+        let is_wanted = state.revision >= JUMP && state.has_feature(Feature::RecoveredOperations);
+        if !is_wanted || !Rule::RecoveryFindsSnapshots.holds() {
+            return Vec::new();
+        }
+        let is_in_sync = |volume: &&Volume| {
+            let member = volume.isr_member(self.store).filter(|_| !state.is_surveyed(volume.id));
+            member.is_some_and(|member| member.after_power_loss(&self.incarnation).is_some())
+        };
+        let report = |volume: &Volume| {
+            let contents = read(volume.id).filter(|contents| state.differs_from(volume, contents))?;
+            let (epoch, isr_version, seen) = (volume.epoch, volume.isr_version, state.revision);
+            Some(UnclaimedCommand::ReportSnapshots { volume: volume.id, epoch, isr_version, contents, seen })
+        };
+        let volumes = self.stored.iter().filter_map(|id| state.volumes.get(id));
+        volumes.filter(is_in_sync).filter_map(report).collect()
     }
 }
 

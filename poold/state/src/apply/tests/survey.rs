@@ -50,7 +50,7 @@ fn pool() -> (Pool, Vec<HostId>, VolumeId) {
 /// Recovers the pool from the state that it has, by a host that knows nothing newer.
 fn recovered(pool: &mut Pool, survivors: &[HostId]) {
     let (now_ms, seed) = (pool.now_ms, Seed([5; 32]));
-    let recovery = Recovery { survivors, now_ms, seed, newest: None, newcomer: None };
+    let recovery = Recovery { survivors, now_ms, seed, newest: None, newcomer: None, stores: &[] };
     pool.state = recover(&pool.state, &recovery).unwrap().0;
 }
 

@@ -1,0 +1,246 @@
+//! Ends the operations that a recovered state lists as in progress.
+//!
+//! The state may be weeks older than the stores, so each of these operations may have finished long ago, and its result may have been written
+//! to. Repeating it would overwrite that data, and its usual cleanup after a failure would delete it. A newer state can show that an operation
+//! finished, but never that it did not: the host that holds that state may have been down while the others went on.
+//!
+//! Invariant: a recovery repeats nothing and frees nothing. A volume that it removes stays in the stores as unclaimed data, because the first
+//! state after the recovery does not name it (`stored/claims.rs`).
+
+use super::Change;
+use crate::{
+    entry::Seed,
+    features::Feature,
+    limits::{UNCLAIMED_KEEP_MS, VM_REVERT_KEEP_MS},
+    rejection::Rejection,
+    safety::Rule,
+    state::{
+        DiskDuty, EventKind, LoanPurpose, PoolState, Product, Table, TaskState, Volume, VolumeWork,
+        survey::{Differences, Evidence},
+    },
+};
+use types::{StoreId, TaskId, VolumeId, limits::NAME_BYTES_MAX};
+
+/// Ends the name of a volume whose content may be incomplete, where it can't become unclaimed data.
+const UNVERIFIED: &str = "-unverified";
+
+/// A recovery at work on the state that it starts from.
+pub(super) struct Settlement<'a> {
+    pub(super) change: Change<'a>,
+    pub(super) evidence: &'a Evidence<'a>,
+    pub(super) differences: Differences,
+}
+
+impl PoolState {
+    /// Ends the operations in progress and applies the evidence of what happened since. Returns the differences for the operator.
+    pub(crate) fn settle_operations(
+        &mut self,
+        evidence: &Evidence<'_>,
+        now_ms: u64,
+        seed: &Seed,
+    ) -> Result<Differences, Rejection> {
+        let index = self.revision + 1;
+        self.note_applied(index);
+        let (principal, request_id) = ("recovery", "");
+        let change = Change { state: self, index, time_ms: now_ms, seed, principal, request_id, ordinal: 0 };
+        let mut settlement = Settlement { change, evidence, differences: Differences::default() };
+        settlement.end_provisioning();
+        settlement.end_reverts()?;
+        settlement.end_transfers()?;
+        settlement.end_saving()?;
+        settlement.settle_snapshots()?;
+        settlement.settle_suspended()?;
+        settlement.settle_disk_removals()?;
+        settlement.restart_retention();
+        settlement.change.forget_texts();
+        let differences = settlement.differences;
+        self.update_index();
+        Ok(differences)
+    }
+}
+
+/// The end of a task whose result is unknown.
+pub(super) fn interrupted() -> TaskState {
+    let problem = "the pool was recovered, and it is not known whether this had finished".to_owned();
+    TaskState::Failed { problem }
+}
+
+impl Settlement<'_> {
+    /// Records a difference for the plan and as an event.
+    pub(super) fn note(&mut self, kind: EventKind, object: String, message: &str) {
+        let list = match kind {
+            EventKind::Snapshot => &mut self.differences.snapshots,
+            _ => &mut self.differences.operations,
+        };
+        list.push((object.clone(), message.to_owned()));
+        self.change.event(kind, object, message.to_owned());
+    }
+
+    /// How a task ended, as far as the newer state remembers it.
+    pub(super) fn end_of(&self, task: TaskId) -> TaskState {
+        let known = self.evidence.newer.and_then(|newer| newer.tasks.get(&task));
+        known.filter(|known| !known.is_running()).map_or_else(interrupted, |known| known.state.clone())
+    }
+
+    fn volumes_with(&self, is_meant: impl Fn(&Volume) -> bool) -> Vec<VolumeId> {
+        let volumes = self.change.state.volumes.values();
+        volumes.filter(|volume| is_meant(volume)).map(|volume| volume.id).collect()
+    }
+
+    /// Ends the creation of VMs and templates. Their disks become ordinary volumes: a VM may have used them since.
+    fn end_provisioning(&mut self) {
+        let state = &mut *self.change.state;
+        let (clonings, makings) = (std::mem::take(&mut state.clonings), std::mem::take(&mut state.makings));
+        let clonings = clonings.values().map(|cloning| {
+            let disks: Vec<VolumeId> = cloning.disks.iter().filter_map(|disk| disk.volume()).collect();
+            (cloning.task, format!("vm {}", cloning.name), "being cloned", disks)
+        });
+        let makings = makings.values().map(|making| {
+            let (object, work) = match &making.product {
+                Product::Vm(vm) => (format!("vm {}", vm.name), "being created"),
+                Product::Template(template) => (format!("template {}", template.name), "being created"),
+                Product::Copy(copy) => (format!("template {}", copy.name), "being copied to more hosts"),
+            };
+            (making.task, object, work, making.disks.iter().filter_map(|disk| disk.volume).collect())
+        });
+        for (task, object, work, disks) in clonings.chain(makings) {
+            let state = &mut *self.change.state;
+            disks.iter().for_each(|disk| drop(state.template_disks.remove(disk)));
+            let names = disks.iter().filter_map(|disk| Some(state.volumes.get(disk)?.name.as_str()));
+            let message = match names.collect::<Vec<_>>().join(", ") {
+                names if names.is_empty() => format!("was {work}; this does not continue"),
+                names => format!("was {work}; this does not continue, and the data of {names} stays"),
+            };
+            self.change.end_task(task, interrupted());
+            self.note(EventKind::Task, object, &message);
+        }
+    }
+
+    /// Ends reverts of volumes and VMs, and leaves every disk as it is.
+    fn end_reverts(&mut self) -> Result<(), Rejection> {
+        let is_revert = |work| matches!(work, VolumeWork::Revert { .. });
+        for id in self.volumes_with(|volume| volume.rewriting.is_some_and(|it| is_revert(it.work))) {
+            let volume = self.change.volume_mut(id)?;
+            let Some(rewriting) = volume.rewriting.take() else { continue };
+            let (object, vm) = (format!("volume {}", volume.name), volume.attached_to);
+            // Memory that came with the snapshot learns the state of each disk only when the revert is reported.
+            if let Some(vm) =
+                vm.filter(|vm| self.change.state.vms.get(vm).is_some_and(|vm| vm.is_suspended()))
+            {
+                self.change.drop_memory(vm, interrupted())?;
+            }
+            let later = self.evidence.descendant().and_then(|newer| newer.volumes.get(&id));
+            let is_over =
+                later.is_some_and(|later| later.rewriting.is_none_or(|it| it.task != rewriting.task));
+            let message = match is_over {
+                true => "its revert ended after the backup, and is not repeated",
+                false => {
+                    "was being reverted; the revert is not repeated, and the volume keeps its present content"
+                }
+            };
+            self.change.end_task(rewriting.task, self.end_of(rewriting.task));
+            self.note(EventKind::VolumeChanged, object, message);
+        }
+        let reverts =
+            self.change.state.vm_snapshots.values().filter(|it| it.is_ready() && it.revert.is_some());
+        for (id, task) in reverts.map(|before| (before.id, before.task())).collect::<Vec<_>>() {
+            self.change.vm_snapshot_mut(id)?.revert = None;
+            self.change.end_task(task, self.end_of(task));
+        }
+        Ok(())
+    }
+
+    /// Ends imports, full clones and linked clones.
+    fn end_transfers(&mut self) -> Result<(), Rejection> {
+        let is_transfer = |volume: &Volume| volume.is_filled() && Rule::RecoveryEndsTransfers.holds();
+        for id in self.volumes_with(|volume| is_transfer(volume) || volume.rewriting.is_some()) {
+            let volume = self.change.volume_mut(id)?;
+            let loan = volume.service.as_mut().and_then(|service| service.loan.take());
+            let tasks = [loan.map(|loan| loan.task), volume.rewriting.take().map(|clone| clone.task)];
+            let object = format!("volume {}", volume.name);
+            let work =
+                if loan.is_some_and(|it| it.purpose == LoanPurpose::Import) { "import" } else { "clone" };
+            let later = self.evidence.newer.and_then(|newer| newer.volumes.get(&id));
+            let is_done = later.is_some_and(|later| !later.is_filled() && later.rewriting.is_none());
+            for task in tasks.into_iter().flatten() {
+                self.change.end_task(task, if is_done { TaskState::Done } else { interrupted() });
+            }
+            self.change.drop_service(id)?;
+            let message = match is_done {
+                true => format!("its {work} finished after the backup; it keeps its present content"),
+                false => format!("its {work} was in progress and may be incomplete; {}", self.set_aside(id)?),
+            };
+            self.note(EventKind::VolumeChanged, object, &message);
+        }
+        Ok(())
+    }
+
+    /// Keeps the data of a volume that may be incomplete from being used unchecked. Returns where the operator finds it.
+    fn set_aside(&mut self, id: VolumeId) -> Result<String, Rejection> {
+        let state = &*self.change.state;
+        let volume = state.volume(id)?;
+        // Daemons of the first release free every volume that the state does not name. The leading host runs this version.
+        let survives = |store: &StoreId| self.evidence.survivors.contains(&state.host_of_store(*store));
+        let leads = |store: &StoreId| self.evidence.leader == Some(state.host_of_store(*store));
+        let may_be_freed = volume.replicas.iter().any(survives) && !volume.replicas.iter().any(leads);
+        if state.has_feature(Feature::KeptData) || !may_be_freed {
+            self.change.forget_volume(id);
+            return Ok(format!("its data stays as {id} in `poolctl volume lost-found list`"));
+        }
+        let stem = &volume.name[..volume.name.floor_char_boundary(NAME_BYTES_MAX - UNVERIFIED.len())];
+        let is_free = |name: &String| state.volumes.values().all(|other| other.name != *name);
+        let numbered = (0_u32..).map(|number| format!("found{}x{number}{UNVERIFIED}", id.0));
+        let name =
+            std::iter::once(format!("{stem}{UNVERIFIED}")).chain(numbered).find(is_free).unwrap_or_default();
+        self.change.volume_mut(id)?.name.clone_from(&name);
+        Ok(format!("its data stays as volume {name}"))
+    }
+
+    /// Forgets disks whose removal has finished since, and keeps the others from timing out before the stores have reported.
+    fn settle_disk_removals(&mut self) -> Result<(), Rejection> {
+        if let Some(newer) = self.evidence.descendant() {
+            let state = &*self.change.state;
+            let is_gone = |id: &StoreId| !newer.disks.contains(id) && state.replicas_on(*id) == 0;
+            for id in state.disks.keys().copied().filter(is_gone).collect::<Vec<_>>() {
+                let object = format!("disk {}", self.change.state.store_name(id));
+                self.change.end_disk_removal(id, TaskState::Done)?;
+                self.change.forget_disk(id)?;
+                self.note(EventKind::Disk, object, "removed after the backup, and stays removed");
+            }
+        }
+        let leaving = self.change.state.stores().filter_map(|store| match store.duty() {
+            DiskDuty::Leaving { task } => Some((task, format!("disk {}", store.name()))),
+            DiskDuty::Active | DiskDuty::Unused => None,
+        });
+        // A removal that times out drops the replicas on the other disks of the host, which may be the only ones by now.
+        let deadline_ms = self.change.time_ms.saturating_add(UNCLAIMED_KEEP_MS);
+        for (task, object) in leaving.collect::<Vec<_>>() {
+            if let Some(task) = self.change.state.tasks.get_mut(&task) {
+                task.deadline_ms = deadline_ms;
+            }
+            self.note(
+                EventKind::Disk,
+                object,
+                "was being removed; this continues when the stores have reported",
+            );
+        }
+        Ok(())
+    }
+
+    /// Restarts the retention of automatic snapshots and unclaimed data: the state does not know which of them have been put to use since.
+    fn restart_retention(&mut self) {
+        let state = &mut *self.change.state;
+        // The hosts report it again, as they do when they first find it.
+        state.unclaimed = Table::default();
+        let end_ms = self.change.time_ms.saturating_add(VM_REVERT_KEEP_MS);
+        let ends_early = |delete_ms: u64| (1..end_ms).contains(&delete_ms);
+        let of_vms = state.vm_snapshots.values().filter(|it| ends_early(it.delete_ms)).map(|it| it.id);
+        for id in of_vms.collect::<Vec<_>>() {
+            state.vm_snapshots.get_mut(&id).into_iter().for_each(|snapshot| snapshot.delete_ms = end_ms);
+        }
+        let of_volumes = state.snapshots.values().filter(|it| ends_early(it.delete_ms)).map(|it| it.id);
+        for id in of_volumes.collect::<Vec<_>>() {
+            state.snapshots.get_mut(&id).into_iter().for_each(|snapshot| snapshot.delete_ms = end_ms);
+        }
+    }
+}
