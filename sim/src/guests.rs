@@ -8,9 +8,10 @@ use pool_state::{
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
-use storage::View;
+use storage::log::Disk as _;
 use storage::simulation::contents::{content_of, written};
 use storage::simulation::owner::{Command, Reply};
+use storage::{Pressure, View};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, HostId, SnapshotId, StoreId, VolumeId};
 
@@ -66,7 +67,7 @@ impl World {
             return Ok(true);
         }
         let volume = self.state.volume(id).map_err(|rejection| rejection.to_string())?;
-        let is_excused = self.serving_host_is_down(id) || self.may_be_damaged(id);
+        let is_excused = self.serving_host_is_down(id) || self.may_be_damaged(id) || self.is_on_full_disk(id);
         if self.state.why_unavailable(volume).is_some() || is_excused {
             return Ok(false);
         }
@@ -80,6 +81,14 @@ impl World {
             self.state.volumes.get(&id).is_some_and(|volume| volume.replicas.contains(store))
         };
         self.rotten.as_ref().is_some_and(has_it)
+    }
+
+    fn is_on_full_disk(&self, id: VolumeId) -> bool {
+        let is_full = |store: &StoreId| {
+            let usage = self.slot(*store).and_then(|slot| slot.drive.disk.usage().ok());
+            usage.is_some_and(|usage| Pressure::of(usage.used, usage.capacity) == Pressure::Full)
+        };
+        self.state.volumes.get(&id).is_some_and(|volume| volume.replicas.iter().any(is_full))
     }
 
     fn is_served_by_lost_host(&self, id: VolumeId) -> bool {
@@ -126,7 +135,7 @@ impl World {
         self.forget_turns(id);
         let Some(guest) = self.guests.get_mut(&id) else { return Ok(()) };
         for (blocks, content) in sent {
-            for block in blocks {
+            for block in blocks.filter(|block| *block < BLOCKS) {
                 let block = &mut guest.live[block as usize];
                 if flushed {
                     *block = vec![content];
@@ -154,6 +163,12 @@ impl World {
                 Some(Reply::Read(Ok(data))) => data,
                 None => return Ok(false),
                 Some(Reply::Read(Err(_))) if self.may_be_damaged(id) => continue,
+                Some(Reply::Read(Err(_))) if !self.bad_blocks.is_empty() => {
+                    match self.check_blocks(id, view)? {
+                        true => continue,
+                        false => return Ok(false),
+                    }
+                }
                 Some(reply) => return Err(format!("{id} {view:?}: {reply:?}")),
             };
             if view == View::Live {
@@ -175,6 +190,28 @@ impl World {
             }
         }
         self.check_copies(id).map(|()| true)
+    }
+
+    /// Reads a view block by block: only those that were damaged may fail. Returns whether the volume stayed open.
+    fn check_blocks(&mut self, id: VolumeId, view: View) -> Result<bool, String> {
+        for block in 0..BLOCKS {
+            let reply = self.ask(id, Command::Read { view, first: BlockIndex(block), count: 1 });
+            let wanted = self.guests.get(&id).and_then(|guest| match view {
+                View::Live => guest.live.get(block as usize),
+                View::Snapshot(snapshot) => guest.snapshots.get(&snapshot)?.get(block as usize),
+            });
+            let (Some(reply), Some(wanted)) = (reply, wanted) else { return Ok(false) };
+            let found = match reply {
+                Reply::Read(Ok(data)) if is_right(wanted, content_of(&data)) => continue,
+                Reply::Read(Err(_)) if self.may_be_bad(block, wanted) => continue,
+                Reply::Read(Ok(data)) => content_of(&data).to_string(),
+                reply => format!("{reply:?}"),
+            };
+            return Err(format!(
+                "{id} {view:?} holds {found} in block {block}, it was written with {wanted:?}"
+            ));
+        }
+        Ok(true)
     }
 
     /// What there is to know of a volume that is not as it should be.
@@ -250,7 +287,7 @@ impl World {
                 }
                 let read = read.map_err(|refused| format!("{} can't be read: {refused}", what()))?;
                 for (at, (block, wanted)) in read.into_iter().zip(*wanted).enumerate() {
-                    if self.rotten == Some(store) && block.is_err() {
+                    if block.is_err() && (self.rotten == Some(store) || self.may_be_bad(at as u64, wanted)) {
                         continue;
                     }
                     let block = block.map_err(|error| format!("{}: block {at}: {error}", what()))?;

@@ -1,7 +1,7 @@
 //! Hosts: their disks, which people can take out and exchange, and what a host does with its stores.
 
 use crate::parts::{Asker, Drive, End, Host, Slot};
-use crate::reach::reported;
+use crate::reach::{contents, reported};
 use crate::world::World;
 use pool_state::{
     command::{DiskCommand, DiskServes, HostCommand, UpdateHost, VolumeCommand},
@@ -10,6 +10,7 @@ use pool_state::{
 };
 use std::sync::Arc;
 use std::time::Duration;
+use storage::log::LogError;
 use storage::replica::{Checkpoints, Engine, Promises};
 use storage::simulation::asking::What;
 use storage::simulation::owner::{Generation, Input};
@@ -53,6 +54,10 @@ impl World {
         host.down_since = None;
         for store in host.slots.keys().copied().collect::<Vec<_>>() {
             self.open(store);
+        }
+        if self.lagging.is_some() {
+            self.run();
+            self.lagging = None;
         }
         self.do_duties(id);
         self.follow();
@@ -99,16 +104,24 @@ impl World {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.down_since.is_none()) else { return };
         host.down_since = Some(now);
-        for engine in host.slots.values_mut().filter_map(|slot| slot.engine.as_mut()) {
+        host.imports.clear();
+        for store in host.slots.keys().copied().collect::<Vec<_>>() {
             if end == End::InOrder {
                 // The next start has nothing to replay.
-                engine.checkpoint().unwrap_or_else(|error| panic!("{id}: {error}"));
+                self.checkpoint(store);
             }
-        }
-        for store in host.slots.keys().copied().collect::<Vec<_>>() {
             self.close(store);
         }
         self.run();
+    }
+
+    /// Returns whether a store has saved a checkpoint: it may be closed, or its disk full.
+    pub(crate) fn checkpoint(&mut self, store: StoreId) -> bool {
+        match self.slot_mut(store).and_then(|slot| slot.engine.as_mut()).map(Engine::checkpoint) {
+            Some(Ok(())) => true,
+            None | Some(Err(LogError::NoSpace)) => false,
+            Some(Err(error)) => panic!("{store}: {error}"),
+        }
     }
 
     pub(crate) fn close(&mut self, store: StoreId) {
@@ -146,6 +159,7 @@ impl World {
         if !self.state.hosts.get(&id).is_some_and(pool_state::state::Host::is_member) {
             return;
         }
+        self.end_forgotten_imports(id);
         for store in known {
             let log = self.fresh();
             let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -214,8 +228,16 @@ impl World {
             for report in reports {
                 let _ = self.apply(&principal, VolumeCommand::ReportCopies(report).into());
             }
+            let read = |volume| {
+                let reader = self.slot(store)?.engine.as_ref()?.reader();
+                contents(reader.reach(volume)?, &reader.lineage(volume))
+            };
+            for report in present.snapshot_reports(&self.state, read) {
+                let _ = self.apply(&principal, report.into());
+            }
             self.announce(host, store, &principal);
         }
+        self.report_space(host, store);
         freed.into_iter().for_each(|volume| self.free(store, volume));
     }
 

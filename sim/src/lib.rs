@@ -16,6 +16,8 @@
 //! - [`machines`]: VMs and their leases.        - [`orders`]: VMs that start one after the other.
 //! - [`moves`]: VMs that move, with their [`memory`]. - [`reverts`]: VMs that go back to a snapshot.
 //! - [`steps`]: what happens, [`mix`]: how often.  - [`people`]: the faults that people make.
+//! - [`transfers`]: imports and full clones.     - [`wear`]: maintenance, full disks, bad blocks.
+//! - [`verdict`]: the checks at the end: data, wanted replicas, snapshots, space and tasks.
 //! - [`mistakes`]: histories of mistakes alone, each of which the pool gets over.
 //! - [`rules`]: what a simulation can take out, to show that it finds what happens then.
 
@@ -40,7 +42,10 @@ mod steps;
 /// The daemon's own file, without the daemon.
 #[path = "../../poold/host/src/replica/terms.rs"]
 mod terms;
+mod transfers;
+mod verdict;
 mod vm;
+mod wear;
 mod world;
 
 pub use parts::Source;

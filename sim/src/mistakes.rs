@@ -229,7 +229,8 @@ impl World {
             }
             Mistake::RecoveredTwice => {
                 let (now_ms, seed) = (self.now_ms(), self.seed());
-                let recovery = Recovery { survivors: &hosts, now_ms, seed, newest: None, newcomer: None };
+                let recovery =
+                    Recovery { survivors: &hosts, now_ms, seed, newest: None, newcomer: None, stores: &[] };
                 // Cut short before anything was written.
                 recover(&self.state, &recovery).map_err(|error| error.to_string())?;
                 self.recover_pool(Source::Newest)?;
@@ -405,7 +406,7 @@ impl World {
 
     fn recovery_is_refused(&mut self, survivors: &[HostId]) -> Result<(), String> {
         let (now_ms, seed) = (self.now_ms(), self.seed());
-        let recovery = Recovery { survivors, now_ms, seed, newest: None, newcomer: None };
+        let recovery = Recovery { survivors, now_ms, seed, newest: None, newcomer: None, stores: &[] };
         match recover(&self.state, &recovery) {
             Err(RecoveryError::NoMember { .. } | RecoveryError::NobodyLeft) => Ok(()),
             other => {

@@ -11,7 +11,9 @@ use crate::parts::{BLOCKS, Source};
 use crate::steps::Step;
 use crate::vm::Victim;
 use crate::world::HOSTS;
-use habits::{DISK_HABITS, DRIVE_HABITS, HABITS, Habit, RECOVERY_HABITS, template};
+use habits::{
+    DISK_HABITS, DRIVE_HABITS, HABITS, Habit, MAINTENANCE_HABITS, RECOVERY_HABITS, WEAR_HABITS, template,
+};
 use pool_state::state::StopMode;
 use std::collections::VecDeque;
 use storage::simulation::random::Random;
@@ -27,6 +29,9 @@ const MOVE_MESSAGES: u64 = 20;
 
 /// The same where pages follow.
 const POST_COPY_MESSAGES: u64 = 35;
+
+/// Entries of the log that most operations take.
+const OPERATION_ENTRIES: u64 = 6;
 
 /// How often all blocks of a volume are written in one step: volumes are written far more than anything else is done to them.
 const FILLS: [usize; 5] = [1, 1, 2, 4, 8];
@@ -62,7 +67,7 @@ type Any = fn(&mut Random) -> Step;
 type Kinds = &'static [(u64, Any)];
 
 /// What is done with volumes, and how often.
-static VOLUMES: [(u64, Any); 11] = [
+static VOLUMES: [(u64, Any); 14] = [
     (18, |random| {
         let count = 1 + random.below(4);
         let first = random.below(BLOCKS - count + 1);
@@ -78,6 +83,9 @@ static VOLUMES: [(u64, Any); 11] = [
     (4, |random| Step::Revert { volume: any(random), snapshot: any(random) }),
     (1, |random| Step::SetReplicas { volume: any(random), replicas: 1 + random.below(3) as u32 }),
     (3, |random| Step::Close { volume: any(random) }),
+    (1, |_| Step::Import),
+    (1, |random| Step::FullClone { volume: any(random), snapshot: any(random) }),
+    (1, |random| Step::Discard { volume: any(random) }),
 ];
 
 /// What becomes of hosts.
@@ -127,6 +135,15 @@ static DISKS: [(u64, Any); 4] = [
 
 static DAMAGE: [(u64, Any); 1] = [(4, |random| Step::Rot { disk: any(random) })];
 
+static WEAR: [(u64, Any); 2] =
+    [(2, |random| bad_block(random, any)), (2, |random| Step::FillDisk { disk: any(random) })];
+
+static MAINTENANCE: [(u64, Any); 3] = [
+    (2, |random| Step::Drain { host: random.below(HOSTS) }),
+    (2, |_| Step::Restore),
+    (2, |_| Step::CreateDefault),
+];
+
 /// Disks that somebody has in his hands.
 static DRIVES: [(u64, Any); 4] = [
     (2, |random| Step::Unplug { disk: any(random) }),
@@ -135,9 +152,10 @@ static DRIVES: [(u64, Any); 4] = [
     (2, |random| Step::Copy { disk: any(random) }),
 ];
 
-static RECOVERIES: [(u64, Any); 3] = [
+static RECOVERIES: [(u64, Any); 4] = [
     (2, |random| Step::Choose { volume: any(random), copy: any(random) }),
-    (2, |_| Step::Backup),
+    (1, |_| Step::Backup),
+    (1, backup_soon),
     (2, recover),
 ];
 
@@ -145,11 +163,13 @@ static RECOVERIES: [(u64, Any); 3] = [
 const SOMETIMES_PERCENT: u64 = 50;
 
 /// What happens in some pools and not in others, and the habits that come with it.
-static SOMETIMES: [(Kinds, &[Habit]); 6] = [
+static SOMETIMES: [(Kinds, &[Habit]); 8] = [
     (&VMS, &[]),
     (&POWER, &[]),
     (&DISKS, &DISK_HABITS),
     (&DAMAGE, &[]),
+    (&WEAR, &WEAR_HABITS),
+    (&MAINTENANCE, &MAINTENANCE_HABITS),
     (&DRIVES, &DRIVE_HABITS),
     (&RECOVERIES, &RECOVERY_HABITS),
 ];
@@ -165,6 +185,14 @@ fn create(random: &mut Random) -> Step {
 
 fn recover(random: &mut Random) -> Step {
     Step::Recover { from: *random.pick(&[Source::Newest, Source::Backup]) }
+}
+
+fn backup_soon(random: &mut Random) -> Step {
+    Step::BackupSoon { entries: random.below(OPERATION_ENTRIES) }
+}
+
+fn bad_block(random: &mut Random, volume: impl Fn(&mut Random) -> usize) -> Step {
+    Step::BadBlock { volume: volume(random), block: random.below(BLOCKS), replicas: *random.pick(&[1, 2, 3]) }
 }
 
 fn fill(random: &mut Random, volume: impl Fn(&mut Random) -> usize) -> Step {

@@ -1,7 +1,12 @@
 //! What the world is made of: hosts with their disks, processes, connections, and what was written. Plain values, which [`crate::world`]
 //! and the others work with.
 
-use pool_state::{PoolState, Timing, lease::HostLease, state::VolumeWork, stored::Claims};
+use pool_state::{
+    PoolState, Timing,
+    lease::HostLease,
+    state::{LoanKey, VolumeWork},
+    stored::Claims,
+};
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +99,8 @@ pub struct Host {
     pub openings: BTreeMap<u64, u64>,
     /// The state for which it did its duties last, and when.
     pub looked: (u64, Duration),
+    /// The imports that its daemon has begun since it started.
+    pub imports: BTreeSet<LoanKey>,
 }
 
 impl Host {
@@ -102,7 +109,15 @@ impl Host {
         let slots = BTreeMap::from([(StoreId::from(id), slot)]);
         let (openings, looked) = (BTreeMap::new(), (0, Duration::ZERO));
         let lease = HostLease::new(&Timing::default());
-        Self { boot: 1, down_since: Some(Duration::ZERO), lease, slots, openings, looked }
+        Self {
+            boot: 1,
+            down_since: Some(Duration::ZERO),
+            lease,
+            slots,
+            openings,
+            looked,
+            imports: BTreeSet::new(),
+        }
     }
 }
 
@@ -121,6 +136,10 @@ pub struct Keepsakes {
     pub unknown: Vec<VolumeId>,
     /// Volumes that an operator had go on with a copy, and the log of the disk that it is on.
     pub chosen: Vec<(VolumeId, u64)>,
+    /// The content with which each full clone is filled.
+    pub sources: BTreeMap<VolumeId, Vec<u64>>,
+    /// Linked clones and their origins.
+    pub linked: BTreeSet<VolumeId>,
 }
 
 impl Keepsakes {
@@ -160,6 +179,8 @@ pub struct Process {
     pub opening: CommandId,
     pub work: Option<(CommandId, VolumeWork)>,
     pub config: VolumeConfig,
+    /// How many commands of a full clone it has received, and the last one.
+    pub copied: (usize, Option<CommandId>),
 }
 
 /// A VM went back to a snapshot, and it is not known whether that came to its end.

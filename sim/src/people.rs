@@ -1,12 +1,17 @@
 //! The faults that people make: with disks in their hands, and with the pool's backups.
 
-use crate::parts::{Drive, End, Guest, Source};
+use crate::parts::{Drive, End, Guest, Slot, Source};
+use crate::reach::contents;
+use crate::wear::make_space;
 use crate::world::World;
 use pool_state::{
     PoolState,
     command::{ChosenCopy, ChosenSnapshot, RecoverVolume, VolumeCommand},
     recovery::{Recovery, recover},
-    state::{IsrMember, Position, Volume},
+    state::{
+        IsrMember, Position, Volume,
+        survey::{StoreInventory, StoredVolume},
+    },
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -74,7 +79,11 @@ impl World {
         let Some(copy) = self.keepsakes.copies.remove(&store) else {
             let copy = |world: &mut Self| {
                 let slot = world.slot(store)?;
-                Some(Drive { disk: slot.drive.disk.fork(), ..slot.drive.clone() })
+                let disk = slot.drive.disk.fork();
+                if world.full.contains_key(&store) {
+                    make_space(&disk);
+                }
+                Some(Drive { disk, ..slot.drive.clone() })
             };
             let copied = self.with_power_off(host, copy);
             self.keepsakes.copies.extend(copied.map(|copy| (store, copy)));
@@ -122,7 +131,9 @@ impl World {
         let (now_ms, seed) = (self.now_ms(), self.seed());
         // The command may run where nothing newer than the backup is known.
         let known = (from == Source::Newest || self.random.percent(50)).then_some(&newest);
-        let recovery = Recovery { survivors: &survivors, now_ms, seed, newest: known, newcomer: None };
+        let stores = if from == Source::Backup { self.inventories(survivors[0]) } else { Vec::new() };
+        let recovery =
+            Recovery { survivors: &survivors, now_ms, seed, newest: known, newcomer: None, stores: &stores };
         let (recovered, losses) = recover(&state, &recovery).map_err(|error| error.to_string())?;
         let engines = self.hosts.values().flat_map(|host| host.slots.values());
         let engines = engines.filter_map(|slot| slot.engine.as_ref());
@@ -136,6 +147,7 @@ impl World {
         self.state = recovered;
         // What was under way is not known to a backup.
         self.turns.clear();
+        self.backup_in = None;
         self.forget_moves();
         // Its word is left where the command ran; the others see it by the revision.
         if let Some(slot) = self.hosts.get_mut(&survivors[0]).and_then(|host| host.slots.values_mut().next())
@@ -157,6 +169,20 @@ impl World {
         }
         up.into_iter().for_each(|host| self.start(host));
         Ok(())
+    }
+
+    /// The stores of a host as `poold recover` reads them. No volume grows here.
+    fn inventories(&self, host: HostId) -> Vec<StoreInventory> {
+        let inventory = |(store, slot): (&StoreId, &Slot)| {
+            let reader = slot.engine.as_ref()?.reader();
+            let describe = |id| {
+                let contents = reader.reach(id).and_then(|reach| contents(reach, &reader.lineage(id)));
+                (id, StoredVolume { contents, ..StoredVolume::default() })
+            };
+            let volumes = reader.volumes().into_iter().map(describe).collect();
+            Some(StoreInventory { store: *store, incarnation: self.life(*store), volumes })
+        };
+        self.hosts[&host].slots.iter().filter_map(inventory).collect()
     }
 
     /// None of a volume's copies counts, and somebody goes on with one of those that there are, whatever it lacks. What it holds is not

@@ -180,6 +180,7 @@ impl World {
         }
         self.update(id, config);
         self.work_on(id, host, epoch);
+        self.copy_on(id, host);
     }
 
     /// A log whose end is damaged looks like one that was not written to its end: what is missing shows only beside another copy.
@@ -210,6 +211,7 @@ impl World {
             replies: BTreeMap::new(),
             opening,
             work: None,
+            copied: (0, None),
             config: config.clone(),
         };
         self.processes.insert(id, process);

@@ -3,7 +3,7 @@
 /// A rule of the block stores, or of the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// One that matters where volumes share stores and layers.
+    /// One that matters where volumes share stores and layers, or that lets a resync finish.
     Store(storage::safety::Rule),
     /// One of the pool's state.
     Pool(pool_state::safety::Rule),
@@ -12,7 +12,9 @@ pub enum Rule {
 impl Rule {
     /// All that can be taken out here. Without any of them something goes wrong within a minute, wherever a search begins.
     pub fn all() -> impl Iterator<Item = Self> {
-        let of_stores = storage::safety::Rule::OF_CLONES.into_iter().map(Self::Store);
+        use storage::safety::Rule::{FormerReplicasStopJoining, ResyncPassesDamage};
+        let of_resyncs = [ResyncPassesDamage, FormerReplicasStopJoining];
+        let of_stores = storage::safety::Rule::OF_CLONES.into_iter().chain(of_resyncs).map(Self::Store);
         of_stores.chain(pool_state::safety::Rule::ALL.into_iter().map(Self::Pool))
     }
 

@@ -112,7 +112,7 @@ impl World {
             Err(OpError::Refused(WriteRefused::Fenced { promised })) => {
                 Answer::AttachRefused(AttachRefused::StaleEpoch { current: promised })
             }
-            Err(error @ OpError::AwaitsOrigin) => Answer::AttachRefused(error.into()),
+            Err(error @ (OpError::AwaitsOrigin | OpError::NoSpace)) => Answer::AttachRefused(error.into()),
             Err(error) => panic!("{store}: {error}"),
         }
     }

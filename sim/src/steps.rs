@@ -2,14 +2,16 @@
 
 use crate::parts::{BLOCKS, Block, End, Guest, Source};
 use crate::vm::Victim;
-use crate::world::World;
+use crate::wear::LONG_OUTAGE;
+use crate::world::{MOMENT, World};
 use pool_state::{
     Command, Outcome,
-    command::{DiskCommand, SetVolume, VolumeCommand},
+    command::{DiskCommand, HostCommand, SetVolume, VolumeCommand},
     invariants,
     state::{Copies, SnapshotState, StopMode, Volume},
 };
 use std::time::Duration;
+use types::limits::BLOCK_BYTES;
 use types::{ByteCount, HostId, SnapshotId, StoreId, VmId, VolumeId};
 
 /// Disks of a host at most.
@@ -22,9 +24,6 @@ const SNAPSHOTS_MAX: usize = 16;
 /// Pages that are damaged at once: a turned bit, or a worn place.
 const DAMAGED_PAGES: [usize; 4] = [1, 1, 4, 16];
 
-/// Long enough for who is away to leave, and who is back to return.
-const MOMENT: Duration = Duration::from_secs(3);
-
 /// Size of a volume: the smallest one.
 const SIZE: ByteCount = ByteCount(1 << 20);
 
@@ -33,6 +32,26 @@ const SIZE: ByteCount = ByteCount(1 << 20);
 pub enum Step {
     /// A new volume.
     Create { replicas: u32 },
+    /// A new volume with the default number of replicas.
+    CreateDefault,
+    /// The same, filled by an import.
+    Import,
+    /// The same, filled with a copy of a snapshot.
+    FullClone { volume: usize, snapshot: usize },
+    /// A whole volume is discarded, as `mkfs` does; most of it was never written.
+    Discard { volume: usize },
+    /// The data of one block is damaged in so many replicas.
+    BadBlock { volume: usize, block: u64, replicas: usize },
+    /// The daemon that serves a volume is down until its replicas have been replaced.
+    Outlast { volume: usize },
+    /// A host is drained for maintenance.
+    Drain { host: u64 },
+    /// All hosts leave maintenance.
+    Restore,
+    /// Other data fills a disk, or is removed again.
+    FillDisk { disk: usize },
+    /// The pool's state is saved after so many further entries, in the middle of whatever follows.
+    BackupSoon { entries: u64 },
     /// A volume that begins with a snapshot.
     Clone { volume: usize, snapshot: usize },
     /// A volume that nobody has open is deleted, with its snapshots.
@@ -174,7 +193,14 @@ impl World {
     /// Something is not as it was written, or can't be opened without a reason.
     pub fn take(&mut self, step: Step) -> Result<(), String> {
         match step {
-            Step::Create { replicas } => self.create(replicas),
+            Step::Create { replicas } => _ = self.create(Some(replicas)),
+            Step::CreateDefault | Step::Import if !self.make_room(None) => {}
+            Step::CreateDefault => self.create(None).map_or(Ok(()), |id| self.check_default_replicas(id))?,
+            Step::Import => self.import(SIZE)?,
+            Step::Drain { host } => _ = self.ask_pool(HostCommand::DrainHost { host: self.host_at(host) }),
+            Step::Restore => self.restore_hosts(),
+            Step::FillDisk { disk } => self.fill_or_free(self.store_at(disk)),
+            Step::BackupSoon { entries } => self.backup_in = Some(entries),
             Step::Stop { host, steps } => {
                 let host = self.host_at(host);
                 self.stop(host, End::InOrder);
@@ -209,12 +235,7 @@ impl World {
                 let back = hosts.iter().enumerate().filter(|(at, _)| away & 1 << at == 0);
                 back.for_each(|(_, host)| self.start(*host));
             }
-            Step::Checkpoint { disk } => {
-                let store = self.store_at(disk);
-                if let Some(engine) = self.slot_mut(store).and_then(|slot| slot.engine.as_mut()) {
-                    engine.checkpoint().unwrap_or_else(|error| panic!("{store}: {error}"));
-                }
-            }
+            Step::Checkpoint { disk } => _ = self.checkpoint(self.store_at(disk)),
             Step::AddDisk { host } => {
                 let host = self.host_at(host);
                 if self.state.stores_of(host).count() < DISKS_MAX {
@@ -248,7 +269,7 @@ impl World {
             Step::Recover { from } => self.recover_pool(from)?,
             Step::StartInOrder => self.start_in_order(),
             Step::StopInOrder => self.stop_in_order(),
-            Step::Wait { long } => self.wait(if long { Duration::from_secs(700) } else { MOMENT }),
+            Step::Wait { long } => self.wait(if long { LONG_OUTAGE } else { MOMENT }),
             Step::StopVm { vm, .. }
             | Step::MoveVm { vm }
             | Step::BreakMove { vm, .. }
@@ -274,6 +295,10 @@ impl World {
                 (None, _) => {}
             },
             Step::Clone { volume, .. }
+            | Step::FullClone { volume, .. }
+            | Step::Discard { volume }
+            | Step::BadBlock { volume, .. }
+            | Step::Outlast { volume }
             | Step::Delete { volume }
             | Step::Write { volume, .. }
             | Step::Fill { volume, .. }
@@ -298,19 +323,19 @@ impl World {
         }
         self.wait(Duration::from_millis(200));
         self.watch_copies()?;
+        self.check_tasks()?;
         invariants::check(&self.state).map_err(|violation| violation.to_string())
     }
 
-    fn create(&mut self, replicas: u32) {
+    fn create(&mut self, replicas: Option<u32>) -> Option<VolumeId> {
         if self.guests.len() >= self.volumes_max {
-            return;
+            return None;
         }
-        let name = format!("v{}", self.fresh());
-        let create = VolumeCommand::CreateVolume { name, size: SIZE, replicas: Some(replicas) };
-        if let Some(Outcome::Volume(id)) = self.ask_pool(create) {
-            self.guests.insert(id, Guest::blank());
-            self.in_hand = Some(id);
-        }
+        let create = VolumeCommand::CreateVolume { name: format!("v{}", self.fresh()), size: SIZE, replicas };
+        let Outcome::Volume(id) = self.ask_pool(create)? else { return None };
+        self.guests.insert(id, Guest::blank());
+        self.in_hand = Some(id);
+        Some(id)
     }
 
     /// A host is off, and what was not synced may be lost.
@@ -390,6 +415,9 @@ impl World {
                 let all = (0..times).flat_map(|_| (0..BLOCKS).map(|first| first..first + 1));
                 self.write(id, all, false)?;
             }
+            Step::Discard { .. } => self.write(id, std::iter::once(0..SIZE.0 / BLOCK_BYTES as u64), true)?,
+            Step::BadBlock { block, replicas, .. } => self.damage_block(id, block, replicas),
+            Step::Outlast { .. } => self.outlast(id),
             Step::Check { .. } => _ = self.check(id)?,
             Step::Snapshot { .. } if self.state.snapshots_of(id).count() >= SNAPSHOTS_MAX => {}
             Step::Snapshot { .. } => {
@@ -439,17 +467,21 @@ impl World {
                     }
                 }
             }
-            Step::Clone { snapshot, .. } => {
+            Step::Clone { snapshot, .. } | Step::FullClone { snapshot, .. } => {
                 let Some(snapshot) = self.snapshot_at(id, snapshot) else { return Ok(()) };
                 let Some(content) = self.guests[&id].snapshots.get(&snapshot).cloned() else { return Ok(()) };
-                if !self.make_room(id) {
+                if !self.make_room(Some(id)) {
                     return Ok(());
+                }
+                if matches!(step, Step::FullClone { .. }) {
+                    return self.clone_fully(snapshot, content);
                 }
                 let name = format!("c{}", self.fresh());
                 if let Some(Outcome::Task(task)) =
                     self.ask_pool(VolumeCommand::CloneVolume { snapshot, name })
                 {
                     let clone = VolumeId(task.0);
+                    self.keepsakes.linked.extend([id, clone]);
                     if self.end_of_work(clone) && self.state.volumes.contains(&clone) {
                         self.guests.insert(clone, Guest { live: content, ..Guest::blank() });
                         self.in_hand = Some(clone);
@@ -476,9 +508,9 @@ impl World {
     }
 
     /// Whether there is room for one more volume. The one that was made last goes for it, so that others live long.
-    fn make_room(&mut self, beside: VolumeId) -> bool {
+    fn make_room(&mut self, beside: Option<VolumeId>) -> bool {
         if self.guests.len() >= self.volumes_max
-            && let Some(last) = self.guests.keys().copied().rfind(|other| *other != beside)
+            && let Some(last) = self.guests.keys().copied().rfind(|other| Some(*other) != beside)
         {
             self.delete(last);
         }
@@ -512,67 +544,5 @@ impl World {
         self.wait_for_volume(id, |world| {
             world.state.volumes.get(&id).is_none_or(|it| world.state.work_for(it).is_none())
         })
-    }
-
-    /// Everybody is there with his own disks; then everything can be read, and nothing is lost that the pool was not told to delete.
-    ///
-    /// # Errors
-    /// Something is missing, or not as it was written.
-    pub fn finish(&mut self) -> Result<(), String> {
-        for host in self.hosts.values_mut() {
-            host.slots.values_mut().for_each(|slot| slot.has_failed = false);
-        }
-        (self.trouble, self.struck) = (None, None);
-        self.tidy_up();
-        for host in self.hosts.keys().copied().collect::<Vec<_>>() {
-            self.start(host);
-        }
-        self.wait(Duration::from_secs(30));
-        self.start_all_vms();
-        self.wait_for_turns();
-        if let Some(vm) = self.starved_vm() {
-            return Err(format!("{vm} still stands still for memory that can't come"));
-        }
-        self.check_all()?;
-        for host in self.hosts.keys().copied().collect::<Vec<_>>() {
-            self.stop(host, End::Killed);
-            self.start(host);
-        }
-        self.wait(MOMENT);
-        self.check_all().map_err(|error| format!("after a restart {error}"))?;
-        for id in &self.keepsakes.unknown {
-            if !self.is_stored(*id) {
-                return Err(format!("{id} is newer than the recovered state, and its data is gone"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether data of a volume is anywhere.
-    pub(crate) fn is_stored(&self, id: VolumeId) -> bool {
-        let slots = self.hosts.values().flat_map(|host| host.slots.values());
-        let mut engines = slots.filter_map(|slot| slot.engine.as_ref());
-        engines.any(|engine| engine.reader().volumes().contains(&id)) || self.keepsakes.hold(id)
-    }
-
-    /// Reads all volumes.
-    fn check_all(&mut self) -> Result<(), String> {
-        for id in self.guests.keys().copied().collect::<Vec<_>>() {
-            if !self.check(id)? && !self.check_without_vm(id)? {
-                let volume = self.state.volume(id).map_err(|rejection| rejection.to_string())?;
-                let missing = self.state.why_unavailable(volume);
-                // Made or moved while another disk was there, or after the backup: it is not lost, and the pool says what is missing.
-                let is_there = self.is_stored(id) || self.guests[&id].is_blank();
-                if missing.is_some() && is_there || self.may_be_damaged(id) {
-                    continue;
-                }
-                return Err(format!(
-                    "{id} can't be read at the end: {missing:?}; {:?}; {}",
-                    volume.service,
-                    self.describe(id)
-                ));
-            }
-        }
-        Ok(())
     }
 }

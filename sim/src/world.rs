@@ -12,6 +12,7 @@ use pool_state::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use storage::simulation::agenda::Agenda;
+use storage::simulation::disk::SimDisk;
 use storage::simulation::histories::check_time;
 use storage::simulation::owner::{Generation, Input, TICK};
 use storage::simulation::random::Random;
@@ -25,6 +26,9 @@ const VOLUMES_MAX: [usize; 3] = [2, 3, 5];
 
 /// Longer than anything takes that is possible.
 pub const PATIENCE: Duration = Duration::from_secs(40);
+
+/// Long enough for who is away to leave, and who is back to return.
+pub const MOMENT: Duration = Duration::from_secs(3);
 
 /// How long somebody waits for a volume that the pool can't serve now.
 const HOPE: Duration = Duration::from_secs(4);
@@ -74,6 +78,14 @@ pub struct World {
     pub(crate) expected: Vec<(HostId, u64)>,
     /// The disk on which something was damaged: what has no other copy may be lost, and must not be taken for sound.
     pub(crate) rotten: Option<StoreId>,
+    /// Blocks whose data was damaged in some stores, each with the content that it had.
+    pub(crate) bad_blocks: BTreeSet<(u64, u64)>,
+    /// Disks that other data has filled.
+    pub(crate) full: BTreeMap<StoreId, SimDisk>,
+    /// A daemon that is starting, and the old state by which it lets owners attach.
+    pub(crate) lagging: Option<(HostId, PoolState)>,
+    /// A backup is taken after so many more entries.
+    pub(crate) backup_in: Option<u64>,
     /// The sets of copies that were looked at.
     pub(crate) watched: BTreeMap<VolumeId, IsrVersion>,
     /// Volumes with a copy there that nobody has opened since.
@@ -139,6 +151,10 @@ impl World {
             in_hand: None,
             expected: Vec::new(),
             rotten: None,
+            bad_blocks: BTreeSet::new(),
+            full: BTreeMap::new(),
+            lagging: None,
+            backup_in: None,
             watched: BTreeMap::new(),
             doubted: BTreeSet::new(),
             turns: Vec::new(),
@@ -206,6 +222,12 @@ impl World {
         let entry = Entry { form: EntryForm::Names, request_id: None, principal, time_ms, seed, command };
         let applied = self.state.apply(self.state.revision + 1, &entry);
         tracing::debug!(by = entry.principal, command = ?entry.command, refused = applied.is_err(), "entry");
+        if applied.is_ok() {
+            if self.backup_in == Some(0) {
+                self.keepsakes.backup = Some(self.state.clone());
+            }
+            self.backup_in = self.backup_in.and_then(|entries| entries.checked_sub(1));
+        }
         applied
     }
 

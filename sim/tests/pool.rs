@@ -1,8 +1,10 @@
 //! Histories of a whole pool. `SIM_SEED` begins there, `SIM_SEEDS` sets how many are played, `SIM_WITHOUT` names a rule that does not
 //! hold in them.
 
-use sim::{Rule, Step, explain, run, search};
+use pool_state::safety::Rule as PoolRule;
+use sim::{Rule, Source, Step, World, explain, run, search};
 use std::time::Duration;
+use storage::safety::Rule as StoreRule;
 
 /// Histories of an ordinary run.
 const HISTORIES: u64 = 50;
@@ -59,6 +61,89 @@ fn a_volume_waits_for_a_host_that_is_not_back_after_a_blackout_and_says_so() {
         let steps: Vec<Step> = before.into_iter().chain([Step::Blackout { away }, write]).collect();
         assert_eq!(run(7, &steps), Ok(()), "{steps:?}");
     }
+}
+
+const FILL: Step = Step::Fill { volume: 0, times: 1 };
+const WAIT: Step = Step::Wait { long: false };
+
+/// Checks that a history goes wrong without a rule, in the way that `error` says, and only then.
+#[track_caller]
+fn needs(rule: Rule, steps: &[Step], error: &str) {
+    assert_eq!(run(7, steps), Ok(()));
+    let without = rule.taken_out(|| run(7, steps));
+    assert!(without.as_ref().is_err_and(|found| found.contains(error)), "without {rule:?}: {without:?}");
+}
+
+#[test]
+fn a_volume_that_is_created_during_maintenance_gets_all_replicas_afterwards() {
+    let steps = [Step::Drain { host: 0 }, Step::Drain { host: 1 }, Step::Import];
+    needs(Rule::Pool(PoolRule::WantedReplicasCountAbsentHosts), &steps, "wants 2 replicas");
+}
+
+#[test]
+fn a_recovery_from_a_backup_neither_deletes_an_import_nor_overwrites_a_full_clone() {
+    let (backup, recover) = (Step::BackupSoon { entries: 0 }, Step::Recover { from: Source::Backup });
+    let rule = Rule::Pool(PoolRule::RecoveryEndsTransfers);
+    needs(rule, &[backup, Step::Import, FILL, recover], "there is no volume");
+    let origin = [Step::Create { replicas: 3 }, FILL, Step::Snapshot { volume: 0 }];
+    let clone = [backup, Step::FullClone { volume: 0, snapshot: 0 }, FILL, recover];
+    needs(rule, &[&origin[..], &clone].concat(), "it was written with");
+}
+
+#[test]
+fn a_recovered_pool_lists_the_snapshots_that_its_stores_have() {
+    let (take, delete) = (Step::Snapshot { volume: 0 }, Step::Forget { volume: 0, snapshot: 0 });
+    let recover = Step::Recover { from: Source::Backup };
+    let steps = [Step::Create { replicas: 1 }, FILL, take, Step::Backup, delete, FILL, take, recover, WAIT];
+    needs(Rule::Pool(PoolRule::RecoveryFindsSnapshots), &steps, "does not list");
+}
+
+#[test]
+fn a_bad_block_does_not_keep_a_volume_from_getting_more_replicas() {
+    let bad = Step::BadBlock { volume: 0, block: 3, replicas: 1 };
+    let steps = [Step::Create { replicas: 1 }, FILL, bad, Step::SetReplicas { volume: 0, replicas: 3 }];
+    needs(Rule::Store(StoreRule::ResyncPassesDamage), &steps, "does not get its 3 replicas");
+}
+
+#[test]
+fn a_read_of_a_bad_block_fails_after_a_replica_was_dropped() {
+    let (fewer, bad) =
+        (Step::SetReplicas { volume: 0, replicas: 1 }, Step::BadBlock { volume: 0, block: 3, replicas: 3 });
+    assert_eq!(run(7, &[Step::Create { replicas: 3 }, FILL, fewer, WAIT, bad]), Ok(()));
+}
+
+#[test]
+fn an_idle_volume_gets_a_replica_back_that_it_gave_up() {
+    let [fewer, more] = [2, 3].map(|replicas| Step::SetReplicas { volume: 0, replicas });
+    assert_eq!(run(7, &[Step::Create { replicas: 3 }, FILL, fewer, WAIT, more]), Ok(()));
+}
+
+#[test]
+fn a_replica_that_was_replaced_does_not_block_its_successor() {
+    // The host that serves the volume is chosen at random, and must be that of its first replica.
+    let steps = [Step::Create { replicas: 2 }, FILL, Step::Outlast { volume: 0 }];
+    let rule = Rule::Store(StoreRule::FormerReplicasStopJoining);
+    let found = (0..32).find_map(|seed| Some((seed, rule.taken_out(|| run(seed, &steps)).err()?)));
+    let (seed, error) = found.expect("nothing goes wrong without the rule");
+    assert!(error.contains("does not get its 2 replicas"), "{error}");
+    assert_eq!(run(seed, &steps), Ok(()));
+}
+
+#[test]
+fn new_replicas_of_a_linked_clone_and_discarded_volumes_take_no_space() {
+    let play = || {
+        let mut world = World::new(7).unwrap();
+        let mut used_after = |steps: &[Step]| {
+            steps.iter().for_each(|step| world.take(*step).unwrap());
+            world.used_bytes()
+        };
+        let discarded = used_after(&[Step::Create { replicas: 1 }, FILL, Step::Discard { volume: 0 }]);
+        let one = used_after(&[FILL, Step::Snapshot { volume: 0 }, Step::Clone { volume: 0, snapshot: 0 }]);
+        let [origin, clone] = [1, 3].map(|volume| Step::SetReplicas { volume, replicas: 2 });
+        (discarded, used_after(&[origin, WAIT, clone, WAIT, WAIT]) / one)
+    };
+    assert_eq!(play(), (0, 2));
+    assert_eq!(Rule::Store(StoreRule::ResyncKeepsSharing).taken_out(play), (0, 3));
 }
 
 /// What a rule prevents is found without it, wherever the search begins. `SIM_WITHOUT`: only this one.

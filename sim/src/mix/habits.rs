@@ -1,6 +1,6 @@
 //! What people do in several steps, again and again.
 
-use super::{any, create, fill, recover};
+use super::{any, backup_soon, bad_block, create, fill, recover};
 use crate::parts::{BLOCKS, Source};
 use crate::steps::Step;
 use crate::world::HOSTS;
@@ -82,7 +82,52 @@ pub static DRIVE_HABITS: [Habit; 2] = [
     },
 ];
 
-pub static RECOVERY_HABITS: [Habit; 2] = [
+pub static WEAR_HABITS: [Habit; 2] = [
+    // A block goes bad, and the volume gets another replica.
+    |random, volume| {
+        let (fewer, more) =
+            (Step::SetReplicas { volume, replicas: 2 }, Step::SetReplicas { volume, replicas: 3 });
+        vec![fill(random, |_| volume), fewer, Step::Wait { long: false }, bad_block(random, |_| volume), more]
+    },
+    // Work goes on while a disk is full.
+    |random, volume| {
+        let fill = Step::FillDisk { disk: any(random) };
+        around_work(random, volume, fill, &[fill])
+    },
+];
+
+pub static MAINTENANCE_HABITS: [Habit; 2] = [
+    // Volumes are created while one host is drained and another one is drained or down.
+    |random, volume| {
+        let (host, other) = (random.below(HOSTS), random.below(HOSTS));
+        let away =
+            *random.pick(&[Step::Drain { host: other }, Step::Stop { host: other, steps: UPGRADE_STEPS }]);
+        let new = *random.pick(&[Step::CreateDefault, Step::Import, Step::FullClone { volume, snapshot: 0 }]);
+        let lost = [Step::Wait { long: false }; 6];
+        [&[Step::Drain { host }, away], &lost[..], &[new, Step::Restore, Step::Start { host: 0 }]].concat()
+    },
+    // An idle volume outlasts the daemon that serves it.
+    |random, volume| {
+        let fewer = Step::SetReplicas { volume, replicas: 2 };
+        vec![fewer, fill(random, |_| volume), Step::Outlast { volume }]
+    },
+];
+
+pub static RECOVERY_HABITS: [Habit; 3] = [
+    // The nightly backup falls into an operation, whose result is used afterwards.
+    |random, volume| {
+        let snapshot = any(random);
+        let operation = *random.pick(&[
+            Step::Import,
+            Step::FullClone { volume, snapshot },
+            Step::Clone { volume, snapshot },
+            Step::Snapshot { volume },
+            Step::Forget { volume, snapshot },
+            Step::Revert { volume, snapshot },
+        ]);
+        let (before, after) = (Step::Snapshot { volume }, Step::Recover { from: Source::Backup });
+        vec![before, backup_soon(random), operation, fill(random, |_| IN_HAND), after]
+    },
     // The pool is saved before some work, and put back afterwards.
     |random, volume| around_work(random, volume, Step::Backup, &[Step::Recover { from: Source::Backup }]),
     // A recovery has not helped, and is tried again.

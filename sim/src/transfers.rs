@@ -1,0 +1,117 @@
+//! Imports and full clones, which the daemon of a host carries out through the volume's own process.
+//!
+//! The daemon's decisions are the real ones: it fails the imports that it does not know after a restart, and begins a full clone again
+//! whenever the state lists it and its process is new.
+
+use crate::parts::{BLOCKS, Block, Guest};
+use crate::world::World;
+use pool_state::{
+    Outcome,
+    command::{LoanEnd, VolumeCommand},
+    reconcile::{HostAction, reconcile_loans},
+    state::{LoanKey, LoanPurpose, TaskState},
+};
+use storage::simulation::contents::written;
+use storage::simulation::owner::{Command, CommandId, Input, Reply};
+use types::{ByteCount, HostId, SnapshotId, TaskId, VolumeId};
+
+impl World {
+    /// Imports a volume with the default number of replicas, and takes it into use.
+    pub(crate) fn import(&mut self, size: ByteCount) -> Result<(), String> {
+        let up = self.hosts.iter().filter(|(_, host)| host.down_since.is_none());
+        let up: Vec<HostId> = up.map(|(id, _)| *id).collect();
+        if up.is_empty() {
+            return Ok(());
+        }
+        let (host, key) = (*self.random.pick(&up), LoanKey(self.fresh()));
+        self.hosts.get_mut(&host).map(|host| host.imports.insert(key));
+        let import =
+            VolumeCommand::ImportVolume { name: format!("i{}", key.0), size, replicas: None, host, key };
+        let Some(Outcome::Volume(id)) = self.ask_pool(import) else { return Ok(()) };
+        self.check_default_replicas(id)?;
+        let serves = |world: &Self| world.serves(id) || !world.state.volumes.contains(&id);
+        let content = self.fresh();
+        let is_written = self.wait_for_volume(id, serves)
+            && [written(id, 0..BLOCKS, content), Command::Flush]
+                .into_iter()
+                .all(|command| self.ask(id, command) == Some(Reply::Done(Ok(()))));
+        let end =
+            if is_written { LoanEnd::Done } else { LoanEnd::Failed { problem: "it took too long".into() } };
+        if self.ask_pool(VolumeCommand::EndLoan { volume: id, key, end }).is_some() && is_written {
+            self.adopt(id, vec![vec![content]; BLOCKS as usize]);
+        }
+        Ok(())
+    }
+
+    /// Copies a snapshot with known content to a new volume, and takes that into use.
+    pub(crate) fn clone_fully(&mut self, snapshot: SnapshotId, content: Vec<Block>) -> Result<(), String> {
+        let known = content.iter().map(|block| if let [only] = block[..] { Some(only) } else { None });
+        let Some(known) = known.collect::<Option<Vec<u64>>>() else { return Ok(()) };
+        let copy =
+            VolumeCommand::CopySnapshot { snapshot, name: format!("f{}", self.fresh()), replicas: None };
+        let Some(Outcome::Task(task)) = self.ask_pool(copy) else { return Ok(()) };
+        let id = VolumeId(task.0);
+        self.keepsakes.sources.insert(id, known);
+        self.check_default_replicas(id)?;
+        self.wait_for_volume(id, |world| world.state_of(task) != Some(&TaskState::Running));
+        if self.state_of(task) == Some(&TaskState::Done) {
+            self.adopt(id, content);
+        }
+        Ok(())
+    }
+
+    fn state_of(&self, task: TaskId) -> Option<&TaskState> {
+        self.state.tasks.get(&task).map(|task| &task.state)
+    }
+
+    fn adopt(&mut self, id: VolumeId, live: Vec<Block>) {
+        self.guests.insert(id, Guest { live, ..Guest::blank() });
+        self.in_hand = Some(id);
+        self.wait_for_volume(id, |world| world.state.volumes.get(&id).is_none_or(|it| it.service.is_none()));
+    }
+
+    fn serves(&self, id: VolumeId) -> bool {
+        let volume = self.state.volumes.get(&id).filter(|_| self.processes.contains_key(&id));
+        volume.is_some_and(|volume| volume.service.as_ref().is_some_and(|it| it.serves_at(volume.epoch)))
+    }
+
+    /// The daemon of a host fails the imports that it does not know.
+    pub(crate) fn end_forgotten_imports(&mut self, host: HostId) {
+        let Some(known) = self.hosts.get(&host).map(|host| &host.imports) else { return };
+        for action in reconcile_loans(&self.state, host, known) {
+            if let HostAction::Report(command) = action {
+                let _ = self.apply(&host.to_string(), command);
+            }
+        }
+    }
+
+    /// The daemon of a host continues a full clone: one write for each block with data, then a flush.
+    pub(crate) fn copy_on(&mut self, id: VolumeId, host: HostId) {
+        let loan = self.state.volumes.get(&id).and_then(|volume| volume.service.as_ref()?.loan);
+        let Some(loan) =
+            loan.filter(|loan| matches!(loan.purpose, LoanPurpose::Copy { .. }) && self.serves(id))
+        else {
+            return;
+        };
+        let source = self.keepsakes.sources.get(&id).cloned().unwrap_or_default();
+        let writes = (0..).zip(source).filter(|(_, content)| *content != 0);
+        let commands =
+            writes.map(|(block, content)| written(id, block..block + 1, content)).chain([Command::Flush]);
+        let mut commands = commands.skip(self.processes.get(&id).map_or(0, |process| process.copied.0));
+        let end = loop {
+            let number = CommandId(self.fresh());
+            let Some(process) = self.processes.get_mut(&id) else { return };
+            match process.copied.1.map(|sent| process.replies.remove(&sent)) {
+                Some(None) => return,
+                None | Some(Some(Reply::Done(Ok(())))) => {}
+                Some(Some(reply)) => break LoanEnd::Failed { problem: format!("{reply:?}") },
+            }
+            let Some(command) = commands.next() else { break LoanEnd::Done };
+            process.copied = (process.copied.0 + 1, Some(number));
+            self.queue.push_back((id, Input::Command { id: number, command }));
+            self.run();
+        };
+        let _ =
+            self.apply(&host.to_string(), VolumeCommand::EndLoan { volume: id, key: loan.key, end }.into());
+    }
+}

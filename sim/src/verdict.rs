@@ -1,0 +1,234 @@
+//! The end of a history: every fault is removed, and then the data, the replicas, the snapshots, the space and the tasks are checked.
+
+use crate::parts::{Block, End};
+use crate::wear::make_space;
+use crate::world::{MOMENT, World};
+use pool_state::{
+    explain::{OwnerReport, OwnerReports, Stall},
+    state::{Task, Volume},
+};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use storage::owner::ResyncObstacle;
+use storage::replica::Reader;
+use types::limits::BLOCK_BYTES;
+use types::{HostId, SnapshotId, StoreId, VolumeId};
+
+/// A task of this age has had the time for everything that a history asks of it.
+const TASK_AGE_MS_MAX: u64 = 300_000;
+
+fn stall(obstacle: ResyncObstacle) -> Stall {
+    match obstacle {
+        ResyncObstacle::Unreachable => Stall::Unreachable,
+        ResyncObstacle::Refused => Stall::Refused,
+        ResyncObstacle::NoSpace => Stall::NoSpace,
+        ResyncObstacle::NoSource => Stall::NoSource,
+        ResyncObstacle::AwaitsOrigin => Stall::AwaitsOrigin,
+        ResyncObstacle::TooSlow => Stall::TooSlow,
+        ResyncObstacle::NeedsUpgrade => Stall::NeedsUpgrade,
+        ResyncObstacle::Failed => Stall::Failed,
+    }
+}
+
+impl World {
+    /// Everybody is there with his own disks; then everything can be read, and nothing is lost that the pool was not told to delete.
+    ///
+    /// # Errors
+    /// Something is missing, or not as it was written.
+    pub fn finish(&mut self) -> Result<(), String> {
+        for host in self.hosts.values_mut() {
+            host.slots.values_mut().for_each(|slot| slot.has_failed = false);
+        }
+        (self.trouble, self.struck) = (None, None);
+        std::mem::take(&mut self.full).values().for_each(make_space);
+        self.tidy_up();
+        for host in self.hosts.keys().copied().collect::<Vec<_>>() {
+            self.start(host);
+        }
+        self.wait(Duration::from_secs(30));
+        self.restore_hosts();
+        self.start_all_vms();
+        self.wait_for_turns();
+        if let Some(vm) = self.starved_vm() {
+            return Err(format!("{vm} still stands still for memory that can't come"));
+        }
+        self.check_all()?;
+        self.await_right(Self::lacking_replica)?;
+        self.await_right(Self::wrong_snapshots)?;
+        self.await_right(Self::wasted_space)?;
+        self.await_right(|world| world.silent_task(0))?;
+        for host in self.hosts.keys().copied().collect::<Vec<_>>() {
+            self.stop(host, End::Killed);
+            self.start(host);
+        }
+        self.wait(MOMENT);
+        self.check_all().map_err(|error| format!("after a restart {error}"))?;
+        for id in &self.keepsakes.unknown {
+            if !self.is_stored(*id) {
+                return Err(format!("{id} is newer than the recovered state, and its data is gone"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether data of a volume is anywhere.
+    pub(crate) fn is_stored(&self, id: VolumeId) -> bool {
+        let slots = self.hosts.values().flat_map(|host| host.slots.values());
+        let mut engines = slots.filter_map(|slot| slot.engine.as_ref());
+        engines.any(|engine| engine.reader().volumes().contains(&id)) || self.keepsakes.hold(id)
+    }
+
+    /// Reads all volumes.
+    fn check_all(&mut self) -> Result<(), String> {
+        for id in self.guests.keys().copied().collect::<Vec<_>>() {
+            if !self.check(id)? && !self.check_without_vm(id)? {
+                let volume = self.state.volume(id).map_err(|rejection| rejection.to_string())?;
+                let missing = self.state.why_unavailable(volume);
+                // Made or moved while another disk was there, or after the backup: it is not lost, and the pool says what is missing.
+                let is_there = self.is_stored(id) || self.guests[&id].is_blank();
+                if missing.is_some() && is_there || self.may_be_damaged(id) {
+                    continue;
+                }
+                return Err(format!(
+                    "{id} can't be read at the end: {missing:?}; {:?}; {}",
+                    volume.service,
+                    self.describe(id)
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A new volume wants the default number of replicas, however many hosts are drained or down.
+    pub(crate) fn check_default_replicas(&self, id: VolumeId) -> Result<(), String> {
+        let keeps_replicas = |host: &HostId| {
+            self.state.stores_of(*host).any(|store| store.duty() == pool_state::state::DiskDuty::Active)
+        };
+        let hosts = self.state.members().map(|host| host.id).filter(keeps_replicas).count();
+        let expected = hosts.clamp(1, self.state.settings.replicas_default as usize);
+        match self.state.volumes.get(&id).map(|volume| volume.replicas_wanted as usize) {
+            Some(wanted) if wanted < expected => {
+                Err(format!("{id} wants {wanted} replicas in a pool of {hosts} hosts"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Volumes that can be opened, and that have no replica on a disk with random damage.
+    fn sound_volumes(&self) -> impl Iterator<Item = &Volume> {
+        let volumes = self.guests.keys().filter_map(|id| self.state.volumes.get(id));
+        volumes
+            .filter(|volume| self.state.why_unavailable(volume).is_none() && !self.may_be_damaged(volume.id))
+    }
+
+    /// The stores of the in-sync replicas of a volume.
+    fn readers(&self, volume: &Volume) -> Vec<(StoreId, &Reader)> {
+        let reader = |store| Some((store, self.slot(store)?.engine.as_ref()?.reader()));
+        self.state.serving_members(volume).filter_map(|member| reader(member.store)).collect()
+    }
+
+    /// Waits until `find` finds nothing wrong.
+    fn await_right(&mut self, find: impl Fn(&Self) -> Option<String>) -> Result<(), String> {
+        self.wait_for(|world| find(world).is_none());
+        find(self).map_or(Ok(()), Err)
+    }
+
+    /// A volume with fewer replicas in sync than it wants, although another one could be.
+    fn lacking_replica(&self) -> Option<String> {
+        let lacks = |volume: &&Volume| {
+            let is_behind = volume.replicas.iter().any(|store| self.state.is_behind(volume, *store));
+            let has_place = !self.state.settings.ha_braked && self.state.next_place(volume, None).is_some();
+            self.state.serving_members(volume).count() < volume.replicas_wanted as usize
+                && (is_behind || has_place)
+        };
+        let volume = self.sound_volumes().find(lacks)?;
+        Some(format!(
+            "{} does not get its {} replicas: {}",
+            volume.id,
+            volume.replicas_wanted,
+            self.describe(volume.id)
+        ))
+    }
+
+    /// A snapshot that the pool has lost or hides, or that it lists although the stores lack it.
+    fn wrong_snapshots(&self) -> Option<String> {
+        if self.rotten.is_some() {
+            // A damaged log may have lost a snapshot before its volume moved to a sound disk.
+            return None;
+        }
+        self.sound_volumes().find_map(|volume| {
+            let (id, listed): (_, BTreeSet<SnapshotId>) =
+                (volume.id, volume.snapshots.iter().copied().collect());
+            if let Some(lost) = self.guests[&id].snapshots.keys().find(|taken| !listed.contains(taken)) {
+                return Some(format!("{id} does not list {lost}, which nobody has deleted"));
+            }
+            self.readers(volume).into_iter().find_map(|(store, reader)| {
+                let stored: BTreeSet<_> = reader.lineage(id).snapshots.iter().map(|it| it.snapshot).collect();
+                (stored != listed).then(|| format!("{id} lists {listed:?}, and has {stored:?} in {store}"))
+            })
+        })
+    }
+
+    /// A store that keeps a deleted volume, or more blocks of a volume than it and its snapshots hold.
+    fn wasted_space(&self) -> Option<String> {
+        for (store, slot) in self.hosts.values().flat_map(|host| &host.slots) {
+            let is_named =
+                |id| self.state.volumes.get(id).is_some_and(|volume| volume.replicas.contains(store));
+            let stored = slot.engine.as_ref().map(|engine| engine.reader().volumes()).unwrap_or_default();
+            if let Some(id) =
+                stored.iter().find(|id| !is_named(id) && !slot.drive.claims.volumes.contains(id))
+            {
+                return Some(format!("{store} does not free {id}"));
+            }
+        }
+        // Linked clones keep layers alive that neither they nor their origin show.
+        self.sound_volumes().filter(|volume| !self.keepsakes.linked.contains(&volume.id)).find_map(|volume| {
+            let (id, guest) = (volume.id, &self.guests[&volume.id]);
+            let data = |blocks: &Vec<Block>| blocks.iter().filter(|block| block[..] != [0]).count();
+            let of_snapshot = |snapshot| guest.snapshots.get(snapshot).map_or(guest.live.len(), data);
+            let blocks = data(&guest.live) + volume.snapshots.iter().map(of_snapshot).sum::<usize>();
+            self.readers(volume).into_iter().find_map(|(store, reader)| {
+                let used = reader.used_bytes().get(&id).copied().unwrap_or_default() / BLOCK_BYTES as u64;
+                (used > blocks as u64)
+                    .then(|| format!("{id} uses {used} blocks in {store}, and holds {blocks}"))
+            })
+        })
+    }
+
+    /// Bytes of data that all stores keep together.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        let engines =
+            self.hosts.values().flat_map(|host| host.slots.values()).filter_map(|slot| slot.engine.as_ref());
+        engines.flat_map(|engine| engine.reader().used_bytes().into_values()).sum()
+    }
+
+    /// A task that has run for `age_ms` and names no obstacle.
+    fn silent_task(&self, age_ms: u64) -> Option<String> {
+        let is_old =
+            |task: &&Task| task.is_running() && task.created_ms.saturating_add(age_ms) <= self.now_ms();
+        let is_silent =
+            |task: &&Task| self.state.reported_obstacle(task, &self.owner_reports(), self.now_ms()).is_none();
+        let task = self.state.tasks.values().filter(is_old).find(is_silent)?;
+        let volumes: Vec<String> =
+            self.state.volumes_of_task(task).iter().map(|it| self.describe(it.id)).collect();
+        Some(format!("{:?} of {} neither ends nor names an obstacle: {volumes:?}", task.kind, task.object))
+    }
+
+    /// Every old task says what it waits for.
+    pub(crate) fn check_tasks(&mut self) -> Result<(), String> {
+        self.await_right(|world| world.silent_task(TASK_AGE_MS_MAX))
+    }
+
+    /// The obstacles that the owners on running daemons report.
+    fn owner_reports(&self) -> OwnerReports {
+        let is_up = |host| self.hosts.get(&host).is_some_and(|host| host.down_since.is_none());
+        let processes = self.processes.iter().filter(|(_, process)| is_up(process.host));
+        let reports = processes.map(|(id, process)| {
+            let stalled = process.owner.faults().stalled.into_iter();
+            let stalled = stalled.map(|stalled| (stalled.store, stall(stalled.obstacle))).collect();
+            (*id, OwnerReport { lacks_space: process.owner.status().lacks_space, stalled })
+        });
+        reports.collect()
+    }
+}

@@ -1,0 +1,122 @@
+//! Maintenance of hosts, long outages, full disks and single bad blocks.
+
+use crate::parts::End;
+use crate::world::World;
+use pool_state::{
+    command::{DiskCommand, HostCommand},
+    state::{HostDuty, StoreSpace},
+};
+use std::time::Duration;
+use storage::log::Disk as _;
+use storage::simulation::contents::block_of;
+use storage::simulation::disk::SimDisk;
+use types::limits::BLOCK_BYTES;
+use types::{ByteCount, HostId, StoreId, VolumeId};
+
+/// Long enough for the replicas of a lost host to be created elsewhere.
+pub const LONG_OUTAGE: Duration = Duration::from_secs(700);
+
+/// Free segments of a disk that is nearly full: fewer than a store needs to accept data.
+const SEGMENTS_LEFT: u64 = 3;
+
+/// More segments than any history writes.
+const SEGMENTS_AMPLE: u64 = 4_096;
+
+/// Removes the other data from a full disk.
+pub fn make_space(disk: &SimDisk) {
+    disk.set_full(false);
+    disk.set_capacity(SEGMENTS_AMPLE);
+}
+
+/// Flips a bit in every page of a disk that holds these bytes.
+fn corrupt(disk: &SimDisk, bytes: &[u8]) -> std::io::Result<()> {
+    let mut page = vec![0; BLOCK_BYTES];
+    for segment in disk.list()? {
+        for offset in (0..disk.segment_bytes()).step_by(BLOCK_BYTES) {
+            if disk.read(segment, offset, &mut page).is_ok() && page == bytes {
+                page[BLOCK_BYTES / 2] ^= 1;
+                disk.write_through(segment, offset, &[&page])?;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl World {
+    /// Every host leaves maintenance.
+    pub(crate) fn restore_hosts(&mut self) {
+        let drained = self.state.members().filter(|host| host.duty != HostDuty::Active);
+        for host in drained.map(|host| host.id).collect::<Vec<_>>() {
+            self.ask_pool(HostCommand::RestoreHost { host });
+        }
+    }
+
+    /// The daemon that serves a volume is down until its replica has been replaced. Its process continues, and attaches to the local store
+    /// before the daemon has caught up with the log.
+    pub(crate) fn outlast(&mut self, id: VolumeId) {
+        let host = self.processes.get(&id).map(|process| process.host);
+        let Some(host) = host.filter(|host| self.hosts.get(host).is_some_and(|it| it.down_since.is_none()))
+        else {
+            return;
+        };
+        let state = self.state.clone();
+        self.stop(host, End::Killed);
+        self.wait(LONG_OUTAGE);
+        self.lagging = Some((host, state));
+        self.start(host);
+    }
+
+    /// Other data fills the disk of a store, or is removed again.
+    pub(crate) fn fill_or_free(&mut self, store: StoreId) {
+        if let Some(disk) = self.full.remove(&store) {
+            return make_space(&disk);
+        }
+        if let Some(disk) = self.slot(store).map(|slot| slot.drive.disk.clone()) {
+            // Either no segment can be created any more, or the store gets back those that it frees.
+            match disk.list().ok().filter(|_| self.random.percent(50)) {
+                Some(segments) => disk.set_capacity(segments.len() as u64 + SEGMENTS_LEFT),
+                None => disk.set_full(true),
+            }
+            self.full.insert(store, disk);
+        }
+    }
+
+    /// Reports the fill level of a store when it decides whether the store takes replicas.
+    pub(crate) fn report_space(&mut self, host: HostId, store: StoreId) {
+        let usage = self.slot(store).and_then(|slot| slot.drive.disk.usage().ok());
+        let (Some(usage), Some(known)) = (usage, self.state.store(store)) else { return };
+        let space = StoreSpace { used: ByteCount(usage.used), capacity: ByteCount(usage.capacity) };
+        if known.has_room() == space.has_room() {
+            return;
+        }
+        let command = match known.disk {
+            Some(_) => DiskCommand::SetDiskSpace { disk: store, space }.into(),
+            None => HostCommand::SetHostStore { host, store: space }.into(),
+        };
+        let _ = self.apply(&host.to_string(), command);
+    }
+
+    /// Damages the data of one block in the first `replicas` replicas of a volume, and nothing else.
+    pub(crate) fn damage_block(&mut self, id: VolumeId, block: u64, replicas: usize) {
+        let content = self.guests.get(&id).and_then(|guest| guest.live.get(block as usize)?.last().copied());
+        let Some(content) = content.filter(|content| *content != 0) else { return };
+        self.bad_blocks.insert((block, content));
+        let stores = self.state.volumes.get(&id).map(|volume| volume.replicas.clone()).unwrap_or_default();
+        for store in stores.into_iter().take(replicas) {
+            // A replay would take damage behind the checkpoint for a torn end of the log.
+            if self.checkpoint(store)
+                && let Some(slot) = self.slot(store)
+            {
+                let damaged = corrupt(&slot.drive.disk, &block_of(content, block));
+                damaged.unwrap_or_else(|error| panic!("{store}: {error}"));
+            }
+        }
+    }
+
+    /// Whether a block that should hold one of these contents, or anything if there is none, may be unreadable.
+    pub(crate) fn may_be_bad(&self, block: u64, wanted: &[u64]) -> bool {
+        self.bad_blocks
+            .iter()
+            .any(|(bad, content)| *bad == block && (wanted.is_empty() || wanted.contains(content)))
+    }
+}
