@@ -132,6 +132,8 @@ pub struct MigrationStats {
     pub state_bytes: u64,
     /// Set when both sides' hashes were equal.
     pub memory_hash: Option<MemoryHash>,
+    /// The hashes were of all memory, not of a sample.
+    pub memory_hash_is_full: bool,
     /// Pages still to send in this round.
     pub pages_remaining: u64,
     /// Page bytes per second, lately.

@@ -3,7 +3,7 @@
 use crate::{
     client::{call, new_meta},
     failure::Failure,
-    output::Object,
+    output::{Object, warning},
     session::Session,
     task::end_of_pool_task,
 };
@@ -31,14 +31,25 @@ pub async fn run(command: BalanceCommand, session: &mut Session) -> Result<(), F
     match command {
         BalanceCommand::Plan => {
             let plan = call!(session.client, PoolServiceClient, balance_plan, BalancePlanRequest {}).await?;
-            session.output.list(plan.revision, &plan.moves)
+            session.output.list(plan.revision, &plan.moves)?;
+            warn_violations(&plan);
+            Ok(())
         }
         BalanceCommand::Run { detach } => {
             let request = BalanceRunRequest { meta: new_meta() };
             let task = call!(session.client, PoolServiceClient, balance_run, request).await?;
-            end_of_pool_task(session, task, "the pool", "balancing", detach).await
+            end_of_pool_task(session, task, "the pool", "balancing", detach).await?;
+            if !detach {
+                let request = BalancePlanRequest {};
+                warn_violations(&call!(session.client, PoolServiceClient, balance_plan, request).await?);
+            }
+            Ok(())
         }
     }
+}
+
+fn warn_violations(plan: &v1::BalancePlanResponse) {
+    plan.violations.iter().for_each(|text| warning(&format!("warning: {text}")));
 }
 
 impl Object for v1::PlannedMove {

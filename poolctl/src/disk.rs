@@ -41,7 +41,8 @@ pub enum DiskCommand {
     },
     /// Add a disk to a running host
     ///
-    /// Mount the disk first. New replicas go to the disk with the most free space; existing ones stay where they are.
+    /// Format and mount the disk first. New replicas go to the disk that is least full in percent, and among similar ones to that with
+    /// the fewest replicas. Existing replicas stay where they are.
     Add {
         /// Full name or ID of the host, or host and folder as `disk list` names them, such as h1:/mnt/ssd2
         #[arg(value_parser = reference::name)]
@@ -49,6 +50,9 @@ pub enum DiskCommand {
         /// Empty folder on the disk, such as /mnt/ssd2; it is created if only its last part is missing
         #[arg(value_parser = reference::folder)]
         path: Option<String>,
+        /// Accept a file system in memory, such as a tmpfs, whose replicas are lost at a reboot
+        #[arg(long)]
+        allow_volatile: bool,
     },
     /// Move all replicas off a disk, then remove it from its host
     ///
@@ -71,6 +75,9 @@ pub enum DiskCommand {
         /// Full name or ID of each disk, such as h1:/mnt/ssd2
         #[arg(required = true, value_name = "DISK", value_parser = reference::disk)]
         disks: Vec<String>,
+        /// Accept a file system in memory, such as a tmpfs, whose replicas are lost at a reboot
+        #[arg(long)]
+        allow_volatile: bool,
     },
     /// Allow replicas on a disk again that is being emptied or was emptied
     Use {
@@ -89,18 +96,22 @@ pub async fn run(command: DiskCommand, session: &mut Session) -> Result<(), Fail
         DiskCommand::List { host } => {
             let request = ListDisksRequest { host: host.unwrap_or_default(), ..Default::default() };
             let list = call!(session.client, DiskServiceClient, list, request).await?;
-            session.output.list(list.revision, &list.disks)
+            session.output.list(list.revision, &list.disks)?;
+            list.disks.iter().for_each(warn_volatile);
+            Ok(())
         }
         DiskCommand::Show { disks } => {
             let show = async |session: &mut Session, disk: String| {
                 let disk = call!(session.client, DiskServiceClient, show, DiskRef { r#ref: disk }).await?;
+                warn_volatile(&disk);
                 session.output.show(&disk)
             };
             several::each(session, disks, show).await
         }
-        DiskCommand::Add { host, path } => {
+        DiskCommand::Add { host, path, allow_volatile } => {
             let (host, path) = place(host, path)?;
-            let request = AddDiskRequest { meta: new_meta(), host: host.clone(), path: path.clone() };
+            let request =
+                AddDiskRequest { meta: new_meta(), host: host.clone(), path: path.clone(), allow_volatile };
             let added = call!(session.client, DiskServiceClient, add, request, within SERVES_LIMIT).await;
             match added {
                 Err(refusal) if refusal.reason == "DISK_PATH_TAKEN" => {
@@ -120,13 +131,17 @@ pub async fn run(command: DiskCommand, session: &mut Session) -> Result<(), Fail
             };
             several::together(session, disks, begin, end).await
         }
-        DiskCommand::Replace { disks } => several::each(session, disks, replace).await,
+        DiskCommand::Replace { disks, allow_volatile } => {
+            let each = async |session: &mut Session, disk: String| {
+                replace(session, DiskChangeRequest { allow_volatile, ..change(disk) }).await
+            };
+            several::each(session, disks, each).await
+        }
         DiskCommand::Use { disks } => several::each(session, disks, use_again).await,
     }
 }
 
-async fn replace(session: &mut Session, disk: String) -> Result<(), Failure> {
-    let request = change(disk);
+async fn replace(session: &mut Session, request: DiskChangeRequest) -> Result<(), Failure> {
     let disk = call!(session.client, DiskServiceClient, replace, request, within SERVES_LIMIT).await?;
     changed(session, &disk, "replaced")
 }
@@ -176,7 +191,7 @@ fn parts(path: &str) -> impl Iterator<Item = &str> {
 }
 
 fn change(disk: String) -> DiskChangeRequest {
-    DiskChangeRequest { meta: new_meta(), disk }
+    DiskChangeRequest { meta: new_meta(), disk, allow_volatile: false }
 }
 
 /// Tells what became of a disk; it may have failed all the same.
@@ -189,7 +204,14 @@ fn changed(session: &mut Session, disk: &Disk, what: &str) -> Result<(), Failure
     if disk.state == "starting" {
         warning(&format!("the disk does not serve yet; see `poolctl disk show {}`", disk.name));
     }
+    warn_volatile(disk);
     Ok(())
+}
+
+fn warn_volatile(disk: &Disk) {
+    if disk.volatile {
+        warning(&format!("warning: disk {} is in memory and loses its data at a reboot", disk.name));
+    }
 }
 
 impl Object for v1::Disk {

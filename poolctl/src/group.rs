@@ -220,10 +220,15 @@ fn no_vms(session: &mut Session, group: &v1::Group) -> Result<(), Failure> {
 }
 
 async fn change(request: ChangeGroupRequest, session: &mut Session) -> Result<(), Failure> {
+    let is_placement_affected =
+        !(request.add_vms.is_empty() && request.add_hosts.is_empty() && request.remove_hosts.is_empty());
     let request = ChangeGroupRequest { meta: new_meta(), ..request };
     let group = call!(session.client, GroupServiceClient, change, request).await?;
-    let sentence =
+    let mut sentence =
         format!("group {} has {} VMs and {} hosts", group.name, group.vms.len(), group.hosts.len());
+    if is_placement_affected && group.rule != "in-order" {
+        sentence += "; to move VMs that violate it, run `poolctl balance run`";
+    }
     session.output.changed(&group, &sentence)
 }
 

@@ -50,7 +50,16 @@ pub async fn run(command: HaCommand, session: &mut Session) -> Result<(), Failur
         HaCommand::Disarm => (arm("disarmed", session).await?, "recovery is disabled until `poolctl ha arm`"),
         HaCommand::Arm => (arm("armed", session).await?, "recovery is enabled"),
     };
-    session.output.changed(&pool, sentence)
+    session.output.changed(&pool, outcome(&pool).unwrap_or(sentence))
+}
+
+/// The hold and the operator's switch are independent: ending one does not make recovery active while the other is in force.
+fn outcome(pool: &Pool) -> Option<&'static str> {
+    match (pool.ha_disarmed, pool.ha_braked) {
+        (true, _) => Some("recovery is disabled until `poolctl ha arm`"),
+        (false, true) => Some("recovery is enabled, but on hold until `poolctl ha resume`"),
+        (false, false) => None,
+    }
 }
 
 async fn arm(mode: &str, session: &Session) -> Result<Pool, Failure> {
@@ -63,14 +72,23 @@ async fn ha_plan(fail: u32, session: &mut Session) -> Result<(), Failure> {
     let view = HaPlanView { fail, plan };
     session.output.show(&view)?;
     view.plan.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
-    let HaPlanResponse { unplaced, reasons, .. } = &view.plan;
+    let HaPlanResponse { unplaced, reasons, no_restart, loses_quorum, .. } = &view.plan;
+    if *loses_quorum && fail > 1 {
+        warning(&format!("warning: if {fail} voters fail, the pool loses its quorum and restarts no VM"));
+    }
+    if !no_restart.is_empty() {
+        let vms = no_restart.join(", ");
+        warning(&format!(
+            "warning: these VMs stay down if their host fails, since they have `--ha none`: {vms}"
+        ));
+    }
     if unplaced.is_empty() {
         return Ok(());
     }
     // Hosts of older versions give no reasons.
     let why = unplaced.iter().zip(reasons).next();
     let why = why.map(|(vm, reason)| format!("; vm {vm}: {reason}")).unwrap_or_default();
-    let cause = format!("{} VMs could not restart{why}", unplaced.len());
+    let cause = format!("{} of {} VMs could not restart{why}", unplaced.len(), view.plan.vms);
     let failure = Failure::new(Exit::Blocked, "NOT_ENOUGH_CAPACITY", "pool", cause);
     Err(failure.with_remedy("solve this, add a host, or stop VMs that are not needed"))
 }
@@ -87,7 +105,8 @@ pub struct HaPlanView {
 
 impl Object for HaPlanView {
     const KIND: &'static str = "HaPlan";
-    const COLUMNS: &'static [&'static str] = &["FAIL", "WORST CASE", "VMS TO RESTART", "WITHOUT A PLACE"];
+    const COLUMNS: &'static [&'static str] =
+        &["FAIL", "WORST CASE", "VMS TO RESTART", "WITHOUT A PLACE", "NO RESTART"];
     const WIDE: &'static [&'static str] = &["REASONS"];
 
     fn name(&self) -> String {
@@ -95,7 +114,28 @@ impl Object for HaPlanView {
     }
 
     fn cells(&self) -> Vec<String> {
-        let HaPlanResponse { vms, unplaced, worst, reasons, .. } = &self.plan;
-        vec![self.fail.to_string(), words(worst), vms.to_string(), words(unplaced), reasons.join("; ")]
+        let HaPlanResponse { vms, unplaced, worst, reasons, no_restart, .. } = &self.plan;
+        vec![
+            self.fail.to_string(),
+            words(worst),
+            vms.to_string(),
+            words(unplaced),
+            words(no_restart),
+            reasons.join("; "),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_is_called_active_only_if_it_is_enabled_and_not_on_hold() {
+        let of = |ha_disarmed, ha_braked| outcome(&Pool { ha_disarmed, ha_braked, ..Pool::default() });
+        assert_eq!(of(false, false), None);
+        assert!(
+            of(true, false).unwrap().contains("ha arm") && of(false, true).unwrap().contains("ha resume")
+        );
     }
 }

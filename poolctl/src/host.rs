@@ -21,7 +21,8 @@ use proto::{
     units::name,
     v1::{
         self, Host, HostChangeRequest, HostRef, LeaveRequest, ListHostsRequest, ListHostsResponse,
-        RetireHostRequest, SetHostLabelsRequest, Task, host_service_client::HostServiceClient,
+        ListVmsRequest, RetireHostRequest, SetHostLabelsRequest, Task,
+        host_service_client::HostServiceClient, vm_service_client::VmServiceClient,
     },
 };
 use std::{ops::ControlFlow, time::Duration};
@@ -96,10 +97,10 @@ pub enum HostCommand {
         #[arg(long = "async")]
         detach: bool,
     },
-    /// Confirm that a lost host is off, so that its VMs can start elsewhere
+    /// Confirm that a lost host is off, so that its VMs can be started elsewhere
     ///
-    /// VMs without automatic restart (`--ha none`) need this confirmation. Make sure that the host is off: otherwise such a VM
-    /// could run twice.
+    /// VMs without automatic restart (`--ha none`) need this confirmation, and then `vm start`. Make sure that the host is off:
+    /// otherwise such a VM could run twice.
     ConfirmDead {
         /// Full name or ID of each host
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
@@ -177,10 +178,11 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
         }
         HostCommand::ConfirmDead { hosts } => {
             let confirm = async |session: &mut Session, host: String| {
+                let stranded = stranded_vms(session, &host).await;
                 let host = call!(session.client, HostServiceClient, confirm_dead, change(host)).await?;
-                let sentence =
-                    format!("host {} is confirmed to be off; its VMs can start elsewhere", host.name);
-                session.output.changed(&host, &sentence)
+                session.output.changed(&host, &format!("host {} is confirmed to be off", host.name))?;
+                warn_stranded(&stranded);
+                Ok(())
             };
             several::each(session, hosts, confirm).await
         }
@@ -191,7 +193,11 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
                 Ok((call!(session.client, HostServiceClient, drain, request).await?, host))
             };
             let end = async |session: &mut Session, (task, host): (Task, String)| {
-                end_of_pool_task(session, task, &format!("host {host}"), "draining", detach).await
+                end_of_pool_task(session, task, &format!("host {host}"), "draining", detach).await?;
+                if !detach {
+                    warn_unavailable(session, host).await;
+                }
+                Ok(())
             };
             several::together(session, hosts, begin, end).await
         }
@@ -200,7 +206,11 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
                 Ok((call!(session.client, HostServiceClient, restore, change(host.clone())).await?, host))
             };
             let end = async |session: &mut Session, (task, host): (Task, String)| {
-                end_of_pool_task(session, task, &format!("host {host}"), "restoring", detach).await
+                end_of_pool_task(session, task, &format!("host {host}"), "restoring", detach).await?;
+                // The restore is complete, so a failure to look the host up is no failure of the command.
+                let shown = call!(session.client, HostServiceClient, show, HostRef { r#ref: host }).await;
+                shown.ok().as_ref().and_then(takes_no_vms).inspect(|text| warning(text));
+                Ok(())
             };
             several::together(session, hosts, begin, end).await
         }
@@ -236,7 +246,51 @@ fn change(host: String) -> HostChangeRequest {
 
 fn tell(session: &mut Session, host: Host) -> Result<(), Failure> {
     let sentence = format!("host {} is {}", host.name, host.duty);
-    session.output.changed(&host, &sentence)
+    session.output.changed(&host, &sentence)?;
+    takes_no_vms(&host).inspect(|text| warning(text));
+    Ok(())
+}
+
+/// A warning for a host that is in service and still gets no VMs.
+fn takes_no_vms(host: &Host) -> Option<String> {
+    let cause = if host.state == "lost" { "it is lost" } else { &host.problem };
+    (host.duty == "active" && !cause.is_empty())
+        .then(|| format!("warning: host {} takes no VMs: {cause}", host.name))
+}
+
+/// The VMs on a lost host that the pool will not restart. Empty if they can't be looked up: the request itself reports the cause.
+async fn stranded_vms(session: &Session, host: &str) -> Vec<String> {
+    let lookup = async {
+        let host = call!(session.client, HostServiceClient, show, HostRef { r#ref: host.to_owned() }).await?;
+        let list = call!(session.client, VmServiceClient, list, ListVmsRequest::default()).await?;
+        let stranded = list.vms.into_iter().filter(|vm| vm.host == host.name && vm.state == "failed");
+        Ok::<_, Failure>(stranded.map(|vm| vm.name).collect())
+    };
+    lookup.await.unwrap_or_default()
+}
+
+fn warn_stranded(vms: &[String]) {
+    if !vms.is_empty() {
+        warning(&format!(
+            "warning: VMs without automatic restart stay down until you run `poolctl vm start {}`",
+            vms.join(" ")
+        ));
+    }
+}
+
+/// Warns of volumes that depend on a drained host: a drain moves VMs, but no replicas.
+async fn warn_unavailable(session: &Session, host: String) {
+    let plan = call!(session.client, HostServiceClient, plan_drain, HostRef { r#ref: host }).await;
+    // The drain is complete, and hosts of the oldest version have no plans.
+    if let Ok(plan) = plan
+        && !plan.volumes_unavailable.is_empty()
+    {
+        warning(&format!(
+            "warning: host {} has the only complete replica of these volumes, which are unavailable while it is off: {}",
+            plan.host,
+            plan.volumes_unavailable.join(", ")
+        ));
+    }
 }
 
 async fn label(host: String, labels: Vec<Label>, session: &mut Session) -> Result<(), Failure> {
@@ -294,10 +348,13 @@ fn zone_twin(host: &Host, hosts: &[Host]) -> Option<String> {
 
 /// Takes a lost host out of the pool, which can hand nothing over.
 async fn forget(session: &mut Session, host: String) -> Result<(), Failure> {
+    let stranded = stranded_vms(session, &host).await;
     let request = LeaveRequest { meta: new_meta(), host, force: true };
     let host = call!(session.client, HostServiceClient, leave, request).await?;
     let sentence = format!("host {} removed from the pool", host.name);
-    session.output.changed(&host, &sentence)
+    session.output.changed(&host, &sentence)?;
+    warn_stranded(&stranded);
+    Ok(())
 }
 
 impl Object for v1::Host {
@@ -336,7 +393,10 @@ impl Object for v1::Host {
         labels.sort();
         vec![
             self.name.clone(),
-            self.state.clone(),
+            match (self.state.as_str(), self.duty.as_str()) {
+                ("lost", "maintenance") => "off (maintenance)".to_owned(),
+                (state, _) => state.to_owned(),
+            },
             if self.witness { format!("{} (witness)", self.role) } else { self.role.clone() },
             self.address.clone(),
             words(&self.vms),
@@ -348,7 +408,8 @@ impl Object for v1::Host {
             self.cpus.to_string(),
             self.vcpus_reserved.to_string(),
             words(&labels),
-            format!("{} ms", self.lease_age_ms),
+            // Only the leader knows it.
+            if self.lease_age_ms == 0 { String::new() } else { format!("{} ms", self.lease_age_ms) },
             self.version.clone(),
             format!("{}/{}", bytes(self.store_used_bytes), bytes(self.store_capacity_bytes)),
             self.cluster.clone(),
@@ -371,6 +432,15 @@ mod tests {
 
     fn host(name: &str, zone: &str) -> Host {
         Host { name: name.into(), labels: [(ZONE.into(), zone.into())].into(), ..Host::default() }
+    }
+
+    #[test]
+    fn a_lost_host_is_shown_with_its_duty() {
+        let lost = |duty: &str| Host { state: "lost".into(), duty: duty.into(), ..host("h2", "a") };
+        assert_eq!(lost("maintenance").cells()[1], "off (maintenance)");
+        assert_eq!(lost("active").cells()[1], "lost");
+        assert_eq!(takes_no_vms(&lost("active")).unwrap(), "warning: host h2 takes no VMs: it is lost");
+        assert_eq!(takes_no_vms(&Host { state: "up".into(), ..lost("active") }), None);
     }
 
     #[test]

@@ -210,7 +210,11 @@ pub fn sentence(migration: &v1::Migration) -> String {
                 record.blackout_ms,
                 bytes(record.bytes_sent),
                 record.rounds,
-                if record.memory_proved { ", memory verified" } else { "" },
+                match (record.memory_proved, record.memory_proved_fully) {
+                    (true, true) => ", memory verified",
+                    (true, false) => ", memory sample verified",
+                    (false, _) => "",
+                },
             )
         }
         "running" if migration.phase == "queued" => {
@@ -247,7 +251,12 @@ impl Object for v1::Migration {
             self.policy.clone(),
             record.rounds.to_string(),
             bytes(self.memory_bytes),
-            if record.memory_proved { "yes" } else { "no" }.to_owned(),
+            match (record.memory_proved, record.memory_proved_fully) {
+                (true, true) => "yes",
+                (true, false) => "sample",
+                (false, _) => "no",
+            }
+            .to_owned(),
             TaskId(self.task).to_string(),
             self.waits_for.clone(),
             self.error.clone(),
@@ -287,6 +296,16 @@ impl Object for v1::MigrationPlan {
 mod tests {
     use super::*;
     use proto::v1;
+
+    #[test]
+    fn a_sample_is_not_called_all_memory() {
+        let told = |memory_proved_fully| {
+            let record =
+                v1::MigrationRecord { memory_proved: true, memory_proved_fully, ..Default::default() };
+            sentence(&v1::Migration { outcome: "done".into(), record: Some(record), ..Default::default() })
+        };
+        assert!(told(true).contains("memory verified") && told(false).contains("memory sample verified"));
+    }
 
     #[test]
     fn blockers_are_a_failure_that_names_all_of_them() {

@@ -176,14 +176,16 @@ impl Object for v1::Task {
     }
 
     fn cells(&self) -> Vec<String> {
-        let done = self.progress.as_ref().map(|done| format!("{}%", f64::from(done.permille) / 10.0));
+        let permille =
+            if self.state == "done" { Some(1000) } else { self.progress.as_ref().map(|done| done.permille) };
+        let done = permille.map(|permille| format!("{}%", f64::from(permille) / 10.0));
         vec![
             TaskId(self.id).to_string(),
             self.kind.clone(),
             words(&self.objects),
             self.state.clone(),
             done.unwrap_or_default(),
-            self.phase.clone(),
+            wait::phase(self),
             self.error.clone(),
             self.principal.clone(),
             self.executor.clone(),

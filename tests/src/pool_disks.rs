@@ -11,12 +11,12 @@ use crate::wait::wait_for;
 /// A host notices what has happened to a disk, and copies a few megabytes, within this, on two busy cores.
 const NOTICED_DEADLINE: Duration = Duration::from_secs(120);
 
-/// `poolctl disk add` at the folder where a disk is mounted; the disk's name.
+/// `poolctl disk add` at the folder where a disk is mounted; the disk's name. Spare disks of tests are in memory.
 ///
 /// # Errors
 /// When the pool refuses.
 pub fn add(pool: &Pool, host: &str, point: &Path) -> Result<String> {
-    let added = pool.json(&["disk", "add", host, &point.to_string_lossy()])?;
+    let added = pool.json(&["disk", "add", host, &point.to_string_lossy(), "--allow-volatile"])?;
     let name = format!("{host}:{}", point.display());
     ensure!(added["state"] == "up" && added["name"] == name.as_str(), "{added}");
     Ok(name)

@@ -98,7 +98,7 @@ fn a_disk_breaks_alone_and_is_replaced() -> Result<()> {
     new.mount_at(&point)?;
     wait_problem(&pool, &name, "is empty")?;
     ensure!(is_empty(&point)?, "a disk was filled that nobody has added");
-    pool.json(&["disk", "replace", &name])?;
+    pool.json(&["disk", "replace", &name, "--allow-volatile"])?;
     wait_up(&pool, &name)?;
     pool.wait_in_sync("data", 3, PATIENCE)?;
     check_hosts(&pool, "data")?;

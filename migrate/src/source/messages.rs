@@ -96,6 +96,7 @@ impl Source {
         let mut stop = stop.clone();
         stop.timeline.ready(now);
         self.stats.memory_hash = stop.memory_hash;
+        self.stats.memory_hash_is_full = stop.memory_hash.is_some() && self.settings.proof == Proof::Full;
         self.stats.blackout = stop.timeline.parts(None);
         let commands = self.begin_serving(&mut stop);
         self.enter(State::Ready { stop });

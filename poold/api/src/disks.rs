@@ -10,13 +10,13 @@ use poold_core::auth::{Principal, require_user};
 use poold_core::context::NodeContext;
 use poold_core::status::detailed;
 use proto::{
-    StoreId,
+    HostId, StoreId,
     v1::{
-        AddDiskRequest, Disk, DiskChangeRequest, DiskRef, ListDisksRequest, ListDisksResponse,
-        RemoveDiskRequest, RequestMeta, Task, disk_service_server::DiskService,
+        AddDiskRequest, AgentDiskRequest, Disk, DiskChangeRequest, DiskRef, ListDisksRequest,
+        ListDisksResponse, RemoveDiskRequest, RequestMeta, Task, disk_service_server::DiskService,
     },
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tonic::{Code, Request, Response, Status};
 
 /// How long an answer waits for the disk to serve: a store is made within a second, and one that fails is tried again anyway.
@@ -43,8 +43,24 @@ impl DiskApi {
         };
         // After the timeout it is shown as it is.
         let _ = tokio::time::timeout(SERVES_TIMEOUT, states.wait_for(is_settled)).await;
-        let state = self.context.consensus.local();
-        found(&state, id)
+        self.shown(&self.context.consensus.local(), id).await
+    }
+
+    /// A disk, with what its host reports of it.
+    async fn shown(&self, state: &PoolState, id: StoreId) -> Result<Disk, Status> {
+        let mut disk = found(state, id)?;
+        self.mark_volatile(state, std::slice::from_mut(&mut disk)).await;
+        Ok(disk)
+    }
+
+    /// Asks the hosts of these disks which ones are in memory.
+    async fn mark_volatile(&self, state: &PoolState, disks: &mut [Disk]) {
+        let stores = disks.iter().filter_map(|disk| state.store(StoreId(disk.id)));
+        let hosts: BTreeSet<HostId> = stores.filter(Store::is_up).map(|store| store.host.id).collect();
+        let figures = self.agents.figures_of(hosts).await;
+        for disk in disks {
+            disk.volatile = figures.values().any(|host| host.volatile_disks.contains(&disk.name));
+        }
     }
 
     async fn change(
@@ -71,6 +87,7 @@ fn view(state: &PoolState, store: Store<'_>, replicas: usize) -> Disk {
         replicas: u32::try_from(replicas).unwrap_or(u32::MAX),
         revision: state.revision,
         created_ms: store.created_ms(),
+        volatile: false,
     }
 }
 
@@ -112,9 +129,11 @@ impl DiskService for DiskApi {
             let replicas = counts.get(&store.id()).copied().unwrap_or(0);
             view(&state, store, replicas)
         });
+        let mut disks: Vec<Disk> = disks.collect();
+        self.mark_volatile(&state, &mut disks).await;
         pages::answer(
             request.get_ref(),
-            ListDisksResponse { revision: state.revision, disks: disks.collect(), ..Default::default() },
+            ListDisksResponse { revision: state.revision, disks, ..Default::default() },
         )
     }
 
@@ -122,12 +141,12 @@ impl DiskService for DiskApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let disk = views::found(state.find_disk(&request.get_ref().r#ref))?.id();
-        Ok(Response::new(found(&state, disk)?))
+        Ok(Response::new(self.shown(&state, disk).await?))
     }
 
     async fn add(&self, request: Request<AddDiskRequest>) -> Result<Response<Disk>, Status> {
         let principal = require_user(&request)?;
-        let AddDiskRequest { meta, host, path } = request.into_inner();
+        let AddDiskRequest { meta, host, path, allow_volatile } = request.into_inner();
         let state = self.context.read().await?;
         if let Some(outcome) = views::answered(&state, meta.as_ref()) {
             return Ok(Response::new(self.settled(disk_of(outcome)?).await?));
@@ -137,7 +156,8 @@ impl DiskService for DiskApi {
         // Everything that the state refuses is refused before the host makes a folder.
         views::found(state.check_level(&Command::Disk(command.clone())))?;
         views::found(state.check_disk_path(host, &path))?;
-        let prepared = self.agents.prepare_disk(host, &path, None).await;
+        let prepared =
+            self.agents.prepare_disk(host, AgentDiskRequest { path, store_id: 0, allow_volatile }).await;
         prepared.map_err(|status| refusal(&state.host_name(host), status))?;
         let (outcome, _) = self.change(&principal, meta, command).await?;
         Ok(Response::new(self.settled(disk_of(outcome)?).await?))
@@ -170,7 +190,9 @@ impl DiskService for DiskApi {
                 "the first disk of a host holds its data folder, and can't be replaced alone",
             ));
         };
-        let prepared = self.agents.prepare_disk(disk.host, &disk.path, Some(disk.id)).await;
+        let allow_volatile = request.get_ref().allow_volatile;
+        let folder = AgentDiskRequest { path: disk.path.clone(), store_id: disk.id.0, allow_volatile };
+        let prepared = self.agents.prepare_disk(disk.host, folder).await;
         prepared.map_err(|status| refusal(&store.host.name, status))?;
         // Its host tries again every few seconds.
         let (id, old) = (disk.id, disk.incarnation.clone());
@@ -181,16 +203,16 @@ impl DiskService for DiskApi {
         // After the timeout it is shown as it is.
         let _ = tokio::time::timeout(2 * SERVES_TIMEOUT, states.wait_for(is_replaced)).await;
         let state = self.context.consensus.local();
-        Ok(Response::new(found(&state, id)?))
+        Ok(Response::new(self.shown(&state, id).await?))
     }
 
     async fn r#use(&self, request: Request<DiskChangeRequest>) -> Result<Response<Disk>, Status> {
         let principal = require_user(&request)?;
-        let DiskChangeRequest { meta, disk } = request.into_inner();
+        let DiskChangeRequest { meta, disk, .. } = request.into_inner();
         let state = self.context.read().await?;
         let disk = views::found(state.resolve_disk(&disk))?.id();
         let (outcome, state) = self.change(&principal, meta, DiskCommand::UseDisk { disk }).await?;
-        Ok(Response::new(found(&state, disk_of(outcome)?)?))
+        Ok(Response::new(self.shown(&state, disk_of(outcome)?).await?))
     }
 }
 

@@ -116,4 +116,5 @@ pub fn add_figures(view: &mut v1::Host, figures: &BTreeMap<HostId, AgentFigures>
     view.memory_used_bytes = figures.host.map(|host| host.memory_bytes);
     view.web_fingerprint.clone_from(&figures.web_fingerprint);
     view.certificate_ends_ms = figures.certificate_ends_ms;
+    view.volatile_disks.clone_from(&figures.volatile_disks);
 }

@@ -143,6 +143,19 @@ impl HostApi {
     }
 }
 
+/// Adds the values that only each host itself knows. Hosts that are not up are not asked.
+async fn add_own_reports(agents: Option<&Agents>, hosts: &mut [v1::Host]) {
+    let Some(agents) = agents else { return };
+    let down = [HostState::Joining, HostState::Lost, HostState::Removed].map(HostState::as_str);
+    let up: Vec<HostId> = hosts
+        .iter()
+        .filter(|host| !down.contains(&host.state.as_str()))
+        .map(|host| HostId(host.id))
+        .collect();
+    let figures = agents.figures_of(up).await;
+    hosts.iter_mut().for_each(|host| add_figures(host, &figures));
+}
+
 /// Everything that speaks against a join, and whether the token itself does.
 fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1::PreflightResponse {
     let mut problems = request.local_problems.clone();
@@ -477,7 +490,9 @@ impl HostService for HostApi {
         request: Request<v1::ListHostsRequest>,
     ) -> Result<Response<v1::ListHostsResponse>, Status> {
         require_user(&request)?;
-        pages::answer(request.get_ref(), self.views.list(&*self.consensus.fresh().await))
+        let mut list = self.views.list(&*self.consensus.fresh().await);
+        add_own_reports(self.agents.as_ref(), &mut list.hosts).await;
+        pages::answer(request.get_ref(), list)
     }
 
     async fn show(&self, request: Request<v1::HostRef>) -> Result<Response<v1::Host>, Status> {
@@ -486,9 +501,7 @@ impl HostService for HostApi {
         let host =
             state.find_host(&request.get_ref().r#ref).map_err(|rejection| status::rejected(&rejection))?;
         let mut view = self.views.one(&state, host);
-        if let Some(agents) = self.agents.as_ref().filter(|_| host.is_up()) {
-            add_figures(&mut view, &agents.figures_of([host.id]).await);
-        }
+        add_own_reports(self.agents.as_ref(), std::slice::from_mut(&mut view)).await;
         Ok(Response::new(view))
     }
 
@@ -510,6 +523,14 @@ impl HostService for HostApi {
             last = hosts;
             changed
         });
-        Ok(Response::new(watched(&self.consensus, changes.map(Ok))))
+        let agents = self.agents.clone();
+        let changes = changes.then(move |mut list| {
+            let agents = agents.clone();
+            Box::pin(async move {
+                add_own_reports(agents.as_ref(), &mut list.hosts).await;
+                Ok(list)
+            })
+        });
+        Ok(Response::new(watched(&self.consensus, changes)))
     }
 }

@@ -71,10 +71,25 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         scrub_interval_ms: state.settings.scrub_interval_ms,
         scrub_bytes_per_s: state.settings.scrub_bytes_per_s,
         unclaimed_keep_ms: state.unclaimed_keep_ms().unwrap_or_default(),
-        warnings: [certificates::warnings(state), majority::warnings(state, &consensus.voters())].concat(),
+        warnings: [
+            certificates::warnings(state),
+            majority::warnings(state, &consensus.voters()),
+            Vec::from_iter(pool_state::redundancy::warning(state)),
+        ]
+        .concat(),
+        replica_shortage: pool_state::redundancy::shortage(state).unwrap_or_default(),
         ca_ends_ms: end_of_pem(&state.settings.ca_cert_pem).unwrap_or_default(),
         nbd_listen: state.settings.nbd_policy.to_string(),
     }
+}
+
+/// A plan assumes that recovery is active. These sentences say when it is not.
+fn recovery_warnings(state: &PoolState) -> Vec<String> {
+    let causes = [
+        (state.settings.ha_disarmed, "recovery is disabled, so no VM restarts until `poolctl ha arm`"),
+        (state.settings.ha_braked, "recovery is on hold, so no VM restarts until `poolctl ha resume`"),
+    ];
+    causes.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }
 
 type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::BackupChunk, Status>> + Send>>;
@@ -128,7 +143,9 @@ impl PoolService for PoolApi {
             worst: worst.hosts.iter().map(|host| state.host_name(*host)).collect(),
             revision: state.revision,
             reasons: worst.reasons,
-            warnings: majority::warnings(&state, &voters),
+            warnings: [majority::warnings(&state, &voters), recovery_warnings(&state)].concat(),
+            no_restart: capacity::without_restart(&state).map(|vm| vm.name.clone()).collect(),
+            loses_quorum: capacity::loses_quorum(&state, &voters, fail),
         }))
     }
 
@@ -138,13 +155,19 @@ impl PoolService for PoolApi {
     ) -> Result<Response<v1::BalancePlanResponse>, Status> {
         require_user(&request)?;
         let state = self.read().await?;
-        let moves = balance::plan(&state).into_iter().map(|next| v1::PlannedMove {
+        let moves = balance::plan(&state);
+        let violations = balance::violations_after(&state, &moves);
+        let moves = moves.into_iter().map(|next| v1::PlannedMove {
             vm: state.vms.get(&next.vm).map_or_else(|| next.vm.to_string(), |vm| vm.name.clone()),
             source: state.host_name(next.source),
             target: state.host_name(next.target),
             reason: next.reason.to_string(),
         });
-        Ok(Response::new(v1::BalancePlanResponse { moves: moves.collect(), revision: state.revision }))
+        Ok(Response::new(v1::BalancePlanResponse {
+            moves: moves.collect(),
+            revision: state.revision,
+            violations,
+        }))
     }
 
     async fn balance_run(

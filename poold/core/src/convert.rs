@@ -49,6 +49,7 @@ pub fn record_of_message(record: &v1::MigrationRecord) -> MigrationRecord {
         pages: pages(record.pages),
         per_round: record.per_round.iter().skip(skipped).map(round).collect(),
         memory_proved: record.memory_proved,
+        memory_proved_fully: record.memory_proved_fully,
         memory_hash: record.memory_hash.clone(),
         blackout_expected_ms: record.blackout_expected_ms,
         source_cpu_ms: record.source_cpu_ms,

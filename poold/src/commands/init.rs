@@ -1,6 +1,12 @@
 //! `poold init`: founds a pool.
 
-use super::{Failure, admin_file::write_admin, chain, join::warn_unable, quoted};
+use super::{
+    Failure,
+    admin_file::write_admin,
+    chain,
+    join::{warn_unable, warn_volatile},
+    quoted,
+};
 use crate::cli::HostArgs;
 use crate::join::{Purpose, local_problems, name_problem};
 use pool_state::Command;
@@ -118,6 +124,7 @@ async fn found(
 
 fn print_next(name: &str, args: &HostArgs) {
     eprintln!("Pool {name} is founded; host {} is its first.", args.host_name);
+    warn_volatile(&args.data);
     warn_unable();
     if args.listen.ip().is_loopback() {
         eprintln!(

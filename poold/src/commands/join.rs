@@ -5,6 +5,7 @@ use crate::cli::HostArgs;
 use crate::join::{JoinError, JoinOptions, Joined, join, name_problem, namesakes};
 use poold_core::hardware::local_facts;
 use poold_core::identity::token::TEXT_BYTES_MAX;
+use poold_host::replica::memory_behind;
 use poold_host::supervisor::Ability;
 use proto::units::text;
 use std::fmt::Display;
@@ -42,12 +43,24 @@ pub async fn run(args: HostArgs, witness: bool, token: &[String]) -> Result<(), 
         }
         Joined::Before => eprintln!("Host {} had already joined as {}.", config.host_name, config.host()),
     }
+    warn_volatile(&data_dir);
     if !witness {
         warn_unable();
     }
     eprintln!("Next:\n  poold serve --data {data}");
     eprintln!("Then test this host with `poolctl host check {}`.", config.host_name);
     Ok(())
+}
+
+/// Warns of a data folder that does not survive a reboot.
+pub fn warn_volatile(data_dir: &Path) {
+    if let Some(kind) = memory_behind(data_dir) {
+        eprintln!(
+            "Warning: the data folder {} is in memory ({kind}). At a reboot this host loses its identity, its copy of the pool's state \
+             and its replicas.",
+            data_dir.display()
+        );
+    }
 }
 
 /// Says what keeps VMs from a host that is a member anyhow, since it can be mended there at any time.

@@ -68,6 +68,26 @@ pub fn plan(state: &PoolState) -> Vec<Move> {
     moves
 }
 
+/// The rules that are still violated after these moves, one sentence each.
+#[must_use]
+pub fn violations_after(state: &PoolState, moves: &[Move]) -> Vec<String> {
+    let mut draft = state.clone();
+    for next in moves {
+        if let Some(vm) = draft.vms.get_mut(&next.vm) {
+            vm.placement = Some(next.target);
+        }
+    }
+    let violation = |vm: &Vm| {
+        let host = vm.placement?;
+        let group = *broken(&draft, vm, host).first()?;
+        let (name, host) = (&vm.name, draft.host_name(host));
+        Some(format!(
+            "vm {name} on host {host} violates the rule of group {group}; `poolctl vm explain {name}` shows why it stays"
+        ))
+    };
+    draft.vms.values().filter_map(violation).collect()
+}
+
 /// Whether the pool may move a VM by itself.
 fn is_movable(state: &PoolState, vm: &Vm) -> bool {
     let up = vm.placement.and_then(|host| state.hosts.get(&host)).is_some_and(Host::is_up);

@@ -47,6 +47,21 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
     })
 }
 
+/// VMs that run without automatic restart. Each stays down if its host fails, whatever capacity the others have.
+pub fn without_restart(state: &PoolState) -> impl Iterator<Item = &Vm> {
+    state.vms.values().filter(|vm| {
+        let host = vm.placement.and_then(|host| state.hosts.get(&host));
+        vm.ha() == HaPolicy::None && vm.desired != Desired::Stopped && host.is_some_and(Host::is_up)
+    })
+}
+
+/// Whether the failure of `fail` further hosts can cost the pool its quorum.
+#[must_use]
+pub fn loses_quorum(state: &PoolState, voters: &[HostId], fail: usize) -> bool {
+    let up = voters.iter().copied().filter(|host| state.hosts.get(host).is_some_and(Host::is_up));
+    !majority::outlives(state, voters, &up.take(fail).collect::<Vec<_>>())
+}
+
 /// All sets of `size` of these; none if there are too many.
 fn sets_of(hosts: &[HostId], size: usize) -> Option<Vec<Vec<HostId>>> {
     let mut sets: Vec<Vec<HostId>> = vec![Vec::new()];

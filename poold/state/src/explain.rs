@@ -8,9 +8,12 @@ use crate::{
 use std::cmp::Reverse;
 use types::HostId;
 
+mod owners;
+mod placement;
 mod task;
 mod volume;
 
+pub use owners::{OwnerReport, OwnerReports, Stall};
 pub use volume::{Next, VolumeExplanation, explain_volume, replica_gone_since};
 
 #[cfg(test)]
@@ -109,7 +112,10 @@ fn reasons(state: &PoolState, vm: &Vm) -> Vec<String> {
         None if vm.is_suspended() => {
             reasons.push(format!("it is suspended: `poolctl vm resume {}` has it go on", vm.name));
         }
-        None if vm.desired == Desired::Stopped => reasons.push("nobody wants it to run".to_owned()),
+        None if vm.problem.is_some() => {
+            reasons.push(format!("the pool does not start it by itself: run `poolctl vm start {}`", vm.name));
+        }
+        None if vm.desired == Desired::Stopped => reasons.push("it is stopped".to_owned()),
         None => reasons.push("it has no host".to_owned()),
         Some(host) if host.state == HostState::Lost => {
             reasons.extend(why_not_recovered(state, vm, &host.name))

@@ -74,12 +74,15 @@ impl LocalFacts {
         let last = self.meter.last();
         let vms =
             last.vms.iter().map(|(vm, figures)| AgentVmFigures { vm_id: vm.0, figures: Some(*figures) });
+        let state = self.context.consensus.local();
+        let volatile = self.stores.volatile().into_iter().filter_map(|id| state.store(id));
         AgentFigures {
             time_ms: last.time_ms,
             host: Some(last.host).filter(|_| last.time_ms > 0),
             vms: vms.collect(),
             web_fingerprint: self.context.clients.web_fingerprint(),
             certificate_ends_ms: self.context.clients.certificate_ends_ms(),
+            volatile_disks: volatile.map(|store| store.name()).collect(),
         }
     }
 
@@ -161,13 +164,14 @@ impl LocalFacts {
         let (path, store) = (PathBuf::from(request.path), request.store_id);
         let object = format!("disk {}", path.display());
         let store = (store != 0).then_some(StoreId(store));
-        let prepared =
-            tokio::task::spawn_blocking(move || replica::prepare_disk(&context, &stores, &path, store)).await;
+        let media = if request.allow_volatile { replica::Media::Any } else { replica::Media::Persistent };
+        let prepare = move || replica::prepare_disk(&context, &stores, &path, store, media);
+        let prepared = tokio::task::spawn_blocking(prepare).await;
         let prepared = prepared.map_err(|error| Status::internal(error.to_string()))?;
         prepared.map_err(|error| {
             detailed(
                 Code::FailedPrecondition,
-                "DISK_NOT_USABLE",
+                error.reason(),
                 &object,
                 &error.remedy_of_command(),
                 &error.to_string(),

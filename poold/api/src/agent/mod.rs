@@ -18,7 +18,7 @@ use futures::{Stream, StreamExt as _};
 use poold_core::consensus::{ClientError, HostClients};
 use poold_host::supervisor::Supervisor;
 use proto::{
-    HostId, StoreId, VmId,
+    HostId, VmId,
     v1::{
         AgentConsole, AgentConsoleType, AgentCopy, AgentCopyRequest, AgentDiskRequest, AgentFacts,
         AgentFactsRequest, AgentFigures, AgentFiguresRequest, AgentGuestChange, AgentHistory,
@@ -170,12 +170,11 @@ impl Agents {
             .map_err(|error| Status::internal(format!("{host} sent no report: {error}")))
     }
 
-    /// Has a host prepare a folder for a block store. `store`: in the place of this one's disk.
+    /// Has a host prepare a folder for a block store.
     ///
     /// # Errors
     /// The folder is no place for one, or the host does not answer.
-    pub async fn prepare_disk(&self, host: HostId, path: &str, store: Option<StoreId>) -> Result<(), Status> {
-        let request = AgentDiskRequest { path: path.to_owned(), store_id: store.map_or(0, |store| store.0) };
+    pub async fn prepare_disk(&self, host: HostId, request: AgentDiskRequest) -> Result<(), Status> {
         if host == self.me {
             return answer(host, async { self.facts.prepare_disk(request).await.map(tonic::Response::new) })
                 .await;

@@ -39,8 +39,8 @@ const FACTS_ROUNDS_IDLE: u32 = 10;
 /// How long what has ended stays on the page.
 const ENDED_MS: u64 = 10 * 60_000;
 
-/// What volumes take is told in steps, so that each write does not make another row.
-const USED_STEP_BYTES: u64 = 16 << 20;
+/// Significant bits of a volume's used space: more than a page shows, and few enough that not every write makes another row.
+const USED_BITS: u32 = 10;
 
 /// What hosts have said.
 #[derive(Debug, Default)]
@@ -188,7 +188,7 @@ impl Shared {
             (row.io, row.revision) = (None, 0);
             let replicas = row.replicas.iter_mut().map(|replica| &mut replica.used_bytes);
             for bytes in replicas.chain([&mut row.used_bytes, &mut row.physical_bytes]).flatten() {
-                *bytes -= *bytes % USED_STEP_BYTES;
+                *bytes = rounded(*bytes);
             }
             (row.id, row)
         });
@@ -228,6 +228,11 @@ impl Shared {
     }
 }
 
+fn rounded(bytes: u64) -> u64 {
+    let dropped = (u64::BITS - bytes.leading_zeros()).saturating_sub(USED_BITS);
+    bytes >> dropped << dropped
+}
+
 /// Figures of all VMs. One that has just moved may be known to two hosts; the newer look counts.
 fn figures(hosts: &BTreeMap<HostId, AgentFigures>) -> Vec<VmFigures> {
     let mut newest: BTreeMap<u64, (u64, VmFigures)> = BTreeMap::new();
@@ -253,4 +258,17 @@ fn is_busy(state: &PoolState) -> bool {
             .any(|volume| volume.replicas.iter().any(|store| state.is_behind(volume, *store)))
     };
     state.tasks.values().any(is_work) || is_behind()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rounded;
+
+    #[test]
+    fn used_space_keeps_the_digits_that_a_page_shows() {
+        for bytes in [0, 4096, 2_936_013, 20 << 20, (7 << 40) + 12_345, u64::MAX] {
+            assert!(bytes - rounded(bytes) <= bytes / 500, "{bytes}");
+        }
+        assert_eq!(rounded((100 << 30) + 4096), rounded(100 << 30));
+    }
 }

@@ -1,7 +1,7 @@
 //! What browsers find at the port of a host besides gRPC-web: the files of the web console, and `/alive`.
 //!
 //! ```text
-//!  request ─▶ WebLayer ─┬─ GET, HEAD ─▶ /alive · /assets/… · any other path: the page, which knows its own routes
+//!  request ─▶ WebLayer ─┬─ GET, HEAD ─▶ /alive · /assets/… · the page, which knows its own routes · 404
 //!                       └─ all others ─▶ gRPC-web ─▶ errors, access table, services
 //!                             └─ /upload/…: the same, but refusals are codes of HTTP
 //! ```
@@ -59,9 +59,18 @@ fn policy(state: &PoolState) -> String {
     )
 }
 
-/// Whether somebody opens a page, rather than a picture or script that is not there.
-fn opens_page(headers: &HeaderMap) -> bool {
-    headers.get("sec-fetch-dest").is_none_or(|wanted| wanted == "document")
+/// First path segments of the console's routes, as in `web/src/routes.tsx`.
+const SECTIONS: [&str; 8] =
+    ["activity", "hosts", "migrations", "networks", "settings", "templates", "vms", "volumes"];
+
+/// The answer to a path that is neither a file nor a route. Its reader is probably looking for the API.
+const NOT_FOUND: &str = "There is no such page or file. The API on this port is gRPC and gRPC-Web, package pool.v1, not REST: see api.md \
+                         in the manual, or use `poolctl -o json`.\n";
+
+/// Whether a request is for a route of the console, rather than for a picture, script or API that is not there.
+fn opens_page(path: &str, headers: &HeaderMap) -> bool {
+    let section = path.split('/').next().unwrap_or_default();
+    SECTIONS.contains(&section) && headers.get("sec-fetch-dest").is_none_or(|wanted| wanted == "document")
 }
 
 fn takes_gzip(headers: &HeaderMap) -> bool {
@@ -143,8 +152,8 @@ fn answer(
         file => match files::file(file) {
             Some(found) if file.starts_with("assets/") => send(&found, headers, FOREVER),
             Some(found) => send(&found, headers, ASK_AGAIN),
-            None if !file.starts_with("assets/") && opens_page(headers) => page(headers),
-            None => plain(StatusCode::NOT_FOUND, "there is no such file\n"),
+            None if opens_page(file, headers) => page(headers),
+            None => plain(StatusCode::NOT_FOUND, NOT_FOUND),
         },
     };
     let headers = answer.headers_mut();

@@ -68,3 +68,21 @@ async fn a_file_is_packed_for_who_can_read_that_and_sent_once() {
     let picture = File::new("assets/a.png", Bytes::from_static(b"png"), [8; 32]);
     assert!(picture.packed().is_none());
 }
+
+#[tokio::test]
+async fn a_guessed_rest_path_is_not_found_and_names_the_api() {
+    for path in ["/api/v1/vms", "/openapi.json", "/metrics"] {
+        for headers in [&[][..], &[("sec-fetch-dest", "document")]] {
+            let answer = asked(path, headers);
+            assert_eq!(answer.status(), StatusCode::NOT_FOUND, "{path}");
+            assert!(String::from_utf8_lossy(&content(answer).await).contains("gRPC"));
+        }
+    }
+}
+
+#[test]
+fn the_sections_are_those_of_the_console() {
+    let routes = include_str!("../../../../web/src/routes.tsx").split("path: \"/").skip(1);
+    let sections = routes.filter_map(|rest| rest.split(['/', '"']).next()).filter(|it| !it.is_empty());
+    assert_eq!(sections.collect::<std::collections::BTreeSet<_>>(), SECTIONS.into());
+}

@@ -1,7 +1,7 @@
 //! The tests that a host runs on itself. They change nothing and end within seconds, also on a disk that hangs.
 
 use super::{Grade, Topic, speed, system};
-use crate::{network, supervisor::ability};
+use crate::{network, replica::memory_behind, supervisor::ability};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, getsockopt, setsockopt, socket, sockopt};
 use pool_state::state::Store;
 use poold_core::{context::NodeContext, faults};
@@ -117,8 +117,10 @@ async fn disk(context: &NodeContext, store: Store<'_>) -> CheckFinding {
         None => faults.disk.clone(),
     });
     let broken = "check the free space of the disk, `dmesg` and `smartctl`";
-    let times = match blocking(move || sync_times(&folder, &faults.unwrap_or_default())).await {
-        Some(Ok(times)) => times,
+    let measure =
+        move || sync_times(&folder, &faults.unwrap_or_default()).map(|times| (times, memory_behind(&folder)));
+    let (times, memory) = match blocking(measure).await {
+        Some(Ok(found)) => found,
         Some(Err(error)) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
             return topic.found(
                 Grade::Skipped,
@@ -144,6 +146,9 @@ async fn disk(context: &NodeContext, store: Store<'_>) -> CheckFinding {
         topic.found(Grade::Failed, format!("{message}, which stalls guests and the pool"), remedy)
     } else if median >= SYNC_SLOW {
         topic.found(Grade::Warning, format!("{message}, and every flush of a guest waits for one"), remedy)
+    } else if let Some(kind) = memory {
+        let message = format!("it is in memory ({kind}) and loses its data at a reboot");
+        topic.found(Grade::Warning, message, "use a disk, unless this pool is only a test")
     } else {
         topic.passed(message)
     }
@@ -186,18 +191,12 @@ async fn firewall() -> Vec<CheckFinding> {
 
 fn clock_synchronisation() -> CheckFinding {
     let topic = Topic::of("clock", "synchronisation");
-    // SAFETY: the structure consists of numbers, and with `modes` 0 the call only fills it.
-    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
-    match state {
-        -1 => topic.found(
-            Grade::Skipped,
-            format!("its state can't be read: {}", io::Error::last_os_error()),
-            "",
-        ),
-        libc::TIME_ERROR => {
+    match poold_core::clock::is_synchronised() {
+        Err(error) => topic.found(Grade::Skipped, format!("its state can't be read: {error}"), ""),
+        Ok(false) => {
             let remedy = "enable chrony or systemd-timesyncd (`timedatectl set-ntp true`)";
             topic.found(Grade::Warning, "no time service keeps the clock synchronised", remedy)
         }
-        _ => topic.passed("a time service keeps the clock synchronised"),
+        Ok(true) => topic.passed("a time service keeps the clock synchronised"),
     }
 }

@@ -191,7 +191,8 @@ impl DiskTask {
     }
 
     async fn open(&self) -> Result<(ReplicaServer, Place), DiskError> {
-        let Disks { context, boot_id, port, .. } = &self.disks;
+        let Disks { context, boot_id, port, stores } = &self.disks;
+        let stores = stores.clone();
         let faults = poold_core::faults::present().map(|faults| faults.disk_at(self.folder.path()));
         let options = ReplicaOptions {
             dir: self.folder.path().to_owned(),
@@ -210,6 +211,7 @@ impl DiskTask {
                 faults.as_ref().map_or(Ok(()), |faults| faults.check(operation)).map_err(failed)?;
             }
             let place = folder.claim(&owner, id, |id| known_name(&state, id))?;
+            stores.note_medium(id, folder.path());
             Ok::<_, DiskError>((ReplicaServer::open(options, authority)?, place))
         });
         let (server, place) = opened.await??;

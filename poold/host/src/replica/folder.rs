@@ -58,6 +58,12 @@ pub enum FolderError {
     /// It is on the disk of the system, of the host's own data, or of another store.
     #[error("no disk is mounted at {path}: it is on the same file system as {other}")]
     NotMounted { path: PathBuf, other: PathBuf },
+    /// It is a device, or would be a folder among the device nodes.
+    #[error("{path} is a device path, not a folder on a mounted disk")]
+    Device { path: PathBuf },
+    /// Its file system does not survive a reboot.
+    #[error("{path} is in memory ({kind}), so its replicas would be lost at the next reboot")]
+    Volatile { path: PathBuf, kind: &'static str },
     /// A disk is there, without a store.
     #[error("the disk at {path} is empty")]
     Empty { path: PathBuf },
@@ -97,6 +103,11 @@ pub enum FolderError {
 }
 
 impl FolderError {
+    /// The stable code of a refused command.
+    pub fn reason(&self) -> &'static str {
+        if let Self::Volatile { .. } = self { "DISK_IN_MEMORY" } else { "DISK_NOT_USABLE" }
+    }
+
     /// What to do next where a command was refused, which nobody repeats but the operator.
     pub fn remedy_of_command(&self) -> String {
         match self {
@@ -117,6 +128,8 @@ impl FolderError {
             }
             Self::NotEmpty { .. } => "mount the right disk, or use an empty folder",
             Self::TooSmall { .. } => "use a larger disk",
+            Self::Device { .. } => "create a file system on the device, mount it, and name the mount point, such as /mnt/ssd2",
+            Self::Volatile { .. } => "mount a disk there; for a test, `--allow-volatile` accepts memory",
             Self::Exchanged { .. } => "nothing on it was changed; empty the disk that was removed before you use it again",
             Self::Another { .. } => "mount the right disk, or empty this one if nobody needs what is on it",
             Self::OlderCopy { .. } => {
@@ -150,6 +163,8 @@ struct Label {
     disk: String,
     /// How often its store was started.
     starts: u64,
+    /// The daemon created the folder, and removes it with the disk. Older versions ignore and drop this line.
+    owns_folder: bool,
 }
 
 /// The folder of a disk at this host.
@@ -207,7 +222,7 @@ impl DiskFolder {
             return Err(FolderError::NotMounted { path, other });
         }
         let is_new = self.make()?;
-        let prepared = self.mark(owner, store, name);
+        let prepared = self.mark(owner, (store, is_new), name);
         if is_new && prepared.is_err() {
             // Of a path with a typing error nothing stays.
             fs::remove_dir(&self.path).ok();
@@ -219,7 +234,7 @@ impl DiskFolder {
     fn mark(
         &self,
         owner: &Owner,
-        store: Option<StoreId>,
+        (store, owns_folder): (Option<StoreId>, bool),
         name: impl Fn(StoreId) -> Option<String>,
     ) -> Result<(), FolderError> {
         if let Some(other) = self.shared_with()? {
@@ -230,7 +245,7 @@ impl DiskFolder {
                 self.check_empty()?;
                 self.check_free()?;
                 let disk = new_disk().map_err(|source| self.io(source))?;
-                Label { owner: owner.clone(), store, disk, starts: 0 }
+                Label { owner: owner.clone(), store, disk, starts: 0, owns_folder }
             }
             Some(label) => {
                 let is_known = label.store.filter(|found| Some(*found) != store).and_then(name);
@@ -331,6 +346,7 @@ impl DiskFolder {
         if self.place()? != place {
             return Err(FolderError::Exchanged { path: self.path.clone() });
         }
+        let owns_folder = self.label().is_ok_and(|label| label.is_some_and(|label| label.owns_folder));
         for name in OF_STORE.iter().chain([&LABEL]) {
             let path = self.path.join(name);
             let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
@@ -338,6 +354,10 @@ impl DiskFolder {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(self.io(error)),
                 _ => {}
             }
+        }
+        if owns_folder {
+            // It stays if it holds other files by now.
+            fs::remove_dir(&self.path).ok();
         }
         match fs::remove_file(Record::path(&self.data_dir, store)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.io(error)),
@@ -422,9 +442,13 @@ fn new_disk() -> io::Result<String> {
 
 impl Label {
     fn text(&self) -> String {
-        let Self { owner: Owner { pool, host }, store, disk, starts } = self;
+        let Self { owner: Owner { pool, host }, store, disk, starts, owns_folder } = self;
+        let folder = if *owns_folder { "folder created\n" } else { "" };
         let store = store.map(|store| format!("store {}\n", store.0)).unwrap_or_default();
-        format!("{LABEL_VERSION}\npool {pool}\nhost {}\n{store}disk {disk}\nstarts {starts}\nend\n", host.0)
+        format!(
+            "{LABEL_VERSION}\npool {pool}\nhost {}\n{store}disk {disk}\nstarts {starts}\n{folder}end\n",
+            host.0
+        )
     }
 
     /// None: it is damaged, or of a newer version.
@@ -433,7 +457,8 @@ impl Label {
         let word = |name: &str| words.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
         let store = word("store").map(str::parse).transpose().ok()?.map(StoreId);
         let owner = Owner { pool: word("pool")?.to_owned(), host: HostId(word("host")?.parse().ok()?) };
-        Some(Self { owner, store, disk: word("disk")?.to_owned(), starts: word("starts")?.parse().ok()? })
+        let (disk, starts) = (word("disk")?.to_owned(), word("starts")?.parse().ok()?);
+        Some(Self { owner, store, disk, starts, owns_folder: word("folder") == Some("created") })
     }
 }
 

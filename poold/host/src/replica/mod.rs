@@ -12,7 +12,8 @@
 //! - [`authority`]: answers the server's questions from the pool's state, as [`terms`] says.
 //! - [`duties`]: what is done for each store, as `pool_state::stored` decides; [`unclaimed`]: data that the pool does not know since it was
 //!   recovered, [`lost`]: what the pool is told of it, [`labels`]: what volumes are called, [`reach`]: how far copies got.
-//! - [`disk`]: serves the further disks; [`folder`]: whose the folder of one is; [`stores`]: what is in all of them.
+//! - [`disk`]: serves the further disks; [`folder`]: whose the folder of one is; [`medium`]: whether it is in memory;
+//!   [`stores`]: what is in all of them.
 //! - [`openings`]: whether a store is the newest copy of itself.
 //!
 //! Invariants: an owner attaches only with the epoch and secret of the state; data is freed only on a state that is newer
@@ -23,15 +24,19 @@ mod authority;
 mod disk;
 mod duties;
 mod folder;
+mod inventory;
 mod labels;
 mod lost;
+mod medium;
 mod openings;
 mod reach;
 mod stores;
 mod terms;
 mod unclaimed;
 
+pub use inventory::inventories;
 pub use labels::{Label, Labels};
+pub use medium::memory_behind;
 pub use storage::heap;
 pub use stores::{StoreFacts, Stores};
 pub use unclaimed::note_recovery;
@@ -168,8 +173,18 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
         server.serve_also_at(&port, storage).map_err(at)?;
     }
     let stores = Stores::new(id, server.clone());
+    stores.note_medium(id, &dir);
     let disks = Disks { context: context.clone(), boot_id: boot_id.to_owned(), port, stores };
     Ok(Replica { server, dir, disks })
+}
+
+/// The media that an operator accepts for a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Media {
+    /// Only those that survive a reboot.
+    Persistent,
+    /// Memory, too.
+    Any,
 }
 
 /// Prepares a folder of this host for a block store, since an operator has said so; blocking. `store`: in the place of this one's disk.
@@ -181,9 +196,16 @@ pub fn prepare_disk(
     stores: &Stores,
     path: &Path,
     store: Option<StoreId>,
+    media: Media,
 ) -> Result<(), FolderError> {
     if store.is_some_and(|store| stores.is_served(store)) {
         return Err(FolderError::InUse { path: path.to_owned() });
+    }
+    if medium::is_device(path) {
+        return Err(FolderError::Device { path: path.to_owned() });
+    }
+    if let Some(kind) = memory_behind(path).filter(|_| media == Media::Persistent) {
+        return Err(FolderError::Volatile { path: path.to_owned(), kind });
     }
     let state = context.consensus.local();
     let owner = disk::owner(&state, context);

@@ -1,7 +1,9 @@
 //! The stores that this host serves, for whoever wants to know what is in them.
 
+use super::medium::memory_behind;
 use proto::{StoreId, VolumeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use storage::{RepairCounts, ReplicaServer, Usage};
 
@@ -11,6 +13,8 @@ pub struct Stores {
     first: (StoreId, ReplicaServer),
     /// What is known of the others. They are not asked when somebody wants to know: a disk that hangs would hold him up.
     further: Arc<Mutex<BTreeMap<StoreId, (ReplicaServer, StoreFacts)>>>,
+    /// Stores that were in memory when they were last opened.
+    volatile: Arc<Mutex<BTreeSet<StoreId>>>,
 }
 
 /// What a store knows of itself.
@@ -40,7 +44,7 @@ impl StoreFacts {
 
 impl Stores {
     pub(super) fn new(id: StoreId, first: ReplicaServer) -> Self {
-        Self { first: (id, first), further: Arc::default() }
+        Self { first: (id, first), further: Arc::default(), volatile: Arc::default() }
     }
 
     /// All that are served now, the first one before the others.
@@ -61,6 +65,23 @@ impl Stores {
             return Some(self.first.1.clone());
         }
         self.lock().get(&id).map(|(server, _)| server.clone())
+    }
+
+    /// The stores that are in memory.
+    pub fn volatile(&self) -> BTreeSet<StoreId> {
+        self.volatile.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records the medium of a store that is being opened, and warns of memory; blocking.
+    pub(super) fn note_medium(&self, id: StoreId, folder: &Path) {
+        let memory = memory_behind(folder);
+        let mut volatile = self.volatile.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(kind) = memory {
+            tracing::warn!(disk = %id, path = %folder.display(), "this disk is in memory ({kind}) and loses its data at a reboot");
+            volatile.insert(id);
+        } else {
+            volatile.remove(&id);
+        }
     }
 
     pub(super) fn set(&self, id: StoreId, server: ReplicaServer, facts: StoreFacts) {

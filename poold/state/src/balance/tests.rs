@@ -1,9 +1,9 @@
 //! Plans of balances, and what comes of them.
 
-use super::{MoveReason, plan};
+use super::{MoveReason, plan, violations_after};
 use crate::{
     Command, Outcome,
-    command::{MigrationCommand, PoolCommand},
+    command::{HostCommand, MigrationCommand, PoolCommand},
     fixture::Pool,
     state::{GroupRule, GroupStrength, HaPolicy},
 };
@@ -83,4 +83,16 @@ fn a_balance_that_is_taken_back_begins_no_more_moves() {
     let late =
         Command::Migration(MigrationCommand::MoveVm { vm, target, cause: crate::state::MoveCause::Balance });
     assert_eq!(pool.reject(late), "MOVE_NOT_WANTED");
+}
+
+#[test]
+fn a_rule_that_no_move_satisfies_is_reported() {
+    let mut pool = Pool::new(2);
+    let hosts = pool.hosts();
+    let vms = ["a", "b"].map(|name| pool.running_vm(name, hosts[0], HaPolicy::Restart));
+    pool.group("pair", (GroupRule::Apart, GroupStrength::Should), &vms, &[]);
+    assert_eq!(violations_after(&pool.state, &plan(&pool.state)), [""; 0]);
+    pool.accept(HostCommand::CordonHost { host: hosts[1] }.into());
+    let left = violations_after(&pool.state, &plan(&pool.state));
+    assert!(left[0].starts_with("vm a on host h1 violates the rule of group pair"), "{left:?}");
 }

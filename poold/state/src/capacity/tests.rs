@@ -1,9 +1,9 @@
 //! Failures that are played through.
 
-use super::{sets_of, worst_case};
+use super::{loses_quorum, sets_of, without_restart, worst_case};
 use crate::{
     Command,
-    command::ImageCommand,
+    command::{HostCommand, ImageCommand},
     fixture::Pool,
     state::{GroupRule, GroupStrength, HaPolicy},
 };
@@ -38,11 +38,23 @@ fn the_worst_case_names_the_vms_that_would_stay_down() {
 }
 
 #[test]
-fn vms_that_nobody_would_restart_do_not_count() {
+fn vms_without_automatic_restart_are_named_and_need_no_capacity() {
     let mut pool = Pool::new(2);
     let hosts = pool.hosts();
     pool.running_vm("pet", hosts[0], HaPolicy::None);
-    assert_eq!(worst_case(&pool.state, &[], 1).restarts, 0);
+    pool.running_vm("web", hosts[1], HaPolicy::Restart);
+    pool.stopped_vm("spare", HaPolicy::None);
+    assert_eq!(worst_case(&pool.state, &[], 2).restarts, 1);
+    assert_eq!(without_restart(&pool.state).map(|vm| vm.name.as_str()).collect::<Vec<_>>(), ["pet"]);
+}
+
+#[test]
+fn the_quorum_is_lost_with_the_second_of_three_voters() {
+    let mut pool = Pool::new(3);
+    let hosts = pool.hosts();
+    assert!(!loses_quorum(&pool.state, &hosts, 1) && loses_quorum(&pool.state, &hosts, 2));
+    pool.accept(HostCommand::HostLost { host: hosts[0] }.into());
+    assert!(loses_quorum(&pool.state, &hosts, 1));
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn where_a_vm_is_has_a_reason_whatever_brought_it_there() {
     let hosts = pool.hosts();
     let text = |pool: &Pool, vm| explain(&pool.state, pool.vm(vm)).reasons.join("; ");
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    assert!(text(&pool, vm).contains("nobody wants it to run"));
+    assert!(text(&pool, vm).contains("it is stopped"));
     pool.start(vm, Some(hosts[0]));
     pool.runs(vm);
     assert!(text(&pool, vm).contains("was started on h1"));
@@ -184,4 +184,15 @@ fn a_guest_that_reboots_over_and_over_has_a_problem_though_it_runs() {
     pool.now_ms += RESTART_STABLE_MS;
     assert_eq!(problem(&pool.state, pool.vm(vm), pool.now_ms), None, "it has stayed up");
     assert_eq!(reboot(&mut pool), None);
+}
+
+#[test]
+fn a_vm_of_a_dead_host_says_that_it_must_be_started() {
+    let mut pool = Pool::new(3);
+    let host = pool.hosts()[2];
+    let logs = pool.running_vm("logs", host, HaPolicy::None);
+    pool.accept(Command::Host(HostCommand::HostLost { host }));
+    pool.accept(Command::Host(HostCommand::ConfirmDead { host }));
+    let reasons = explain(&pool.state, pool.vm(logs)).reasons;
+    assert!(reasons.last().unwrap().ends_with("run `poolctl vm start logs`"), "{reasons:?}");
 }

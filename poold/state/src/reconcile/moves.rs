@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     command::{Command, MigrationCommand},
+    features::Feature,
     state::{Desired, Migration, MigrationPhase, Vm},
     workload::Workload,
 };
@@ -111,7 +112,11 @@ impl Local<'_> {
             Some(ObservedMigration::Source { migration: seen, phase, record, .. }) if *seen == id => {
                 match phase {
                     SourcePhase::Done => {
-                        let record = record.clone();
+                        let mut record = record.clone();
+                        if let Some(record) = &mut record {
+                            // Older hosts can't read the field.
+                            record.memory_proved_fully &= self.state.has_feature(Feature::AccurateStatus);
+                        }
                         Some(report(MigrationCommand::MigrationDone { migration: id, record }))
                     }
                     SourcePhase::Committed | SourcePhase::Unknown => None,

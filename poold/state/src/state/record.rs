@@ -1,5 +1,6 @@
 //! What a migration did, as plain data. It mirrors `pool.v1.MigrationRecord` without what only a running one has.
 
+use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use types::MemoryPages;
 
@@ -22,7 +23,7 @@ pub struct MigrationRecord {
     pub per_round: Vec<RoundRecord>,
     /// Memory hashes of both sides were compared and equal.
     pub memory_proved: bool,
-    /// blake3 over all guest pages at the pause, hex; empty when not proved.
+    /// blake3 over the compared pages at the pause, hex; empty when not proved.
     pub memory_hash: String,
     /// What the controller expected the blackout to be, in milliseconds.
     pub blackout_expected_ms: f64,
@@ -36,6 +37,9 @@ pub struct MigrationRecord {
     pub connections: u32,
     /// What memory was made of.
     pub memory_pages: MemoryPages,
+    /// The hashes covered all memory, not only a sample. Recorded from level 6 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub memory_proved_fully: bool,
 }
 
 /// Parts of a blackout in milliseconds; they add up to it.

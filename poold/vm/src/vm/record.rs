@@ -51,6 +51,7 @@ pub fn record(stats: &MigrationStats) -> v1::MigrationRecord {
         pages: Some(pages(&stats.pages)),
         per_round: stats.per_round.iter().map(round).collect(),
         memory_proved: stats.memory_hash.is_some(),
+        memory_proved_fully: stats.memory_hash_is_full,
         memory_hash: stats.memory_hash.as_ref().map(hex).unwrap_or_default(),
         pages_remaining: stats.pages_remaining,
         bytes_per_s: stats.bytes_per_s,

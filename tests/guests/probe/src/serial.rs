@@ -33,7 +33,7 @@ pub fn echo() {
     while is_typed() {
         out(COM1, input(COM1));
     }
-    "\n".say();
+    "\r\n".say();
 }
 
 /// Something that can be written on the console.
@@ -74,7 +74,7 @@ impl Say for u64 {
 macro_rules! say {
     ($($part:expr),+) => {{
         $($crate::serial::Say::say($part);)+
-        $crate::serial::Say::say("\n");
+        $crate::serial::Say::say("\r\n");
     }};
 }
 pub(crate) use say;

@@ -188,3 +188,18 @@ fn a_cut_label_or_record_is_damaged() {
         assert_eq!(Record::parse(&whole[..cut]), None, "cut at {cut}");
     }
 }
+
+#[test]
+fn a_removed_disk_takes_its_folder_along_only_if_the_daemon_created_it() {
+    for existed in [false, true] {
+        let host = Host::new();
+        let folder = host.folder();
+        if existed {
+            fs::create_dir(folder.path()).unwrap();
+        }
+        folder.prepare(&owner(1), None, unknown).unwrap();
+        let place = folder.claim(&owner(1), DISK, unknown).unwrap();
+        folder.clear(DISK, place).unwrap();
+        assert_eq!(folder.path().exists(), existed);
+    }
+}

@@ -1,0 +1,34 @@
+//! The refusal to start a VM whose host is lost.
+//!
+//! The state refuses every VM that has a placement as "already running or starting". That is false on a lost host, but `apply` can't
+//! word it differently beside older hosts. This check runs first.
+
+use crate::views;
+use pool_state::state::{HaPolicy, HostState, Vm};
+use pool_state::{PoolState, Rejection, explain::explain};
+use poold_core::status::{detailed, rejected};
+use proto::v1::RequestMeta;
+use tonic::{Code, Status};
+
+/// Refuses a VM that is placed on a lost host. Every other case is left to the state.
+pub fn check(state: &PoolState, vm: &str, meta: Option<&RequestMeta>) -> Result<(), Status> {
+    match state.resolve_vm(vm) {
+        Ok(vm) if views::answered(state, meta).is_none() => refusal(state, vm).map_or(Ok(()), Err),
+        _ => Ok(()),
+    }
+}
+
+fn refusal(state: &PoolState, vm: &Vm) -> Option<Status> {
+    let host = state.hosts.get(&vm.placement?).filter(|host| host.state == HostState::Lost)?;
+    let name = &vm.name;
+    Some(match vm.ha() {
+        HaPolicy::None => rejected(&Rejection::MayStillRun { vm: name.clone(), host: host.name.clone() }),
+        HaPolicy::Restart => detailed(
+            Code::FailedPrecondition,
+            "VM_ALREADY_PLACED",
+            &format!("vm {name}"),
+            &format!("the pool restarts it as soon as it can; see `poolctl vm explain {name}`"),
+            &format!("it waits for its recovery: {}", explain(state, vm).reasons.join("; ")),
+        ),
+    })
+}

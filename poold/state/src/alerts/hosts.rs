@@ -1,0 +1,101 @@
+//! The alert of a host that is down. A drained host is expected to be switched off, so it raises only a late warning.
+
+use super::Condition;
+use crate::{
+    features::Feature,
+    state::{AlertKind, HaPolicy, Host, HostDuty, PoolState},
+};
+
+/// VMs that a message names; further ones are counted.
+const NAMES_MAX: usize = 5;
+
+/// The condition of a host that was declared lost; `now_ms` is Unix time.
+pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Option<Condition> {
+    let name = &host.name;
+    let condition = |kind, message: String| Condition::new(kind, host.id, format!("host {name}"), message);
+    if host.duty == HostDuty::Maintenance {
+        let message = format!("host {name} is off for maintenance");
+        if state.has_feature(Feature::AccurateStatus) {
+            return Some(condition(AlertKind::HostMaintenance, message));
+        }
+        // Older hosts can't read the newer kind. The older one is raised at once, so it is held back for the same time.
+        let due_ms = host.lost_ms?.saturating_add(AlertKind::HostMaintenance.rule().after_s * 1000);
+        return (now_ms >= due_ms).then(|| condition(AlertKind::HostLost, message));
+    }
+    let mut message = format!("host {name} is lost");
+    for (policy, label) in [
+        (HaPolicy::None, "down, since automatic restart is disabled"),
+        (HaPolicy::Restart, "waiting for another host"),
+    ] {
+        let vms = state.vms_on(host.id).filter(|vm| vm.ha() == policy);
+        let names: Vec<&str> = vms.map(|vm| vm.name.as_str()).collect();
+        if !names.is_empty() {
+            message = format!("{message}; {label}: {}", listed(&names));
+        }
+    }
+    Some(condition(AlertKind::HostLost, message))
+}
+
+fn listed(names: &[&str]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        alerts::{AlertView, Condition, Severity, conditions},
+        command::HostCommand,
+        fixture::Pool,
+        state::{AlertKind, HaPolicy},
+    };
+
+    fn about_h2(pool: &Pool, now_ms: u64) -> Vec<Condition> {
+        let found = conditions(&pool.state, &AlertView { now_ms, ..AlertView::default() });
+        found.into_iter().filter(|condition| condition.object == "host h2").collect()
+    }
+
+    fn switch_h2_off(pool: &mut Pool) {
+        let host = pool.hosts()[1];
+        pool.accept(HostCommand::DrainHost { host }.into());
+        pool.accept(HostCommand::HostLost { host }.into());
+    }
+
+    #[test]
+    fn a_drained_host_that_is_off_is_a_late_warning_until_it_is_expected_back() {
+        let mut pool = Pool::new(3);
+        switch_h2_off(&mut pool);
+        let [found] = &about_h2(&pool, pool.now_ms)[..] else { panic!("one condition is expected") };
+        assert_eq!(found.message, "host h2 is off for maintenance");
+        let rule = found.kind.rule();
+        assert!(rule.severity == Severity::Warning && rule.after_s > 0 && !rule.remedy.contains("forget"));
+        assert!(pool.state.events.iter().any(|event| event.message == "is off for maintenance"));
+        pool.accept(HostCommand::RestoreHost { host: pool.hosts()[1] }.into());
+        assert_eq!(about_h2(&pool, pool.now_ms)[0].kind, AlertKind::HostLost);
+    }
+
+    #[test]
+    fn beside_older_hosts_the_older_alert_is_delayed() {
+        let mut pool = Pool::at_level(3, 5);
+        switch_h2_off(&mut pool);
+        assert_eq!(about_h2(&pool, pool.now_ms), []);
+        let later_ms = pool.now_ms + AlertKind::HostMaintenance.rule().after_s * 1000;
+        assert_eq!(about_h2(&pool, later_ms)[0].kind, AlertKind::HostLost);
+    }
+
+    #[test]
+    fn a_lost_host_names_the_vms_that_stay_down() {
+        let mut pool = Pool::new(3);
+        let host = pool.hosts()[1];
+        pool.running_vm("logs", host, HaPolicy::None);
+        pool.running_vm("web", host, HaPolicy::Restart);
+        pool.accept(HostCommand::HostLost { host }.into());
+        assert_eq!(
+            about_h2(&pool, pool.now_ms)[0].message,
+            "host h2 is lost; down, since automatic restart is disabled: logs; waiting for another host: web"
+        );
+        assert_eq!(super::listed(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
+    }
+}

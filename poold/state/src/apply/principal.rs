@@ -1,0 +1,21 @@
+//! The principal to whom the effects of an entry are attributed.
+
+use crate::{
+    command::{Command, TemplateCommand, VmCommand},
+    entry::Entry,
+    features::Feature,
+    state::PoolState,
+};
+
+/// The proposer of an entry. The leader proposes the steps of a task, but on behalf of the user who started it.
+pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
+    let task = match &entry.command {
+        Command::Template(TemplateCommand::StepMaking { task })
+        | Command::Vm(VmCommand::StepVmClone { task } | VmCommand::StepVmSnapshot { task }) => {
+            state.tasks.get(task)
+        }
+        _ => None,
+    };
+    let task = task.filter(|_| state.has_feature(Feature::AccurateStatus));
+    task.map_or(&entry.principal, |task| &task.principal).clone()
+}
