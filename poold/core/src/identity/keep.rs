@@ -210,7 +210,8 @@ impl IdentityTask {
     fn renew(&self, state: &PoolState) -> Result<(), KeepError> {
         let present = self.identity.present();
         let host = self.consensus.host_id();
-        let names = state.hosts.get(&host).map(names_of_host).unwrap_or_default();
+        // A new host replays the log from before it joined, when the pool may have had a CA that it no longer trusts.
+        let Some(names) = state.hosts.get(&host).map(names_of_host) else { return Ok(()) };
         if let Some(next) = due(&state.settings, (host, &names), &present, crate::faults::clock::now())? {
             // On disk first: what is shown must be there after a crash.
             self.dir.save_certificates(&next.ca_pem, &next.cert_pem)?;
