@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { client } from "../api/client.ts";
+import { faultOf } from "../api/errors.ts";
 import { type ApplianceSummary, UploadService } from "../api/gen/pool/v1/upload_pb.ts";
 import { RequestId } from "../api/request.ts";
 import { discard, idOf, upload } from "../api/upload.ts";
@@ -92,7 +93,8 @@ export async function importAppliance(
       return { vms, problems: warnings };
   } catch (error) {
     // An upload that breaks off by itself stays at the host for a day, so that the next attempt resumes it.
-    if (signal.aborted) await discard(id).catch(() => undefined);
+    const isDamaged = faultOf(error).reason === "IMAGE_UNREADABLE";
+    if (signal.aborted || isDamaged) await discard(id).catch(() => undefined);
     throw error;
   }
   throw new Error("The host ended the import without an answer. Try again: the file is not sent again.");
