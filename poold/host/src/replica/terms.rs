@@ -4,13 +4,14 @@
 use pool_state::{
     Command, PoolState, Rejection,
     command::{IsrChange, VolumeCommand, VolumeStart},
-    state::Volume,
+    features::Feature,
+    state::{SnapshotState, Volume},
 };
 use storage::{
-    AttachRefused, Attachment, EpochStart, IsrMember, ProposalError, ReplicaHistory, VolumeProposal,
-    VolumeView,
+    AttachRefused, Attachment, EpochStart, IsrMember, Kin, Origin, ProposalError, Relative, ReplicaHistory,
+    Tail, VolumeProposal, VolumeView,
 };
-use types::{Epoch, IsrVersion, StoreId, VolumeId};
+use types::{Epoch, IsrVersion, Sequence, StoreId, VolumeId};
 
 /// A proposal as the state takes it.
 pub struct Terms {
@@ -71,10 +72,13 @@ pub fn attachment(
     }
     match &volume.secret {
         Some(secret) if volume.epoch == epoch => {
-            let (secret, size, history) = (secret.clone(), volume.size, history(volume, me));
+            let history =
+                kin(state, volume, me).map_or_else(|| history(volume, me), ReplicaHistory::LinkedClone);
+            let (secret, size) = (secret.clone(), volume.size);
             let vm = volume.attached_to.and_then(|vm| state.vms.get(&vm));
             let is_read_once = vm.is_some_and(|vm| vm.memory_volume() == Some(volume.id));
-            Ok(Attachment { epoch, secret, size, history, is_read_once })
+            let carries_damage = state.has_feature(Feature::SharingResyncs);
+            Ok(Attachment { epoch, secret, size, history, is_read_once, carries_damage })
         }
         _ => {
             let cause =
@@ -82,6 +86,37 @@ pub fn attachment(
             Err(AttachRefused::Unavailable { cause })
         }
     }
+}
+
+/// The relatives in the store `me` of a linked clone that can be copied from another replica; none for any other volume.
+fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<Kin> {
+    let has_source = state.serving_members(clone).any(|member| member.store != me);
+    if clone.origin.is_none() || !has_source || !state.has_feature(Feature::SharingResyncs) {
+        return None;
+    }
+    let is_awaited = state.awaits_relative(clone, me);
+    if clone.is_being_cloned() {
+        // Members are about to be cloned in order. Any other replica waits for that, or it would be copied as an ordinary volume.
+        return (is_awaited && clone.isr_member(me).is_none())
+            .then_some(Kin { is_awaited, ..Kin::default() });
+    }
+    let origin = state.origin_of(clone).and_then(|snapshot| {
+        let at = snapshot.taken_at()?;
+        let first = clone.epoch_history.iter().rfind(|epoch| epoch.start_seq == Some(Sequence(1)));
+        Some(Origin {
+            volume: snapshot.volume,
+            snapshot: snapshot.id,
+            at: Tail { epoch: at.epoch, sequence: at.sequence },
+            cloned_in: first.map(|first| first.epoch),
+            oldest_epoch: clone.epoch_history.first()?.epoch,
+        })
+    });
+    let relative = state.relative_at(clone, me).filter(|other| !state.is_behind(other, me)).map(|other| {
+        let taken =
+            state.snapshots_of(other.id).filter(|it| !matches!(it.state, SnapshotState::Taking { .. }));
+        Relative { volume: other.id, newest_snapshot: taken.map(|snapshot| snapshot.id).max() }
+    });
+    Some(Kin { origin, relative, is_awaited })
 }
 
 /// What the replica in the store `me` must have. An owner reports its start when every in-sync member has let it in, and a replica

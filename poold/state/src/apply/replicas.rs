@@ -58,12 +58,23 @@ impl PoolState {
         volume.isr.iter().filter(move |member| is_known && up(member) && self.is_current(member))
     }
 
-    /// Where the pool makes the next replica of a volume: in the place of this one, or one more.
+    /// Where the pool makes the next replica of a volume: in the place of this one, or one more. A linked clone goes to a store
+    /// with a relative, unless another store is in a less crowded zone.
     #[must_use]
     pub fn next_place(&self, volume: &Volume, replaces: Option<StoreId>) -> Option<StoreId> {
         let mut present = self.staying_replicas(volume);
         present.retain(|replica| Some(*replica) != replaces);
-        self.place_for_replica(volume, &present)
+        let best = self.place_for_replica(volume, &present)?;
+        let zone = |id: StoreId| self.store(id).map(|store| store.host.zone());
+        let crowd = |id: StoreId| present.iter().filter(|other| zone(**other) == zone(id)).count();
+        let is_as_good = |id: &StoreId| {
+            self.store(*id).is_some_and(|store| store.takes_replicas())
+                && self.is_free_for(volume, *id)
+                && self.next_replica(volume.size, &[*id], &present).is_some()
+                && crowd(*id) == crowd(best)
+        };
+        let mut shared = self.relatives(volume).flat_map(|relative| relative.replicas.iter().copied());
+        Some(shared.find(is_as_good).unwrap_or(best))
     }
 
     /// The best store for one more replica of a volume beside these: none that has one or holds other data of it.

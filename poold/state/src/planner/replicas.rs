@@ -116,6 +116,12 @@ impl Draft {
         for service in self.unsettled().filter_map(|volume| volume.service.as_ref()) {
             *working.entry(service.host).or_default() += usize::from(service.is_work());
         }
+        // One clone for each host waits for its relative, and gets a full copy if that is stuck. More would keep other work out.
+        let host_of_waiting = |volume: &Volume| {
+            let service = volume.service.as_ref().filter(|service| service.is_work())?;
+            self.state.only_awaits_relatives(volume).then_some(service.host)
+        };
+        let mut waiting: BTreeSet<HostId> = self.unsettled().filter_map(host_of_waiting).collect();
         for id in volumes {
             let Some(volume) = self.state.volumes.get(&id) else { continue };
             let behind = self.state.has_work(volume);
@@ -127,8 +133,9 @@ impl Draft {
                     let mut members = self.state.hosts_to_open_at(volume);
                     // A host that leaves is to be rid of it.
                     members.sort_by_key(|host| self.state.leaves_with(*host).is_some());
-                    let host = members.into_iter().find(free);
-                    if let Some(host) = host {
+                    members.retain(free);
+                    let waits = !members.is_empty() && self.state.only_awaits_relatives(volume);
+                    if let Some(host) = members.into_iter().find(|host| !waits || waiting.insert(*host)) {
                         let command = Command::Volume(VolumeCommand::WorkOnVolume { volume: id, host });
                         let begun = self.try_propose(command).is_ok();
                         *working.entry(host).or_default() += usize::from(begun);

@@ -75,6 +75,7 @@ impl Authority for Pool {
                 size: size_of(volume),
                 history,
                 is_read_once: false,
+                carries_damage: true,
             })
         })
     }
