@@ -17,7 +17,13 @@ const VM: Record<string, Tone> = {
   suspended: "off",
   failed: "bad",
 };
-const VOLUME: Record<string, Tone> = { healthy: "ok", syncing: "move", degraded: "warn", unavailable: "bad" };
+const VOLUME: Record<string, Tone> = {
+  healthy: "ok",
+  syncing: "move",
+  degraded: "warn",
+  damaged: "bad",
+  unavailable: "bad",
+};
 const DISK: Record<string, Tone> = { up: "ok", unused: "off", failed: "bad", lost: "bad" };
 const REPLICA: Record<string, Tone> = { "in-sync": "ok", syncing: "move", gone: "bad" };
 const TASK: Record<string, Tone> = { running: "move", done: "ok", failed: "bad", cancelled: "off" };
@@ -32,9 +38,21 @@ export const taskTone = (task: Task): Tone => TASK[task.state] ?? "warn";
 export const migrationTone = (migration: Migration): Tone => MIGRATION[migration.outcome] ?? "warn";
 export const alertTone = (alert: Alert): Tone => (alert.severity === "critical" ? "bad" : "warn");
 
+/** Whether a host runs. One that is cordoned or drained reports its duty as its state, so never compare that with `up`. */
+export const isUp = (host: Host): boolean => !["joining", "lost", "removed"].includes(host.state);
+
+export const takesVms = (host: Host): boolean => host.state === "up" && !host.witness && !host.problem;
+
+/** Drained and then switched off, which is no failure. */
+export const isOffForMaintenance = (host: Host): boolean =>
+  host.state === "lost" && host.duty === "maintenance";
+
+/** A VM without automatic restart that is still placed on its lost host, where it may still run. */
+export const isStranded = (vm: Vm): boolean => vm.state === "failed" && vm.host !== "";
+
 export function hostTone(host: Host): Tone {
-  if (host.state === "lost") return "bad";
-  if (host.state !== "up") return "move";
+  if (host.state === "lost") return isOffForMaintenance(host) ? "off" : "bad";
+  if (!isUp(host)) return "move";
   if (host.problem) return "warn";
   return host.duty === "draining" ? "move" : host.duty === "active" || !host.duty ? "ok" : "off";
 }
@@ -45,12 +63,10 @@ const DUTIES: Record<string, string> = {
   maintenance: "is empty for maintenance",
 };
 
-/** `up`, or what else counts. */
-export function hostState(host: Host): string {
-  return host.state === "up" && host.duty && host.duty !== "active" ? host.duty : host.state;
-}
+export const hostState = (host: Host): string => (isOffForMaintenance(host) ? "maintenance" : host.state);
 
 export function hostSentence(host: Host): string {
+  if (isOffForMaintenance(host)) return "It is off for maintenance.";
   if (host.state === "lost") return "It does not answer.";
   if (host.state === "joining") return "It joins the pool.";
   if (host.problem) return `No VM can run here: ${host.problem}`;
@@ -81,7 +97,9 @@ export function vmSentence(vm: Vm): string {
     suspended: "It is suspended: its memory is kept in a volume, and it needs no host.",
     migrating: `It runs${at} and moves to another host.`,
     recovering: "Its host is lost, and it starts again elsewhere.",
-    failed: "It does not run.",
+    failed: isStranded(vm)
+      ? `Its host ${vm.host} does not answer, and it is not restarted elsewhere.`
+      : "It does not run.",
   };
   return sentences[vm.state] ?? `Its state is ${vm.state}.`;
 }
@@ -147,6 +165,14 @@ export function objectOf(text: string): { kind: string; name: string } {
 
 export function taskWords(task: Task): string {
   return TASKS[task.kind] ?? task.kind.replace(".", ": ");
+}
+
+/** The headline of a failed import, whose volume is gone. That of a template had a generated name. */
+export function failedImport(task: Task): string {
+  if (task.kind !== "volume.import") return "";
+  const { name } = objectOf(task.objects[0] ?? "");
+  const template = /^(.+)-template-\d+$/.exec(name)?.[1];
+  return `Import of ${template ? `template ${template}` : `volume ${name}`} failed`;
 }
 
 /** The page of an object as events, tasks and alerts name it; empty: it has none. */

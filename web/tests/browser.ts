@@ -24,6 +24,9 @@ const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.mi
 
 export const launch = (): Promise<Browser> => chromium.launch({ executablePath: PROGRAM, args: ARGUMENTS });
 
+/** The calls that pages have sent to a host, such as `VmService/Stop`. */
+export const CALLS = new Set<string>();
+
 export interface Opened {
   page: Page;
   /** What the page has complained of: there must be nothing. */
@@ -34,6 +37,7 @@ export async function open(browser: Browser, options: BrowserContextOptions = {}
   const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
   const page = await context.newPage();
   page.setDefaultTimeout(PATIENCE_MS);
+  context.on("request", request => CALLS.add(request.url().split("/pool.v1.")[1] ?? ""));
   const errors: string[] = [];
   page.on("pageerror", error => errors.push(String(error)));
   page.on("console", message => message.type() === "error" && errors.push(message.text()));

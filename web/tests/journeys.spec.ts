@@ -1,8 +1,6 @@
 import type { Browser } from "playwright-core";
 import { afterAll, beforeAll, inject, type TestContext, test } from "vitest";
 import { HOSTILE } from "../src/fake/names.ts";
-import { END, header, padded } from "../src/ova/tar.ts";
-import { descriptor } from "../src/ova/write.ts";
 import { catchFile, IS_LONG, launch, visit } from "./browser.ts";
 import { Newcomer } from "./newcomer.ts";
 
@@ -13,13 +11,6 @@ beforeAll(async () => {
 afterAll(() => browser.close());
 
 const at = (context: TestContext, path: string) => visit(browser, context, path);
-
-/** The parts of an appliance that has a descriptor alone. */
-function pack(text: string): Uint8Array[] {
-  const content = Buffer.from(text);
-  const rest = new Uint8Array(padded(content.length) - content.length);
-  return [header("a.ovf", content.length), content, rest, END];
-}
 
 test("a newcomer does three tasks by what the pages say, in at most 15 clicks", async context => {
   const { page, errors, expect } = await at(context, "/?pool=usual");
@@ -53,7 +44,7 @@ test.runIf(IS_LONG)("a VM is moved by its button, and the page follows it to the
   await dialog.getByRole("button", { name: "Move" }).click();
   await page.getByRole("heading", { name: "dns-1 is moving to h2" }).waitFor();
   await page.getByRole("heading", { name: "dns-1 runs on h2" }).waitFor();
-  await page.getByText("Memory verified").waitFor();
+  await page.getByText("Memory sample verified").waitFor();
 });
 
 test("a VM is moved by dragging it, and hosts say whether it fits", async context => {
@@ -285,50 +276,17 @@ test("what stands in an appliance is text, and what is none is refused with the 
   const { page, errors, expect } = await at(context, "/vms?pool=healthy");
   await page.getByRole("button", { name: "Import VMs" }).click();
   const dialog = page.getByRole("dialog");
-  const choose = (name: string, ...parts: Uint8Array[]) => {
-    const file = { name, mimeType: "application/x-tar", buffer: Buffer.concat(parts) };
+  const choose = (name: string) => {
+    const file = { name, mimeType: "application/x-tar", buffer: Buffer.alloc(4096) };
     return dialog.getByLabel("File", { exact: true }).setInputFiles(file);
   };
-  await choose("disk.raw", new Uint8Array(4096));
-  await dialog.getByRole("alert").getByText("This is no appliance").waitFor();
-  const name = HOSTILE[0] ?? "";
-  const nics = [name, "constructor"].map(network => ({ network, mac: "" }));
-  const machine = { name, vcpus: 2, memoryBytes: 2n ** 30n, nics };
-  await choose("a.ova", ...pack(descriptor({ ...machine, disks: [] })));
+  await choose("disk.raw");
+  await dialog.getByRole("alert").getByText("It is not an appliance").waitFor();
+  await choose(`${HOSTILE[0]}.ova`);
   await dialog.getByRole("listitem").getByText("<img src=x").waitFor();
   await dialog.getByLabel("Network for constructor").waitFor();
   expect(await page.locator("img").count()).toBe(0);
   expect(await page.title()).toMatch(/^VMs/);
-  const disks = [{ file: "gone.vmdk", sizeBytes: 4096n }];
-  await choose("a.ova", ...pack(descriptor({ ...machine, disks })));
-  await dialog.getByRole("alert").getByText("gone.vmdk is not in the file").waitFor();
-  await choose("a.ova", ...pack("<Envelope>"));
-  await dialog.getByRole("alert").getByText("is no XML").waitFor();
-  expect(errors).toEqual([]);
-});
-
-test("a VM of an appliance keeps its hardware address", async context => {
-  const { page, errors, expect } = await at(context, "/vms?pool=healthy");
-  await page.getByRole("button", { name: "Import VMs" }).click();
-  const dialog = page.getByRole("dialog");
-  const text = descriptor({
-    name: "legacy",
-    vcpus: 2,
-    memoryBytes: 2n ** 30n,
-    nics: [{ network: "VM Network", mac: "00:50:56:00:00:01" }],
-    disks: [],
-  });
-  const parts = pack(text);
-  const file = { name: "legacy.ova", mimeType: "application/x-tar", buffer: Buffer.concat(parts) };
-  await dialog.getByLabel("File", { exact: true }).setInputFiles(file);
-  await dialog.getByText("switch the original off").waitFor();
-  await dialog.getByRole("button", { name: "Import" }).click();
-  await page.waitForURL(/\/vms\/legacy$/);
-  await page.getByText("00:50:56:00:00:01").first().waitFor();
-  const tabs = page.getByRole("navigation", { name: "Parts of legacy" });
-  await tabs.getByRole("link", { name: "Settings" }).click();
-  // Its disks and network interfaces can come and go while it runs.
-  expect(await page.getByLabel("Disks and network interfaces").inputValue()).toBe("pci");
   expect(errors).toEqual([]);
 });
 

@@ -24,7 +24,7 @@ export class Newcomer {
     await this.#click(this.#labelled("Move"));
     await this.#click(this.#labelled("Move", this.#page.getByRole("dialog")));
     await this.#page.getByRole("heading", { name: new RegExp(`^${name} runs on `) }).waitFor();
-    await this.#page.getByText("Memory verified").waitFor();
+    await this.#page.getByText(/Memory (sample )?verified/).waitFor();
   }
 
   /** From any page: why a volume has too few replicas, and what happens about it. */

@@ -13,7 +13,7 @@ interface View {
 }
 
 export const PAGES: readonly View[] = [
-  { name: "pool", path: "/", there: "h1:has-text('VMs run')", picture: "text=would find no room" },
+  { name: "pool", path: "/", there: "h1:has-text('VMs run')", picture: "text=could not be restarted" },
   { name: "pool-healthy", path: "/?pool=healthy", there: "text=Nothing needs your attention", isExtra: true },
   { name: "pool-empty", path: "/?pool=empty", there: "text=Create your first VM" },
   {
@@ -51,6 +51,7 @@ export const PAGES: readonly View[] = [
     path: "/vms/kiosk",
     click: "button:has-text('Export')",
     there: "text=poolctl vm export kiosk kiosk.ova",
+    picture: "text=poolctl vm export kiosk kiosk.ova",
   },
   {
     name: "vm-move",

@@ -1,7 +1,9 @@
 import { execFileSync } from "node:child_process";
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
-import { barriers, launch } from "./browser.ts";
+import { importsAnAppliance } from "./appliance.ts";
+import { barriers, CALLS, launch } from "./browser.ts";
+import { BROWSER_CALLS } from "./coverage.ts";
 import { Newcomer } from "./newcomer.ts";
 import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, type Server } from "./pool.ts";
 
@@ -58,6 +60,20 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await page.getByRole("listitem").filter({ hasText: "dns" }).getByText("downtime").waitFor();
     await page.getByRole("button", { name: "Uncordon" }).click();
     await page.getByRole("heading", { name: "Drain h1?" }).waitFor();
+  });
+
+  test("brings a drained host back to service from its own page", async () => {
+    await goTo(page, "/hosts/h2");
+    await page.getByRole("button", { name: "Cordon" }).click();
+    await page.getByRole("button", { name: "Uncordon" }).waitFor();
+    await page.getByRole("button", { name: "Drain" }).click();
+    await page.getByRole("heading", { name: "Drain h2?" }).waitFor();
+    await page.getByRole("button", { name: "Drain" }).click();
+    await page.getByText("You can switch it off now").waitFor();
+    await goTo(page, "/hosts/h2");
+    await page.getByRole("button", { name: "Back to service" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Back to service" }).click();
+    await page.getByRole("button", { name: "Cordon" }).waitFor();
   });
 
   test("is enough for a newcomer to create a VM from an image and to move it", async () => {
@@ -129,6 +145,8 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await dialog.getByRole("button", { name: "Import" }).click();
     await page.waitForURL(/\/volumes\/imported$/);
   });
+
+  test("imports an appliance completely or not at all", () => importsAnAppliance(page));
 
   test("makes a user, as whom poolctl acts with the file from the browser", async () => {
     await goTo(page, "/settings");
@@ -217,6 +235,10 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await there.first().waitFor();
     // The guest has booted anew, and so it counts from the beginning.
     await expect.poll(lastBeat, { timeout: 30_000 }).toBeLessThan(beatsBefore);
+  });
+
+  test("has made the calls that only a browser can make", () => {
+    expect(BROWSER_CALLS.filter(call => !CALLS.has(call))).toEqual([]);
   });
 
   test("says that a host is lost", async () => {

@@ -1,7 +1,7 @@
 import { defineConfig } from "vitest/config";
 
 /** Real hosts change under the tests that use them, one after the other. With a pool in memory each page has its own. */
-const hasHosts = Boolean(process.env.POOL_ADDRESS);
+const hasHosts = Boolean(process.env.POOL_ADDRESS ?? process.env.POOL_CONTROL);
 
 /** Journeys in Chromium: a few pages at once, since most of their time is waiting. */
 export default defineConfig({

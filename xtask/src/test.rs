@@ -117,7 +117,7 @@ fn check_at_length(steps: &mut Steps) -> Result<()> {
     steps.step("older release", || released::run_older(&folder))?;
     steps.step("recorded processors", lab::processors::run)?;
     steps.step("packages at length", || package::at_length(&folder))?;
-    steps.step("web console at length", web::visit_at_length)?;
+    steps.step("web console at length", || web::visit_at_length(&folder))?;
     // Optimised, since it searches against the clock.
     steps.step("simulated pool", || {
         build::run(&mut cargo(&["test", "--release", "-p", "sim", "--", "--ignored", "--nocapture"]))

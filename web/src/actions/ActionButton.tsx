@@ -113,7 +113,7 @@ export function ActionButton<Target>({ action, target, kind, children }: Propert
       />
       {isOpen && action.confirm ? (
         <Confirm
-          confirmation={action.confirm(target)}
+          confirmation={(chosen.confirm ?? action.confirm)(target)}
           name={action.name}
           isHarmful={action.isHarmful ?? false}
           run={run}
@@ -122,7 +122,14 @@ export function ActionButton<Target>({ action, target, kind, children }: Propert
           onClose={close}
         >
           {children}
-          <Insist overrule={action.overrule} fault={run.fault} value={isOverruled} onChange={setOverruled} />
+          {action.overrule?.when?.(target) !== false && (
+            <Insist
+              overrule={action.overrule}
+              fault={run.fault}
+              value={isOverruled}
+              onChange={setOverruled}
+            />
+          )}
         </Confirm>
       ) : (
         <FaultText fault={run.fault} />

@@ -23,9 +23,11 @@ export interface Confirmation {
 }
 
 /** What the user may do instead, at once or in spite of a refusal. */
-export interface Overrule<Deed> {
+export interface Overrule<Deed, Target = never> {
   /** Of the refusal after which it is offered, as the pool names it. Without one it is always offered. */
   reason?: string;
+  /** Limits the offer to the targets for which it makes a difference. */
+  when?: (target: Target) => boolean;
   /** What the user chooses or accepts by it. */
   label: string;
   /** What is done then. */
@@ -46,7 +48,7 @@ export interface Action<Target> {
   /** Without it nothing is asked. */
   confirm?: (target: Target) => Confirmation;
   /** Only of one that asks first. */
-  overrule?: Overrule<Action<Target>>;
+  overrule?: Overrule<Action<Target>, Target>;
   run: (target: Target, meta: Meta) => Promise<Begun>;
   /** Words behind `poolctl`, without secrets. */
   command: (target: Target) => string[];

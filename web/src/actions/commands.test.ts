@@ -22,6 +22,7 @@ import {
 } from "../api/gen/pool/v1/pool_pb.ts";
 import { LostFoundSchema, VolumeCopySchema } from "../api/gen/pool/v1/recovery_pb.ts";
 import { TemplateSchema } from "../api/gen/pool/v1/template_pb.ts";
+import { ApplianceSummarySchema } from "../api/gen/pool/v1/upload_pb.ts";
 import { quoted } from "../ui/shell.ts";
 import * as appliance from "./appliance.ts";
 import { backup } from "./backup.ts";
@@ -81,13 +82,13 @@ test("all commands are on the page that poolctl parses", async () => {
     snapshot: create(VmSnapshotSchema, { name: "monday", disks: ["data@monday"] }),
   };
   const changed = { ...kept, vm: create(VmSchema, { name: "web", disks: ["data", "logs"] }) };
-  const sizes = { vcpus: 2, memoryBytes: 2 ** 30, disks: [], others: [], order: 0, delayS: 0 };
-  const nics = ["VM Network", "Storage"].map(network => ({ network, mac: "" }));
-  const machine = { ...sizes, name: "Web Server", nics };
   const shop: appliance.Package = {
     file: new File([], "my shop.ova"),
-    appliance: { machines: [machine], unused: [] },
-    members: [],
+    summary: create(ApplianceSummarySchema, {
+      networks: ["VM Network", "Storage"],
+      defaultName: "Web-Server",
+    }),
+    excerpts: [],
   };
   const networks = new Map([["VM Network", "lan"]]);
   const hosts = [
@@ -131,6 +132,7 @@ test("all commands are on the page that poolctl parses", async () => {
     subnet: "10.20.0.0/24",
     gateway: "10.20.0.1",
     dns: "9.9.9.9 1.1.1.1",
+    open: "192.0.2.1 192.0.2.8-192.0.2.9",
   };
   const ssd = { disk: create(DiskSchema, { name: "h1:/mnt/ssd2" }), missing: [] };
   const poolDraft: poolSettings.Draft = {
@@ -141,6 +143,7 @@ test("all commands are on the page that poolctl parses", async () => {
     scrubInterval: "36 hours",
     scrubRate: "100 MiB/s",
     unclaimedKeep: "never",
+    nbdListen: "/run/nbd,10809-10899",
   };
   const volumeDraft = { name: "data-2", replicas: "2", operations: "500", bandwidth: "100 MiB/s" };
   const copy = create(VolumeCopySchema, { host: "h2", missing: "some of the latest writes" });
@@ -253,6 +256,11 @@ test("all commands are on the page that poolctl parses", async () => {
     network.setCommandOf(lan, { name: "office", gateway: "", dns: "9.9.9.9 1.1.1.1" }),
     network.setCommandOf(lan, { bridge: "br1", ipv6: "off" }),
     network.setCommandOf(lan, { kind: "vlan", bridge: "br1", uplink: "eth1", vlan: "7" }),
+    network.setCommandOf({ ...lan, kind: "nat" }, { open: "" }),
+    disk.add.overrule?.by.command(h1, "/mnt/test") ?? [],
+    disk.replace.overrule?.by.command(ssd) ?? [],
+    vm.remove.overrule?.by.command(web) ?? [],
+    volume.raiseReplicas.command([data]),
   ];
   const lines = commands.map(words => `poolctl ${quoted(words)}`).join("\n");
   const page = `# Commands that the web console shows\n\n\`poolctl\` parses them in its own tests.\n\n\`\`\`sh\n${lines}\n\`\`\`\n`;

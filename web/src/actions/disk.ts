@@ -1,26 +1,37 @@
 import { client } from "../api/client.ts";
 import { type Disk, DiskService, type Host } from "../api/gen/pool/v1/pool_pb.ts";
 import { list } from "../ui/format.ts";
+import { isUp } from "../words.ts";
 import type { Action, Question } from "./action.ts";
 
-export const add: Question<Host> = {
+/** The pool refuses a file system in memory unless the user insists. */
+const IN_MEMORY = {
+  reason: "DISK_IN_MEMORY",
+  label: "Use it anyway, for a test: its replicas are lost at a reboot",
+};
+
+const volatileFlag = (allowVolatile: boolean): string[] => (allowVolatile ? ["--allow-volatile"] : []);
+
+const adding = (allowVolatile: boolean): Question<Host> => ({
   name: "Add a disk",
   call: "DiskService/Add",
   role: "admin",
   refuses: host =>
-    host.witness ? "A witness has no replicas" : host.state === "up" ? "" : `${host.name} is ${host.state}`,
+    host.witness ? "A witness has no replicas" : isUp(host) ? "" : `${host.name} is ${host.state}`,
   title: host => `Add a disk to ${host.name}`,
   label: "Folder on the disk",
   effect:
-    "Mount the disk at the host first. New replicas go to the disk with the most free space; those that are there stay where they are.",
+    "Format and mount the disk at the host first, and name its mount point. New replicas go to the disk that is least full in percent; existing ones stay where they are.",
   first: () => "",
   mistake: path => (path.startsWith("/") ? "" : "It begins with /, such as /mnt/ssd2"),
   run: async (host, path, meta) => {
-    await client(DiskService).add({ meta, host: host.name, path });
+    await client(DiskService).add({ meta, host: host.name, path, allowVolatile });
     return {};
   },
-  command: (host, path) => ["disk", "add", host.name, path],
-};
+  command: (host, path) => ["disk", "add", host.name, path, ...volatileFlag(allowVolatile)],
+});
+
+export const add: Question<Host> = { ...adding(false), overrule: { ...IN_MEMORY, by: adding(true) } };
 
 /** A disk, and the volumes that nobody can use while what is on it is missing. */
 export interface Stored {
@@ -68,8 +79,7 @@ export const remove: Action<Stored> = {
 const warning = (missing: readonly string[]): string =>
   `Nobody can use ${list(missing)} now. Put the old disk back if it still works: it may have the only complete copy.`;
 
-/** With an empty disk in the place of one that can't be used. */
-export const replace: Action<Stored> = {
+const replacing = (allowVolatile: boolean): Action<Stored> => ({
   name: "Replace",
   call: "DiskService/Replace",
   role: "admin",
@@ -89,10 +99,16 @@ export const replace: Action<Stored> = {
     ...(missing.length > 0 && { typed: disk.name }),
   }),
   run: async ({ disk }, meta) => {
-    await client(DiskService).replace({ meta, disk: disk.name });
+    await client(DiskService).replace({ meta, disk: disk.name, allowVolatile });
     return {};
   },
-  command: ({ disk }) => ["disk", "replace", disk.name],
+  command: ({ disk }) => ["disk", "replace", disk.name, ...volatileFlag(allowVolatile)],
+});
+
+/** With an empty disk in the place of one that can't be used. */
+export const replace: Action<Stored> = {
+  ...replacing(false),
+  overrule: { ...IN_MEMORY, by: replacing(true) },
 };
 
 /** Ends a removal, or what it has left of the first disk of a host. */

@@ -1,14 +1,16 @@
 import { client } from "../api/client.ts";
 import { type Host, HostService, type JoinToken } from "../api/gen/pool/v1/pool_pb.ts";
-import type { Action } from "./action.ts";
+import { isOffForMaintenance, isUp } from "../words.ts";
+import type { Action, Meta } from "./action.ts";
 
-const isUp = (host: Host): string => (host.state === "up" ? "" : `${host.name} is ${host.state}`);
+const whyDown = (host: Host): string => (isUp(host) ? "" : `${host.name} is ${host.state}`);
 
 export const cordon: Action<Host> = {
   name: "Cordon",
   call: "HostService/Cordon",
   role: "operator",
-  refuses: host => isUp(host) || (host.duty === "active" || !host.duty ? "" : `${host.name} is ${host.duty}`),
+  refuses: host =>
+    whyDown(host) || (host.duty === "active" || !host.duty ? "" : `${host.name} is ${host.duty}`),
   run: async (host, meta) => {
     await client(HostService).cordon({ meta, host: host.name });
     return {};
@@ -33,7 +35,7 @@ export const restore: Action<Host> = {
   call: "HostService/Restore",
   role: "operator",
   refuses: host =>
-    isUp(host) ||
+    (isOffForMaintenance(host) ? `Switch ${host.name} on first` : whyDown(host)) ||
     (host.duty === "maintenance" || host.duty === "draining" ? "" : `${host.name} is in service`),
   confirm: host => ({
     title: `Bring ${host.name} back to service?`,
@@ -48,24 +50,28 @@ export const drain = (partial: boolean): Action<Host> => ({
   name: partial ? "Move the others" : "Drain",
   call: "HostService/Drain",
   role: "operator",
-  refuses: host => isUp(host) || (host.duty === "draining" ? `${host.name} is being emptied already` : ""),
+  refuses: host => whyDown(host) || (host.duty === "draining" ? `${host.name} is being emptied already` : ""),
   run: async (host, meta) => ({
     task: (await client(HostService).drain({ meta, host: host.name, partial })).id,
   }),
   command: host => ["host", "drain", host.name, ...(partial ? ["--partial"] : [])],
 });
 
+export const CHECK_POWER =
+  "Go to the host and make sure that it has no power: otherwise such a VM could run twice.";
+
 export const confirmDead: Action<Host> = {
   name: "Declare it off",
   call: "HostService/ConfirmDead",
   role: "operator",
   isHarmful: true,
-  refuses: host => (host.state === "lost" ? "" : `${host.name} answers`),
+  refuses: host =>
+    host.state !== "lost" ? `${host.name} answers` : host.vms.length === 0 ? `${host.name} has no VMs` : "",
   confirm: host => ({
     title: `Is ${host.name} off?`,
     effects: [
-      "VMs without automatic restart then start on other hosts.",
-      "Go to the host and make sure that it has no power: otherwise such a VM could run twice.",
+      "You can then start its VMs without automatic restart on other hosts. They don't start by themselves.",
+      CHECK_POWER,
     ],
     typed: host.name,
   }),
@@ -82,7 +88,7 @@ const retiring = (fewerCopies: boolean): Action<Host> => ({
   call: "HostService/Retire",
   role: "admin",
   isHarmful: true,
-  refuses: isUp,
+  refuses: whyDown,
   confirm: host => ({
     title: `Remove ${host.name} from the pool?`,
     effects: [
@@ -111,7 +117,8 @@ export const forget: Action<Host> = {
   call: "HostService/Leave",
   role: "admin",
   isHarmful: true,
-  refuses: host => (host.state === "lost" ? "" : `${host.name} answers`),
+  // A host that has joined and never served is removed in the same way.
+  refuses: host => (isUp(host) ? `${host.name} answers` : ""),
   confirm: host => ({
     title: `Remove ${host.name} for good?`,
     effects: [
@@ -131,6 +138,14 @@ export function actionsFor(host: Host): Action<Host>[] {
   const all = [cordon, uncordon, restore, retire, confirmDead, forget];
   return all.filter(action => !action.refuses(host));
 }
+
+/** Resolves with the token with which one more host joins. */
+export const createJoinToken = (meta: Meta): Promise<JoinToken> =>
+  client(HostService).createJoinToken({ meta });
+
+/** Resolves with the token with which the host gets another key. */
+export const rekey = (host: string, meta: Meta): Promise<JoinToken> =>
+  client(HostService).rekey({ meta, host });
 
 export const rekeyCommandOf = (host: string): string[] => ["host", "rekey", host];
 

@@ -34,10 +34,14 @@ export interface NewNetwork {
   subnet: string;
   gateway: string;
   dns: string;
+  /** With NAT: addresses of hosts and the like that guests may reach. */
+  open: string;
 }
 
 const isSet = (network: NewNetwork, kind: Kind): boolean => network.kind === kind;
 const words = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
+
+const openOf = (network: NewNetwork): string[] => (isSet(network, "nat") ? words(network.open) : []);
 
 export async function create(network: NewNetwork, meta: Meta): Promise<Begun> {
   const { name, subnet, gateway } = network;
@@ -51,6 +55,7 @@ export async function create(network: NewNetwork, meta: Meta): Promise<Begun> {
     subnet,
     gateway: isSet(network, "nat") ? "" : gateway,
     dns: words(network.dns),
+    open: openOf(network),
   });
   return {};
 }
@@ -70,6 +75,7 @@ export function commandOf(network: NewNetwork): string[] {
     ...(isOwn ? ["--subnet", network.subnet] : []),
     ...(isOwn && network.gateway ? ["--gateway", network.gateway] : []),
     ...words(network.dns).flatMap(server => ["--dns", server]),
+    ...openOf(network).flatMap(range => ["--open", range]),
   ];
 }
 
@@ -90,7 +96,11 @@ export interface Draft {
   range: string;
   /** That no VM gets. */
   excluded: string;
+  /** As in `NewNetwork`; `ALL_OPEN` for a network from before NAT isolated its guests. */
+  open: string;
 }
+
+export const ALL_OPEN = "all";
 
 export const draftOf = (network: Network): Draft => ({
   name: network.name,
@@ -104,6 +114,7 @@ export const draftOf = (network: Network): Draft => ({
   dns: network.dns.join(" "),
   range: network.range,
   excluded: network.excluded.join(" "),
+  open: network.kind === "nat" && !network.isolated ? ALL_OPEN : network.open.join(" "),
 });
 
 const VLAN_MAX = 4094;
@@ -120,9 +131,10 @@ export function mistakesOf(_: Partial<Draft>, { name, kind, bridge, uplink, vlan
 
 /** What changes, without what its kind does not have. The pool learns the kind from the rest. */
 function differences(network: Network, changes: Partial<Draft>): Partial<Omit<Draft, "kind">> {
-  const { kind = network.kind, bridge, uplink, vlan, ...others } = changes;
+  const { kind = network.kind, bridge, uplink, vlan, open, ...others } = changes;
   return {
     ...others,
+    ...(kind === "nat" && open !== undefined && { open }),
     ...(kind === "bridge" && bridge !== undefined && { bridge }),
     ...(kind === "vlan" && uplink !== undefined && { uplink }),
     ...(kind === "vlan" && vlan !== undefined && { vlan }),
@@ -130,13 +142,14 @@ function differences(network: Network, changes: Partial<Draft>): Partial<Omit<Dr
 }
 
 export async function set(network: Network, changes: Partial<Draft>, meta: Meta): Promise<Begun> {
-  const { dns, excluded, vlan, ...rest } = differences(network, changes);
+  const { dns, excluded, open, vlan, ...rest } = differences(network, changes);
   await client(NetworkService).set({
     meta,
     network: network.name,
     ...rest,
     ...(vlan !== undefined && { vlan: Number(vlan) }),
     ...(dns !== undefined && { dns: { servers: words(dns) } }),
+    ...(open !== undefined && { open: { ranges: words(open) } }),
     ...(excluded !== undefined && { excluded: { ranges: words(excluded) } }),
   });
   return {};
@@ -153,6 +166,7 @@ const OPTIONS: Record<keyof Omit<Draft, "kind">, string> = {
   dns: "--dns",
   range: "--range",
   excluded: "--exclude",
+  open: "--open",
 };
 
 export function setCommandOf(network: Network, changes: Partial<Draft>): string[] {

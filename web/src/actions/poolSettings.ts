@@ -17,6 +17,8 @@ export interface Draft {
   scrubRate: string;
   /** Data that no volume claims is deleted after this time, or `never`. */
   unclaimedKeep: string;
+  /** Where operators may serve NBD: `any`, `none`, or a folder, a port range or both. */
+  nbdListen: string;
 }
 
 const NEVER = "never";
@@ -34,6 +36,7 @@ export const draftOf = (pool: Pool): Draft => ({
   scrubInterval: timeText(pool.scrubIntervalMs),
   scrubRate: rate(pool.scrubBytesPerS),
   unclaimedKeep: timeText(pool.unclaimedKeepMs),
+  nbdListen: pool.nbdListen,
 });
 
 /** What is wrong with a change. The pool knows the limits of times and rates. */
@@ -49,6 +52,8 @@ export function mistakesOf(changes: Partial<Draft>): Partial<Draft> {
   if (scrubInterval !== undefined && timeOf(scrubInterval) === undefined) mistakes.scrubInterval = time;
   if (scrubRate !== undefined && !parseRate(scrubRate)) mistakes.scrubRate = "A rate such as 64 MiB/s";
   if (unclaimedKeep !== undefined && timeOf(unclaimedKeep) === undefined) mistakes.unclaimedKeep = time;
+  if (changes.nbdListen?.trim() === "")
+    mistakes.nbdListen = "“any”, “none”, or a folder, a port range or both";
   return mistakes;
 }
 
@@ -57,6 +62,7 @@ export async function set(changes: Partial<Draft>, meta: Meta): Promise<Begun> {
   await client(PoolService).set({
     meta,
     ...(name !== undefined && { name }),
+    ...(changes.nbdListen !== undefined && { nbdListen: changes.nbdListen.trim() }),
     ...(replicas !== undefined && { replicasDefault: Number(replicas) }),
     ...(overcommit !== undefined && { cpuOvercommit: Number(overcommit) }),
     ...(cpuProfile !== undefined && { cpuProfile }),
@@ -75,6 +81,7 @@ const KEYS: Record<keyof Draft, string> = {
   scrubInterval: "scrub-interval",
   scrubRate: "scrub-rate",
   unclaimedKeep: "unclaimed-keep",
+  nbdListen: "nbd-listen",
 };
 
 export function commandOf(changes: Partial<Draft>): string[] {

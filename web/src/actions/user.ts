@@ -64,6 +64,26 @@ export const replaceKey: Action<User> = {
   command: ({ name }) => ["user", "rotate", name, "--out", fileOf(name)],
 };
 
+/** An empty password removes it; an empty `user` is the caller. */
+export async function savePassword(
+  user: string,
+  password: string,
+  currentPassword: string,
+  meta: Meta,
+): Promise<void> {
+  await client(UserService).setPassword({ meta, user, password, currentPassword });
+}
+
+/** Sets the caller's second factor; an empty secret removes it. */
+export async function saveTotp(
+  secret: Uint8Array,
+  code: string,
+  currentPassword: string,
+  meta: Meta,
+): Promise<void> {
+  await client(UserService).setTotp({ meta, secret, code: code.replaceAll(" ", ""), currentPassword });
+}
+
 /** Sets a password, or ends it; without a name that of the caller. */
 export const passwordCommandOf = (name: string, isRemoved: boolean): string[] => [
   ...["user", "password"],

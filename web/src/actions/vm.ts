@@ -1,20 +1,44 @@
 import { client } from "../api/client.ts";
 import type { Task } from "../api/gen/pool/v1/common_pb.ts";
-import { type Vm, VmService } from "../api/gen/pool/v1/pool_pb.ts";
-import { settingWords } from "../words.ts";
+import { HostService, type Vm, VmService } from "../api/gen/pool/v1/pool_pb.ts";
+import { isStranded, settingWords } from "../words.ts";
 import type { Action, Begun, Question } from "./action.ts";
+import { CHECK_POWER } from "./host.ts";
 import { COPY_ALL } from "./snapshot.ts";
 
 const begun = (task: Task): Begun => ({ task: task.id });
 const UP = ["running", "starting", "migrating", "paused"];
 
+const whyStranded = (vm: Vm): string =>
+  isStranded(vm) ? `${vm.name} may still run on ${vm.host}: declare that host off first` : "";
+
 export const start: Action<Vm> = {
   name: "Start",
   call: "VmService/Start",
   role: "operator",
-  refuses: vm => (vm.state === "stopped" || vm.state === "failed" ? "" : `${vm.name} is ${vm.state}`),
+  refuses: vm =>
+    vm.state === "stopped" || vm.state === "failed" ? whyStranded(vm) : `${vm.name} is ${vm.state}`,
   run: async (vm, meta) => begun(await client(VmService).start({ meta, vm: vm.name })),
   command: vm => ["vm", "start", vm.name],
+};
+
+/** Takes the place of `start` while the VM's host is lost. */
+export const startElsewhere: Action<Vm> = {
+  name: "Start",
+  call: "HostService/ConfirmDead",
+  role: "operator",
+  isHarmful: true,
+  refuses: vm => (isStranded(vm) ? "" : `${vm.name} is not on a lost host`),
+  confirm: vm => ({
+    title: `Declare ${vm.host} off, and start ${vm.name} elsewhere?`,
+    effects: [`${vm.name} has no automatic restart, so it may still run on ${vm.host}.`, CHECK_POWER],
+    typed: vm.host,
+  }),
+  run: async (vm, meta) => {
+    await client(HostService).confirmDead({ meta, host: vm.host });
+    return start.run(vm, { requestId: `${meta.requestId}-start` });
+  },
+  command: vm => ["host", "confirm-dead", vm.host],
 };
 
 export const stop: Action<Vm> = {
@@ -145,25 +169,44 @@ export const bootInstead: Action<Vm> = {
   command: vm => ["vm", "resume", vm.name, "--discard-memory"],
 };
 
-export const remove: Action<Vm> = {
+/** `withDisks`: the disks that were created with the VM are deleted, too. */
+const removing = (withDisks: boolean): Action<Vm> => ({
   name: "Delete",
-  call: "VmService/Delete",
+  call: withDisks ? "VmService/DeleteWithDisks" : "VmService/Delete",
   role: "operator",
   isHarmful: true,
-  refuses: vm => (vm.state === "stopped" || vm.state === "failed" ? "" : `Stop ${vm.name} first`),
-  confirm: vm => ({
-    title: `Delete ${vm.name}?`,
-    effects: [
-      "The VM and its settings are gone for good.",
-      vm.disks.length > 0 ? `Its volumes stay: ${vm.disks.join(", ")}.` : "It has no volumes.",
-    ],
-    typed: vm.name,
-  }),
+  refuses: vm =>
+    vm.state === "stopped" || vm.state === "failed" ? whyStranded(vm) : `Stop ${vm.name} first`,
+  confirm: vm => {
+    const deleted = withDisks ? vm.ownDisks : [];
+    const kept = vm.disks.filter(disk => !deleted.includes(disk));
+    return {
+      title: `Delete ${vm.name}?`,
+      effects: [
+        "The VM and its settings are gone for good.",
+        ...(deleted.length > 0
+          ? [`These volumes are deleted with all of their data: ${deleted.join(", ")}.`]
+          : []),
+        ...(kept.length > 0 ? [`These volumes stay: ${kept.join(", ")}.`] : []),
+      ],
+      typed: vm.name,
+    };
+  },
   run: async (vm, meta) => {
-    await client(VmService).delete({ meta, vm: vm.name });
+    const request = { meta, vm: vm.name };
+    await (withDisks ? client(VmService).deleteWithDisks(request) : client(VmService).delete(request));
     return { path: "/vms" };
   },
-  command: vm => ["vm", "delete", vm.name],
+  command: vm => ["vm", "delete", vm.name, ...(withDisks ? ["--disks"] : [])],
+});
+
+export const remove: Action<Vm> = {
+  ...removing(false),
+  overrule: {
+    when: vm => vm.ownDisks.length > 0,
+    label: "Also delete the disks that were created with it",
+    by: removing(true),
+  },
 };
 
 const cloning = (isFull: boolean): Question<Vm> => ({
@@ -186,6 +229,16 @@ export const clone: Question<Vm> = { ...cloning(false), overrule: { label: COPY_
 
 /** What is offered for a VM at a time: what makes no sense in its state is left out. */
 export function actionsFor(vm: Vm): Action<Vm>[] {
-  const all = [start, resume, bootInstead, pause, suspend, reboot, stop, forceOff, remove];
+  const all = [
+    isStranded(vm) ? startElsewhere : start,
+    resume,
+    bootInstead,
+    pause,
+    suspend,
+    reboot,
+    stop,
+    forceOff,
+    remove,
+  ];
   return all.filter(action => !action.refuses(vm));
 }

@@ -6,9 +6,9 @@ import {
   type Volume,
   VolumeService,
 } from "../api/gen/pool/v1/pool_pb.ts";
-import { bytes, parseBytes } from "../ui/format.ts";
-import { objectOf, vmPath } from "../words.ts";
-import type { Action, Question } from "./action.ts";
+import { bytes, count, list, parseBytes } from "../ui/format.ts";
+import { objectOf, vmPath, volumePath } from "../words.ts";
+import type { Action, Begun, Meta, Question } from "./action.ts";
 import { mib } from "./settings.ts";
 import { COPY_ALL, nameNow } from "./snapshot.ts";
 
@@ -17,7 +17,40 @@ export function inUse({ owner }: Volume, remedy = "remove the disk in its settin
   const { kind, name } = objectOf(owner);
   if (kind === "vm") return `In use by the VM ${name}: ${remedy}`;
   if (kind === "nbd") return `${name} serves it over NBD: stop that first`;
+  if (kind === "template") return `It is a disk of the template ${name}`;
   return owner && "The pool works on it: wait until that has ended";
+}
+
+/** As `inUse`, but a volume also counts that belongs to a stopped VM, or holds the memory of a snapshot. */
+export function whyNotFree(volume: Volume): string {
+  if (volume.owner || !volume.attachedTo) return inUse(volume);
+  const { kind, name } = objectOf(volume.attachedTo);
+  if (volume.content === "memory") return `It holds the memory of the ${kind === "vm" ? "VM" : kind} ${name}`;
+  return `It is a disk of the VM ${name}: remove the disk in its settings first`;
+}
+
+/** Of all volumes that want fewer replicas than the pool's default without an operator having chosen that. */
+export const raiseReplicas: Action<readonly Volume[]> = {
+  name: "Raise replicas",
+  call: "VolumeService/RaiseReplicas",
+  role: "operator",
+  refuses: volumes => (volumes.length > 0 ? "" : "No volume is below the default"),
+  confirm: volumes => ({
+    title: `Raise ${count(volumes.length, "volume")} to the default number of replicas?`,
+    effects: [
+      `Further replicas of ${list(volumes.map(volume => volume.name))} are copied, while VMs keep using them.`,
+    ],
+  }),
+  run: async (_, meta) => {
+    await client(VolumeService).raiseReplicas({ meta });
+    return {};
+  },
+  command: () => ["volume", "raise-replicas"],
+};
+
+export async function createEmpty(name: string, sizeBytes: bigint, meta: Meta): Promise<Begun> {
+  const volume = await client(VolumeService).create({ meta, name, sizeBytes });
+  return { path: volumePath(volume.name) };
 }
 
 export const scrub: Action<Volume> = {
@@ -37,7 +70,7 @@ export const remove: Action<Volume> = {
   call: "VolumeService/Delete",
   role: "operator",
   isHarmful: true,
-  refuses: volume => inUse(volume),
+  refuses: whyNotFree,
   confirm: volume => ({
     title: `Delete ${volume.name}?`,
     effects: [
@@ -61,7 +94,7 @@ export const createVm: Question<Volume> = {
   name: "Create a VM from it",
   call: "VmService/Create",
   role: "operator",
-  refuses: volume => inUse(volume),
+  refuses: whyNotFree,
   title: volume => `Create a VM from ${volume.name}`,
   label: "Name of the VM",
   effect: `It boots from this volume, with ${VCPUS} vCPUs and ${bytes(MEMORY_BYTES)}. Add a network in its settings, then start it.`,

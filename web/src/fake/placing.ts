@@ -1,4 +1,5 @@
 import type { Vm } from "../api/gen/pool/v1/pool_pb.ts";
+import { isUp } from "../words.ts";
 import { GIB, type World } from "./world.ts";
 
 /** Until a guest is up, or down. */
@@ -17,7 +18,7 @@ export function verdicts(world: World, memory: bigint, here: string) {
     const why =
       host.name === here
         ? "it runs here"
-        : host.state !== "up"
+        : !isUp(host)
           ? "the host is lost"
           : host.duty !== "active"
             ? `the host is ${host.duty}`

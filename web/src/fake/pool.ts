@@ -81,6 +81,7 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
         scrubIntervalMs: change.scrubIntervalMs ?? pool.scrubIntervalMs,
         scrubBytesPerS: change.scrubBytesPerS || pool.scrubBytesPerS,
         unclaimedKeepMs: keepMs,
+        nbdListen: change.nbdListen || pool.nbdListen,
       });
     },
     async *backup() {

@@ -4,6 +4,7 @@ import { LiveService } from "../api/gen/pool/v1/live_pb.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import { EventService, GroupService, type Host, HostService } from "../api/gen/pool/v1/pool_pb.ts";
 import { SessionService } from "../api/gen/pool/v1/session_pb.ts";
+import { isUp } from "../words.ts";
 import { move } from "./moving.ts";
 import { missing, refuse } from "./refuse.ts";
 import type { Scene } from "./sample.ts";
@@ -94,7 +95,7 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
                 vms: [...world.vms.all.values()].map(vm => vm.name),
                 hosts: [...world.hosts.all.values()].map(host => ({
                   host: host.name,
-                  state: host.state === "up" ? "ready" : "missing",
+                  state: isUp(host) ? "ready" : "missing",
                 })),
               },
             ],

@@ -9,6 +9,7 @@ import {
   VolumeNbdSchema,
   VolumeService,
 } from "../api/gen/pool/v1/pool_pb.ts";
+import { isUp } from "../words.ts";
 import { missing, refuse } from "./refuse.ts";
 import type { World } from "./world.ts";
 
@@ -76,7 +77,7 @@ export function serveVolumes(router: ConnectRouter, world: World): void {
     resize: ({ volume, sizeBytes }) => world.volumes.put({ ...found(volume), sizeBytes }),
     set: ({ volume, name, replicas, operationsPerSMax, bytesPerSMax }) => {
       const row = found(volume);
-      const up = [...world.hosts.all.values()].filter(host => host.state === "up").length;
+      const up = [...world.hosts.all.values()].filter(isUp).length;
       if (replicas && replicas > up) {
         const message = `${replicas} replicas need ${replicas} hosts, but only ${up} are up`;
         refuse("NOT_ENOUGH_HOSTS", "", message, `choose at most ${up} replicas, or add hosts`);

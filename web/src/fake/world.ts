@@ -14,6 +14,7 @@ import {
   type Volume,
   VolumeSchema,
 } from "../api/gen/pool/v1/pool_pb.ts";
+import { isUp } from "../words.ts";
 
 export const GIB = 1024n ** 3n;
 
@@ -72,6 +73,7 @@ export class World {
     scrubIntervalMs: 604_800_000n,
     scrubBytesPerS: 64n << 20n,
     unclaimedKeepMs: 2_419_200_000n,
+    nbdListen: "any",
   });
   readonly hosts = new Kind<Host>();
   readonly vms = new Kind<Vm>();
@@ -176,6 +178,25 @@ export class World {
     }
   }
 
+  /** Sets the fields that a real host derives from others, in the same way. */
+  #derive(): void {
+    for (const host of this.hosts.all.values()) {
+      const state = isUp(host) ? (host.duty === "active" ? "up" : host.duty) : host.state;
+      if (state !== host.state) this.hosts.put({ ...host, state });
+    }
+    const users = new Map(
+      [...this.vms.all.values()].flatMap(vm => vm.disks.map(disk => [disk, vm] as const)),
+    );
+    for (const volume of this.volumes.all.values()) {
+      const vm = users.get(volume.name);
+      const attachedTo = vm ? `vm ${vm.name}` : "";
+      const vmState = vm?.state ?? "";
+      const owner = vm?.host ? attachedTo : volume.nbd ? `nbd ${volume.nbd.host}` : "";
+      if (owner !== volume.owner || attachedTo !== volume.attachedTo || vmState !== volume.vmState)
+        this.volumes.put({ ...volume, owner, attachedTo, vmState });
+    }
+  }
+
   async *watch(signal: AbortSignal): AsyncGenerator<LiveUpdate> {
     const waiting: LiveUpdate[] = this.isSilent ? [] : [this.#everything()];
     let wake = () => {};
@@ -225,6 +246,7 @@ export class World {
   }
 
   #everything(): LiveUpdate {
+    this.#derive();
     return {
       ...this.#head(),
       reset: true,
@@ -241,6 +263,7 @@ export class World {
   }
 
   #round(): void {
+    this.#derive();
     const update = {
       ...this.#head(),
       hosts: this.hosts.rows(this.hosts.changed),

@@ -1,4 +1,5 @@
 import type { Host } from "../api/gen/pool/v1/pool_pb.ts";
+import { isUp } from "../words.ts";
 
 /** A host that lives answers this in some ms; one that is gone would take many seconds to fail. */
 const ANSWER_MS = 3000;
@@ -11,7 +12,7 @@ export interface Place {
 /** Where the console goes on if its host is gone: all other hosts that have one. */
 export function placesOf(hosts: readonly Host[], here: string): Place[] {
   return hosts.flatMap(host =>
-    host.webUrl && host.name !== here && host.state === "up" && originOf(host.webUrl) !== location.origin
+    host.webUrl && host.name !== here && isUp(host) && originOf(host.webUrl) !== location.origin
       ? [{ host: host.name, url: host.webUrl }]
       : [],
   );

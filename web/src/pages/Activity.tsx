@@ -14,10 +14,10 @@ import { State } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
 import { useAddress } from "../ui/useAddress.ts";
-import { taskTone, taskWords } from "../words.ts";
+import { taskTone } from "../words.ts";
 import { Events } from "./parts/Events.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
-import { CancelTask } from "./parts/Tasks.tsx";
+import { CancelTask, TaskTitle } from "./parts/Tasks.tsx";
 
 const PAGE = 50;
 const CHANGES_MAX = 500;
@@ -149,8 +149,7 @@ function AllTasks() {
         <li key={String(task.id)}>
           <div className="row">
             <span>
-              <State tone={taskTone(task)}>{task.state}</State>{" "}
-              <ObjectLink object={task.objects[0] ?? "pool"} /> {taskWords(task)}
+              <State tone={taskTone(task)}>{task.state}</State> <TaskTitle task={task} />
               <span className="soft">
                 {" "}
                 for <Text>{task.principal || "the pool"}</Text>, {moment(task.createdMs)}
@@ -158,6 +157,11 @@ function AllTasks() {
             </span>
             {task.state === "running" && <CancelTask task={task} />}
           </div>
+          {task.state === "running" && (task.obstacle || task.phase) && (
+            <span className="small soft">
+              <Text>{task.obstacle || task.phase}</Text>
+            </span>
+          )}
           {task.error && <Text>{task.error}</Text>}
         </li>
       ))}

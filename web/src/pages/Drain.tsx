@@ -19,7 +19,7 @@ import { Loading } from "../ui/Notice.tsx";
 import { Bar, Glyph, State } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
-import { hostPath, vmPath } from "../words.ts";
+import { hostPath, isOffForMaintenance, vmPath } from "../words.ts";
 import { Gone } from "./parts/Gone.tsx";
 
 /** First what will happen, then one row for each VM, and at the end what is short while the host is off. */
@@ -198,9 +198,11 @@ function During({ host, plan, vms }: { host: Host; plan: DrainPlan; vms: readonl
                 : `${host.name} is being emptied`}
           </h1>
           <p role="status">
-            {isEmpty
-              ? "You can switch it off now."
-              : `${count(vms.length, "VM")} left, ${bytes(now)} of memory.`}
+            {isOffForMaintenance(host)
+              ? "It is off for maintenance."
+              : isEmpty
+                ? "You can switch it off now."
+                : `${count(vms.length, "VM")} left, ${bytes(now)} of memory.`}
           </p>
         </div>
         <div className="acts">
@@ -210,6 +212,11 @@ function During({ host, plan, vms }: { host: Host; plan: DrainPlan; vms: readonl
           </Link>
         </div>
       </div>
+      {task?.obstacle && (
+        <p role="status">
+          Waits: <Text>{task.obstacle}</Text>
+        </p>
+      )}
       {task?.state === "failed" && (
         <div className="fault">
           <Text>{task.error}</Text>

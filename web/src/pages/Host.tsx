@@ -2,6 +2,7 @@ import { Link, useNavigate, useParams } from "react-router";
 import { ActionButton, Button } from "../actions/ActionButton.tsx";
 import { actionsFor, drain } from "../actions/host.ts";
 import { client } from "../api/client.ts";
+import type { Event } from "../api/gen/pool/v1/common_pb.ts";
 import { EventService, type Host as HostRow, type Vm, type Volume } from "../api/gen/pool/v1/pool_pb.ts";
 import { useAnswer } from "../api/useAnswer.ts";
 import { useHost, useIsReady, useLive, useTitle } from "../live/index.ts";
@@ -14,6 +15,7 @@ import {
   hostPath,
   hostSentence,
   hostTone,
+  isUp,
   replicaTone,
   vmPath,
   vmTone,
@@ -28,6 +30,18 @@ import { Gone } from "./parts/Gone.tsx";
 import { History } from "./parts/History.tsx";
 
 const SHOWN_MAX = 60;
+const EVENTS_SHOWN = 12;
+
+/** The newest events of several objects together. */
+async function latestEvents(objects: readonly string[], signal: AbortSignal): Promise<Event[]> {
+  const lists = await Promise.all(
+    objects.map(object => client(EventService).list({ object, limit: EVENTS_SHOWN }, { signal })),
+  );
+  return lists
+    .flatMap(list => list.events)
+    .toSorted((one, other) => Number(other.revision - one.revision) || other.ordinal - one.ordinal)
+    .slice(0, EVENTS_SHOWN);
+}
 
 export default function Host() {
   const { name = "" } = useParams();
@@ -46,11 +60,9 @@ function Found({ host }: { host: HostRow }) {
     volume.replicas.some(each => each.host === host.name),
   );
   const object = `host ${host.name}`;
-  const newest = useLive(pool => pool.events.find(event => event.object === object)?.revision);
-  const events = useAnswer(
-    signal => client(EventService).list({ object, limit: 12 }, { signal }),
-    [object, newest],
-  );
+  const objects = [object, ...host.disks.map(disk => `disk ${disk}`)];
+  const newest = useLive(pool => pool.events.find(event => objects.includes(event.object))?.revision);
+  const events = useAnswer(signal => latestEvents(objects, signal), [objects, newest]);
   return (
     <>
       <div className="head">
@@ -84,7 +96,7 @@ function Found({ host }: { host: HostRow }) {
           ))}
         </div>
       </div>
-      {host.state === "up" && !host.witness && (
+      {isUp(host) && !host.witness && (
         <section>
           <h2>Last hour</h2>
           <History object={object} memoryBytes={Number(host.vmMemoryBytes)} />
@@ -122,7 +134,7 @@ function Found({ host }: { host: HostRow }) {
               <h2>Latest</h2>
               <Link to={activityPath(object)}>All of its activity</Link>
             </div>
-            <Events events={events.value?.events ?? []} about={object} />
+            <Events events={events.value ?? []} about={object} />
           </section>
         </div>
       </div>

@@ -80,10 +80,12 @@ export default function Migration() {
       {migration.outcome === "done" && record && <Downtime record={record} />}
       {record && migration.phase !== "queued" && (
         <div className="two">
-          <section>
-            <h2>Memory left to send</h2>
-            <Remaining migration={migration} points={track.points} />
-          </section>
+          {(migration.outcome === "running" || track.points.length > 0) && (
+            <section>
+              <h2>Memory left to send</h2>
+              <Remaining migration={migration} points={track.points} />
+            </section>
+          )}
           <section>
             {migration.outcome === "running" && <Rates record={record} />}
             <Rounds record={record} isRunning={migration.outcome === "running"} />
@@ -148,7 +150,10 @@ function Head({ migration }: { migration: Move }) {
 function sentence(migration: Move): string {
   const { record, source, outcome } = migration;
   if (outcome === "done") {
-    const memory = record?.memoryProved ? " Memory verified: it is the same on both hosts." : "";
+    const verified = record?.memoryProvedFully
+      ? " Memory verified: all of it is the same on both hosts."
+      : " Memory sample verified: about 1,024 pages were compared, and are the same on both hosts.";
+    const memory = record?.memoryProved ? verified : "";
     return `Downtime ${duration(record?.blackoutMs ?? 0)}.${memory}`;
   }
   if (outcome === "cancelled") return "The move was cancelled. The VM ran on all the time.";

@@ -14,7 +14,7 @@ import { Empty, Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
-import { ChangeNetwork } from "./parts/ChangeNetwork.tsx";
+import { ChangeNetwork, OPEN_HINT } from "./parts/ChangeNetwork.tsx";
 
 export default function Networks() {
   useTitle("Networks");
@@ -89,9 +89,22 @@ function One({ network }: { network: Network }) {
       <ul className="list" style={{ marginTop: 8 }}>
         {network.warnings.map(warning => (
           <li key={warning}>
-            <Glyph tone="warn" /> <Text>{warning}</Text>
+            <Glyph tone="warn" /> <Text>{warning}</Text>{" "}
+            {warning.includes("--range") && (
+              <Button
+                name="Reserve a range"
+                call="NetworkService/Set"
+                needs="operator"
+                onClick={() => setOpen(true)}
+              />
+            )}
           </li>
         ))}
+        {network.kind === "nat" && network.open.length > 0 && (
+          <li>
+            Open to its guests: <Text>{network.open.join(", ")}</Text>
+          </li>
+        )}
         {network.pendingVms.length > 0 && (
           <li>
             From their next boot on these VMs use its new settings: <Text>{list(network.pendingVms)}</Text>
@@ -129,6 +142,7 @@ function Create({ onClose }: { onClose: () => void }) {
     subnet: "10.20.0.0/24",
     gateway: "",
     dns: "",
+    open: "",
   });
   const run = useRun();
   const field = (key: keyof NewNetwork) => ({
@@ -169,6 +183,7 @@ function Create({ onClose }: { onClose: () => void }) {
           {draft.subnet && (
             <TextField label="Name servers" hint="Several with blanks between them." {...field("dns")} />
           )}
+          {draft.kind === "nat" && <TextField label="Open to guests" hint={OPEN_HINT} {...field("open")} />}
           <Command line={quoted(["poolctl", ...commandOf(draft)])} />
           <FaultText fault={run.fault} />
         </div>

@@ -14,7 +14,7 @@ import {
 import { client } from "../api/client.ts";
 import { type Fault, faultOf, sentence } from "../api/errors.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
-import { type CreateVmPlan, VmService } from "../api/gen/pool/v1/pool_pb.ts";
+import { type CreateVmPlan, type PlanBlocker, VmService } from "../api/gen/pool/v1/pool_pb.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { SYSTEMS } from "../api/gen/systems.ts";
 import { RequestId } from "../api/request.ts";
@@ -43,6 +43,10 @@ const FIELD_OF: Record<string, keyof Draft> = {
   NETWORK_NOT_FOUND: "network",
   BAD_SSH_KEY: "sshKeys",
 };
+
+/** The refusal for want of a host repeats the reason of each host, which the page lists anyway. */
+const brief = ({ message, detail }: PlanBlocker): string =>
+  detail?.reason === "NO_HOST_FITS" ? "No host can run it." : message;
 
 export default function NewVm() {
   useTitle("Create VM");
@@ -90,7 +94,7 @@ function Form({ templates, networks, wanted }: Properties) {
   const first = template?.versions[0];
   const why = !draft.name
     ? "Give it a name first"
-    : (Object.values(mistakes)[0] ?? (draft.isStopped ? "" : (blockers[0]?.message ?? "")));
+    : (Object.values(mistakes)[0] ?? (draft.isStopped ? "" : (blockers.map(brief)[0] ?? "")));
   const submit = () => {
     if (why || work.isBusy) return;
     localStorage.setItem(KEYS, keysOf(draft.sshKeys).join("\n"));
@@ -228,7 +232,8 @@ function Place({ plan }: { plan: CreateVmPlan }) {
         .filter(each => !FIELD_OF[each.detail?.reason ?? ""])
         .map(each => (
           <p key={each.message}>
-            <Glyph tone="warn" /> <Text>{each.message}</Text> <Text>{each.detail?.remedy ?? ""}</Text>
+            <Glyph tone="warn" /> <Text>{sentence(brief(each))}</Text>{" "}
+            <Text>{sentence(each.detail?.remedy ?? "")}</Text>
           </p>
         ))}
       <ul className="list">

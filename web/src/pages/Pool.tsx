@@ -7,7 +7,10 @@ import { useAnswer } from "../api/useAnswer.ts";
 import { useHosts, useLive, useTitle, useVms } from "../live/index.ts";
 import { count, list } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
+import { Text } from "../ui/Text.tsx";
+import { isUp } from "../words.ts";
 import { AddHost } from "./parts/AddHost.tsx";
+import { useDismissed } from "./parts/dismissed.ts";
 import { Events } from "./parts/Events.tsx";
 import { Tasks } from "./parts/Tasks.tsx";
 import { Attention } from "./pool/Attention.tsx";
@@ -34,8 +37,11 @@ export default function Pool() {
   const migrations = useLive(pool => pool.migrations);
   const events = useLive(pool => pool.events);
   const pool = useLive(snapshot => snapshot.pool);
+  const { isDismissed, dismiss } = useDismissed();
   if (!hosts || !vms) return <Loading rows={8} />;
-  const present = tasks.filter(task => task.state === "running" || task.state === "failed").slice(0, 8);
+  const present = tasks
+    .filter(task => task.state === "running" || (task.state === "failed" && !isDismissed(task)))
+    .slice(0, 8);
   return (
     <>
       <Head hosts={hosts} vms={vms} />
@@ -46,7 +52,7 @@ export default function Pool() {
         {present.length > 0 && (
           <section>
             <h2>Happening now</h2>
-            <Tasks tasks={present} migrations={migrations} />
+            <Tasks tasks={present} migrations={migrations} onDismiss={dismiss} />
           </section>
         )}
       </div>
@@ -79,10 +85,11 @@ export default function Pool() {
 function Head({ hosts, vms }: { hosts: readonly Host[]; vms: readonly Vm[] }) {
   const running = vms.filter(vm => vm.state === "running" || vm.state === "migrating").length;
   const workers = hosts.filter(host => !host.witness);
-  const up = workers.filter(host => host.state === "up").length;
+  const up = workers.filter(isUp).length;
   const where = up === workers.length ? count(up, "host") : `${up} of ${count(workers.length, "host")}`;
   // The plan is asked for again when the pool has changed so much that it may differ.
-  const about = [running, ...hosts.map(host => `${host.name} ${host.state} ${host.duty}`)];
+  const unprotected = vms.filter(vm => vm.ha === "none" && vm.host).map(vm => vm.name);
+  const about = [running, unprotected, ...hosts.map(host => `${host.name} ${host.state} ${host.duty}`)];
   const plan = useAnswer(signal => client(PoolService).haPlan({ fail: 1 }, { signal }), about);
   return (
     <div className="head">
@@ -124,14 +131,39 @@ function Failure({
     );
   if (running === 0 || !plan) return <p>&nbsp;</p>;
   if (hosts < 2) return <p>With one host, nothing takes over if it fails.</p>;
+  if (plan.losesQuorum)
+    return (
+      <p>
+        If one more voter failed now, the pool would lose its quorum: no VM would be restarted, and nothing
+        could be changed.
+      </p>
+    );
+  const { noRestart } = plan;
+  const stayDown = noRestart.length > 0 && (
+    <p>
+      Without automatic restart, <Text>{list(noRestart)}</Text>{" "}
+      {noRestart.length === 1 ? "stays down if its host fails" : "stay down if their host fails"}.
+    </p>
+  );
   if (plan.unplaced.length === 0)
-    return <p>If any one host failed now, its VMs would start again on the others.</p>;
+    return (
+      <>
+        {plan.vms > 0 && (
+          <p>
+            If any one host failed now, its VMs {noRestart.length > 0 && "with automatic restart "}would start
+            again on the others.
+          </p>
+        )}
+        {stayDown}
+      </>
+    );
   return (
     <>
       <p>
-        If {list(plan.worst)} failed now, {plan.unplaced.length} of {count(plan.vms, "VM")} would find no
-        room.
+        If {list(plan.worst)} failed now, {plan.unplaced.length} of {count(plan.vms, "VM")} could not be
+        restarted.
       </p>
+      {stayDown}
       <details>
         <summary className="soft">Which ones</summary>
         <ul className="list">

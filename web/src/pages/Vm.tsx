@@ -11,7 +11,7 @@ import { useIsReady, useLive, useTitle, useVm } from "../live/index.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
-import { vmSentence, vmTone } from "../words.ts";
+import { takesVms, vmSentence, vmTone } from "../words.ts";
 import { Gone } from "./parts/Gone.tsx";
 import { Export } from "./vm/Export.tsx";
 import { Overview } from "./vm/Overview.tsx";
@@ -69,7 +69,7 @@ function Head({ vm }: { vm: VmRow }) {
     pool.migrations.find(each => each.vm === vm.name && each.outcome === "running"),
   );
   const hosts = useLive(pool => pool.hosts)
-    .filter(host => host.state === "up" && (host.duty === "active" || !host.duty) && !host.witness)
+    .filter(takesVms)
     .map(host => host.name);
   return (
     <div className="head">

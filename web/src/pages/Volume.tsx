@@ -25,6 +25,7 @@ import { Copies } from "./volume/Copies.tsx";
 import { Export } from "./volume/Export.tsx";
 import { Nbd } from "./volume/Nbd.tsx";
 import { Settings } from "./volume/Settings.tsx";
+import { User, userOf } from "./volume/User.tsx";
 
 export default function Volume() {
   const { name = "" } = useParams();
@@ -45,7 +46,7 @@ export default function Volume() {
           </p>
         </div>
         <div className="acts">
-          {!volume.owner && <AskButton question={createVm} target={volume} />}
+          {!createVm.refuses(volume) && <AskButton question={createVm} target={volume} />}
           <AskButton question={grow} target={volume} />
           <Settings volume={volume} />
           <Export
@@ -59,7 +60,9 @@ export default function Volume() {
           <ActionButton action={remove} target={volume} />
         </div>
       </div>
-      {volume.health !== "healthy" && <Why volume={volume} />}
+      {(volume.health !== "healthy" || volume.replicas.some(replica => replica.obstacle)) && (
+        <Why volume={volume} />
+      )}
       {volume.health === "unavailable" && (
         <section>
           <h2>Copies that are left</h2>
@@ -101,7 +104,11 @@ export default function Volume() {
 function sentence(volume: VolumeRow): string {
   const inSync = volume.replicas.filter(replica => replica.state === "in-sync").length;
   const have = `${inSync} of ${count(volume.replicasWanted, "replica")}`;
-  if (volume.health === "healthy") return `It is healthy: ${count(inSync, "replica")} in sync.`;
+  const below = volume.belowDefault ? " That is fewer than the pool's default." : "";
+  if (volume.health === "healthy") return `It is healthy: ${count(inSync, "replica")} in sync.${below}`;
+  if (volume.health === "damaged")
+    return `It has ${have} in sync, but some blocks are damaged on all of them.`;
+  if (volume.replicas.some(replica => replica.obstacle)) return `A resync is stuck; ${have} are in sync.`;
   if (volume.health === "syncing") return `A replica is being brought up to date; ${have} are in sync.`;
   if (volume.health === "degraded") return `It works, with ${have} in sync.`;
   return "It can't be used: no complete replica answers.";
@@ -173,6 +180,11 @@ function One({ replica }: { replica: Replica }) {
         </span>
       </div>
       {sync?.permille !== undefined && <Bar permille={sync.permille} moves label="Copied" />}
+      {replica.obstacle && (
+        <span className="small soft">
+          Waits: <Text>{replica.obstacle}</Text>
+        </span>
+      )}
     </>
   );
 }
@@ -221,11 +233,12 @@ function Present({ volume }: { volume: VolumeRow }) {
         ["Size", bytes(volume.sizeBytes)],
         ["Used", volume.usedBytes !== undefined && `${bytes(volume.usedBytes)} in each replica`],
         ["I/O", volume.owner && <Traffic key="traffic" volume={volume.name} />],
-        ["In use by", volume.owner ? <ObjectLink key="owner" object={volume.owner} /> : "nobody"],
+        ["In use by", userOf(volume) ? <User key="user" volume={volume} /> : "nobody"],
         [
           "Made from",
           volume.origin && <ObjectLink object={`snapshot ${volume.origin}`} text={volume.origin} />,
         ],
+        ["Damage", volume.damage && <Text key="damage">{volume.damage.summary}</Text>],
         ["Limits", limits.join(", ")],
         ["Scrub", running && `${percent(running.permille)} read`],
         [

@@ -4,22 +4,22 @@ import { Button, FaultText } from "../actions/ActionButton.tsx";
 import { Several } from "../actions/Several.tsx";
 import { mib } from "../actions/settings.ts";
 import { useRun } from "../actions/useRun.ts";
-import { remove, scrub } from "../actions/volume.ts";
-import { client } from "../api/client.ts";
-import { type Volume, VolumeService } from "../api/gen/pool/v1/pool_pb.ts";
-import { useTitle, useVolumes } from "../live/index.ts";
+import { createEmpty, remove, scrub } from "../actions/volume.ts";
+import { sentence } from "../api/errors.ts";
+import type { Volume } from "../api/gen/pool/v1/pool_pb.ts";
+import { useLive, useTitle, useVolumes } from "../live/index.ts";
 import { Command } from "../ui/Command.tsx";
 import { Dialog } from "../ui/Dialog.tsx";
 import { TextField } from "../ui/Form.tsx";
 import { bytes, parseBytes } from "../ui/format.ts";
 import { Empty } from "../ui/Notice.tsx";
-import { State } from "../ui/State.tsx";
+import { Glyph, State } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { type Column, type Filter, Table } from "../ui/Table.tsx";
 import { Text } from "../ui/Text.tsx";
 import { volumePath, volumeTone } from "../words.ts";
 import { Import } from "./parts/Import.tsx";
-import { ObjectLink } from "./parts/Link.tsx";
+import { User, userOf } from "./volume/User.tsx";
 import { LostFound } from "./volumes/LostFound.tsx";
 
 const inSync = (volume: Volume): number =>
@@ -66,8 +66,8 @@ const COLUMNS: readonly Column<Volume>[] = [
   },
   {
     head: "In use by",
-    value: volume => volume.owner,
-    cell: volume => volume.owner && <ObjectLink object={volume.owner} />,
+    value: userOf,
+    cell: volume => userOf(volume) && <User volume={volume} />,
     width: "200px",
   },
 ];
@@ -134,13 +134,10 @@ function Create({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [size, setSize] = useState("20 GiB");
   const run = useRun();
+  const shortage = useLive(snapshot => snapshot.pool?.replicaShortage);
   const sizeBytes = parseBytes(size);
   const isReady = Boolean(name && sizeBytes) && !run.isBusy;
-  const create = () =>
-    run.run(async meta => {
-      const volume = await client(VolumeService).create({ meta, name, sizeBytes: sizeBytes ?? 0n });
-      return { path: volumePath(volume.name) };
-    });
+  const create = () => run.run(meta => createEmpty(name, sizeBytes ?? 0n, meta));
   return (
     <Dialog title="Create an empty volume" onClose={onClose}>
       <form
@@ -157,6 +154,11 @@ function Create({ onClose }: { onClose: () => void }) {
             onChange={setSize}
             why={sizeBytes ? undefined : "A size such as 20 GiB"}
           />
+          {shortage && (
+            <p>
+              <Glyph tone="warn" /> <Text>{sentence(shortage)}</Text>
+            </p>
+          )}
           {isReady && sizeBytes && (
             <Command line={quoted(["poolctl", "volume", "create", name, "--size", mib(sizeBytes)])} />
           )}

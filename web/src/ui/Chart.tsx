@@ -1,10 +1,11 @@
 import { type PointerEvent, useId, useState } from "react";
 import { exact } from "./format.ts";
+import { type Point, rowTimes, valueAt } from "./series.ts";
 
 export interface Line {
   name: string;
-  /** Time and value, oldest first. */
-  points: readonly (readonly [number, number])[];
+  /** Oldest first. */
+  points: readonly Point[];
 }
 
 interface Properties {
@@ -33,6 +34,10 @@ export function Chart({ title, lines, show, most, stepMs, fromMs, toMs }: Proper
   const x = (time: number) => ((time - fromMs) / (toMs - fromMs)) * WIDTH;
   const y = (value: number) => HEIGHT - 1 - (Math.min(value, highest) / highest) * (HEIGHT - 2);
   const shownMs = at ?? toMs;
+  const shown = (line: Line, time: number) => {
+    const value = valueAt(line.points, time, GAP_STEPS * stepMs);
+    return value === undefined ? "no data" : show(value);
+  };
   const read = (event: PointerEvent<SVGSVGElement>) => {
     const box = event.currentTarget.getBoundingClientRect();
     setAt(fromMs + ((event.clientX - box.left) / box.width) * (toMs - fromMs));
@@ -43,7 +48,7 @@ export function Chart({ title, lines, show, most, stepMs, fromMs, toMs }: Proper
         <b>{title}</b>
         <span className="soft small">
           {at !== undefined && `${exact(shownMs)}: `}
-          {lines.map(line => `${show(valueAt(line, shownMs))} ${line.name}`).join(", ")}
+          {lines.map(line => `${shown(line, shownMs)} ${line.name}`).join(", ")}
         </span>
       </figcaption>
       <svg
@@ -72,14 +77,11 @@ export function Chart({ title, lines, show, most, stepMs, fromMs, toMs }: Proper
           </tr>
         </thead>
         <tbody>
-          {Array.from(
-            { length: ROWS_MAX },
-            (_, row) => fromMs + (row / (ROWS_MAX - 1)) * (toMs - fromMs),
-          ).map(time => (
+          {rowTimes(lines[0]?.points ?? [], ROWS_MAX).map(time => (
             <tr key={time}>
               <th scope="row">{exact(time)}</th>
               {lines.map(line => (
-                <td key={line.name}>{show(valueAt(line, time))}</td>
+                <td key={line.name}>{shown(line, time)}</td>
               ))}
             </tr>
           ))}
@@ -102,13 +104,4 @@ function pathOf(
     last = time;
   }
   return path;
-}
-
-/** The value of the nearest point. */
-function valueAt(line: Line, time: number): number {
-  let nearest = line.points[0];
-  for (const point of line.points) {
-    if (nearest && Math.abs(point[0] - time) <= Math.abs(nearest[0] - time)) nearest = point;
-  }
-  return nearest?.[1] ?? 0;
 }

@@ -6,7 +6,7 @@
 //!        └───────── a password ─────────────┘
 //! ```
 
-use super::{node, sources};
+use super::{actions, node, sources};
 use crate::build::{self, Profile, end_with_us};
 use crate::guard::Guard;
 use crate::machine;
@@ -50,6 +50,7 @@ pub fn run() -> Result<()> {
     machine::prepare_run()?;
     let folder = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
+    actions::run(&folder, std::env::var_os("LONG").is_some())?;
     real_pool(&folder)
 }
 
@@ -59,15 +60,17 @@ pub fn check(programs: &Path) -> Result<()> {
         return Ok(());
     }
     build::run(&mut journeys(&[]))?;
+    actions::run(programs, false)?;
     real_pool(programs)
 }
 
-/// For `cargo xtask test --long`: with a pool in memory also what other journeys show, too.
-pub fn check_at_length() -> Result<()> {
+/// For `cargo xtask test --long`: with a pool in memory also what other journeys show, too, and the slow actions with real hosts.
+pub fn check_at_length(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
     }
-    build::run(journeys(&[]).env("LONG", "1"))
+    build::run(journeys(&[]).env("LONG", "1"))?;
+    actions::run(programs, true)
 }
 
 /// Whether this machine can show pages to Chromium; says why not.

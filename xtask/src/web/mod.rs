@@ -10,6 +10,7 @@
 //! What is built and what is generated are committed, so that a checkout needs only Rust. The check of a change compares the hash; where
 //! Node is found it also builds again, compares the files, and visits the pages in Chromium.
 
+mod actions;
 mod generate;
 mod journeys;
 mod node;

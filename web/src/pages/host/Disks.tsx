@@ -6,7 +6,7 @@ import { type Disk, DiskService, type Host } from "../../api/gen/pool/v1/pool_pb
 import { useAnswer } from "../../api/useAnswer.ts";
 import { useLive } from "../../live/index.ts";
 import { bytes, count } from "../../ui/format.ts";
-import { State } from "../../ui/State.tsx";
+import { Glyph, State } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
 import { diskTone } from "../../words.ts";
 
@@ -15,7 +15,7 @@ export function Disks({ host }: { host: Host }) {
   const newest = useLive(pool => pool.events.find(event => event.kind === "disk.changed")?.revision);
   const answer = useAnswer(
     signal => client(DiskService).list({ host: host.name }, { signal }),
-    [host.name, host.storeUsedBytes, host.state, newest],
+    [host.name, host.storeUsedBytes, host.state, host.volatileDisks, newest],
   );
   return (
     <>
@@ -52,6 +52,11 @@ function One({ disk }: { disk: Disk }) {
         </span>
       </div>
       {disk.problem && <Text>{disk.problem}</Text>}
+      {disk.volatile && (
+        <p>
+          <Glyph tone="warn" /> It is in memory, and loses its data at a reboot.
+        </p>
+      )}
       <div className="row" style={{ marginTop: 4 }}>
         <span className="soft">{count(disk.replicas, "replica")}</span>
         <span className="acts">

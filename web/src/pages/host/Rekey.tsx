@@ -1,10 +1,9 @@
 import { useState } from "react";
 import { Link } from "react-router";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
-import { rekeyCommandOf } from "../../actions/host.ts";
+import { rekey, rekeyCommandOf } from "../../actions/host.ts";
 import { useRun } from "../../actions/useRun.ts";
-import { client } from "../../api/client.ts";
-import { HostService, type JoinToken } from "../../api/gen/pool/v1/pool_pb.ts";
+import type { JoinToken } from "../../api/gen/pool/v1/pool_pb.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { moment } from "../../ui/format.ts";
@@ -17,7 +16,7 @@ export function Rekey({ host }: { host: string }) {
   const run = useRun();
   const make = () =>
     run.run(async meta => {
-      setToken(await client(HostService).rekey({ meta, host }));
+      setToken(await rekey(host, meta));
       return {};
     });
   return (

@@ -145,13 +145,7 @@ const NAME_PX = 24;
 /** Time to the right, memory left upwards: it must come down to nothing. Dotted: the forecast. */
 export function Remaining({ migration, points }: { migration: Migration; points: readonly Point[] }) {
   const last = points.at(-1);
-  if (!last) {
-    const said =
-      migration.outcome === "running"
-        ? "The first pages are on their way."
-        : "Nobody watched it, so there is no line.";
-    return <p className="soft">{said}</p>;
-  }
+  if (!last) return <p className="soft">The first pages are on their way.</p>;
   const end = forecast(migration, last);
   const span = Math.max(1000, end?.ms ?? last.ms);
   const most = Math.max(Number(migration.memoryBytes), ...points.map(point => point.left), 1) * 1.02;

@@ -1,8 +1,8 @@
 import { useState } from "react";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { createJoinToken } from "../../actions/host.ts";
 import { useRun } from "../../actions/useRun.ts";
-import { client } from "../../api/client.ts";
-import { HostService, type JoinToken } from "../../api/gen/pool/v1/pool_pb.ts";
+import type { JoinToken } from "../../api/gen/pool/v1/pool_pb.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { moment } from "../../ui/format.ts";
@@ -14,7 +14,7 @@ export function AddHost() {
   const run = useRun();
   const make = () =>
     run.run(async meta => {
-      setToken(await client(HostService).createJoinToken({ meta }));
+      setToken(await createJoinToken(meta));
       return {};
     });
   return (

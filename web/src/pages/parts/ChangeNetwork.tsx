@@ -1,5 +1,5 @@
 import { FaultText } from "../../actions/ActionButton.tsx";
-import { draftOf, mistakesOf, set, setCommandOf } from "../../actions/network.ts";
+import { ALL_OPEN, draftOf, mistakesOf, set, setCommandOf } from "../../actions/network.ts";
 import { useDraft } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import type { Network } from "../../api/gen/pool/v1/network_pb.ts";
@@ -19,6 +19,9 @@ const IPV6 = [
   { value: "lan", label: "What the router of the LAN announces" },
   { value: "off", label: "None" },
 ];
+
+export const OPEN_HINT =
+  "Guests can't reach the pool's hosts or link-local and metadata addresses, except for these addresses and ranges. Separate them with spaces.";
 
 export function ChangeNetwork({ network, onClose }: { network: Network; onClose: () => void }) {
   const { changes, isReady, field } = useDraft(draftOf(network), mistakesOf);
@@ -64,6 +67,17 @@ export function ChangeNetwork({ network, onClose }: { network: Network; onClose:
             hint="Several with blanks between them."
             {...field("excluded")}
           />
+          {kind.value === "nat" && (
+            <TextField
+              label="Open to guests"
+              hint={
+                network.isolated
+                  ? OPEN_HINT
+                  : `With “${ALL_OPEN}” guests reach all hosts. Otherwise: ${OPEN_HINT}`
+              }
+              {...field("open")}
+            />
+          )}
           <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
           {isReady && <Command line={quoted(["poolctl", ...setCommandOf(network, changes)])} />}
           <FaultText fault={run.fault} />

@@ -8,18 +8,24 @@ import { copiedPermille } from "../../migration/progress.ts";
 import { duration, percent } from "../../ui/format.ts";
 import { Bar, Glyph } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
-import { hostPath, objectOf, taskWords } from "../../words.ts";
+import { failedImport, hostPath, objectOf, taskWords } from "../../words.ts";
 import { ObjectLink } from "./Link.tsx";
 
-/** What happens now, and what has failed a short time ago. */
-export function Tasks({ tasks, migrations }: { tasks: readonly Task[]; migrations: readonly Migration[] }) {
+interface Properties {
+  tasks: readonly Task[];
+  migrations: readonly Migration[];
+  onDismiss: (task: Task) => void;
+}
+
+/** Running tasks, and those that failed a short time ago. */
+export function Tasks({ tasks, migrations, onDismiss }: Properties) {
   const byTask = new Map(migrations.map(migration => [migration.task, migration]));
   return (
     <ul className="list">
       {tasks.map(task => (
         <li key={String(task.id)}>
           {task.state === "failed" ? (
-            <Failed task={task} />
+            <Failed task={task} onDismiss={() => onDismiss(task)} />
           ) : (
             <Running task={task} migration={byTask.get(task.id)} />
           )}
@@ -33,11 +39,8 @@ function Running({ task, migration }: { task: Task; migration: Migration | undef
   const permille = migration?.record ? copiedPermille(migration) : task.progress?.permille;
   const left = migration?.record?.etaMs ?? task.progress?.remainingMs;
   const { kind, name } = objectOf(task.objects[0] ?? "");
-  let title: ReactNode = (
-    <>
-      <ObjectLink object={task.objects[0] ?? "pool"} /> {taskWords(task)}
-    </>
-  );
+  const obstacle = migration?.waitsFor || task.obstacle;
+  let title: ReactNode = <TaskTitle task={task} />;
   if (migration) {
     title = (
       <Link to={`/migrations/${migration.id}`}>
@@ -66,19 +69,38 @@ function Running({ task, migration }: { task: Task; migration: Migration | undef
         </span>
       </div>
       {permille !== undefined && <Bar permille={permille} moves label="Done" />}
-      {migration?.waitsFor && (
+      {obstacle && (
         <span className="small soft">
-          Waits: <Text>{migration.waitsFor}</Text>
+          Waits: <Text>{obstacle}</Text>
         </span>
       )}
     </>
   );
 }
 
-function Failed({ task }: { task: Task }) {
+/** A task in a few words. */
+export function TaskTitle({ task }: { task: Task }) {
+  const headline = task.state === "failed" ? failedImport(task) : "";
+  if (headline) return <Text>{headline}</Text>;
   return (
     <>
-      <Glyph tone="bad" /> <ObjectLink object={task.objects[0] ?? "pool"} /> {taskWords(task)}: failed
+      <ObjectLink object={task.objects[0] ?? "pool"} /> {taskWords(task)}
+      {task.state === "failed" && ": failed"}
+    </>
+  );
+}
+
+function Failed({ task, onDismiss }: { task: Task; onDismiss: () => void }) {
+  return (
+    <>
+      <div className="row">
+        <span>
+          <Glyph tone="bad" /> <TaskTitle task={task} />
+        </span>
+        <button type="button" className="link" onClick={onDismiss}>
+          Dismiss
+        </button>
+      </div>
       <div className="small soft">
         <Text>{task.error}</Text>
       </div>

@@ -1,12 +1,14 @@
 import type { ReactNode } from "react";
 import { Link } from "react-router";
+import { ActionButton } from "../../actions/ActionButton.tsx";
+import { raiseReplicas } from "../../actions/volume.ts";
 import type { Alert } from "../../api/gen/pool/v1/alert_pb.ts";
 import type { Volume } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useLive } from "../../live/index.ts";
-import { count, duration, moment } from "../../ui/format.ts";
+import { count, duration, list, moment } from "../../ui/format.ts";
 import { Glyph, type Tone } from "../../ui/State.tsx";
 import { Text } from "../../ui/Text.tsx";
-import { alertTone, pathOf, volumePath } from "../../words.ts";
+import { alertTone, pathOf, vmPath, volumePath } from "../../words.ts";
 
 /** Further ones are a page of their own kind of trouble; the worst come first. */
 const ALERTS_MAX = 6;
@@ -16,20 +18,42 @@ interface Row {
   text: ReactNode;
 }
 
-/** What is wrong, since when, and what is left to the user. */
+/** Problems, since when they exist, and what is left to the user. It does not wait for the delay of an alert. */
 export function Attention() {
   const alerts = useLive(pool => pool.alerts);
   const volumes = useLive(pool => pool.volumes);
-  const warnings = useLive(pool => pool.pool?.warnings);
+  const warnings = useLive(pool => pool.pool?.warnings) ?? [];
+  const failed = useLive(pool => pool.vms).filter(vm => vm.state === "failed");
+  const volatile = useLive(pool => pool.hosts).flatMap(host => host.volatileDisks);
   const short = volumes.filter(volume => volume.health === "degraded");
-  // One line stands for all volumes that lack replicas.
-  const raised = alerts.filter(alert => alert.alert !== "volume-short" && alert.state !== "pending");
-  const sorted = raised.toSorted((one, other) => Number(isCritical(other)) - Number(isCritical(one)));
-  if (sorted.length === 0 && short.length === 0 && !warnings?.length) {
+  const hasOwnLine = (alert: Alert) =>
+    alert.alert === "volume-short" ||
+    (alert.alert === "vm-down" && failed.some(vm => alert.object === `vm ${vm.name}`)) ||
+    warnings.some(warning => warning.startsWith(alert.message));
+  const shown = alerts.filter(
+    alert => !hasOwnLine(alert) && (alert.state !== "pending" || isCritical(alert)),
+  );
+  const sorted = shown.toSorted((one, other) => Number(isCritical(other)) - Number(isCritical(one)));
+  if ([failed, sorted, short, warnings, volatile].every(items => items.length === 0)) {
     return <p className="soft">Nothing needs your attention.</p>;
   }
+  const below = volumes.filter(volume => volume.belowDefault);
   return (
     <div className="need">
+      {failed.slice(0, ALERTS_MAX).map(vm => (
+        <Item
+          key={String(vm.id)}
+          tone="bad"
+          title={<Text>{`VM ${vm.name} is down`}</Text>}
+          rows={[{ name: "Why", text: <Text>{vm.problem}</Text> }]}
+          link={{ path: vmPath(vm.name), text: `Open vm ${vm.name}` }}
+        />
+      ))}
+      {failed.length > ALERTS_MAX && (
+        <p>
+          <Link to="/vms?state=failed">All {failed.length} VMs that are down</Link>
+        </p>
+      )}
       {sorted.slice(0, ALERTS_MAX).map(alert => (
         <One key={`${alert.alert} ${alert.object}`} alert={alert} />
       ))}
@@ -37,8 +61,24 @@ export function Attention() {
         <p>{count(sorted.length - ALERTS_MAX, "more alert")}. They show when these are over.</p>
       )}
       {short.length > 0 && <Short volumes={short} />}
-      {warnings?.map(warning => (
-        <Item key={warning} tone="warn" title={<Text>{warning}</Text>} rows={[]} />
+      {volatile.length > 0 && (
+        <Item
+          tone="warn"
+          title={<Text>{`Disks in memory lose their data at a reboot: ${list(volatile)}`}</Text>}
+          rows={[]}
+        />
+      )}
+      {warnings.map(warning => (
+        <Item
+          key={warning}
+          tone="warn"
+          title={<Text>{warning}</Text>}
+          rows={
+            warning.includes(raiseReplicas.command(below).join(" "))
+              ? [{ name: "To do", text: <ActionButton action={raiseReplicas} target={below} /> }]
+              : []
+          }
+        />
       ))}
     </div>
   );

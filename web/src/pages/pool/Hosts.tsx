@@ -15,7 +15,7 @@ import { useLive } from "../../live/index.ts";
 import { copiedPermille } from "../../migration/progress.ts";
 import { bytes, moment, percent } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
-import { hostPath, hostState, vmPath } from "../../words.ts";
+import { hostPath, hostState, hostTone, isOffForMaintenance, vmPath } from "../../words.ts";
 
 /** A VM as its host's bar shows it. */
 interface Segment {
@@ -161,7 +161,8 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
     held &&
     (held.vm.host === host.name ? "Runs here" : verdict && (verdict.fits ? "Fits" : verdict.reasons[0]));
   const fits = held !== undefined && held.vm.host !== host.name && verdict?.fits === true;
-  const tag = isLeader ? "leader" : host.state === "up" && host.duty === "active" ? "" : hostState(host);
+  const tag = host.state !== "up" ? hostState(host) : isLeader ? "leader" : "";
+  const silence = isOffForMaintenance(host) ? "Off for maintenance" : "No answer";
   const bar = {
     onDragOver: (event: DragEvent) => fits && event.preventDefault(),
     onDrop: (event: DragEvent) => {
@@ -170,7 +171,7 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
     },
   };
   return (
-    <div className={`host${isLost ? " lost" : ""}${fits ? " fits" : ""}`} {...bar}>
+    <div className={`host${hostTone(host) === "bad" ? " lost" : ""}${fits ? " fits" : ""}`} {...bar}>
       <span>
         <b>
           <Link to={hostPath(host.name)}>
@@ -192,7 +193,7 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
       {isLost || host.witness ? (
         <div className="mem none">
           <span>
-            {isLost ? `No answer${host.sinceMs > 0n ? ` since ${moment(host.sinceMs)}` : ""}` : "Only votes"}
+            {isLost ? `${silence}${host.sinceMs > 0n ? ` since ${moment(host.sinceMs)}` : ""}` : "Only votes"}
           </span>
         </div>
       ) : (

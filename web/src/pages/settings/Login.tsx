@@ -1,9 +1,8 @@
 import { useState } from "react";
 import { FaultText } from "../../actions/ActionButton.tsx";
 import { useRun } from "../../actions/useRun.ts";
-import { passwordCommandOf as commandOf } from "../../actions/user.ts";
-import { client } from "../../api/client.ts";
-import { type User, UserService } from "../../api/gen/pool/v1/pool_pb.ts";
+import { passwordCommandOf as commandOf, savePassword, saveTotp } from "../../actions/user.ts";
+import type { User } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useLive } from "../../live/index.ts";
 import { learnUser, useUser } from "../../live/session.ts";
 import { base32 } from "../../ui/base32.ts";
@@ -41,9 +40,7 @@ function SetPassword({ user, who, onClose }: { user: User; who: string; onClose:
   const isReady = (isRemoved || isWhole) && !run.isBusy;
   const save = () =>
     run.run(async meta => {
-      // The pool takes none for the end of it.
-      const wanted = isRemoved ? "" : password;
-      await client(UserService).setPassword({ meta, user: who, password: wanted, currentPassword: current });
+      await savePassword(who, isRemoved ? "" : password, current, meta);
       await learnUser();
       return {};
     });
@@ -139,13 +136,7 @@ function SetSecondFactor({ user, onClose }: { user: User; onClose: () => void })
   const uri = `otpauth://totp/${label}?secret=${key}&issuer=${encodeURIComponent(pool)}`;
   const save = () =>
     run.run(async meta => {
-      const wanted = user.hasTotp ? new Uint8Array() : secret;
-      await client(UserService).setTotp({
-        meta,
-        secret: wanted,
-        code: code.replaceAll(" ", ""),
-        currentPassword: current,
-      });
+      await saveTotp(user.hasTotp ? new Uint8Array() : secret, code, current, meta);
       await learnUser();
       return {};
     });

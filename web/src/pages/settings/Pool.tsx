@@ -39,6 +39,7 @@ export function Pool() {
             "Unclaimed data",
             pool.unclaimedKeepMs > 0n ? `deleted after ${duration(pool.unclaimedKeepMs)}` : "kept",
           ],
+          ["NBD of operators", pool.nbdListen && <Text key="nbd">{pool.nbdListen}</Text>],
           ["Recovery", pool.haDisarmed ? "switched off" : pool.haBraked ? "on hold" : "on"],
         ]}
       />
@@ -96,6 +97,11 @@ function Change({ pool, onClose }: { pool: PoolRow; onClose: () => void }) {
             label="Delete data that no volume claims after"
             hint="Hosts may store some when an older state was recovered. Such as 28d, or “never”."
             {...field("unclaimedKeep")}
+          />
+          <TextField
+            label="NBD listen policy"
+            hint="Where operators may serve NBD: “any”, “none”, or a folder, a port range or both, such as /run/pool-nbd,10809-10899."
+            {...field("nbdListen")}
           />
           {isReady && <Command line={quoted(["poolctl", ...commandOf(changes)])} />}
           <FaultText fault={run.fault} />

@@ -1,6 +1,7 @@
 import { ActionButton } from "../../actions/ActionButton.tsx";
 import { AskButton } from "../../actions/AskButton.tsx";
 import { addDisk, addNic, isPlugged, pull, removeDisk, removeNic } from "../../actions/devices.ts";
+import { whyNotFree } from "../../actions/volume.ts";
 import { client } from "../../api/client.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Vm } from "../../api/gen/pool/v1/pool_pb.ts";
@@ -10,13 +11,11 @@ import { Text } from "../../ui/Text.tsx";
 
 /** Disks and network interfaces as they are wanted, and what the running guest still has or has not got yet. */
 export function Devices({ vm }: { vm: Vm }) {
-  const vms = useLive(pool => pool.vms);
   const volumes = useLive(pool => pool.volumes);
   const networks = useAnswer(signal => client(NetworkService).list({}, { signal }), []);
   const disks = vm.spec?.disks ?? vm.disks;
   const nics = vm.spec?.nics ?? vm.nics;
-  const used = new Set([...vms.flatMap(each => each.disks), ...disks]);
-  const free = volumes.filter(volume => !volume.owner && !used.has(volume.name)).map(volume => volume.name);
+  const free = volumes.filter(volume => !whyNotFree(volume)).map(volume => volume.name);
   const oldDisks = vm.disks.filter(disk => !disks.includes(disk));
   const oldNics = vm.nics.filter(nic => !nics.some(each => each.mac === nic.mac));
   const later = isPlugged(vm) ? "the guest does not have it yet" : "from the next boot on";

@@ -9,6 +9,7 @@ import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
+import { isUp } from "../../words.ts";
 
 /** Other programs than VMs read and write a volume over NBD. */
 export function Nbd({ volume }: { volume: Volume }) {
@@ -45,7 +46,7 @@ export function Nbd({ volume }: { volume: Volume }) {
 
 function Serve({ volume, onClose }: { volume: Volume; onClose: () => void }) {
   const hosts = useLive(pool => pool.hosts)
-    .filter(host => host.state === "up" && !host.witness)
+    .filter(host => isUp(host) && !host.witness)
     .map(host => host.name);
   const [chosen, setChosen] = useState("");
   const [listen, setListen] = useState(`unix:/run/${volume.name}.sock`);

@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/common.proto.
  */
 export const file_pool_v1_common: GenFile = /*@__PURE__*/
-  fileDesc("ChRwb29sL3YxL2NvbW1vbi5wcm90bxIHcG9vbC52MSIhCgtSZXF1ZXN0TWV0YRISCgpyZXF1ZXN0X2lkGAEgASgJIj0KC0Vycm9yRGV0YWlsEg4KBnJlYXNvbhgBIAEoCRIOCgZvYmplY3QYAiABKAkSDgoGcmVtZWR5GAMgASgJIo0CCgRUYXNrEgoKAmlkGAEgASgEEgwKBGtpbmQYAiABKAkSDQoFc3RhdGUYAyABKAkSDQoFcGhhc2UYBCABKAkSDwoHb2JqZWN0cxgFIAMoCRINCgVlcnJvchgGIAEoCRISCgpjcmVhdGVkX21zGAcgASgEEhAKCGVuZGVkX21zGAggASgEEhEKCXByaW5jaXBhbBgJIAEoCRITCgtkZWFkbGluZV9tcxgKIAEoBBIQCghleGVjdXRvchgLIAEoCRISCgpyZXF1ZXN0X2lkGAwgASgJEiwKCHByb2dyZXNzGA0gASgLMhUucG9vbC52MS5UYXNrUHJvZ3Jlc3NIAIgBAUILCglfcHJvZ3Jlc3MiigEKDFRhc2tQcm9ncmVzcxIQCghwZXJtaWxsZRgBIAEoDRISCgpkb25lX2J5dGVzGAIgASgEEhMKC3RvdGFsX2J5dGVzGAMgASgEEhMKC2J5dGVzX3Blcl9zGAQgASgEEhkKDHJlbWFpbmluZ19tcxgFIAEoBEgAiAEBQg8KDV9yZW1haW5pbmdfbXMiagoFRXZlbnQSEAoIcmV2aXNpb24YASABKAQSDwoHb3JkaW5hbBgCIAEoDRIPCgd0aW1lX21zGAMgASgEEgwKBGtpbmQYBCABKAkSDgoGb2JqZWN0GAUgASgJEg8KB21lc3NhZ2UYBiABKAkiKwoLVm9sdW1lUGllY2USDgoGb2Zmc2V0GAEgASgEEgwKBGRhdGEYAiABKAwijAEKCUhvc3RTdGF0cxIaChJtZW1vcnlfdG90YWxfYnl0ZXMYASABKAQSGQoRbWVtb3J5X2ZyZWVfYnl0ZXMYAiABKAQSGQoRc3RvcmVfdG90YWxfYnl0ZXMYAyABKAQSGAoQc3RvcmVfZnJlZV9ieXRlcxgEIAEoBBITCgt2bXNfcnVubmluZxgFIAEoDSJYCgdQYXRoTXR1Eg8KB2FkZHJlc3MYASABKAkSEgoKc2VudF9ieXRlcxgCIAEoDRIVCg1jYXJyaWVkX2J5dGVzGAMgASgNEhEKCXRjcF9ieXRlcxgEIAEoDWIGcHJvdG8z");
+  fileDesc("ChRwb29sL3YxL2NvbW1vbi5wcm90bxIHcG9vbC52MSIhCgtSZXF1ZXN0TWV0YRISCgpyZXF1ZXN0X2lkGAEgASgJIj0KC0Vycm9yRGV0YWlsEg4KBnJlYXNvbhgBIAEoCRIOCgZvYmplY3QYAiABKAkSDgoGcmVtZWR5GAMgASgJIp8CCgRUYXNrEgoKAmlkGAEgASgEEgwKBGtpbmQYAiABKAkSDQoFc3RhdGUYAyABKAkSDQoFcGhhc2UYBCABKAkSDwoHb2JqZWN0cxgFIAMoCRINCgVlcnJvchgGIAEoCRISCgpjcmVhdGVkX21zGAcgASgEEhAKCGVuZGVkX21zGAggASgEEhEKCXByaW5jaXBhbBgJIAEoCRITCgtkZWFkbGluZV9tcxgKIAEoBBIQCghleGVjdXRvchgLIAEoCRISCgpyZXF1ZXN0X2lkGAwgASgJEiwKCHByb2dyZXNzGA0gASgLMhUucG9vbC52MS5UYXNrUHJvZ3Jlc3NIAIgBARIQCghvYnN0YWNsZRgOIAEoCUILCglfcHJvZ3Jlc3MiigEKDFRhc2tQcm9ncmVzcxIQCghwZXJtaWxsZRgBIAEoDRISCgpkb25lX2J5dGVzGAIgASgEEhMKC3RvdGFsX2J5dGVzGAMgASgEEhMKC2J5dGVzX3Blcl9zGAQgASgEEhkKDHJlbWFpbmluZ19tcxgFIAEoBEgAiAEBQg8KDV9yZW1haW5pbmdfbXMiagoFRXZlbnQSEAoIcmV2aXNpb24YASABKAQSDwoHb3JkaW5hbBgCIAEoDRIPCgd0aW1lX21zGAMgASgEEgwKBGtpbmQYBCABKAkSDgoGb2JqZWN0GAUgASgJEg8KB21lc3NhZ2UYBiABKAkiPAoLVm9sdW1lUGllY2USDgoGb2Zmc2V0GAEgASgEEgwKBGRhdGEYAiABKAwSDwoHZGFtYWdlZBgDIAEoCCIrCglCeXRlUmFuZ2USDgoGb2Zmc2V0GAEgASgEEg4KBmxlbmd0aBgCIAEoBCJ3CgxWb2x1bWVEYW1hZ2USDgoGYmxvY2tzGAEgASgEEg8KB3BhcnRpYWwYAiABKAgSIgoGcmFuZ2VzGAMgAygLMhIucG9vbC52MS5CeXRlUmFuZ2USEQoJc25hcHNob3RzGAQgAygJEg8KB3N1bW1hcnkYBSABKAkijAEKCUhvc3RTdGF0cxIaChJtZW1vcnlfdG90YWxfYnl0ZXMYASABKAQSGQoRbWVtb3J5X2ZyZWVfYnl0ZXMYAiABKAQSGQoRc3RvcmVfdG90YWxfYnl0ZXMYAyABKAQSGAoQc3RvcmVfZnJlZV9ieXRlcxgEIAEoBBITCgt2bXNfcnVubmluZxgFIAEoDSJYCgdQYXRoTXR1Eg8KB2FkZHJlc3MYASABKAkSEgoKc2VudF9ieXRlcxgCIAEoDRIVCg1jYXJyaWVkX2J5dGVzGAMgASgNEhEKCXRjcF9ieXRlcxgEIAEoDWIGcHJvdG8z");
 
 /**
  * Who asks, sent with every mutating call.
@@ -159,6 +159,13 @@ export type Task = Message<"pool.v1.Task"> & {
    * @generated from field: optional pool.v1.TaskProgress progress = 13;
    */
   progress?: TaskProgress | undefined;
+
+  /**
+   * Why a running task does not advance, in a sentence; empty: no obstacle is known.
+   *
+   * @generated from field: string obstacle = 14;
+   */
+  obstacle: string;
 };
 
 /**
@@ -274,6 +281,13 @@ export type VolumePiece = Message<"pool.v1.VolumePiece"> & {
    * @generated from field: bytes data = 2;
    */
   data: Uint8Array;
+
+  /**
+   * Only in exports with `skip_damaged`: no replica can read these bytes, and `data` is zeros.
+   *
+   * @generated from field: bool damaged = 3;
+   */
+  damaged: boolean;
 };
 
 /**
@@ -282,6 +296,77 @@ export type VolumePiece = Message<"pool.v1.VolumePiece"> & {
  */
 export const VolumePieceSchema: GenMessage<VolumePiece> = /*@__PURE__*/
   messageDesc(file_pool_v1_common, 5);
+
+/**
+ * @generated from message pool.v1.ByteRange
+ */
+export type ByteRange = Message<"pool.v1.ByteRange"> & {
+  /**
+   * @generated from field: uint64 offset = 1;
+   */
+  offset: bigint;
+
+  /**
+   * @generated from field: uint64 length = 2;
+   */
+  length: bigint;
+};
+
+/**
+ * Describes the message pool.v1.ByteRange.
+ * Use `create(ByteRangeSchema)` to create a new message.
+ */
+export const ByteRangeSchema: GenMessage<ByteRange> = /*@__PURE__*/
+  messageDesc(file_pool_v1_common, 6);
+
+/**
+ * Blocks of 4 KiB that no replica of a volume can read.
+ *
+ * @generated from message pool.v1.VolumeDamage
+ */
+export type VolumeDamage = Message<"pool.v1.VolumeDamage"> & {
+  /**
+   * In the current content; 0 if only snapshots are damaged.
+   *
+   * @generated from field: uint64 blocks = 1;
+   */
+  blocks: bigint;
+
+  /**
+   * There may be more; a scrub counts them.
+   *
+   * @generated from field: bool partial = 2;
+   */
+  partial: boolean;
+
+  /**
+   * Where `blocks` are, ascending; at most 128 ranges.
+   *
+   * @generated from field: repeated pool.v1.ByteRange ranges = 3;
+   */
+  ranges: ByteRange[];
+
+  /**
+   * Names of the snapshots with such blocks.
+   *
+   * @generated from field: repeated string snapshots = 4;
+   */
+  snapshots: string[];
+
+  /**
+   * All of that in one sentence.
+   *
+   * @generated from field: string summary = 5;
+   */
+  summary: string;
+};
+
+/**
+ * Describes the message pool.v1.VolumeDamage.
+ * Use `create(VolumeDamageSchema)` to create a new message.
+ */
+export const VolumeDamageSchema: GenMessage<VolumeDamage> = /*@__PURE__*/
+  messageDesc(file_pool_v1_common, 7);
 
 /**
  * Quantities of a host.
@@ -320,7 +405,7 @@ export type HostStats = Message<"pool.v1.HostStats"> & {
  * Use `create(HostStatsSchema)` to create a new message.
  */
 export const HostStatsSchema: GenMessage<HostStats> = /*@__PURE__*/
-  messageDesc(file_pool_v1_common, 6);
+  messageDesc(file_pool_v1_common, 8);
 
 /**
  * The sizes of IP packets that a path carries.
@@ -360,5 +445,5 @@ export type PathMtu = Message<"pool.v1.PathMtu"> & {
  * Use `create(PathMtuSchema)` to create a new message.
  */
 export const PathMtuSchema: GenMessage<PathMtu> = /*@__PURE__*/
-  messageDesc(file_pool_v1_common, 7);
+  messageDesc(file_pool_v1_common, 9);
 

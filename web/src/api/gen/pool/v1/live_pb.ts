@@ -124,7 +124,7 @@ export type LiveUpdate = Message<"pool.v1.LiveUpdate"> & {
   removedVms: bigint[];
 
   /**
-   * Without `io`; used bytes in steps of 16 MiB.
+   * Without `io`; used bytes are rounded down by less than 0.2 %.
    *
    * @generated from field: repeated pool.v1.Volume volumes = 15;
    */

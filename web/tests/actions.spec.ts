@@ -1,0 +1,39 @@
+import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
+import { access } from "./actions/access.ts";
+import { failures, hosts } from "./actions/hosts.ts";
+import { storage } from "./actions/storage.ts";
+import { vms } from "./actions/vms.ts";
+import { IS_LONG } from "./browser.ts";
+import { ACTIONS, BROWSER_CALLS, changingCalls } from "./coverage.ts";
+import { CONTROL, called, closePool, openPool, ran } from "./operator.ts";
+
+/** Only the long check runs these, since they need seven hosts, a failed disk, lost data or a recovery from a backup. */
+const SLOW = [
+  ...["disk.replace", "disk.replace.overrule", "DiskService/Replace"],
+  ...["backup.backup", "host.confirmDead", "pool.resumeRecovery", "PoolService/HaResume"],
+  ...["recovery.recover", "recovery.remove", "recovery.restore", "recovery.restore.overrule"],
+  ...["RecoveryService/Delete", "RecoveryService/Recover", "RecoveryService/Restore"],
+];
+
+// The tests share one pool, and each begins with what the one before it has left.
+describe.runIf(CONTROL)("against real daemons", () => {
+  beforeAll(openPool);
+  afterAll(() => {
+    closePool();
+    vi.unstubAllGlobals();
+  });
+
+  hosts();
+  storage();
+  vms();
+  access();
+  failures();
+
+  test("every action of the console has run", () => {
+    const excused = [...BROWSER_CALLS, ...(IS_LONG ? [] : SLOW)];
+    const all = [...ACTIONS.values(), ...changingCalls()];
+    expect(all).toEqual(expect.arrayContaining(["vm.stop", "settings.set", "VmService/Stop", ...SLOW]));
+    const missing = all.filter(name => !ran.has(name) && !called.has(name) && !excused.includes(name));
+    expect(missing, "add these to a test in web/tests/actions").toEqual([]);
+  });
+});

@@ -1,0 +1,64 @@
+import { readdirSync, readFileSync } from "node:fs";
+import type { DescService } from "@bufbuild/protobuf";
+
+/** Lists everything with which the console changes a pool, from its sources, so that no new action goes untested. */
+
+type Exports = Record<string, unknown>;
+const MODULES = import.meta.glob<Exports>(["../src/actions/*.ts", "!**/*.test.ts", "!**/use*.ts"], {
+  eager: true,
+});
+const GENERATED = import.meta.glob<Exports>("../src/api/gen/pool/v1/*.ts", { eager: true });
+
+/** Parts of other actions, and helpers without a call of their own. */
+const PARTS = new Set([
+  "action.andThen",
+  "appliance.open",
+  "configuration.saveCertificate",
+  "export.readDisk",
+  "export.write",
+  "image.importImage",
+  "saveFile.saveAs",
+]);
+
+const isAction = (value: unknown): value is { overrule?: { by: object } } =>
+  typeof value === "object" && value !== null && "run" in value;
+
+/** Such as the function that submits a form. */
+const isCall = (value: unknown): value is object =>
+  typeof value === "function" && /^async |\b(meta|signal)\b/.test(value.toString());
+
+/** The names of the actions that `src/actions` exports, such as `vm.stop`, and of their alternatives. */
+export const ACTIONS = new Map<object, string>();
+for (const [path, exports] of Object.entries(MODULES)) {
+  for (const [key, value] of Object.entries(exports)) {
+    const name = `${path.replace(/^.*\/|\.ts$/g, "")}.${key}`;
+    if (PARTS.has(name) || !(isAction(value) || isCall(value))) continue;
+    ACTIONS.set(value, name);
+    if (isAction(value) && value.overrule) ACTIONS.set(value.overrule.by, `${name}.overrule`);
+  }
+}
+
+/** Calls that need a browser; `pool.spec.ts` makes them. */
+export const BROWSER_CALLS = [
+  "ConsoleService/Type",
+  "SessionService/Continue",
+  "SessionService/End",
+  "SessionService/Login",
+  "SessionService/Logout",
+];
+
+/** The calls anywhere in the console that change something, such as `VmService/Stop`: their requests have an id. */
+export function changingCalls(): Set<string> {
+  const services = Object.assign({}, ...Object.values(GENERATED)) as Record<string, DescService>;
+  const root = new URL("../src/", import.meta.url);
+  const files = readdirSync(root, { recursive: true, encoding: "utf8" });
+  const calls = new Set<string>();
+  for (const file of files.filter(file => /\.tsx?$/.test(file) && !/^fake\/|\.test\./.test(file))) {
+    const source = readFileSync(new URL(file, root), "utf8");
+    for (const [, service = "", name = ""] of source.matchAll(/client\((\w+)\)\s*\.(\w+)/g)) {
+      const method = services[service]?.method[name];
+      if (method?.input.field.meta) calls.add(`${service}/${method.name}`);
+    }
+  }
+  return calls;
+}

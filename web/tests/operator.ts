@@ -1,0 +1,169 @@
+import { type ChildProcess, execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { connect } from "node:net";
+import { dirname } from "node:path";
+import { createInterface } from "node:readline";
+import { text } from "node:stream/consumers";
+import type { Interceptor } from "@connectrpc/connect";
+import { createGrpcWebTransport } from "@connectrpc/connect-web";
+import { expect, vi } from "vitest";
+import type { Action, Begun, Meta, Question } from "../src/actions/action.ts";
+import { client, use } from "../src/api/client.ts";
+import { faultOf } from "../src/api/errors.ts";
+import { LiveService } from "../src/api/gen/pool/v1/live_pb.ts";
+import { UserService } from "../src/api/gen/pool/v1/pool_pb.ts";
+import { RequestId } from "../src/api/request.ts";
+import { sendBy } from "../src/api/upload.ts";
+import { Store } from "../src/live/store.ts";
+import { Stream } from "../src/live/stream.ts";
+import { ACTIONS } from "./coverage.ts";
+
+/** Runs the console's actions as its buttons do, on the rows that real daemons send. `xtask/src/web/actions.rs` sets these. */
+const env = (name: string): string => process.env[name] ?? "";
+export const CONTROL = env("POOL_CONTROL");
+/** The test guest's kernel. */
+export const PROBE = env("POOL_PROBE");
+/** Removed with the pool. */
+export const FOLDER = dirname(CONTROL);
+
+const PATIENCE = { timeout: 50_000, interval: 20 };
+
+/** Names of the actions and of the calls that have run. */
+export const ran = new Set<string>();
+export const called = new Set<string>();
+
+const store = new Store(draw => draw());
+const stream = new Stream({
+  open: signal => client(LiveService).watch({}, { signal }),
+  take: update => store.apply(update),
+  tell: () => undefined,
+});
+let proxy: ChildProcess | undefined;
+
+/** The pool as every page sees it. */
+export const now = store.snapshot;
+
+export const poolctl = (...words: string[]): string =>
+  execFileSync(env("POOL_POOLCTL"), ["--config", env("POOL_CONFIG"), ...words], {
+    encoding: "utf8",
+    stdio: "pipe",
+  });
+
+/** Opens the console's connection through a new `poolctl web`. */
+export async function openPool(): Promise<void> {
+  closePool();
+  const started = spawn(env("POOL_POOLCTL"), ["--config", env("POOL_CONFIG"), "web"], { stdio: "pipe" });
+  proxy = started;
+  const [address] = await once(createInterface(started.stdout), "line");
+  const welcome = await fetch(address);
+  const cookie = welcome.headers.get("set-cookie")?.split(";")[0] ?? "";
+  const secret = /data-secret="(.*?)"/.exec(await welcome.text())?.[1] ?? "";
+  const baseUrl = new URL(address).origin;
+  const headers = { origin: baseUrl, cookie, "poolctl-web-secret": secret };
+  const record: Interceptor = next => request => {
+    called.add(`${request.service.name}/${request.method.name}`);
+    for (const [name, value] of Object.entries(headers)) request.header.set(name, value);
+    return next(request);
+  };
+  use(createGrpcWebTransport({ baseUrl, interceptors: [record] }));
+  sendBy(
+    async (path, body, _, signal) => {
+      const answer = await fetch(baseUrl + path, { method: "PUT", headers, body, signal });
+      const offset = answer.headers.get("upload-offset");
+      return {
+        status: answer.status,
+        offset: offset ? Number(offset) : undefined,
+        text: await answer.text(),
+      };
+    },
+    async path => (await fetch(baseUrl + path, { method: "DELETE", headers })).status,
+  );
+  // The stream retries in silence, whereas this call says what is wrong.
+  await client(UserService).whoAmI({});
+  stream.start();
+  await until(() => now().isReady);
+}
+
+export function closePool(): void {
+  stream.end();
+  store.forget();
+  proxy?.kill();
+}
+
+/** Has the harness do something to a machine, such as `kill h3`. */
+export async function machine(...words: string[]): Promise<void> {
+  const socket = connect(CONTROL);
+  socket.write(`${words.join(" ")}\n`);
+  expect(await text(socket)).toBe("ok");
+}
+
+type Source<Value> = () => Value | undefined | Promise<Value | undefined>;
+
+/** Waits until there is a value other than `false`. */
+export const until = <Value>(source: Source<Value | false>): Promise<Value> =>
+  vi.waitFor(async () => {
+    const value = await source();
+    if (value === undefined || value === false) throw new Error(`timed out: ${source}`);
+    return value;
+  }, PATIENCE);
+
+export const meta = (): Meta => new RequestId().meta;
+
+/** Waits until the task of an action has succeeded. */
+export async function finished({ task }: Begun): Promise<void> {
+  if (task === undefined) return;
+  const ended = await until(() => now().tasks.find(each => each.id === task && each.state !== "running"));
+  expect(`${ended.state}${ended.error}`).toBe("done");
+}
+
+/** Waits until the button is enabled for the object, as the pool describes it. */
+const enabled = <Target>(action: Pick<Action<Target>, "name" | "refuses">, source: Source<Target>) =>
+  vi.waitFor(async () => {
+    const target = await source();
+    const why = target === undefined ? "there is no such object" : action.refuses(target);
+    if (why) throw new Error(`“${action.name}” is not offered: ${why}`);
+    return target as Target;
+  }, PATIENCE);
+
+/** Counts an action as run, and returns it. */
+export function counted<Deed extends object>(action: Deed): Deed {
+  const name = ACTIONS.get(action);
+  if (name) ran.add(name);
+  return action;
+}
+
+/** Presses the button of an action, and waits for its task. */
+export async function press<Target>(action: Action<Target>, source: Source<Target>): Promise<void> {
+  const target = await enabled(action, source);
+  await finished(await counted(action).run(target, meta()));
+}
+
+/** The same for an action that asks a question. */
+export async function answer<Target>(
+  question: Question<Target>,
+  source: Source<Target>,
+  word: string,
+): Promise<void> {
+  const target = await enabled(question, source);
+  expect(question.mistake?.(word, target) ?? "").toBe("");
+  await finished(await counted(question).run(target, word, meta()));
+}
+
+/** The alternative that the dialog of an action offers. */
+export function other<Deed>({ overrule }: { overrule?: { by: Deed } }): Deed {
+  if (!overrule) throw new Error("the action has no alternative");
+  return overrule.by;
+}
+
+/** Resolves with the reason for which the pool refuses. */
+export const refusal = (attempt: Promise<unknown>): Promise<string> =>
+  attempt.then(
+    () => "not refused",
+    error => faultOf(error).reason || String(error),
+  );
+
+export const pool = () => now().pool;
+export const host = (name: string) => () => now().hostByName.get(name);
+export const vm = (name: string) => () => now().vmByName.get(name);
+export const volume = (name: string) => () => now().volumeByName.get(name);
+export const vmIn = (name: string, state: string) => until(() => vm(name)()?.state === state && vm(name)());
