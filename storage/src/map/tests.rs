@@ -263,6 +263,18 @@ fn a_page_that_has_come_stays_however_many_others_are_dirty() {
 }
 
 #[test]
+fn tombstones_are_released_without_reading_their_leaves() {
+    let (mut maps, disk) = (fresh(100), Disk::default());
+    maps.put_run(&disk, TREE, 0..500 * 128, version(1, 1), None).unwrap();
+    put(&mut maps, &disk, 130, version(1, 2), Some(1));
+    disk.checkpoint(&mut maps);
+    maps.forget_clean_pages();
+    while !maps.release_some(&disk, TREE, 8) {}
+    assert!(maps.live().is_empty());
+    assert_eq!(disk.reads.get(), 5 + 2, "the nodes, and the leaves up to the one with data");
+}
+
+#[test]
 fn a_released_tree_leaves_nothing_live() {
     let (mut maps, disk) = (fresh(8), Disk::default());
     for leaf in 0..200 {

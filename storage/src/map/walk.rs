@@ -7,6 +7,13 @@ use crate::safety::Rule;
 use std::ops::{Range, RangeInclusive};
 use types::{BlockIndex, Sequence};
 
+/// Whether a search brings the leaf that it finds into memory, or only the nodes above it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Leaves {
+    Load,
+    Name,
+}
+
 impl Maps {
     /// At most `limit` blocks of `range` whose content was written within `written`; one slice of them.
     ///
@@ -155,10 +162,11 @@ impl Maps {
     /// passed over: what lies below it stays counted until its segments are cleaned.
     pub fn release_some(&mut self, reader: &dyn PageReader, tree: TreeId, leaves: usize) -> bool {
         for _ in 0..leaves {
-            match self.next_leaf(reader, tree, 0, Sequence(0)) {
+            // Leaves are read only for their blocks. Tombstones have none, and a merged map names those of its layers.
+            let (leaves, slots) =
+                if self.held(tree) > 0 { (Leaves::Load, LEAF_BLOCKS) } else { (Leaves::Name, 0) };
+            match self.next_leaf_below(reader, PageKey::root(tree), 0, Sequence(0), leaves) {
                 Ok(Some(leaf)) => {
-                    // The places in a merged map are those of its layers.
-                    let slots = if tree.is_merged() { 0 } else { LEAF_BLOCKS };
                     for slot in 0..slots {
                         let place = self.page(leaf).entry(at(slot)).and_then(|entry| entry.content.place());
                         self.release(place);
@@ -302,7 +310,7 @@ impl Maps {
         from: u64,
         after: Sequence,
     ) -> Result<Option<PageKey>, MapError> {
-        self.next_leaf_below(reader, PageKey::root(tree), from, after)
+        self.next_leaf_below(reader, PageKey::root(tree), from, after, Leaves::Load)
     }
 
     fn next_leaf_below(
@@ -311,8 +319,9 @@ impl Maps {
         key: PageKey,
         from: u64,
         after: Sequence,
+        leaves: Leaves,
     ) -> Result<Option<PageKey>, MapError> {
-        if !self.load(reader, key)? {
+        if (key.level > 0 || leaves == Leaves::Load) && !self.load(reader, key)? {
             return Ok(None);
         }
         if key.level == 0 {
@@ -323,7 +332,7 @@ impl Maps {
             if self.page(key).child(slot).newest <= after || below.first_block() + below.blocks() <= from {
                 continue;
             }
-            if let Some(leaf) = self.next_leaf_below(reader, below, from, after)? {
+            if let Some(leaf) = self.next_leaf_below(reader, below, from, after, leaves)? {
                 return Ok(Some(leaf));
             }
         }

@@ -61,7 +61,11 @@ impl<T> Engine<T> {
         if let Some((work, Ahead { tree, from, beside })) = ahead
             && !self.must_wait(work)
         {
-            self.reader.look_ahead(tree, from, leaves, &beside);
+            let is_release = matches!(work, LayerWork::Release(_) | LayerWork::ReleaseMerged(_));
+            // A map without data is released without its leaves.
+            if !is_release || self.reader.look(|catalog| catalog.maps.held(tree)) > 0 {
+                self.reader.look_ahead(tree, from, leaves, &beside);
+            }
             self.reader.change(|catalog| catalog.tidy_layers(self.reader.pages(), leaves));
         }
     }
@@ -70,8 +74,8 @@ impl<T> Engine<T> {
     /// again meanwhile is written again by the checkpoint.
     fn go_on_with_checkpoint(&mut self, looks: bool) -> Result<(), LogError> {
         let (pages, work) = self.reader.look(|catalog| (catalog.maps.dirty_pages(), catalog.work));
-        if matches!(work, Some(LayerWork::Release(_))) && self.headroom() == 0 {
-            // The pages that don't fit may be those of the layer that is being released.
+        if matches!(work, Some(LayerWork::Release(_))) && self.headroom() == 0 && self.dead_segments() == 0 {
+            // It would free nothing yet, and spend the last space on pages of the layer that is being released.
             self.steps_ahead = None;
             return Ok(());
         }
@@ -119,11 +123,13 @@ impl<T> Engine<T> {
         {
             return true;
         }
-        looks
-            && self.reader.look(|catalog| {
-                let before = self.segments.range(..current);
-                before.filter(|segment| !catalog.needs(**segment)).count() >= enough
-            })
+        looks && self.dead_segments() >= enough
+    }
+
+    /// The number of segments that a checkpoint would free.
+    fn dead_segments(&self) -> usize {
+        let Some(current) = self.log.segment() else { return 0 };
+        self.reader.look(|catalog| self.dead_before(catalog, current).len())
     }
 
     /// Segments that a checkpoint would give back, if it is worth its cost.

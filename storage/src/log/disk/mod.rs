@@ -19,6 +19,7 @@ pub use aligned::{ALIGNMENT, aligned, filled_by, full, is_aligned};
 pub use faulty::FaultyDisk;
 pub use files::FileDisk;
 pub use reads::ReadDone;
+pub use reserve::write_beside_store;
 
 use super::{SEGMENT_BYTES, SegmentId};
 use bytes::BytesMut;

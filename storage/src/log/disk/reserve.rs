@@ -4,11 +4,12 @@
 //! decides which writes may use the last segments. A file system that copies on write can't reserve space.
 
 use super::access::allocate;
+use super::is_out_of_space;
 use crate::log::SEGMENT_BYTES;
 use crate::pinned::PinnedFolder;
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
@@ -29,6 +30,23 @@ fn wanted(segments: u64) -> u64 {
         2 => STEP_BYTES,
         3..128 => STEP_BYTES + 2 * SEGMENT_BYTES,
         128.. => STEP_BYTES + 4 * SEGMENT_BYTES,
+    }
+}
+
+/// Writes a small file beside a store that is not open, with space from the store's reserve if the file system is full. A full disk
+/// could not be opened otherwise, and so never be emptied.
+///
+/// # Errors
+/// The error of `write`.
+pub fn write_beside_store(store: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let release = || {
+        PinnedFolder::open(&store.join("segments")).is_ok_and(|dir| Reserve::open(dir).release(STEP_BYTES))
+    };
+    loop {
+        match write() {
+            Err(error) if is_out_of_space(&error) && release() => {}
+            result => return result,
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::disk::mounted;
 use crate::hashed::HashedBlocks;
+use crate::log::disk::write_beside_store;
 use crate::log::{Disk, FileDisk};
 use crate::replica::op::{Op, OpKind, Told};
 use crate::replica::testing::EPOCH;
@@ -59,8 +60,8 @@ fn fill_log(dir: &Path) {
 
 /// Another program takes all but so many bytes.
 fn fill_file_system(dir: &Path, leave: u64) {
-    let file = File::create(dir.join("other")).unwrap();
-    let mut len = 0;
+    let file = File::options().append(true).create(true).open(dir.join("other")).unwrap();
+    let mut len = i64::try_from(file.metadata().unwrap().len()).unwrap();
     for step in [16 << 20, 1 << 20, 4096] {
         while available(dir) >= leave && nix::fcntl::posix_fallocate(&file, len, step).is_ok() {
             len += step;
@@ -102,7 +103,13 @@ fn deleting_frees_space(prepare: impl FnOnce(&Path) + Send) {
 
 #[test]
 fn deleting_frees_space_after_another_program_took_the_last_block() {
-    deleting_frees_space(|dir| fill_file_system(dir, 0));
+    deleting_frees_space(|dir| {
+        fill_file_system(dir, 0);
+        let write_label = || fs::write(dir.join("label"), [1; 64 << 10]);
+        assert!(write_label().is_err());
+        write_beside_store(dir, write_label).unwrap();
+        fill_file_system(dir, 0);
+    });
 }
 
 #[test]
