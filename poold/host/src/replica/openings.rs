@@ -12,6 +12,7 @@
 
 use poold_core::identity::write_private;
 use std::{collections::BTreeMap, fmt::Write as _, io, path::Path};
+use storage::log::disk::write_beside_store;
 
 /// The file in the folder of a store.
 const INSIDE: &str = "opened";
@@ -43,14 +44,14 @@ pub fn count(data_dir: &Path, store: &Path) -> io::Result<()> {
         );
         return Ok(());
     }
-    write_private(&inside, format!("{}\n", here + 1).as_bytes())?;
+    write_beside_store(store, || write_private(&inside, format!("{}\n", here + 1).as_bytes()))?;
     known.insert(log, here + 1);
     let mut text = String::new();
     for (log, openings) in &known {
         // Writing to a string does not fail.
         let _ = writeln!(text, "{log} {openings}");
     }
-    write_private(&outside, text.as_bytes())
+    write_beside_store(store, || write_private(&outside, text.as_bytes()))
 }
 
 /// What a file says; one that is missing or no text says nothing, and lets more pass.
