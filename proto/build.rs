@@ -11,6 +11,7 @@ const SHOWN: &[&str] = &[
     "AuditRecord",
     "BlackoutParts",
     "BootInspection",
+    "ByteRange",
     "CheckFinding",
     "Cluster",
     "Disk",
@@ -52,6 +53,7 @@ const SHOWN: &[&str] = &[
     "VmSpec",
     "Volume",
     "VolumeCopy",
+    "VolumeDamage",
     "VolumeExplanation",
     "VolumeIo",
     "VolumeNbd",
@@ -90,9 +92,11 @@ const KEYS: &[(&str, &str)] = &[
     // `poolctl upgrade status` shows it.
     ("Pool.feature_level_supported", "skip"),
     ("ReplicaSync.permille", "rename = \"percent\", serialize_with = \"crate::json::percent_if_known\""),
+    ("Replica.obstacle", "skip_serializing_if = \"String::is_empty\""),
     ("Snapshot.id", "serialize_with = \"crate::json::snapshot\""),
     ("Task.id", "serialize_with = \"crate::json::task\""),
     ("Task.kind", "rename = \"operation\""),
+    ("Task.obstacle", "skip_serializing_if = \"String::is_empty\""),
     ("TaskProgress.permille", "rename = \"percent\", serialize_with = \"crate::json::percent\""),
     ("Template.id", "serialize_with = \"crate::json::template\""),
     // Only the caller's own are known.
@@ -101,9 +105,12 @@ const KEYS: &[(&str, &str)] = &[
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
     ("Volume.id", "serialize_with = \"crate::json::volume\""),
     // Only an import has it.
+    ("Volume.attached_to", "skip_serializing_if = \"String::is_empty\""),
+    ("Volume.vm_state", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.boot", "skip_serializing_if = \"Option::is_none\""),
     // Of nearly no volume there is anything to say.
     ("Volume.outgrows", "skip_serializing_if = \"String::is_empty\""),
+    ("Volume.damage", "skip_serializing_if = \"Option::is_none\""),
     ("Volume.operations_per_s_max", "rename = \"iops_max\""),
     ("VolumeScrub.task", "serialize_with = \"crate::json::task\""),
     ("VolumeScrub.permille", "rename = \"percent\", serialize_with = \"crate::json::percent\""),

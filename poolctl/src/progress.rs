@@ -31,11 +31,18 @@ impl Spinner {
     pub fn task(&self, task: &v1::Task) {
         let Self { bar, what } = self;
         let told = match (&task.progress, task.phase.as_str()) {
+            _ if !task.obstacle.is_empty() => format!("waiting: {}", task.obstacle),
             (Some(progress), _) => share(progress),
             (None, "") => return bar.set_message(what.clone()),
             (None, phase) => phase.to_owned(),
         };
         bar.set_message(format!("{what}: {told}"));
+    }
+
+    /// Whether standard error is no terminal.
+    #[must_use]
+    pub fn is_hidden(&self) -> bool {
+        self.bar.is_hidden()
     }
 }
 

@@ -43,6 +43,7 @@ fn pool() {
         warnings: vec!["renew".into()],
         ca_ends_ms: 6,
         nbd_listen: "any".into(),
+        replica_shortage: "short".into(),
     };
     let upgrade = UpgradeView::new(&pool, Vec::new());
     assert_eq!(
@@ -55,7 +56,8 @@ fn pool() {
             "ha_braked": false, "ca_fingerprint": "ab", "ha_disarmed": false, "feature_level": 1,
             "replicas_default": 3, "cpu_overcommit": 4, "ca_rotating": true, "ca_pending": ["h2"],
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
-            "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any"})
+            "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any",
+            "replica_shortage": "short"})
     );
 }
 
@@ -95,6 +97,7 @@ fn host_and_token() {
         web_fingerprint: "ab12".into(),
         joined_ms: 6,
         certificate_ends_ms: 8,
+        volatile_disks: vec!["h2".into()],
     };
     assert_eq!(
         shape(&VersionView::from(host.clone())),
@@ -110,7 +113,7 @@ fn host_and_token() {
             "disks": ["h2", "h2:/mnt/ssd2"], "storage_address": "10.1.0.2:7443", "migration_address": "10.2.0.2",
             "migration_ports": "50000-50099", "witness": true, "since_ms": 0, "cpu_permille": 125,
             "memory_used_bytes": 2048, "web_url": "https://10.0.0.2:7443", "web_fingerprint": "ab12",
-            "joined_ms": 6, "certificate_ends_ms": 8})
+            "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"]})
     );
     let disk = v1::Disk {
         id: 45,
@@ -124,12 +127,13 @@ fn host_and_token() {
         replicas: 3,
         revision: 12,
         created_ms: 4,
+        volatile: true,
     };
     assert_eq!(
         shape(&disk),
         json!({"id": "disk-45", "name": "h2:/mnt/ssd2", "host": "h2", "path": "/mnt/ssd2", "state": "failed",
             "problem": "empty", "used_bytes": 5, "capacity_bytes": 9, "replicas": 3, "revision": 12,
-            "created_ms": 4})
+            "created_ms": 4, "volatile": true})
     );
     let token =
         v1::JoinToken { id: 9, token: "t".into(), expires_ms: 2, state: "valid".into(), created_ms: 1 };
@@ -150,6 +154,7 @@ fn volume_and_image() {
         replicas: vec![v1::Replica {
             host: "h1".into(),
             state: "syncing".into(),
+            obstacle: String::new(),
             used_bytes: Some(4096),
             sync: Some(v1::ReplicaSync {
                 copied_bytes: 4096,
@@ -186,6 +191,7 @@ fn volume_and_image() {
         health: "healthy".into(),
         replicas_wanted: 1,
         origin: "base@gold".into(),
+        content: "data".into(),
         snapshots: vec!["before".into()],
         created_ms: 7,
         ..Default::default()
@@ -208,6 +214,7 @@ fn volume_and_image() {
             "scrub": scrub("task-30", 5, 0, 0, 10.1, 0), "last_scrub": scrub("task-29", 9, 2, 1, 100.0, 7),
             "io": {"reads": 1, "read_bytes": 2, "writes": 3, "written_bytes": 4},
             "isr_version": 3, "nbd": nbd, "iops_max": 50, "bytes_per_s_max": 0, "revision": 8,
+            "content": "data", "below_default": false,
             "created_ms": 7})
     );
     let image = v1::Image {
@@ -262,6 +269,7 @@ fn vm_and_console() {
         since_ms: 8,
         guest: None,
         boot_memory_bytes: 256 << 20,
+        own_disks: vec!["data".into()],
     };
     assert_eq!(vm::whereabouts(&vm), "running on h2");
     let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
@@ -275,7 +283,7 @@ fn vm_and_console() {
             "ha": "restart", "problem": "", "revision": 11, "ha_priority": 100, "home": "h1",
             "nics": [{"network": "lan", "mac": "0a:00:00:00:00:01", "ip": "10.7.0.2", "guest_addresses": []}],
             "cpu_profile": "host", "boot_notes": ["root=LABEL=r is from /etc/fstab"], "created_ms": 6, "power_was_cut": true,
-            "since_ms": 8, "boot_memory_bytes": 256 << 20,
+            "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"],
             "cluster": "default", "huge_pages": true, "pending": ["vcpus"], "seed": "unread",
             "spec": spec, "guest": null})
     );
@@ -320,6 +328,7 @@ fn migration() -> v1::Migration {
                 dirty_pages_after: 7,
             }],
             memory_proved: true,
+            memory_proved_fully: false,
             memory_hash: "ef".into(),
             pages_remaining: 0,
             bytes_per_s: 5,
@@ -365,7 +374,7 @@ fn a_migration_is_one_flat_record() {
             "blackout_parts": {"pause": 1.0, "drain": 2.0, "last_pages": 3.0, "state": 0.5, "proof": 1.5,
                 "commit": 2.5, "activate": 1.25, "resume": 0.75},
             "rounds": 2, "bytes_sent": 1 << 20, "pages": pages, "memory_bytes": 512 << 20, "memory_proved": true,
-            "memory_hash": "ef",
+            "memory_proved_fully": false, "memory_hash": "ef",
             "per_round": [{"round": 0, "bytes": 10, "pages": pages, "ms": 1.5, "dirty_pages_after": 7}],
             "pages_remaining": 0, "bytes_per_s": 5, "dirty_bytes_per_s": 6, "source_cpu_ms": 7.5, "target_cpu_ms": 8.5,
             "blackout_expected_ms": 11.5, "throttle_percent": 20, "eta_ms": 250.0, "eta_error_percent": 15,
@@ -406,6 +415,7 @@ fn plan_task_and_event() {
         kind: "vm.start".into(),
         state: "done".into(),
         phase: "".into(),
+        obstacle: String::new(),
         objects: vec!["vm a".into()],
         error: String::new(),
         created_ms: 1,
@@ -542,11 +552,13 @@ fn groups_users_audit_and_plans() {
         revision: 2,
         reasons: vec!["full".into()],
         warnings: vec!["one voter".into()],
+        no_restart: vec!["b".into()],
+        loses_quorum: true,
     };
     assert_eq!(
         shape(&HaPlanView { fail: 1, plan }),
         json!({"fail": 1, "worst": ["h1"], "vms": 3, "unplaced": ["a"], "revision": 2, "reasons": ["full"],
-            "warnings": ["one voter"]})
+            "warnings": ["one voter"], "no_restart": ["b"], "loses_quorum": true})
     );
     let answer = v1::VmExplanation {
         vm: "a".into(),

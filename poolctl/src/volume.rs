@@ -5,7 +5,9 @@ mod destination;
 mod explain;
 mod lost_found;
 mod recover;
+pub mod redundancy;
 mod set;
+mod skipped;
 mod view;
 
 use crate::{
@@ -18,10 +20,8 @@ use crate::{
     task::end_of_pool_task,
     wait,
 };
-use clap::{Subcommand, ValueHint};
-pub use copies::{
-    DiskFile, Download, Pieces, Received, download, file_failure, opened, upload, upload_disks,
-};
+use clap::{Subcommand, ValueEnum, ValueHint};
+pub use copies::{DiskFile, Download, Pieces, Received, download, file_failure, upload, upload_disks};
 pub use destination::DiskFormat;
 pub use lost_found::LostFoundCommand;
 use proto::{
@@ -34,7 +34,19 @@ use proto::{
 };
 pub use recover::RecoverArguments;
 pub use set::SetArguments;
+pub use skipped::check_none_skipped;
 use std::path::PathBuf;
+
+/// The content of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Content {
+    /// Disks of VMs, and volumes without a VM
+    Data,
+    /// Disks of templates
+    Template,
+    /// Memory of suspended VMs and of snapshots
+    Memory,
+}
 
 /// `poolctl volume …`
 #[derive(Debug, Subcommand)]
@@ -52,7 +64,11 @@ pub enum VolumeCommand {
         replicas: Option<u32>,
     },
     /// List volumes
-    List,
+    List {
+        /// List only volumes with this content
+        #[arg(long, value_enum)]
+        content: Option<Content>,
+    },
     /// Show a volume and its replicas
     Show {
         /// Name or ID of each volume
@@ -65,7 +81,7 @@ pub enum VolumeCommand {
         #[arg(required = true, value_name = "VOLUME", value_parser = reference::name)]
         volumes: Vec<String>,
     },
-    /// List volumes with missing replicas; exit with code 4 if there are any
+    /// List volumes with missing replicas or damaged blocks; exit with code 4 if there are any
     Health {
         /// Name or ID of the volume [default: all volumes]
         #[arg(value_parser = reference::name)]
@@ -151,6 +167,9 @@ pub enum VolumeCommand {
         /// Format of the file [default: qcow2 for names that end in .qcow2 and with --since, otherwise raw]
         #[arg(long, value_enum)]
         format: Option<DiskFormat>,
+        /// Write zeros for blocks that no replica can read, list them, and exit with code 1 if there are any
+        #[arg(long)]
+        skip_damaged: bool,
     },
     /// Grow a volume
     ///
@@ -165,6 +184,10 @@ pub enum VolumeCommand {
     },
     /// Change the name, the number of replicas or the I/O limits of a volume
     Set(SetArguments),
+    /// Raise all volumes to the default number of replicas
+    ///
+    /// Use it after the pool has grown. Volumes whose number was chosen with --replicas keep it.
+    RaiseReplicas,
     /// Serve a volume over NBD, or stop serving it
     ///
     /// Prints the URI for clients. There is no authentication: everyone who can connect can read and write the volume.
@@ -238,13 +261,11 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
                 format!("volume {} of {size} created with {} replicas", volume.name, volume.replicas.len());
             session.output.changed(&volume, &sentence)?;
             view::too_large(&volume).iter().for_each(|text| warning(text));
+            redundancy::warn_of_new(&volume);
             Ok(())
         }
-        VolumeCommand::List => {
-            let volumes =
-                call!(session.client, VolumeServiceClient, list, ListVolumesRequest::default()).await?;
-            session.output.list(volumes.revision, &volumes.volumes)
-        }
+        VolumeCommand::List { content } => list(session, content).await,
+        VolumeCommand::RaiseReplicas => redundancy::raise(session).await,
         VolumeCommand::Show { volumes } => {
             let show = async |session: &mut Session, volume: String| {
                 let request = VolumeRef { r#ref: volume };
@@ -274,11 +295,12 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
         VolumeCommand::Import { name, file, format, replicas } => {
             copies::import(session, name, &file, format, replicas.unwrap_or(0)).await
         }
-        VolumeCommand::Export { volume, snapshot, since, backing, file, format } => {
+        VolumeCommand::Export { volume, snapshot, since, backing, file, format, skip_damaged } => {
             let part = copies::Part {
                 snapshot: name_in(&volume, snapshot),
                 since: name_in(&volume, since),
                 backing,
+                skip_damaged,
             };
             copies::export(session, volume, part, (&file, format)).await
         }
@@ -314,6 +336,23 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
     }
 }
 
+async fn list(session: &mut Session, content: Option<Content>) -> Result<(), Failure> {
+    let mut answer = call!(session.client, VolumeServiceClient, list, ListVolumesRequest::default()).await?;
+    if let Some(content) = content {
+        // An empty list would make a backup script skip everything.
+        if answer.volumes.iter().any(|volume| volume.content.is_empty()) {
+            return Err(Failure::host_too_old("--content"));
+        }
+        let content = reference::word(content);
+        answer.volumes.retain(|volume| volume.content == content);
+    }
+    session.output.list(answer.revision, &answer.volumes)?;
+    if session.output.is_for_people() {
+        redundancy::warn_of_below_default(&answer.volumes);
+    }
+    Ok(())
+}
+
 /// The name of a snapshot where its volume is known: `data@monday`, as lists and completion have it, is `monday` there.
 fn name_in(volume: &str, snapshot: Option<String>) -> String {
     let snapshot = snapshot.unwrap_or_default();
@@ -333,7 +372,9 @@ async fn make_clone(session: &mut Session, request: CloneVolumeRequest, detach: 
     let volume = call!(session.client, VolumeServiceClient, show, VolumeRef { r#ref: name }).await?;
     // It names the volume of the snapshot, too; a full clone has no origin.
     let origin = if volume.origin.is_empty() { snapshot } else { volume.origin.clone() };
-    session.output.changed(&volume, &format!("{object} created from {origin}"))
+    session.output.changed(&volume, &format!("{object} created from {origin}"))?;
+    redundancy::warn_of_new(&volume);
+    Ok(())
 }
 
 async fn resize(session: &mut Session, volume: String, size: NewSize) -> Result<(), Failure> {
@@ -421,6 +462,7 @@ async fn health(session: &mut Session, name: Option<String>) -> Result<(), Failu
             vec![call!(session.client, VolumeServiceClient, show, request).await?]
         }
     };
+    redundancy::warn_of_below_default(&volumes);
     volumes.retain(|volume| volume.health != "healthy");
     session.output.list(answer.revision, &volumes)?;
     // Who asks for one volume is not told of others.
@@ -431,7 +473,13 @@ async fn health(session: &mut Session, name: Option<String>) -> Result<(), Failu
     }
     let names: Vec<String> = volumes.iter().map(view::complaint).collect();
     let has = if volumes.len() == 1 { "volume has" } else { "volumes have" };
-    let mut cause = format!("{} {has} missing replicas: {}", volumes.len(), names.join(", "));
+    let damaged = volumes.iter().filter(|volume| volume.damage.is_some()).count();
+    let faults = match damaged {
+        0 => "missing replicas",
+        _ if volumes.iter().all(|volume| volume.health == "damaged") => "damaged blocks",
+        _ => "missing replicas or damaged blocks",
+    };
+    let mut cause = format!("{} {has} {faults}: {}", volumes.len(), names.join(", "));
     if let Some(unclaimed) = unclaimed {
         cause += &format!("; {unclaimed}");
     }

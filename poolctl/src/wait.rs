@@ -3,6 +3,7 @@
 use crate::{
     client::Client,
     failure::{Exit, Failure},
+    output::warning,
     progress::{MigrationBar, Spinner},
 };
 use proto::{
@@ -12,7 +13,11 @@ use proto::{
         task_service_client::TaskServiceClient,
     },
 };
-use std::ops::ControlFlow;
+use std::{convert::Infallible, ops::ControlFlow, time::Duration};
+use tokio::sync::watch;
+
+/// Without a terminal, an obstacle is printed once it has lasted this long: many pass within seconds.
+const OBSTACLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Waits until a task has ended.
 ///
@@ -22,13 +27,47 @@ pub async fn task(client: &Client, id: TaskId, object: &str, what: &str) -> Resu
     let spinner = Spinner::new(what);
     let mut last = Task::default();
     let open = |channel| async move { TaskServiceClient::new(channel).watch(TaskRef { id: id.0 }).await };
+    let (obstacle, obstacles) = watch::channel(String::new());
     let followed = client.follow(open, |task: Task| {
         spinner.task(&task);
+        if *obstacle.borrow() != task.obstacle {
+            obstacle.send_replace(task.obstacle.clone());
+        }
         last = task;
         Ok(if last.state == "running" { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     });
-    followed.await.map_err(|failure| name_task(failure, id))?;
+    let followed = tokio::select! {
+        followed = followed => followed,
+        never = print_obstacles(obstacles, id), if spinner.is_hidden() => match never {},
+    };
+    followed.map_err(|failure| name_task(failure, id, &last.obstacle))?;
     task_result(&last, id, object)
+}
+
+/// Prints each obstacle that lasts, for logs of scripts.
+async fn print_obstacles(mut obstacles: watch::Receiver<String>, id: TaskId) -> Infallible {
+    let mut printed = String::new();
+    loop {
+        let obstacle = obstacles.borrow_and_update().clone();
+        tokio::select! {
+            Ok(()) = obstacles.changed() => {}
+            () = tokio::time::sleep(OBSTACLE_DELAY) => {
+                if !obstacle.is_empty() && obstacle != printed {
+                    warning(&format!("{id} waits: {obstacle}"));
+                    printed = obstacle;
+                }
+            }
+        }
+    }
+}
+
+/// The phase of a task in a table, with its obstacle.
+pub fn phase(task: &Task) -> String {
+    match (task.phase.as_str(), task.obstacle.as_str()) {
+        (phase, obstacle) if phase.contains(obstacle) => phase.to_owned(),
+        ("", obstacle) => obstacle.to_owned(),
+        (phase, obstacle) => format!("{phase} ({obstacle})"),
+    }
 }
 
 /// The failure of a task that has ended otherwise than well.
@@ -97,12 +136,13 @@ fn goes_on(failure: &Failure) -> String {
 }
 
 /// Says which task goes on when the caller's time is up.
-fn name_task(failure: Failure, id: TaskId) -> Failure {
+fn name_task(failure: Failure, id: TaskId, obstacle: &str) -> Failure {
     if failure.exit != Exit::TimedOut {
         return failure;
     }
     let remedy = format!("poolctl task watch {id}");
-    Failure { object: id.to_string(), cause: goes_on(&failure), ..failure }.with_remedy(remedy)
+    let waits = if obstacle.is_empty() { String::new() } else { format!(", but waits: {obstacle}") };
+    Failure { object: id.to_string(), cause: goes_on(&failure) + &waits, ..failure }.with_remedy(remedy)
 }
 
 #[cfg(test)]
@@ -128,7 +168,9 @@ mod tests {
     fn a_timeout_names_the_task_that_goes_on() {
         let limit = std::time::Duration::from_secs(1);
         let failure = Failure::timed_out("command", limit, "it may still be carried out");
-        let named = name_task(failure, TaskId(20));
+        let stuck = name_task(failure.clone(), TaskId(20), "its disk is full");
+        assert_eq!(stuck.cause, "not finished within 1s; it continues, but waits: its disk is full");
+        let named = name_task(failure, TaskId(20), "");
         assert_eq!((named.object.as_str(), named.remedy.as_str()), ("task-20", "poolctl task watch task-20"));
         assert_eq!(named.cause, "not finished within 1s; it continues");
     }

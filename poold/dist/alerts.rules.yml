@@ -16,7 +16,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'a host is lost; its VMs restart elsewhere'
+          summary: 'a host is lost; its VMs restart elsewhere, except those with `--ha none`'
           description: '`poolctl host list`; bring the host back, or remove it with `poolctl host forget`'
       - alert: PoolRecoveryHeld
         expr: 'max by (alert) (pool_alerts{alert="recovery-held"}) > 0'
@@ -129,7 +129,7 @@ groups:
           severity: warning
         annotations:
           summary: 'a volume has 112 snapshots or more; at 128 it takes no further ones'
-          description: 'delete old ones with `poolctl snapshot delete`; `poolctl snapshot list --volume NAME` has their dates'
+          description: 'delete old ones with `poolctl snapshot delete`, or `poolctl vm delete-snapshot` if they belong to a VM; `poolctl snapshot list --volume NAME` has their dates'
       - alert: PoolUnclaimedEnds
         expr: 'max by (alert) (pool_alerts{alert="unclaimed-ends"}) > 0'
         for: 0s
@@ -138,3 +138,43 @@ groups:
         annotations:
           summary: 'data that no volume claims will soon be deleted'
           description: '`poolctl volume lost-found list`; keep it with `poolctl volume lost-found restore`'
+      - alert: PoolHostMaintenance
+        expr: 'max by (alert) (pool_alerts{alert="host-maintenance"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a drained host is switched off; below feature level 6, `host-lost` is raised after the same time'
+          description: 'when the maintenance is over, start the host and return it to service with `poolctl host restore`'
+      - alert: PoolVolumeDamaged
+        expr: 'max by (alert) (pool_alerts{alert="volume-damaged"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'a volume or one of its snapshots has blocks that no replica can read'
+          description: '`poolctl volume explain NAME`; overwrite the blocks, revert, restore a backup, or export with `--skip-damaged`'
+      - alert: PoolScrubFailed
+        expr: 'max by (alert) (pool_alerts{alert="scrub-failed"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'the last scrub of a volume did not reach its end, so damage may go unnoticed'
+          description: 'remove the cause, then run `poolctl volume scrub NAME`'
+      - alert: PoolTaskWaiting
+        expr: 'max by (alert) (pool_alerts{alert="task-waiting"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a task does not advance, for example because a disk is full or a host is lost'
+          description: '`poolctl task show ID` names the obstacle; remove it, or end the task with `poolctl task cancel`'
+      - alert: PoolReplicasBelowDefault
+        expr: 'max by (alert) (pool_alerts{alert="replicas-below-default"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'volumes want fewer replicas than the pool''s default, for example since the pool has grown'
+          description: '`poolctl volume raise-replicas`, or confirm the number with `poolctl volume set NAME --replicas N`'

@@ -200,12 +200,13 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(certificates::watch(context.clone()));
     tasks.spawn(evacuation::come_back(context.clone()));
     tasks.spawn(moved::forget(context.clone()));
-    tasks.spawn(alerts::watch(context.clone(), leader.clone()));
+    tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
     tasks.spawn(meter.run(context.shutdown.clone()));
     // A witness changes nothing of its machine for VMs, and keeps no data.
     if !context.witness {
         tasks.spawn(networks.run(supervisor.clone()));
+        tasks.spawn(copies.clone().watch_damage());
         tasks.spawn(fetched::keep_updated(copies));
         tasks.spawn(poold_host::facts::watch_ability(context.clone(), supervisor.clone(), ability));
         tasks.spawn(images::sync_task(context.clone(), images));

@@ -35,7 +35,7 @@ fn blocks_of(host: &Host, byte: u8) -> Result<Vec<(PathBuf, u64)>> {
 }
 
 /// Turns a bit of so many blocks of one byte.
-fn turn_bits(host: &Host, byte: u8, count: usize) -> Result<()> {
+pub fn turn_bits(host: &Host, byte: u8, count: usize) -> Result<()> {
     let found = blocks_of(host, byte)?;
     ensure!(found.len() >= count, "{} blocks of {byte:#x} at {}", found.len(), host.name());
     for (path, offset) in found.into_iter().take(count) {

@@ -12,7 +12,7 @@ use crate::{
     progress::Upload,
     reference,
     session::Session,
-    volume::{Download, Pieces, Received, download, file_failure},
+    volume::{Download, Pieces, Received, check_none_skipped, download, file_failure},
 };
 use clap::{Args, ValueEnum, ValueHint};
 use images::{ImageError, NewFile, VmdkStream};
@@ -52,6 +52,9 @@ pub struct ExportArguments {
     /// Hypervisor whose disk controller and NIC types the appliance names
     #[arg(long, value_enum, default_value = "vmware")]
     target: Target,
+    /// Write zeros for blocks that no replica can read, list them, and exit with code 1 if there are any
+    #[arg(long)]
+    skip_damaged: bool,
 }
 
 /// The hypervisor that imports the appliance.
@@ -79,7 +82,7 @@ struct Export {
 /// # Errors
 /// It runs, the file can't be written, or as the pool answers.
 pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<(), Failure> {
-    let ExportArguments { vm: given, file: path, keep_macs, target } = arguments;
+    let ExportArguments { vm: given, file: path, keep_macs, target, skip_damaged } = arguments;
     check_name(&path)?;
     let (name, snapshot) = given.split_once('@').unwrap_or((&given, ""));
     let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name.to_owned() }).await?;
@@ -99,14 +102,17 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     };
     let failed = |error: ImageError| file_failure(&path, &error);
     let mut archive = Archive::begin(&path, &machine, hardware).map_err(failed)?;
+    let mut all_skipped = 0;
     for (disk, file) in disks.into_iter().zip(machine.disks.iter().filter_map(|disk| disk.file.clone())) {
         let Export { volume, snapshot, .. } = disk;
-        let request = ExportVolumeRequest { meta: new_meta(), volume, snapshot, since: String::new() };
+        let request =
+            ExportVolumeRequest { meta: new_meta(), volume, snapshot, since: String::new(), skip_damaged };
         let write = move |size, pieces: Pieces| -> Result<Archive, ImageError> {
             archive.add_disk(&file, size, pieces)?;
             Ok(archive)
         };
-        let Download { written, .. } = download(session, request, write).await?;
+        let Download { written, skipped, .. } = download(session, request, write).await?;
+        all_skipped += skipped;
         archive = written.map_err(failed)?;
     }
     archive.finish().map_err(failed)?;
@@ -118,6 +124,7 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     if let Some(text) = mac_warning(&vm, keep_macs) {
         warning(&text);
     }
+    check_none_skipped(&format!("vm {given}"), all_skipped)?;
     session.output.changed(&vm, &format!("vm {given} exported to {}", path.display()))
 }
 

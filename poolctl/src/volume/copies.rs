@@ -2,6 +2,7 @@
 
 use super::{
     destination::{Destination, DiskFormat},
+    skipped::{Skipped, check_none_skipped, damaged},
     view::too_large,
 };
 use crate::{
@@ -12,7 +13,9 @@ use crate::{
     progress::Upload,
     session::Session,
 };
-use images::{Base, Draft, Format, Identity, ImageError, LocalFolder, Source, Step, format_of, runs};
+use images::{
+    Base, Comparison, Draft, Format, Identity, ImageError, LocalFolder, Source, Step, format_of, runs,
+};
 use prost::Message as _;
 use proto::{
     ByteCount,
@@ -59,7 +62,10 @@ pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
     }
     // The command line is wrong only where it contradicts the file, or asks for one that is not written.
     let exit = match error {
-        ImageError::NotQcow2 | ImageError::OtherSnapshot | ImageError::NotWritten { .. } => Exit::Usage,
+        ImageError::NotQcow2
+        | ImageError::OtherSnapshot
+        | ImageError::OtherContent { .. }
+        | ImageError::NotWritten { .. } => Exit::Usage,
         _ => Exit::Failed,
     };
     Failure::new(exit, "BAD_FILE", format!("file {}", path.display()), cause).with_remedy(error.remedy(path))
@@ -69,7 +75,7 @@ pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
 ///
 /// # Errors
 /// It is no image, or can't be read as a whole.
-pub async fn opened<T: Send + 'static>(
+async fn opened<T: Send + 'static>(
     path: &Path,
     open: impl FnOnce(&Path) -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, Failure> {
@@ -110,6 +116,7 @@ pub async fn import(
     let sentence = format!("volume {} of {} imported", volume.name, ByteCount(volume.size_bytes));
     session.output.changed(&volume, &sentence)?;
     too_large(&volume).iter().for_each(|text| output::warning(text));
+    super::redundancy::warn_of_new(&volume);
     Ok(())
 }
 
@@ -223,7 +230,11 @@ fn send_image(mut source: Source, parts: &mpsc::Sender<ImportVolumePart>) -> Res
         match source.next(&mut buffer)? {
             Step::Data { offset, len } => {
                 for run in runs(&buffer[..len]) {
-                    let piece = VolumePiece { offset: offset + run.start as u64, data: buffer[run].to_vec() };
+                    let piece = VolumePiece {
+                        offset: offset + run.start as u64,
+                        data: buffer[run].to_vec(),
+                        damaged: false,
+                    };
                     let part = ImportVolumePart { part: Some(import_volume_part::Part::Piece(piece)) };
                     if parts.blocking_send(part).is_err() {
                         return Ok(false);
@@ -246,6 +257,8 @@ pub struct Part {
     pub since: String,
     /// The file that holds the older snapshot.
     pub backing: Option<PathBuf>,
+    /// Blocks that no replica can read become zeros.
+    pub skip_damaged: bool,
 }
 
 /// Writes a volume into a new file.
@@ -258,7 +271,7 @@ pub async fn export(
     part: Part,
     (path, format): (&Path, Option<DiskFormat>),
 ) -> Result<(), Failure> {
-    let Part { snapshot, since, backing } = part;
+    let Part { snapshot, since, backing, skip_damaged } = part;
     if let (Some(_), Some(DiskFormat::Raw)) = (&backing, format) {
         let cause = "a raw file can't be based on another file; omit --format";
         return Err(Failure::new(Exit::Usage, "BAD_FORMAT", format!("file {}", path.display()), cause));
@@ -272,18 +285,24 @@ pub async fn export(
             Some(format) => format.into(),
             None => format_by_name(path, (&volume, &snapshot, &since))?,
         };
+        // A file with skipped blocks differs from its snapshot, so it must not claim to hold it.
+        let shown = if skip_damaged { "" } else { &snapshot };
         let known =
-            [identity_of(session, &volume, &snapshot).await?, identity_of(session, &volume, &since).await?];
-        Destination::File(Box::new(begin(path, backing, format, known).await?))
+            [identity_of(session, &volume, shown).await?, identity_of(session, &volume, &since).await?];
+        let (volume, snapshot) = (volume.clone(), since.clone());
+        let older =
+            ExportVolumeRequest { meta: new_meta(), volume, snapshot, skip_damaged, ..Default::default() };
+        Destination::File(Box::new(begin(session, path, backing.map(|it| (it, older)), format, known).await?))
     };
-    let request = ExportVolumeRequest { meta: new_meta(), volume, snapshot, since };
+    let request = ExportVolumeRequest { meta: new_meta(), volume, snapshot, since, skip_damaged };
     let write = move |size, pieces: Pieces| write_image(destination, size, pieces);
-    let Download { volume, size, written } = download(session, request, write).await?;
+    let Download { volume, size, written, skipped } = download(session, request, write).await?;
+    let is_complete = check_none_skipped(&format!("volume {volume}"), skipped);
     if is_output {
         // Nothing else may get into the image.
-        return written.map_err(|error| Failure::local("standard output", error));
+        return written.map_err(|error| Failure::local("standard output", error)).and(is_complete);
     }
-    written.map_err(|error| file_failure(path, &error))?;
+    written.map_err(|error| file_failure(path, &error)).and(is_complete)?;
     let sentence = format!("volume {volume} ({}) exported to {}", ByteCount(size), path.display());
     let volume = call!(session.client, VolumeServiceClient, show, VolumeRef { r#ref: volume }).await?;
     session.output.changed(&volume, &sentence)
@@ -295,6 +314,8 @@ pub struct Download<T> {
     pub size: u64,
     /// What became of it here.
     pub written: Result<T, ImageError>,
+    /// Damaged blocks that came as zeros.
+    pub skipped: u64,
 }
 
 /// Has a volume sent. `write` gets its size and its pieces, on a thread where it may block.
@@ -318,15 +339,20 @@ pub async fn download<T: Send + 'static>(
     let ExportVolumeHeader { volume, size_bytes: size } = header;
     let (sender, queue) = mpsc::channel(PARTS_AHEAD);
     let writing = tokio::task::spawn_blocking(move || write(size, Pieces(queue)));
+    let mut skipped = Skipped::default();
     let received = async {
         loop {
             let part = tokio::select! {
-                part = parts.message() => part?,
+                part = parts.message() => part.map_err(|status| match status.code() {
+                    Code::DataLoss => damaged(status.into(), &volume, request.skip_damaged),
+                    _ => status.into(),
+                })?,
                 // The writer says why. It may be long until the next part.
                 () = sender.closed() => return Ok(()),
             };
             match part.and_then(|part: ExportVolumePart| part.part) {
                 Some(export_volume_part::Part::Piece(piece)) => {
+                    skipped.note(&volume, &piece);
                     if sender.send(Received::Piece(piece)).await.is_err() {
                         return Ok(());
                     }
@@ -345,26 +371,54 @@ pub async fn download<T: Send + 'static>(
     drop(sender);
     let written = writing.await.map_err(|panic| Failure::local("writing of the file", panic))?;
     received?;
-    Ok(Download { volume, size, written })
+    let skipped = skipped.finish(&volume);
+    Ok(Download { volume, size, written, skipped })
 }
 
-/// Begins the file of an export.
+/// Begins the file of an export. `backing` is the base of an increment, with the request for the snapshot that it must hold.
 async fn begin(
+    session: &mut Session,
     path: &Path,
-    backing: Option<PathBuf>,
+    backing: Option<(PathBuf, ExportVolumeRequest)>,
     format: Format,
     [snapshot, since]: [Identity; 2],
 ) -> Result<Draft, Failure> {
     let draft = match backing {
         None => Draft::whole(path, format),
-        Some(backing) => {
+        Some((backing, older)) => {
             let top = path.to_owned();
-            let base = opened(&backing, move |backing| Base::open(backing, &top)).await?;
+            let mut base = opened(&backing, move |backing| Base::open(backing, &top)).await?;
             base.check(since).map_err(|error| file_failure(&backing, &error))?;
+            if base.snapshot().is_none() {
+                // A target that can't be written is refused before the whole snapshot is read.
+                drop(Draft::whole(path, format).map_err(|error| file_failure(path, &error))?);
+                let compared =
+                    download(session, older, move |size, pieces| compare(base, size, pieces)).await?;
+                base = compared.written.map_err(|error| file_failure(&backing, &error))?;
+            }
             Draft::on_top(path, base)
         }
     };
     draft.map(|draft| draft.of(snapshot)).map_err(|error| file_failure(path, &error))
+}
+
+/// Compares a base that has no mark with the pieces of its snapshot; blocking.
+fn compare(base: Base, size: u64, mut pieces: Pieces) -> Result<Base, ImageError> {
+    let (mut comparison, bar) = (Comparison::new(base), Upload::checked(size));
+    loop {
+        match pieces.wait() {
+            Some(Received::Piece(piece)) if piece.damaged => {
+                comparison.skip(piece.offset, piece.data.len())?
+            }
+            Some(Received::Piece(piece)) => {
+                comparison.piece(piece.offset, &piece.data)?;
+                bar.sent(piece.offset);
+            }
+            Some(Received::End) => return comparison.finish(),
+            // `download` reports the cause instead.
+            None => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
+        }
+    }
 }
 
 /// What the export of a snapshot is known by; zeros for none.

@@ -9,8 +9,18 @@ use proto::{VolumeId, v1};
 impl Object for v1::Volume {
     const KIND: &'static str = "Volume";
     const COLUMNS: &'static [&'static str] = &["NAME", "SIZE", "USED", "HEALTH", "OWNER", "REPLICAS"];
-    const WIDE: &'static [&'static str] =
-        &["ID", "EPOCH", "ISR VERSION", "NBD", "ON DISK", "SCRUBBED", "PROBLEM", "PENDING", "CREATED"];
+    const WIDE: &'static [&'static str] = &[
+        "ID",
+        "EPOCH",
+        "ISR VERSION",
+        "NBD",
+        "ON DISK",
+        "SCRUBBED",
+        "PROBLEM",
+        "PENDING",
+        "CREATED",
+        "DAMAGE",
+    ];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -22,8 +32,8 @@ impl Object for v1::Volume {
             self.name.clone(),
             bytes(self.size_bytes),
             self.used_bytes.map(bytes).unwrap_or_default(),
-            self.health.clone(),
-            self.owner.clone(),
+            health(self),
+            owner(self),
             words(&replicas),
             VolumeId(self.id).to_string(),
             self.epoch.to_string(),
@@ -34,15 +44,34 @@ impl Object for v1::Volume {
             self.problem.clone(),
             self.pending.clone(),
             utc(self.created_ms),
+            self.damage.as_ref().map(|damage| damage.summary.clone()).unwrap_or_default(),
         ]
+    }
+}
+
+/// Its health, which mentions damage also while replicas are missing.
+fn health(volume: &v1::Volume) -> String {
+    match &volume.damage {
+        Some(_) if volume.health != "damaged" => format!("{},damaged", volume.health),
+        _ => volume.health.clone(),
+    }
+}
+
+/// The process that has it open, or else the VM or snapshot that it belongs to.
+fn owner(volume: &v1::Volume) -> String {
+    match (volume.owner.as_str(), volume.vm_state.as_str()) {
+        ("", "") => volume.attached_to.clone(),
+        ("", state) => format!("{} ({state})", volume.attached_to),
+        (owner, _) => owner.to_owned(),
     }
 }
 
 /// Its name, with what is missing.
 pub fn complaint(volume: &v1::Volume) -> String {
-    match volume.problem.as_str() {
-        "" => volume.name.clone(),
-        problem => format!("{} ({}: {problem})", volume.name, volume.health),
+    match (volume.problem.as_str(), &volume.damage) {
+        ("", None) => volume.name.clone(),
+        ("", Some(damage)) => format!("{} ({})", volume.name, damage.summary),
+        (problem, _) => format!("{} ({}: {problem})", volume.name, volume.health),
     }
 }
 
@@ -98,6 +127,9 @@ pub fn nbd_uri(volume: &v1::Volume) -> &str {
 
 /// `h1:in-sync`, or how far its copy is.
 fn replica(replica: &v1::Replica) -> String {
+    if !replica.obstacle.is_empty() {
+        return format!("{}:{}(stuck)", replica.host, replica.state);
+    }
     let share = replica.sync.as_ref().map(|sync| match sync.permille {
         Some(permille) => format!("({}%)", f64::from(permille) / 10.0),
         None => format!("({})", bytes(sync.copied_bytes)),

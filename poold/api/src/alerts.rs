@@ -10,9 +10,10 @@
 
 mod program;
 
-use crate::{certificates, pages};
+use crate::{agent::Agents, certificates, known, pages};
 use pool_state::alerts::{AlertView, Condition, conditions, next};
 use pool_state::command::AlertCommand;
+use pool_state::explain::OwnerReports;
 use pool_state::features::Feature;
 use pool_state::state::{Alert, AlertKind};
 use pool_state::{Command, PoolState};
@@ -118,9 +119,9 @@ impl AlertService for AlertApi {
 }
 
 /// Looks for what is wrong, and tells the operator's program, until the daemon shuts down.
-pub async fn watch(context: NodeContext, leader: LeaderHandle) {
+pub async fn watch(context: NodeContext, leader: LeaderHandle, agents: Agents) {
     let program = Program::new(context.event_command.clone());
-    tokio::join!(find(&context, &leader, program.as_ref()), tell(&context, program.as_ref()));
+    tokio::join!(find(&context, &leader, &agents, program.as_ref()), tell(&context, program.as_ref()));
 }
 
 /// Waits; false at a shutdown.
@@ -204,10 +205,25 @@ fn stepped_clock(state: &PoolState, host: proto::HostId, difference_ms: u64) -> 
     })
 }
 
-async fn find(context: &NodeContext, leader: &LeaderHandle, program: Option<&Program>) {
+/// Queries the owners of the volumes that a task or a resync waits for; in a pool at rest, none.
+async fn owner_reports(state: &PoolState, agents: &Agents) -> OwnerReports {
+    let behind =
+        state.volumes.values().filter(|it| it.replicas.iter().any(|store| state.is_behind(it, *store)));
+    let of_tasks = state.tasks.values().flat_map(|task| known::volumes_of(state, task));
+    let volumes: Vec<_> = behind.chain(of_tasks).collect();
+    let facts = agents.facts_of(known::owner_hosts(state, volumes.iter().copied())).await;
+    known::reports(volumes, &facts)
+}
+
+async fn find(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, program: Option<&Program>) {
     let mut seen = Seen::default();
     while pause(context, looks::next(LOOK_INTERVAL)).await {
         let consensus = &context.consensus;
+        // First, so that the state is not older than a slow host's answer.
+        let owners = match consensus.may_accept() {
+            true => owner_reports(&consensus.local(), agents).await,
+            false => OwnerReports::new(),
+        };
         let (state, now_ms) = (consensus.local(), pool_ms());
         let leads = consensus.may_accept() && state.has_feature(Feature::Alerts);
         let term = leads.then(|| consensus.term());
@@ -216,7 +232,7 @@ async fn find(context: &NodeContext, leader: &LeaderHandle, program: Option<&Pro
         }
         let mut clocks_ms = leader.clocks_ms();
         clocks_ms.insert(context.host, 0);
-        let view = AlertView { now_ms, voters: consensus.voters(), clocks_ms };
+        let view = AlertView { now_ms, voters: consensus.voters(), clocks_ms, owners };
         let mut found = conditions(&state, &view);
         found.extend(certificates::conditions(&state));
         let own_clock = stepped_clock(&state, context.host, now_ms.abs_diff(unix_ms()));

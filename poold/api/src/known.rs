@@ -4,10 +4,11 @@ use crate::agent::Facts;
 use crate::views;
 use pool_state::{
     PoolState,
-    explain::{Next, VolumeExplanation, explain_volume},
+    explain::{Next, OwnerReport, OwnerReports, Stall, VolumeExplanation, explain_volume},
     recovery::is_another_log,
     state::{Host, Task, TaskKind, Volume},
 };
+use poold_core::clock::pool_ms;
 use proto::{
     HostId, StoreId, VolumeId,
     limits::BLOCK_BYTES,
@@ -17,13 +18,17 @@ use proto::{
     },
 };
 
+use std::collections::BTreeSet;
+
 const MS_PER_S: u64 = 1000;
 
 /// A volume with what its hosts know of it.
 pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
     let mut view = views::volume(state, volume);
     let open = volume.owner.and_then(|owner| facts.open(owner.host, volume.id));
+    let reports = reports([volume], facts);
     for (replica, store) in view.replicas.iter_mut().zip(&volume.replicas) {
+        replica.obstacle = state.stall_of(volume, *store, &reports).map_or("", Stall::cause).to_owned();
         replica.used_bytes = facts.used_bytes(state.host_of_store(*store), volume.id);
         let resyncs = open.map(|open| open.resyncs.as_slice()).unwrap_or_default();
         replica.sync = resyncs.iter().find(|resync| resync.host_id == store.0).map(sync);
@@ -51,11 +56,42 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
     view
 }
 
+/// The obstacles that the owners of these volumes report. Processes of releases 0.1 and 0.2 report none.
+pub fn reports<'a>(volumes: impl IntoIterator<Item = &'a Volume>, facts: &Facts) -> OwnerReports {
+    let stall = |stalled: &v1::StalledResync| {
+        let stall = match stalled.obstacle.as_str() {
+            "unreachable" => Stall::Unreachable,
+            "refused" => Stall::Refused,
+            "no-space" => Stall::NoSpace,
+            "no-source" => Stall::NoSource,
+            "awaits-origin" => Stall::AwaitsOrigin,
+            "too-slow" => Stall::TooSlow,
+            "needs-upgrade" => Stall::NeedsUpgrade,
+            _ => Stall::Failed,
+        };
+        (StoreId(stalled.store_id), stall)
+    };
+    let report = |volume: &Volume| {
+        let faults = facts.open(volume.owner?.host, volume.id)?.faults.as_ref()?;
+        let stalled = faults.stalled.iter().map(stall).collect();
+        Some((volume.id, OwnerReport { lacks_space: faults.lacks_space, stalled }))
+    };
+    volumes.into_iter().filter_map(report).collect()
+}
+
+/// The hosts that are up and have one of these volumes open.
+pub fn owner_hosts<'a>(state: &PoolState, volumes: impl IntoIterator<Item = &'a Volume>) -> BTreeSet<HostId> {
+    let hosts = volumes.into_iter().filter_map(|volume| Some(volume.owner?.host));
+    hosts.filter(|host| state.hosts.get(host).is_some_and(Host::is_up)).collect()
+}
+
 /// Why a volume is as healthy as it is, what comes next, and when.
 pub fn explanation(state: &PoolState, volume: &Volume, facts: &Facts, now_ms: u64) -> v1::VolumeExplanation {
     let view = self::volume(state, volume, facts);
-    let VolumeExplanation { reasons, next, remedies } = explain_volume(state, volume);
-    let copies = view.replicas.iter().filter_map(|replica| replica.sync.as_ref()?.remaining_ms);
+    let VolumeExplanation { reasons, next, remedies } =
+        explain_volume(state, volume, &reports([volume], facts));
+    let advancing = view.replicas.iter().filter(|replica| replica.obstacle.is_empty());
+    let copies = advancing.filter_map(|replica| replica.sync.as_ref()?.remaining_ms);
     let ends_ms = || copies.max().map(|left_ms| now_ms.saturating_add(left_ms));
     let (next, next_ms) = match next {
         Some(Next { text, at_ms }) => (text, at_ms.or_else(ends_ms)),
@@ -121,6 +157,18 @@ fn io(open: &VolumeStatus) -> Option<VolumeIo> {
     })
 }
 
+/// The hosts that know the progress or the obstacle of a task.
+pub fn informed_hosts(state: &PoolState, task: &Task) -> BTreeSet<HostId> {
+    let mut hosts = owner_hosts(state, volumes_of(state, task));
+    hosts.extend(hosts_of(state, task));
+    hosts
+}
+
+/// The volumes that a task waits for.
+pub fn volumes_of<'a>(state: &'a PoolState, task: &Task) -> Vec<&'a Volume> {
+    if task.is_running() { state.volumes_of_task(task) } else { Vec::new() }
+}
+
 /// The hosts that know how far a task is.
 pub fn hosts_of(state: &PoolState, task: &Task) -> Option<HostId> {
     if !task.is_running() {
@@ -138,7 +186,8 @@ pub fn hosts_of(state: &PoolState, task: &Task) -> Option<HostId> {
 /// A task with what is known of its progress.
 pub fn task(state: &PoolState, task: &Task, facts: &Facts) -> v1::Task {
     let progress = hosts_of(state, task).and_then(|host| progress(task, host, facts));
-    v1::Task { progress, ..views::task(state, task) }
+    let obstacle = state.reported_obstacle(task, &reports(volumes_of(state, task), facts), pool_ms());
+    v1::Task { progress, ..views::waiting_task(state, task, obstacle) }
 }
 
 fn progress(task: &Task, host: HostId, facts: &Facts) -> Option<TaskProgress> {

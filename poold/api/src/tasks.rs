@@ -1,6 +1,6 @@
 //! Service `TaskService`.
 
-use crate::agent::Agents;
+use crate::agent::{Agents, Facts};
 use crate::freshness::{Watched, watched};
 use crate::{known, pages, views};
 use pool_state::Command;
@@ -15,7 +15,7 @@ use proto::{
     },
 };
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -46,6 +46,9 @@ async fn watch(
 ) {
     let mut changes = context.consensus.watch();
     let mut last = None;
+    let mut facts = Facts::default();
+    // Most tasks end sooner, and must not wait for a host's answer.
+    let mut next_question = Instant::now() + PROGRESS_INTERVAL;
     loop {
         let state = changes.borrow_and_update().clone();
         let task = match views::found(state.task(id)) {
@@ -55,8 +58,13 @@ async fn watch(
                 return;
             }
         };
-        let host = known::hosts_of(&state, task);
-        let view = known::task(&state, task, &agents.facts_of(host).await);
+        let hosts = known::informed_hosts(&state, task);
+        let is_informed = !hosts.is_empty();
+        if known::hosts_of(&state, task).is_some() || Instant::now() >= next_question {
+            facts = agents.facts_of(hosts).await;
+            next_question = Instant::now() + PROGRESS_INTERVAL;
+        }
+        let view = known::task(&state, task, &facts);
         if last.as_ref() != Some(&view) {
             if sender.send(Ok(view.clone())).await.is_err() || !task.is_running() {
                 return;
@@ -65,7 +73,7 @@ async fn watch(
         }
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(PROGRESS_INTERVAL), if host.is_some() => {}
+            () = tokio::time::sleep(PROGRESS_INTERVAL), if is_informed => {}
             () = sender.closed() => return,
             () = context.shutdown.cancelled() => return,
         }
@@ -80,7 +88,7 @@ impl TaskService for TaskApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let hosts: Vec<HostId> =
-            state.tasks.values().filter_map(|task| known::hosts_of(&state, task)).collect();
+            state.tasks.values().flat_map(|task| known::informed_hosts(&state, task)).collect();
         let facts = self.agents.facts_of(hosts).await;
         let tasks = state.tasks.values().map(|task| known::task(&state, task, &facts)).collect();
         pages::answer(
@@ -93,7 +101,7 @@ impl TaskService for TaskApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let task = views::found(state.task(TaskId(request.get_ref().id)))?;
-        let facts = self.agents.facts_of(known::hosts_of(&state, task)).await;
+        let facts = self.agents.facts_of(known::informed_hosts(&state, task)).await;
         Ok(Response::new(known::task(&state, task, &facts)))
     }
 

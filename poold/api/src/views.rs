@@ -119,6 +119,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         // Only its process knows.
         boot_notes: Vec::new(),
         guest: None,
+        own_disks: state.own_disks(vm).map(|disk| disk.name.clone()).collect(),
     }
 }
 
@@ -207,13 +208,24 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
             }
         },
         replicas: volume.replicas.iter().map(replica).collect(),
+        attached_to: attached_to(state, volume),
+        vm_state: volume
+            .attached_to
+            .and_then(|vm| state.vms.get(&vm))
+            .map_or("", |vm| state.vm_state(vm).as_str())
+            .to_owned(),
         isr_version: volume.isr_version.0,
         revision: state.revision,
         nbd: volume.service.as_ref().and_then(|service| nbd(state, volume, service)),
         health: health(state, volume).to_owned(),
+        damage: state.damage_of(volume).map(damage),
         replicas_wanted: volume.replicas_wanted,
         pending: pending(state, volume),
         outgrows: outgrows(state, volume),
+        content: content(state, volume).to_owned(),
+        // The first test spares most volumes the scan of all hosts.
+        below_default: volume.is_below(state.settings.replicas_default)
+            && volume.is_below(state.default_replicas()),
         origin: volume.origin.map(|origin| state.snapshot_name(origin)).unwrap_or_default(),
         snapshots: state.snapshots_of(volume.id).map(|snapshot| snapshot.name.clone()).collect(),
         operations_per_s_max: volume.limits.operations_per_s.unwrap_or(0),
@@ -227,6 +239,16 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
             permille: 1000,
         }),
         ..v1::Volume::default()
+    }
+}
+
+fn content(state: &PoolState, volume: &Volume) -> &'static str {
+    if state.template_disks.contains(&volume.id) {
+        "template"
+    } else if state.holds_memory(volume) {
+        "memory"
+    } else {
+        "data"
     }
 }
 
@@ -258,7 +280,10 @@ fn pending(state: &PoolState, volume: &Volume) -> String {
     let missing = some(wanted - present);
     match state.next_place(volume, None) {
         Some(_) => format!("{missing} will be added, one after the other"),
-        None => format!("{missing} missing: no host can take one"),
+        None => match pool_state::redundancy::awaited_hosts(state, volume) {
+            Some(hosts) => format!("{missing} missing while {hosts}"),
+            None => format!("{missing} missing: no host can take one"),
+        },
     }
 }
 
@@ -280,9 +305,37 @@ fn health(state: &PoolState, volume: &Volume) -> &'static str {
     let behind = volume.replicas.iter().filter(|host| state.is_behind(volume, **host)).count();
     match (serving, behind) {
         (0, _) => "unavailable",
-        (serving, _) if serving >= volume.replicas_wanted as usize => "healthy",
+        // The released words describe the replicas, and stay in use beside damage.
+        (serving, _) if serving >= volume.replicas_wanted as usize => {
+            if state.damage_of(volume).is_some() {
+                "damaged"
+            } else {
+                "healthy"
+            }
+        }
         (serving, behind) if serving + behind >= volume.replicas_wanted as usize => "syncing",
         _ => "degraded",
+    }
+}
+
+/// The VM or snapshot that a volume belongs to, also while nothing has it open; empty: none.
+fn attached_to(state: &PoolState, volume: &Volume) -> String {
+    if let Some(vm) = volume.attached_to {
+        return format!("vm {}", vm_name(state, vm));
+    }
+    let mut snapshots = state.vm_snapshots.values();
+    let holder = snapshots.find(|it| it.memory.as_ref().is_some_and(|memory| memory.volume == volume.id));
+    holder.map(|it| format!("snapshot {}", state.vm_snapshot_name(it.id))).unwrap_or_default()
+}
+
+fn damage(damage: state::Damage) -> v1::VolumeDamage {
+    let range = |range: &state::BlockRange| v1::ByteRange { offset: range.offset(), length: range.bytes() };
+    v1::VolumeDamage {
+        blocks: damage.blocks,
+        partial: damage.is_partial,
+        ranges: damage.ranges.iter().map(range).collect(),
+        snapshots: damage.snapshots,
+        summary: damage.text,
     }
 }
 
@@ -384,6 +437,7 @@ fn record(record: &MigrationRecord) -> v1::MigrationRecord {
         pages: Some(pages(record.pages)),
         per_round: record.per_round.iter().map(round).collect(),
         memory_proved: record.memory_proved,
+        memory_proved_fully: record.memory_proved_fully,
         memory_hash: record.memory_hash.clone(),
         blackout_expected_ms: record.blackout_expected_ms,
         source_cpu_ms: record.source_cpu_ms,
@@ -395,24 +449,30 @@ fn record(record: &MigrationRecord) -> v1::MigrationRecord {
     }
 }
 
-/// A task. The phase of a migration is the migration's, that of a start or stop the VM's state.
+/// A task as the state alone shows it.
 pub fn task(state: &PoolState, task: &Task) -> v1::Task {
-    let obstacle = state.obstacle_of_task(task);
+    waiting_task(state, task, state.obstacle_of_task(task))
+}
+
+/// A task with its obstacle. The phase of a migration is the migration's, that of a start or stop the VM's state.
+pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) -> v1::Task {
     let waits = || obstacle.as_ref().map(|obstacle| format!(" ({obstacle})")).unwrap_or_default();
     let phase = match task.kind {
         TaskKind::VmMigrate { migration } => {
             state.migrations.get(&migration).map_or("", |migration| migration.phase.as_str()).to_owned()
         }
+        // All other phases describe the present state of their object, which says nothing about a task that has ended.
+        _ if !task.is_running() => String::new(),
         TaskKind::VmStart | TaskKind::VmStop | TaskKind::VmReboot | TaskKind::VmSuspend => {
             let vm = task.vm.and_then(|vm| state.vms.get(&vm));
             vm.map_or("", |vm| state.vm_state(vm).as_str()).to_owned()
         }
         TaskKind::HostDrain { host } => left_to_move(state, state.vms_on(host).collect(), None),
-        // What comes to the disk or host later is not left of it.
-        TaskKind::HostRemove { .. } | TaskKind::DiskRemove { .. } if !task.is_running() => String::new(),
         TaskKind::HostRemove { host, .. } => {
             let vms = left_to_move(state, state.vms_on(host).collect(), None);
-            format!("{} replicas left{}; {vms}", state.replicas_at(host), waits())
+            let is_of_vms = obstacle.as_ref().is_some_and(|obstacle| vms.contains(obstacle));
+            let waits = if is_of_vms { String::new() } else { waits() };
+            format!("{} replicas left{waits}; {vms}", state.replicas_at(host))
         }
         TaskKind::DiskRemove { disk, .. } => {
             format!("{} replicas left{}", state.replicas_on(disk), waits())
@@ -474,6 +534,7 @@ pub fn task(state: &PoolState, task: &Task) -> v1::Task {
         deadline_ms: task.deadline_ms,
         executor: task.executor.map(|host| state.host_name(host)).unwrap_or_default(),
         progress: None,
+        obstacle: obstacle.unwrap_or_default(),
     }
 }
 
@@ -483,7 +544,7 @@ fn left_to_move(state: &PoolState, vms: Vec<&Vm>, target: Option<HostId>) -> Str
     let stuck = vms.iter().filter(|vm| vm.intent.is_none());
     let problem = stuck.filter_map(|vm| state.migration_blockers(vm.id, target).into_iter().next()).next();
     let problem = problem.map(|problem| format!("; {problem}")).unwrap_or_default();
-    format!("{} VMs left, {moving} moving{problem}", vms.len())
+    format!("{} {} left, {moving} moving{problem}", vms.len(), if vms.len() == 1 { "VM" } else { "VMs" })
 }
 
 /// An event.

@@ -6,6 +6,8 @@
 //! ```
 //! A cause covers what follows from it: a lost host is one alert, and not one more for each of its VMs and volumes.
 
+mod damage;
+mod hosts;
 mod page;
 
 #[cfg(test)]
@@ -16,7 +18,7 @@ pub use page::{manual, prometheus_rules};
 use crate::{
     explain,
     limits::{TEXT_BYTES_MAX, VOLUME_DEPTH_MAX},
-    majority,
+    majority, redundancy,
     state::{
         Alert, AlertKind, Desired, HostState, MigrationOutcome, PoolState, Table, UnclaimedCopy,
         UnclaimedData, Vm, VmState, Volume,
@@ -75,7 +77,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alerts, in the order of their kinds.
-pub const RULES: [Rule; 17] = [
+pub const RULES: [Rule; 22] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -87,7 +89,7 @@ pub const RULES: [Rule; 17] = [
         AlertKind::HostLost,
         "host-lost",
         (Critical, 0),
-        "a host is lost; its VMs restart elsewhere",
+        "a host is lost; its VMs restart elsewhere, except those with `--ha none`",
         "`poolctl host list`; bring the host back, or remove it with `poolctl host forget`",
     ),
     rule(
@@ -186,7 +188,7 @@ pub const RULES: [Rule; 17] = [
         "snapshots-full",
         (Warning, 300),
         "a volume has 112 snapshots or more; at 128 it takes no further ones",
-        "delete old ones with `poolctl snapshot delete`; `poolctl snapshot list --volume NAME` has their dates",
+        "delete old ones with `poolctl snapshot delete`, or `poolctl vm delete-snapshot` if they belong to a VM; `poolctl snapshot list --volume NAME` has their dates",
     ),
     rule(
         AlertKind::UnclaimedEnds,
@@ -194,6 +196,41 @@ pub const RULES: [Rule; 17] = [
         (Warning, 0),
         "data that no volume claims will soon be deleted",
         "`poolctl volume lost-found list`; keep it with `poolctl volume lost-found restore`",
+    ),
+    rule(
+        AlertKind::HostMaintenance,
+        "host-maintenance",
+        (Warning, 3600),
+        "a drained host is switched off; below feature level 6, `host-lost` is raised after the same time",
+        "when the maintenance is over, start the host and return it to service with `poolctl host restore`",
+    ),
+    rule(
+        AlertKind::VolumeDamaged,
+        "volume-damaged",
+        (Critical, 0),
+        "a volume or one of its snapshots has blocks that no replica can read",
+        "`poolctl volume explain NAME`; overwrite the blocks, revert, restore a backup, or export with `--skip-damaged`",
+    ),
+    rule(
+        AlertKind::ScrubFailed,
+        "scrub-failed",
+        (Warning, 0),
+        "the last scrub of a volume did not reach its end, so damage may go unnoticed",
+        "remove the cause, then run `poolctl volume scrub NAME`",
+    ),
+    rule(
+        AlertKind::TaskWaiting,
+        "task-waiting",
+        (Warning, 600),
+        "a task does not advance, for example because a disk is full or a host is lost",
+        "`poolctl task show ID` names the obstacle; remove it, or end the task with `poolctl task cancel`",
+    ),
+    rule(
+        AlertKind::ReplicasBelowDefault,
+        "replicas-below-default",
+        (Warning, 900),
+        "volumes want fewer replicas than the pool's default, for example since the pool has grown",
+        "`poolctl volume raise-replicas`, or confirm the number with `poolctl volume set NAME --replicas N`",
     ),
 ];
 
@@ -230,6 +267,8 @@ pub struct AlertView {
     pub voters: Vec<HostId>,
     /// How far the clock of each host is ahead of the leader's, in milliseconds.
     pub clocks_ms: BTreeMap<HostId, i64>,
+    /// The obstacles that owners of volumes report.
+    pub owners: explain::OwnerReports,
 }
 
 /// Something that is wrong now.
@@ -276,23 +315,28 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let mut found = Vec::new();
     found.extend(of_hosts(state, view));
     found.extend(state.vms.values().filter_map(|vm| of_vm(state, vm, view.now_ms)));
-    found.extend(state.volumes.values().filter_map(|volume| of_volume(state, volume)));
+    found.extend(state.volumes.values().filter_map(|volume| of_volume(state, volume, view)));
     found.extend(state.volumes.values().filter_map(of_snapshots));
     found.extend(state.unclaimed.values().filter_map(|data| of_unclaimed(state, data)));
+    found.extend(redundancy::below_default(state).map(|message| {
+        Condition::new(
+            AlertKind::ReplicasBelowDefault,
+            "pool",
+            format!("pool {}", state.settings.name),
+            message,
+        )
+    }));
     found.extend(of_disks(state));
     found.extend(of_moves(state, view.now_ms));
+    found.extend(damage::conditions(state, view));
+    found.retain(|it| it.kind.level().is_none_or(|level| level <= state.settings.feature_level));
     few(found)
 }
 
 fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     let lost = state.members().filter(|host| host.state == HostState::Lost);
-    let mut found: Vec<Condition> = lost
-        .map(|host| {
-            let vms = state.vms_on(host.id).count();
-            let message = format!("the host is lost; {vms} VMs still wait for another one");
-            Condition::new(AlertKind::HostLost, host.id, format!("host {}", host.name), message)
-        })
-        .collect();
+    let mut found: Vec<Condition> =
+        lost.filter_map(|host| hosts::of_lost_host(state, host, view.now_ms)).collect();
     let pool = format!("pool {}", state.settings.name);
     if state.settings.ha_braked {
         let message = "recovery is on hold, since more than half of the hosts disappeared at once";
@@ -337,7 +381,7 @@ fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
         .then(|| Condition::new(AlertKind::VmDown, vm.id, format!("vm {}", vm.name), message))
 }
 
-fn of_volume(state: &PoolState, volume: &Volume) -> Option<Condition> {
+fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Condition> {
     let object = format!("volume {}", volume.name);
     if let Some(why) = state.why_unavailable(volume) {
         return Some(Condition::new(
@@ -352,7 +396,8 @@ fn of_volume(state: &PoolState, volume: &Volume) -> Option<Condition> {
     // A lost host or a failed disk is an alert of its own until its replicas are made anew.
     let is_covered = volume.replicas.iter().any(|id| state.store(*id).is_some_and(|store| !store.is_up()));
     (in_sync < wanted && !is_covered).then(|| {
-        let message = format!("{in_sync} of {wanted} replicas are in sync");
+        let stall = state.stalled_resync(volume, &view.owners).map(|text| format!("; {text}"));
+        let message = format!("{in_sync} of {wanted} replicas are in sync{}", stall.unwrap_or_default());
         Condition::new(AlertKind::VolumeShort, volume.id, object, message)
     })
 }

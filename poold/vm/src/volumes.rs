@@ -2,14 +2,17 @@
 //!
 //! - [`attachment`]: a volume as the pool has it. [`disk`]: as a disk of a machine. [`limit`]: how fast it may go. [`thread`]: where its data goes.
 //! - [`content`]: all that it holds, in and out. [`inspect`]: whether it boots. [`snapshots`], [`scrub`]: work in the order of its writes, and checks.
+//! - [`damage`]: blocks that no replica can read. [`pieces`]: exports that skip them.
 //! - [`instant`]: snapshots of all volumes of a machine together.
 
 pub mod attachment;
 pub mod content;
+pub mod damage;
 mod disk;
 pub mod inspect;
 mod instant;
 pub mod limit;
+pub mod pieces;
 pub mod scrub;
 pub mod snapshots;
 mod thread;
@@ -357,6 +360,7 @@ impl VolumeSet {
                 damaged: status.damaged_reads,
                 repaired: status.repairs,
                 scrub: None,
+                faults: Some(damage::faults(&disk.handle)),
             }
         };
         self.disks.iter().map(status).collect()

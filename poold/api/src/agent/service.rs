@@ -141,8 +141,9 @@ impl AgentService for AgentApi {
         request: Request<AgentSnapshotRequest>,
     ) -> Result<Response<Self::ReadSnapshotStream>, Status> {
         require_host(&request)?;
-        let AgentSnapshotRequest { volume_id, snapshot_id, since_snapshot_id } = request.into_inner();
-        let read = VolumeReadRequest { volume_id, snapshot_id, since_snapshot_id };
+        let AgentSnapshotRequest { volume_id, snapshot_id, since_snapshot_id, skip_damaged } =
+            request.into_inner();
+        let read = VolumeReadRequest { volume_id, snapshot_id, since_snapshot_id, skip_damaged };
         let pieces = owner_of(&self.supervisor, VolumeId(volume_id))?.volume_read(read).await;
         let pieces = pieces.map_err(|error| Status::aborted(error.to_string()))?;
         Ok(Response::new(Box::pin(pieces)))

@@ -53,6 +53,18 @@ fn of_state(page: &mut Page, state: &PoolState) {
         let serving = state.serving_members(volume).count() as u64;
         page.sample(name, &format!("{{volume=\"{}\"}}", volume.name), serving);
     }
+    let damage: Vec<_> =
+        state.volumes.values().filter_map(|it| Some((&it.name, state.damage_of(it)?))).collect();
+    let name = "pool_volume_unreadable_blocks";
+    page.metric(name, "gauge", "Blocks of each damaged volume that no replica can read.");
+    for (volume, damage) in &damage {
+        page.sample(name, &format!("{{volume=\"{volume}\"}}"), damage.blocks);
+    }
+    let name = "pool_volume_damaged_snapshots";
+    page.metric(name, "gauge", "Snapshots of each damaged volume with blocks that no replica can read.");
+    for (volume, damage) in &damage {
+        page.sample(name, &format!("{{volume=\"{volume}\"}}"), damage.snapshots.len() as u64);
+    }
     let name = "pool_volume_scrub_damaged_blocks";
     page.metric(name, "gauge", "Blocks that the last scrub of each volume found damaged.");
     for (volume, scrub) in state.volumes.values().filter_map(|it| Some((it, it.last_scrub?))) {

@@ -36,6 +36,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(75);
 /// Limit of looking whether a volume boots, which reads a kernel and its initrd.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Limit of a check for damaged blocks: a failing disk may take seconds for each.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Limit of filling a volume: that of the work in the pool's state comes first.
 const COPY_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
@@ -239,6 +242,15 @@ impl Machine {
     ) -> Result<v1::ScrubStatus, MachineError> {
         let mut client = self.client.clone();
         self.call("VolumeScrub", CHANGE_TIMEOUT, client.volume_scrub(request)).await
+    }
+
+    /// Finds out which suspect blocks of a volume no replica can read.
+    pub async fn volume_check(
+        &self,
+        request: v1::VolumeCheckRequest,
+    ) -> Result<v1::VolumeChecked, MachineError> {
+        let mut client = self.client.clone();
+        self.call("VolumeCheck", CHECK_TIMEOUT, client.volume_check(request)).await
     }
 
     /// Writes pieces into a volume, for as long as they come; durable when it returns.

@@ -28,7 +28,8 @@ impl Copies {
             self.supervisor.machine(key).ok_or_else(|| Status::aborted(format!("{key} has ended")))?;
         let state = self.context.consensus.local();
         let found = found(state.snapshot(snapshot))?;
-        let wanted = Wanted { volume: found.volume, snapshot: Some(snapshot), since: None };
+        let wanted =
+            Wanted { volume: found.volume, snapshot: Some(snapshot), since: None, skip_damaged: false };
         let progress = self.context.progress.begin(loan.task, found.size.0);
         if let Some(pieces) = self.read_where_open(&wanted).await? {
             return fill(&target, pieces, &progress).await;

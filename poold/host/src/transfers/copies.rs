@@ -116,8 +116,8 @@ impl Copies {
             let machine = owner_of(&self.supervisor, VolumeId(read.volume_id))?;
             return machine.volume_read(read).await.map_err(|error| broken(&error));
         }
-        let VolumeReadRequest { volume_id, snapshot_id, since_snapshot_id } = read;
-        let request = AgentSnapshotRequest { volume_id, snapshot_id, since_snapshot_id };
+        let VolumeReadRequest { volume_id, snapshot_id, since_snapshot_id, skip_damaged } = read;
+        let request = AgentSnapshotRequest { volume_id, snapshot_id, since_snapshot_id, skip_damaged };
         let agent = self.context.clients.transfer(host);
         let mut agent = agent.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(agent.read_snapshot(request).await?.into_inner())
@@ -144,6 +144,11 @@ impl Copies {
         let copies = self.clone();
         tokio::spawn(async move {
             let sent = send_all(header, pieces, &sender, Some(&progress)).await;
+            let has_failed = sent.as_ref().is_err_and(|status| status.code() == Code::DataLoss);
+            let epoch = copies.context.consensus.local().volumes.get(&volume).map(|volume| volume.epoch);
+            if let Some(epoch) = epoch.filter(|_| has_failed || wanted.skip_damaged) {
+                copies.check_damage((volume, epoch), None).await;
+            }
             let ended = copies.end(&object, (volume, loan), &sent).await;
             let last = sent.and(ended.map(drop));
             // A client that has gone needs no end.
@@ -251,6 +256,7 @@ pub(super) struct Wanted {
     pub(super) volume: VolumeId,
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) since: Option<SnapshotId>,
+    pub(super) skip_damaged: bool,
 }
 
 impl Wanted {
@@ -270,6 +276,7 @@ impl Wanted {
             volume: volume.id,
             snapshot: snapshot(&request.snapshot)?,
             since: snapshot(&request.since)?,
+            skip_damaged: request.skip_damaged,
         };
         if wanted.since.is_some() && wanted.snapshot.is_none() {
             return Err(Status::invalid_argument(
@@ -301,6 +308,7 @@ impl Wanted {
             volume_id: self.volume.0,
             snapshot_id: number(self.snapshot),
             since_snapshot_id: number(self.since),
+            skip_damaged: self.skip_damaged,
         }
     }
 

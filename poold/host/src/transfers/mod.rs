@@ -4,6 +4,7 @@ mod appliances;
 mod boots;
 mod clones;
 mod copies;
+mod damage;
 mod downloads;
 mod imports;
 mod uploads;

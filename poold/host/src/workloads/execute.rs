@@ -110,6 +110,7 @@ impl Executor {
             HostAction::Stop { process, mode } => {
                 let vm = state.workload(process.subject).and_then(|workload| workload.vm());
                 let seconds = vm.map_or(STOP_TIMEOUT_S_DEFAULT, Vm::stop_timeout_s);
+                self.before_stop(*process, *mode).await;
                 self.supervisor.stop_within(*process, *mode, Duration::from_secs(seconds.into())).await;
                 Ok(())
             }
@@ -156,7 +157,7 @@ impl Executor {
                 self.scrub(&state, (*volume, *epoch), Some(scrub)).await
             }
             HostAction::EndScrub { volume, epoch } => self.scrub(&state, (*volume, *epoch), None).await,
-            HostAction::Report(command) => Ok(self.context.try_report(command.clone()).await?),
+            HostAction::Report(command) => self.report(command).await,
         }
     }
 

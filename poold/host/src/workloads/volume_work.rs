@@ -2,12 +2,12 @@
 
 use super::{error::ActionError, execute::Executor};
 use crate::{
-    supervisor::{Machine, MachineError, ProcessKey},
+    supervisor::{Machine, MachineError, ProcessKey, StopMode, Subject},
     transfers::Copies,
 };
 use pool_state::{
     Command, PoolState,
-    command::{LoanEnd, TakenDisk, VmCommand, VmSnapshotTaken, VolumeCommand},
+    command::{LoanEnd, ScrubEnd, TakenDisk, VmCommand, VmSnapshotTaken, VolumeCommand},
     state::{GuestFiles, Loan, Position, Scrub, VmSnapshotDisk, VolumeWork},
 };
 use proto::{
@@ -30,14 +30,38 @@ impl Executor {
         Ok((key, self.machine(key)?))
     }
 
+    fn copies(&self) -> Copies {
+        Copies { context: self.context.clone(), supervisor: self.supervisor.clone() }
+    }
+
+    /// Proposes a report. The end of a scrub follows the record of the blocks that it could not repair.
+    pub(super) async fn report(&self, command: &Command) -> Result<(), ActionError> {
+        if let Command::Volume(VolumeCommand::VolumeScrubbed {
+            volume,
+            epoch,
+            task,
+            end: ScrubEnd::Done(_),
+        }) = command
+        {
+            self.copies().check_damage((*volume, *epoch), Some(*task)).await;
+        }
+        Ok(self.context.try_report(command.clone()).await?)
+    }
+
+    /// Records the damaged blocks that the process of a volume knows, before it ends.
+    pub(super) async fn before_stop(&self, process: ProcessKey, mode: StopMode) {
+        if let (Subject::Volume(volume), StopMode::Shutdown | StopMode::PowerOff) = (process.subject, mode) {
+            self.copies().check_damage((volume, process.epoch), None).await;
+        }
+    }
+
     /// Fills a volume. What trying again can't cure is its end.
     pub(super) async fn copy_snapshot(
         &self,
         (volume, epoch): (VolumeId, Epoch),
         loan: Loan,
     ) -> Result<(), ActionError> {
-        let copies = Copies { context: self.context.clone(), supervisor: self.supervisor.clone() };
-        let end = match copies.copy_snapshot((volume, epoch), loan).await {
+        let end = match self.copies().copy_snapshot((volume, epoch), loan).await {
             Ok(()) => LoanEnd::Done,
             Err(status) if is_final(&status) => LoanEnd::Failed { problem: status.message().to_owned() },
             Err(status) => return Err(ActionError::Copy { volume, cause: status.message().to_owned() }),
@@ -88,6 +112,9 @@ impl Executor {
         let report = match machine.volume_operate(request).await?.outcome {
             Some(Outcome::At(at)) => {
                 let at = Position { epoch: Epoch(at.epoch), sequence: Sequence(at.sequence) };
+                if !state.suspect_blocks(state.volume(volume)?).is_empty() {
+                    self.copies().check_damage((volume, epoch), None).await;
+                }
                 VolumeCommand::VolumeWorkDone { volume, epoch, work, at }
             }
             Some(Outcome::Refused(problem)) => {

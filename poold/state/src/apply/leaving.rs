@@ -90,16 +90,6 @@ impl PoolState {
         })
     }
 
-    /// A volume with a replica that leaves and that no other disk can take now: all are full, or away.
-    pub(crate) fn volume_without_place(&self, leaves: impl Fn(&Volume) -> bool) -> Option<&Volume> {
-        let candidates = self.replica_stores();
-        let waits = |volume: &&Volume| {
-            self.staying_replicas(volume).len() < self.replicas_needed(volume)
-                && self.next_replica(volume.size, &candidates, &volume.replicas).is_none()
-        };
-        self.volumes.values().filter(|volume| leaves(volume)).find(waits)
-    }
-
     /// What still keeps a host that leaves.
     #[must_use]
     pub fn replicas_at(&self, host: HostId) -> usize {

@@ -108,6 +108,10 @@ impl Change<'_> {
         let ended_ms = self.time_ms;
         let volume = self.volume_mut(id)?;
         volume.last_scrub = Some(ScrubRecord { task, ended_ms, counts });
+        if counts.left() == 0 {
+            // A check that came with this scrub knows better: a scrub passes over a replica that leaves the in-sync set.
+            volume.damage.take_if(|record| record.scrub != Some(task));
+        }
         if scrub.replica.is_none() {
             volume.scrub_from_ms = ended_ms;
         }

@@ -1,8 +1,9 @@
 //! Long operations and their ends. Every running task is a VM's `task` or the task of its `intent`, so whatever ends those
 //! ends the task too.
 
-use super::{Applied, Change};
+use super::{Applied, Change, cut};
 use crate::{
+    features::Feature,
     limits::TASKS_MAX,
     outcome::Outcome,
     rejection::Rejection,
@@ -176,7 +177,11 @@ impl Change<'_> {
             return Err(Rejection::TaskNotExpired { task: id });
         }
         let (kind, vm) = (task.kind, task.vm);
-        let late = |problem: &str| TaskState::Failed { problem: problem.to_owned() };
+        let obstacle =
+            self.state.has_feature(Feature::DamageReports).then(|| self.state.obstacle_of_task(task));
+        let obstacle = obstacle.flatten().map(|text| format!(" ({text})")).unwrap_or_default();
+        let with_obstacle = |problem: &str| cut(&format!("{problem}{obstacle}"));
+        let late = |problem: &str| TaskState::Failed { problem: with_obstacle(problem) };
         match kind {
             TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate
                 if self.state.makings.contains(&id) =>
@@ -221,7 +226,7 @@ impl Change<'_> {
                 self.end_snapshot_task(snapshot, late("it was not over in time; the pool goes on trying"))?;
             }
             TaskKind::VolumeRewrite { volume, .. } => {
-                self.give_up_rewriting(volume, "no owner of the volume could do it in time")?;
+                self.give_up_rewriting(volume, &with_obstacle("no owner of the volume could do it in time"))?;
             }
             TaskKind::VolumeServe { volume } | TaskKind::VolumeClose { volume } => {
                 self.end_service_task(volume, |_| late("it was not over in time; the pool goes on trying"))?;

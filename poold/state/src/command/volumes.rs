@@ -1,7 +1,7 @@
 //! Volumes, their replicas and in-sync sets.
 
 use super::{RecoverVolume, ReportCopies};
-use crate::state::{EpochStart, LoanKey, Position, ScrubCounts, VolumeLimits, VolumeWork};
+use crate::state::{DamageFindings, EpochStart, LoanKey, Position, ScrubCounts, VolumeLimits, VolumeWork};
 use serde::{Deserialize, Serialize};
 use types::{
     ByteCount, Epoch, HostId, Incarnation, IsrVersion, ListenAddress, Sequence, SnapshotId, StoreId, TaskId,
@@ -229,6 +229,10 @@ pub enum VolumeCommand {
         /// The store.
         store: StoreId,
     },
+    /// Raises all volumes to the default number of replicas, except those whose number an operator chose. → `Outcome::Done`
+    RaiseReplicas,
+    /// Report: the owner has checked which blocks no replica can read. → `Outcome::Volume`
+    RecordDamage(RecordDamage),
 }
 
 /// Content of [`VolumeCommand::SetVolume`]. What is not named stays as it is.
@@ -244,6 +248,21 @@ pub struct SetVolume {
     pub operations_per_s: Option<u64>,
     /// Bytes read and written per second; 0: no limit.
     pub bytes_per_s: Option<u64>,
+}
+
+/// Content of [`VolumeCommand::RecordDamage`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordDamage {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The owner's epoch.
+    pub epoch: Epoch,
+    /// The result of the check.
+    pub findings: DamageFindings,
+    /// [`damage_stamp`](crate::PoolState::damage_stamp) before the check.
+    pub stamp: u64,
+    /// The scrub that this owner has just completed, if any.
+    pub scrub: Option<TaskId>,
 }
 
 /// How a scrub has ended.

@@ -1,82 +1,254 @@
-//! What a task waits for, so that whoever waits for the task can do something about it.
+//! The obstacle of each kind of running task, so that an operator can remove it.
 
-use crate::state::{PoolState, Task, TaskKind, Volume};
+use super::owners::OwnerReports;
+use crate::state::{
+    ClonedDisk, LoanPurpose, Migration, MigrationOutcome, PoolState, Task, TaskKind, Vm, VmSnapshot, Volume,
+};
+use types::{HostId, SnapshotId, StoreId, VolumeId};
+
+#[cfg(test)]
+mod tests;
 
 impl PoolState {
-    /// Why nobody can go on with a running task about volumes now, if that is so: hosts or disks are away, or full.
+    /// Why a running task does not advance, as far as the state alone shows it.
     #[must_use]
     pub fn obstacle_of_task(&self, task: &Task) -> Option<String> {
+        // By then a VM has long had its turn in its group.
+        self.reported_obstacle(task, &OwnerReports::new(), task.deadline_ms)
+    }
+
+    /// The same with the reports of the owners of [`volumes_of_task`](Self::volumes_of_task). `now_ms` is Unix time.
+    #[must_use]
+    pub fn reported_obstacle(&self, task: &Task, reports: &OwnerReports, now_ms: u64) -> Option<String> {
         if !task.is_running() {
             return None;
         }
-        let no_place =
-            |volume: &Volume| format!("no other disk can take the replica of volume {}", volume.name);
-        let volume = match task.kind {
+        let of_volumes = || self.work_obstacle(task, reports);
+        let of_vm = || self.vm_obstacle(self.vms.get(&task.vm?)?, now_ms);
+        match task.kind {
+            TaskKind::VmStart | TaskKind::VmStop | TaskKind::VmReboot => of_vm().or_else(of_volumes),
+            TaskKind::VmMigrate { migration } => {
+                self.migration_obstacle(self.migrations.get(&migration)?).or_else(of_volumes)
+            }
+            TaskKind::HostDrain { host } => self.moves_obstacle(self.vms_on(host), None),
+            TaskKind::HostRestore { host } => self.moves_obstacle(self.vms_at_home_on(host), Some(host)),
+            TaskKind::PoolBalance => {
+                let planned = crate::balance::plan(self);
+                let vms = planned.iter().filter_map(|next| self.vms.get(&next.vm));
+                let moving = self.vms.values().filter(|vm| vm.intent.is_some());
+                self.moves_obstacle(vms.chain(moving), None)
+            }
+            TaskKind::HostRemove { host, .. } => self
+                .removal_obstacle(task, reports)
+                .or_else(|| self.moves_obstacle(self.vms_on(host), None))
+                .or_else(|| self.host_obstacle(host)),
+            TaskKind::DiskRemove { disk, .. } => {
+                self.removal_obstacle(task, reports).or_else(|| self.survey_obstacle(disk))
+            }
+            TaskKind::VmCreate => of_volumes().or_else(of_vm),
+            TaskKind::VolumeServe { .. }
+            | TaskKind::VolumeClose { .. }
+            | TaskKind::VolumeImport { .. }
+            | TaskKind::VolumeExport { .. }
+            | TaskKind::VolumeCopy { .. }
+            | TaskKind::VolumeScrub { .. }
+            | TaskKind::VolumeRewrite { .. }
+            | TaskKind::SnapshotTake { .. }
+            | TaskKind::SnapshotDelete { .. }
+            | TaskKind::VmClone { .. }
+            | TaskKind::VmSnapshot { .. }
+            | TaskKind::VmRevert { .. }
+            | TaskKind::VmSuspend
+            | TaskKind::TemplateCreate
+            | TaskKind::TemplateCopy => of_volumes(),
+        }
+    }
+
+    /// The volumes that a task waits for.
+    #[must_use]
+    pub fn volumes_of_task(&self, task: &Task) -> Vec<&Volume> {
+        let of_snapshot = |id: SnapshotId| Some(self.snapshots.get(&id)?.volume);
+        let of_vm = |vm| {
+            let vm: Option<&Vm> = self.vms.get(&vm);
+            vm.into_iter().flat_map(|vm| vm.open_volumes().chain(vm.memory_volume())).collect()
+        };
+        let own_disks = || task.vm.map(of_vm).unwrap_or_default();
+        let ids: Vec<VolumeId> = match task.kind {
+            TaskKind::HostDrain { .. } | TaskKind::HostRestore { .. } | TaskKind::PoolBalance => Vec::new(),
             TaskKind::HostRemove { host, .. } => {
-                let leaves = |volume: &Volume| self.replica_at(volume, host).is_some();
-                return self.volume_without_place(leaves).map(no_place);
+                return self.volumes.values().filter(|it| self.replica_at(it, host).is_some()).collect();
             }
             TaskKind::DiskRemove { disk, .. } => {
-                let leaves = |volume: &Volume| volume.replicas.contains(&disk);
-                return self.volume_without_place(leaves).map(no_place);
+                return self.volumes.values().filter(|volume| volume.replicas.contains(&disk)).collect();
+            }
+            TaskKind::VmStart
+            | TaskKind::VmStop
+            | TaskKind::VmReboot
+            | TaskKind::VmSuspend
+            | TaskKind::VmMigrate { .. } => own_disks(),
+            TaskKind::VmSnapshot { snapshot } | TaskKind::VmRevert { before: snapshot } => {
+                self.vm_snapshots.get(&snapshot).map(|it: &VmSnapshot| of_vm(it.vm)).unwrap_or_default()
+            }
+            TaskKind::VmClone { source } => {
+                let disks = self.clonings.get(&task.id).into_iter().flat_map(|cloning| &cloning.disks);
+                disks.copied().filter_map(ClonedDisk::volume).chain(of_vm(source)).collect()
+            }
+            TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
+                let disks = self.makings.get(&task.id).into_iter().flat_map(|making| &making.disks);
+                let parts =
+                    disks.flat_map(|disk| [disk.volume, disk.source, disk.origin.and_then(of_snapshot)]);
+                parts.flatten().chain(own_disks()).collect()
             }
             TaskKind::SnapshotTake { snapshot } | TaskKind::SnapshotDelete { snapshot } => {
-                self.snapshots.get(&snapshot)?.volume
+                of_snapshot(snapshot).into_iter().collect()
             }
-            TaskKind::VolumeRewrite { volume, .. }
-            | TaskKind::VolumeCopy { volume }
-            | TaskKind::VolumeScrub { volume } => volume,
-            _ => return None,
+            TaskKind::VolumeCopy { volume } => {
+                [Some(volume), self.copied_snapshot(volume).and_then(of_snapshot)]
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+            TaskKind::VolumeServe { volume }
+            | TaskKind::VolumeClose { volume }
+            | TaskKind::VolumeImport { volume }
+            | TaskKind::VolumeExport { volume }
+            | TaskKind::VolumeScrub { volume }
+            | TaskKind::VolumeRewrite { volume, .. } => vec![volume],
         };
-        let volume = self.volumes.get(&volume)?;
-        let problem = self.why_unavailable(volume)?;
-        Some(format!("volume {} can't be opened: {problem}", volume.name))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::{
-        Command, Outcome,
-        command::{DiskCommand, HostCommand, VolumeCommand},
-        fixture::Pool,
-        state::Copies,
-    };
-    use types::TaskId;
-
-    fn begin(pool: &mut Pool, command: Command) -> TaskId {
-        let Outcome::Task(task) = pool.accept(command) else { panic!("it answers with its task") };
-        task
+        ids.iter().filter_map(|id| self.volumes.get(id)).collect()
     }
 
-    fn obstacle(pool: &Pool, task: TaskId) -> String {
-        pool.state.obstacle_of_task(pool.state.task(task).unwrap()).unwrap_or_default()
-    }
-
-    #[test]
-    fn a_snapshot_that_nobody_can_take_names_the_hosts_that_are_missing() {
-        let mut pool = Pool::new(2);
-        let volume = pool.volume("data");
-        let take = VolumeCommand::TakeSnapshot { volume, name: "monday".into() };
-        let task = begin(&mut pool, take.into());
-        assert_eq!(obstacle(&pool, task), "");
-        for host in pool.hosts() {
-            pool.accept(HostCommand::HostLost { host }.into());
+    /// The snapshot that a full clone is being filled with.
+    fn copied_snapshot(&self, id: VolumeId) -> Option<SnapshotId> {
+        match self.volumes.get(&id)?.service.as_ref()?.loan?.purpose {
+            LoanPurpose::Copy { snapshot } => Some(snapshot),
+            LoanPurpose::Import | LoanPurpose::Export => None,
         }
-        let told = obstacle(&pool, task);
-        assert!(told.contains("data") && told.contains("h1") && told.contains("h2"), "{told}");
     }
 
-    #[test]
-    fn a_disk_that_can_not_be_emptied_any_more_names_a_volume_that_has_no_other_place() {
-        let mut pool = Pool::new(4);
-        pool.volume("data");
-        let hosts = pool.hosts();
-        let remove = DiskCommand::RemoveDisk { disk: hosts[0].into(), copies: Copies::AsMany };
-        let task = begin(&mut pool, remove.into());
-        assert_eq!(obstacle(&pool, task), "");
-        pool.accept(HostCommand::HostLost { host: hosts[3] }.into());
-        let told = obstacle(&pool, task);
-        assert!(told.contains("volume data"), "{told}");
+    /// The obstacle of work that the owners of the task's volumes do.
+    fn work_obstacle(&self, task: &Task, reports: &OwnerReports) -> Option<String> {
+        let volumes = self.volumes_of_task(task);
+        let only_reads = matches!(task.kind, TaskKind::VolumeExport { .. } | TaskKind::VolumeScrub { .. });
+        let obstacle = |volume: &&Volume| {
+            let writes = !only_reads && volume.owner.is_some();
+            self.owner_obstacle(volume)
+                .or_else(|| self.turn_obstacle(volume))
+                .or_else(|| writes.then(|| self.write_obstacle(volume, reports))?)
+        };
+        volumes.iter().find_map(obstacle).or_else(|| {
+            // A full clone reads its origin through a process of its own, and there is one at a time.
+            let TaskKind::VolumeCopy { volume: copy } = task.kind else { return None };
+            let origin = volumes.iter().find(|volume| volume.id != copy)?;
+            let service = origin.service.as_ref()?;
+            let reader = self.tasks.get(&service.loan?.task)?;
+            let is_own = reader.principal == task.executor?.to_string();
+            (!is_own).then(|| format!("volume {} is being read by {}", origin.name, reader.id))
+        })
+    }
+
+    /// Why the replicas of a disk or host that leaves don't move.
+    fn removal_obstacle(&self, task: &Task, reports: &OwnerReports) -> Option<String> {
+        let volumes = self.volumes_of_task(task);
+        let obstacle = |volume: &&Volume| {
+            self.owner_obstacle(volume)
+                .or_else(|| self.stalled_resync(volume, reports))
+                .or_else(|| self.place_obstacle(volume))
+        };
+        volumes.iter().find_map(obstacle).or_else(|| {
+            // Volumes take turns. That is an obstacle only if none of these has its turn.
+            let is_copied = |volume: &&Volume| volume.owner.is_some() && self.has_work(volume);
+            let waiting = volumes.iter().find_map(|volume| self.turn_obstacle(volume));
+            waiting.filter(|_| !volumes.iter().any(is_copied))
+        })
+    }
+
+    /// Why a volume has too few other replicas to give up one that leaves.
+    fn place_obstacle(&self, volume: &Volume) -> Option<String> {
+        let name = &volume.name;
+        let staying = self.staying_replicas(volume);
+        if staying.len() >= self.replicas_needed(volume) {
+            let is_up =
+                |id: &StoreId| self.store(*id).is_some_and(|it| it.is_up() && it.incarnation().is_some());
+            return self.absent_replica(volume).filter(|_| !staying.iter().all(is_up));
+        }
+        if self.settings.ha_braked {
+            return Some(format!(
+                "recovery is on hold, so volume {name} gets no new replica: run `poolctl ha resume`"
+            ));
+        }
+        self.next_place(volume, None).is_none().then(|| {
+            let is_old = volume.owner.is_some() && !volume.finds_disks && !self.disks.is_empty();
+            let hint =
+                if is_old { "; its process predates additional disks, so restart or migrate it" } else { "" };
+            format!("no other disk can take the replica of volume {name}{hint}")
+        })
+    }
+
+    /// Why a host without replicas and VMs can't leave yet.
+    fn host_obstacle(&self, host: HostId) -> Option<String> {
+        let name = self.host_name(host);
+        let serves = || {
+            let (volume, _) = self.services_on(host).find(|(_, service)| service.is_kept())?;
+            Some(format!("host {name} serves or transfers volume {}", volume.name))
+        };
+        let has_image = || {
+            let image = self.images.values().find(|image| image.holders == [host])?;
+            Some(format!("host {name} has the only copy of image {}", image.name))
+        };
+        let is_surveyed = || self.stores_of(host).find_map(|store| self.survey_obstacle(store.id()));
+        serves().or_else(has_image).or_else(is_surveyed)
+    }
+
+    fn survey_obstacle(&self, store: StoreId) -> Option<String> {
+        let volume = *self.surveyed_at(store).first()?;
+        let (store, why) = (self.store_name(store), self.why_surveyed(volume)?);
+        Some(format!("{store} may have the newest copy of volume {}: {why}", volume.name))
+    }
+
+    /// Why a VM does not start or stop.
+    fn vm_obstacle(&self, vm: &Vm, now_ms: u64) -> Option<String> {
+        let name = &vm.name;
+        if let Some(host) = vm.placement.and_then(|host| self.hosts.get(&host)).filter(|host| !host.is_up()) {
+            return Some(format!("host {} of vm {name} is {}", host.name, host.state_word()));
+        }
+        if let Some(other) = self.turn_after(vm, now_ms) {
+            return Some(format!("vm {name} waits for vm {}, by the order of their group", other.name));
+        }
+        let problem = vm.problem.as_ref().filter(|_| !vm.is_reported_running())?;
+        Some(format!("vm {name} does not start: {problem}"))
+    }
+
+    fn migration_obstacle(&self, migration: &Migration) -> Option<String> {
+        self.waits_for(migration).map(|limit| limit.to_string()).or_else(|| self.absent_end(migration))
+    }
+
+    fn absent_end(&self, migration: &Migration) -> Option<String> {
+        let mut ends =
+            [migration.source, migration.target].into_iter().filter_map(|host| self.hosts.get(&host));
+        let host = ends.find(|host| !host.is_up())?;
+        Some(format!("host {} of {} is {}", host.name, migration.id, host.state_word()))
+    }
+
+    /// Why one of the VMs that are to move does not. `target` none: the pool chooses.
+    fn moves_obstacle<'a>(
+        &self,
+        mut vms: impl Iterator<Item = &'a Vm>,
+        target: Option<HostId>,
+    ) -> Option<String> {
+        vms.find_map(|vm| {
+            // Each new attempt would hide the reason for a while.
+            let ended = self.migrations.values().rfind(|it| it.vm == vm.id && !it.is_running());
+            let failed = ended.filter(|it| it.outcome == MigrationOutcome::Failed);
+            let failed =
+                || Some(format!("the last migration of vm {} failed: {}", vm.name, failed?.error.as_ref()?));
+            match vm.intent.and_then(|intent| self.migrations.get(&intent.migration)) {
+                Some(migration) => self.absent_end(migration).or_else(failed),
+                None => {
+                    let blocker = self.migration_blockers(vm.id, target).into_iter().next();
+                    blocker.map(|blocker| blocker.to_string()).or_else(failed)
+                }
+            }
+        })
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Built on what the planner itself asks: when a host counts as lost for good, where a new replica has its place, and which copies count.
 
-use crate::state::{HostState, PoolState, Volume};
+use super::owners::{OwnerReports, Stall};
+use crate::state::{Damage, HostState, PoolState, Volume};
 use types::StoreId;
 
 /// The answer. A volume with all its copies has nothing of it.
@@ -65,7 +66,48 @@ pub fn replica_gone_since(state: &PoolState, volume: &Volume, id: StoreId) -> Op
 
 /// Explains a volume.
 #[must_use]
-pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
+pub fn explain_volume(state: &PoolState, volume: &Volume, reports: &OwnerReports) -> VolumeExplanation {
+    let mut answer = explain_replicas(state, volume, reports);
+    if let Some(damage) = state.damage_of(volume) {
+        answer.remedies.extend(damage_remedies(state, volume, &damage));
+        let worse = usize::from(state.why_unavailable(volume).is_some());
+        answer.reasons.insert(worse, damage.text);
+    }
+    answer
+}
+
+/// The pool can't repair a block that no replica has.
+fn damage_remedies(state: &PoolState, volume: &Volume, damage: &Damage) -> Vec<String> {
+    let name = &volume.name;
+    let mut remedies = Vec::new();
+    if damage.is_partial {
+        remedies.push(format!("count and locate the damaged blocks: `poolctl volume scrub {name}`"));
+    }
+    if damage.blocks > 0 {
+        remedies.push(
+            "overwrite or discard the whole blocks, for example by restoring the affected files in the guest"
+                .to_owned(),
+        );
+        let taken = state.snapshots_of(volume.id).filter(|it| it.taken_at().is_some() && state.is_whole(it));
+        let intact =
+            taken.filter(|snapshot| !damage.is_partial && !damage.snapshots.contains(&snapshot.name)).last();
+        remedies.extend(intact.map(|snapshot| {
+            format!(
+                "revert to a snapshot from before the damage: `poolctl volume revert {name}@{}`",
+                snapshot.name
+            )
+        }));
+        remedies.push("restore a backup with `poolctl volume import`".to_owned());
+        remedies.push(format!("save everything else: `poolctl volume export {name} FILE --skip-damaged`"));
+    }
+    remedies.extend(damage.snapshots.first().map(|snapshot| {
+        format!("delete the damaged snapshots when they are no longer needed: `poolctl snapshot delete {name}@{snapshot}`")
+    }));
+    remedies
+}
+
+fn explain_replicas(state: &PoolState, volume: &Volume, reports: &OwnerReports) -> VolumeExplanation {
+    let stall = |id: &StoreId| state.stall_of(volume, *id, reports);
     let mut answer = VolumeExplanation::default();
     let unavailable = state.why_unavailable(volume);
     answer.reasons.extend(unavailable.iter().map(|problem| format!("nobody can use it: {problem}")));
@@ -76,6 +118,13 @@ pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
         match fault {
             // Said above already.
             _ if unavailable.is_some() && !matches!(fault, Fault::Behind) => {}
+            Fault::HostLost { .. }
+                if state.store(*id).is_some_and(|it| it.host.duty == crate::state::HostDuty::Maintenance) =>
+            {
+                answer
+                    .reasons
+                    .push(format!("its replica on {name} is missing: the host is off for maintenance"))
+            }
             Fault::HostLost { .. } => {
                 answer.reasons.push(format!("its replica on {name} is missing: the host is lost"))
             }
@@ -85,7 +134,10 @@ pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
                     .push(format!("its replica on {name} is missing: the disk can't be used: {text}"));
             }
             Fault::Starting => answer.reasons.push(format!("{name} has not reported its block store yet")),
-            Fault::Behind => answer.reasons.push(format!("its replica on {name} lacks the latest writes")),
+            Fault::Behind => answer.reasons.push(match stall(id).map(Stall::cause) {
+                Some(cause) => format!("the resync of its replica on {name} is stuck: {cause}"),
+                None => format!("its replica on {name} lacks the latest writes"),
+            }),
         }
     }
     let (present, needed) = (state.staying_replicas(volume).len(), state.replicas_needed(volume));
@@ -98,7 +150,7 @@ pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
     let mut held = Vec::new();
     answer.next = match &unavailable {
         Some(_) => Some(Next::soon("it is used again as soon as a host with all of its data is back")),
-        None => next(state, volume, &faults, present < needed, &mut held),
+        None => next(state, volume, reports, &faults, present < needed, &mut held),
     };
     for (id, fault) in &faults {
         let (host, name) = (state.host_name(state.host_of_store(*id)), state.store_name(*id));
@@ -107,7 +159,8 @@ pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
             Fault::DiskFailed { .. } => Some(format!(
                 "mount the disk again, or put an empty one in its place and run `poolctl disk replace {name}`"
             )),
-            Fault::Starting | Fault::Behind => None,
+            Fault::Behind => stall(id).and_then(|stall| stall.remedy(&host, &name)),
+            Fault::Starting => None,
         });
     }
     answer.remedies.append(&mut held);
@@ -124,13 +177,23 @@ pub fn explain_volume(state: &PoolState, volume: &Volume) -> VolumeExplanation {
 fn next(
     state: &PoolState,
     volume: &Volume,
+    reports: &OwnerReports,
     faults: &[(StoreId, Fault<'_>)],
     is_short: bool,
     held: &mut Vec<String>,
 ) -> Option<Next> {
     // One after the other: a further replica waits until these have everything.
-    if let Some((id, _)) = faults.iter().find(|(_, fault)| matches!(fault, Fault::Behind)) {
-        return Some(Next::soon(format!("the replica on {} is brought up to date", state.store_name(*id))));
+    let behind = faults.iter().filter(|(_, fault)| matches!(fault, Fault::Behind));
+    let behind = behind.map(|(id, _)| (state.stall_of(volume, *id, reports).is_some(), *id));
+    if let Some((is_stalled, id)) = behind.min() {
+        let name = state.store_name(id);
+        return Some(Next::soon(
+            match state.owner_obstacle(volume).or_else(|| state.turn_obstacle(volume)) {
+                Some(obstacle) => format!("the resync to {name} can't begin yet: {obstacle}"),
+                None if is_stalled => format!("the resync to {name} continues when its obstacle is gone"),
+                None => format!("the replica on {name} is brought up to date"),
+            },
+        ));
     }
     let lost = faults.iter().filter_map(|(id, fault)| match fault {
         Fault::HostLost { since_ms } => Some((*since_ms, *id)),
@@ -150,9 +213,7 @@ fn next(
         return None;
     }
     let Some(place) = state.next_place(volume, replaces) else {
-        held.push(
-            "no other disk can take a new replica: add a host or a disk, or free some space".to_owned(),
-        );
+        held.push(state.advice_without_place(volume, replaces));
         return None;
     };
     let patience_ms = state.settings.timing.replica_replace_ms;
@@ -172,7 +233,7 @@ mod tests {
     use types::VolumeId;
 
     fn explained(pool: &Pool, id: VolumeId) -> VolumeExplanation {
-        explain_volume(&pool.state, pool.state.volume(id).unwrap())
+        explain_volume(&pool.state, pool.state.volume(id).unwrap(), &OwnerReports::new())
     }
 
     fn new_replica(pool: &Pool, now_ms: u64) -> Option<Command> {

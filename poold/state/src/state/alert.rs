@@ -44,6 +44,24 @@ pub enum AlertKind {
     SnapshotsFull,
     /// Data that no volume claims has not much time left.
     UnclaimedEnds,
+    /// A drained host is switched off.
+    HostMaintenance,
+    /// A volume has blocks that no replica can read.
+    VolumeDamaged,
+    /// The last scrub of a volume did not reach its end.
+    ScrubFailed,
+    /// A task has an obstacle.
+    TaskWaiting,
+    /// Volumes want fewer replicas than the default, although no operator chose their number.
+    ReplicasBelowDefault,
+}
+
+impl AlertKind {
+    /// The feature level that an alert of this kind needs, if it is higher than that of alerts as such.
+    #[must_use]
+    pub fn level(self) -> Option<u32> {
+        (self > Self::UnclaimedEnds).then_some(6)
+    }
 }
 
 /// Something that is wrong, or was until a moment ago.

@@ -3,8 +3,9 @@
 //! Status and console never wait for the process: a daemon must be able to look at a machine that is busy.
 
 use crate::request::{Answer, GuestTime, Refusal, Request, VmRequest};
+use crate::volumes::pieces::OnDamage;
 use crate::volumes::scrub::Scrubs;
-use crate::volumes::{content, inspect, snapshots};
+use crate::volumes::{content, damage, inspect, snapshots};
 use proto::v1::{self, machine_server};
 use proto::{MigrationPart, SnapshotId, StopMode};
 use std::pin::Pin;
@@ -208,6 +209,15 @@ impl machine_server::Machine for MachineService {
         Ok(Response::new(snapshots::operate(&volume, request.op).await?))
     }
 
+    async fn volume_check(
+        &self,
+        request: tonic::Request<v1::VolumeCheckRequest>,
+    ) -> Result<Response<v1::VolumeChecked>, Status> {
+        let request = request.into_inner();
+        let volume = self.ask(|reply| Request::OpenVolume(request.volume_id, reply)).await?.into_inner();
+        Ok(Response::new(damage::check(&volume, &request.suspects).await?))
+    }
+
     async fn volume_write(
         &self,
         request: tonic::Request<Streaming<v1::VolumePiece>>,
@@ -230,15 +240,16 @@ impl machine_server::Machine for MachineService {
         request: tonic::Request<v1::VolumeReadRequest>,
     ) -> Result<Response<PieceStream>, Status> {
         let request = request.into_inner();
+        let on_damage = if request.skip_damaged { OnDamage::Skip } else { OnDamage::Fail };
         if request.snapshot_id == 0 {
             let content = self.ask(Request::OpenContent).await?.into_inner();
-            return Ok(Response::new(Box::pin(content::read(content))));
+            return Ok(Response::new(Box::pin(content::read(content, on_damage))));
         }
         // What a snapshot holds never changes, so it needs no lease.
         let volume = self.ask(|reply| Request::OpenVolume(request.volume_id, reply)).await?.into_inner();
         let snapshot = SnapshotId(request.snapshot_id);
         let since = (request.since_snapshot_id != 0).then_some(SnapshotId(request.since_snapshot_id));
-        Ok(Response::new(Box::pin(snapshots::read(volume, snapshot, since))))
+        Ok(Response::new(Box::pin(snapshots::read(volume, snapshot, since, on_damage))))
     }
 
     async fn take_back(

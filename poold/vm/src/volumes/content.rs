@@ -1,8 +1,9 @@
 //! A volume's content in pieces: into it and out of it, several at a time, zeros left out.
 
 use crate::request::Content;
+use crate::volumes::pieces::{self, OnDamage};
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use proto::limits::CHUNK_BYTES;
 use proto::v1::VolumePiece;
 use std::ops::Range;
@@ -26,6 +27,16 @@ pub(super) fn next_part(part: u64, found: &[Range<u64>]) -> u64 {
 fn failed(action: &str, offset: u64, error: ExportError) -> Status {
     let text = format!("{action} the volume at byte {offset}: {error}");
     if error == ExportError::NoSpace { Status::resource_exhausted(text) } else { Status::aborted(text) }
+}
+
+/// A read fails with an I/O error only where every in-sync replica is damaged.
+fn unread(offset: u64, error: ExportError) -> Status {
+    match error {
+        ExportError::Io => Status::data_loss(format!(
+            "the volume is damaged on every in-sync replica, from byte {offset} on"
+        )),
+        error => failed("read", offset, error),
+    }
 }
 
 /// Writes all pieces, then makes them durable.
@@ -52,7 +63,10 @@ pub async fn write(
 }
 
 /// Reads everything that is not zero, in order. What holds nothing is not even asked for: a volume may be far larger than its data.
-pub fn read(content: Content) -> impl Stream<Item = Result<VolumePiece, Status>> + Send + 'static {
+pub fn read(
+    content: Content,
+    on_damage: OnDamage,
+) -> impl Stream<Item = Result<VolumePiece, Status>> + Send + 'static {
     let size = content.0.size_bytes();
     let volume = content.0.clone();
     let written = stream::try_unfold((0, PART_BYTES), move |(offset, part)| {
@@ -62,7 +76,7 @@ pub fn read(content: Content) -> impl Stream<Item = Result<VolumePiece, Status>>
                 return Ok::<_, Status>(None);
             }
             let len = part.min(size - offset);
-            let pieces = written(&*volume, offset, len).await?;
+            let pieces = written(&*volume, offset, len, on_damage).await?;
             let next = next_part(part, &pieces);
             Ok(Some((pieces, (offset + len, next))))
         }
@@ -71,22 +85,27 @@ pub fn read(content: Content) -> impl Stream<Item = Result<VolumePiece, Status>>
     let read = move |piece: Result<Range<u64>, Status>| {
         let volume = volume.clone();
         async move {
-            let Range { start: offset, end } = piece?;
-            let len =
-                u32::try_from(end - offset).map_err(|_| Status::internal("a piece has at most 1 MiB"))?;
-            let data = volume.read(offset, len).await.map_err(|error| failed("read", offset, error))?;
-            Ok(VolumePiece { offset, data: data.to_vec() })
+            let read = |offset, len| volume.read(offset, len).map_err(move |error| unread(offset, error));
+            let mut pieces = pieces::read(piece?, on_damage, read).await?;
+            pieces.retain(|piece| piece.damaged || piece.data.iter().any(|byte| *byte != 0));
+            Ok::<_, Status>(stream::iter(pieces.into_iter().map(Ok)))
         }
     };
-    let is_content = |piece: &Result<VolumePiece, Status>| {
-        std::future::ready(piece.as_ref().map_or(true, |piece| piece.data.iter().any(|byte| *byte != 0)))
-    };
-    pieces.map(read).buffered(PIECES_MAX).filter(is_content)
+    pieces.map(read).buffered(PIECES_MAX).try_flatten()
 }
 
 /// What of a part of the volume may hold something, in pieces of a message each.
-async fn written(volume: &dyn Export, offset: u64, len: u64) -> Result<Vec<Range<u64>>, Status> {
-    let extents = volume.extents(offset, len).await.map_err(|error| failed("read", offset, error))?;
+async fn written(
+    volume: &dyn Export,
+    offset: u64,
+    len: u64,
+    on_damage: OnDamage,
+) -> Result<Vec<Range<u64>>, Status> {
+    let extents = match volume.extents(offset, len).await {
+        // A page of the map is damaged. Reads tell the blocks below it from the others.
+        Err(ExportError::Io) if on_damage == OnDamage::Skip => vec![Extent { len, kind: ExtentKind::Data }],
+        extents => extents.map_err(|error| unread(offset, error))?,
+    };
     let (mut pieces, mut at) = (Vec::new(), offset);
     for Extent { len, kind } in extents {
         let end = at + len;
@@ -148,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn holes_are_not_read_however_large_the_volume_is() {
-        let pieces: Vec<_> = read(Content(Arc::new(Sparse))).try_collect().await.unwrap();
+        let pieces: Vec<_> = read(Content(Arc::new(Sparse)), OnDamage::Fail).try_collect().await.unwrap();
         let ranges: Vec<_> = pieces.iter().map(|it| it.offset..it.offset + it.data.len() as u64).collect();
         assert_eq!(ranges, [DATA.start..(40 << 40) + (1 << 20), (40 << 40) + (1 << 20)..DATA.end]);
     }

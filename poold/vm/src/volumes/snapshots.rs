@@ -1,7 +1,8 @@
 //! Work in the order of a volume's writes, and what its snapshots hold.
 
 use crate::volumes::content::{PART_BYTES, PIECES_MAX, next_part};
-use futures::{Stream, StreamExt as _, stream};
+use crate::volumes::pieces::{self, OnDamage};
+use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use proto::limits::CHUNK_BYTES;
 use proto::v1::{
     VolumeOperated, VolumePiece, VolumePosition, volume_operate_request::Op, volume_operated::Outcome,
@@ -64,11 +65,20 @@ pub fn read(
     volume: VolumeHandle,
     snapshot: SnapshotId,
     since: Option<SnapshotId>,
+    on_damage: OnDamage,
 ) -> impl Stream<Item = Result<VolumePiece, Status>> + Send + 'static {
     let reader = volume.clone();
     let ranges = stream::unfold((volume, Some(0), PART_BYTES), move |(volume, next, part)| async move {
         let from = next?;
-        match some_ranges(&volume, snapshot, since, (from, part)).await {
+        let listed = match some_ranges(&volume, snapshot, since, (from, part)).await {
+            // A page of the map is damaged. Reads tell the blocks below it from the others.
+            Err(VolumeError::Damaged { .. }) if on_damage == OnDamage::Skip => {
+                let end = volume.size_bytes().min(from + part);
+                Ok((std::iter::once(from..end).collect(), (end < volume.size_bytes()).then_some(end)))
+            }
+            listed => listed,
+        };
+        match listed {
             Ok((ranges, next)) => {
                 let part = next_part(part, &ranges);
                 Some((Ok(ranges), (volume, next, part)))
@@ -83,15 +93,20 @@ pub fn read(
     let read = move |piece: Result<Range<u64>, Status>| {
         let volume = reader.clone();
         async move {
-            let piece = piece?;
-            let len =
-                usize::try_from(piece.end - piece.start).map_err(|_| Status::internal("a large piece"))?;
-            let data = volume.read_view(View::Snapshot(snapshot), piece.start, len).await;
-            let data = data.map_err(|error| status(&error))?.to_vec();
-            Ok(VolumePiece { offset: piece.start, data })
+            let read = |offset, len: u32| {
+                volume
+                    .read_view(View::Snapshot(snapshot), offset, len as usize)
+                    .map_err(|error| status(&error))
+            };
+            let mut pieces = pieces::read(piece?, on_damage, read).await?;
+            // Without its map the volume is read to its end, which may lie behind that of the snapshot.
+            if on_damage == OnDamage::Skip && since.is_none() {
+                pieces.retain(|piece| piece.damaged || piece.data.iter().any(|byte| *byte != 0));
+            }
+            Ok::<_, Status>(stream::iter(pieces.into_iter().map(Ok)))
         }
     };
-    pieces.map(read).buffered(PIECES_MAX)
+    pieces.map(read).buffered(PIECES_MAX).try_flatten()
 }
 
 /// Ranges of a snapshot that matter, from a byte on, and where there may be more.

@@ -1,0 +1,163 @@
+//! Obstacles of the work that the owner of a volume does: resyncs, snapshots, copies and scrubs.
+//!
+//! Some follow from the state. Others only the owner knows; they change by the second and are not replicated, so callers pass them in.
+
+use crate::{
+    limits::SERVICES_PER_HOST_MAX,
+    state::{PoolState, Volume},
+};
+use std::collections::BTreeMap;
+use types::{StoreId, VolumeId};
+
+/// Fill level in percent from which a store accepts no data of a resync.
+const RESYNC_PERCENT_MAX: u64 = 90;
+
+/// The reports of the owners that have answered.
+pub type OwnerReports = BTreeMap<VolumeId, OwnerReport>;
+
+/// The obstacles that the owner of a volume sees.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OwnerReport {
+    /// Writes wait because the disk of a replica is full.
+    pub lacks_space: bool,
+    /// Replicas whose resync does not advance.
+    pub stalled: BTreeMap<StoreId, Stall>,
+}
+
+/// Why a resync does not advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stall {
+    /// The owner has no connection to the target.
+    Unreachable,
+    /// The target does not accept the owner.
+    Refused,
+    /// The target's disk is full.
+    NoSpace,
+    /// No in-sync replica can be read.
+    NoSource,
+    /// A linked clone waits until its origin is on the target.
+    AwaitsOrigin,
+    /// The target could not keep up with the writes.
+    TooSlow,
+    /// A block is damaged everywhere, and the pool's feature level does not allow copying the rest.
+    NeedsUpgrade,
+    /// The target failed a step, or the cause is one of a later release.
+    Failed,
+}
+
+impl Stall {
+    /// The cause, as a clause about the target replica.
+    #[must_use]
+    pub fn cause(self) -> &'static str {
+        match self {
+            Self::Unreachable => "its block store can't be reached from the volume's owner",
+            Self::Refused => "its block store refuses the volume's owner",
+            Self::NoSpace => "its disk is full",
+            Self::NoSource => "no in-sync replica can be read",
+            Self::AwaitsOrigin => "it waits until the origin of this linked clone is on the same disk",
+            Self::TooSlow => "its disk or network can't keep up with the writes",
+            Self::NeedsUpgrade => {
+                "a block is damaged on every in-sync replica, and copying the rest needs feature level 6"
+            }
+            Self::Failed => "its block store fails to write",
+        }
+    }
+
+    /// The remedy for a target on `disk` of `host`; none if waiting is enough.
+    pub(super) fn remedy(self, host: &str, disk: &str) -> Option<String> {
+        Some(match self {
+            Self::Unreachable => format!("check the network to host {host}: `poolctl host check {host}`"),
+            Self::NoSpace => format!("free space on {disk}, or add a disk with `poolctl disk add`"),
+            Self::NoSource => "check the hosts and disks of the in-sync replicas".to_owned(),
+            Self::TooSlow => "limit the writes for a while with `poolctl volume set`".to_owned(),
+            Self::Refused | Self::Failed => format!("check `poolctl disk list` and the log of host {host}"),
+            Self::NeedsUpgrade => {
+                "overwrite the block, or finish the upgrade: `poolctl upgrade status`".to_owned()
+            }
+            Self::AwaitsOrigin => return None,
+        })
+    }
+}
+
+impl PoolState {
+    /// Why the resync of a replica does not advance. Without a report of the owner, only a full disk is recognised.
+    #[must_use]
+    pub fn stall_of(&self, volume: &Volume, store: StoreId, reports: &OwnerReports) -> Option<Stall> {
+        if !self.is_behind(volume, store) {
+            return None;
+        }
+        match reports.get(&volume.id) {
+            Some(report) => report.stalled.get(&store).copied(),
+            None => (self.store(store)?.space()?.percent() >= RESYNC_PERCENT_MAX).then_some(Stall::NoSpace),
+        }
+    }
+
+    /// The first resync of a volume that does not advance, in a sentence.
+    pub(crate) fn stalled_resync(&self, volume: &Volume, reports: &OwnerReports) -> Option<String> {
+        volume.replicas.iter().find_map(|store| {
+            let cause = self.stall_of(volume, *store, reports)?.cause();
+            let (name, store) = (&volume.name, self.store_name(*store));
+            Some(format!("the replica of volume {name} on {store} can't be brought up to date: {cause}"))
+        })
+    }
+
+    /// Why a volume has no working owner.
+    pub(super) fn owner_obstacle(&self, volume: &Volume) -> Option<String> {
+        let name = &volume.name;
+        if let Some(problem) = self.why_unavailable(volume) {
+            return Some(format!("volume {name} can't be opened: {problem}"));
+        }
+        let owner = volume.owner?;
+        let host = self.hosts.get(&owner.host)?;
+        if !host.is_up() {
+            return Some(format!(
+                "host {}, which has volume {name} open, is {}",
+                host.name,
+                host.state_word()
+            ));
+        }
+        if let Some(vm) = owner.vm().and_then(|vm| self.vms.get(&vm)) {
+            let problem = vm.problem.as_ref().filter(|_| !vm.is_reported_running())?;
+            return Some(format!("vm {}, which uses volume {name}, does not start: {problem}", vm.name));
+        }
+        let service = volume.service.as_ref().filter(|service| !service.serves_at(volume.epoch))?;
+        Some(format!("host {} can't open volume {name}: {}", host.name, service.problem.as_ref()?))
+    }
+
+    /// Whether a volume waits for an owner because its hosts work on as many other volumes as they may.
+    pub(super) fn turn_obstacle(&self, volume: &Volume) -> Option<String> {
+        if volume.owner.is_some() || !self.has_work(volume) {
+            return None;
+        }
+        let hosts = self.hosts_to_open_at(volume);
+        let host = self.host_name(*hosts.first()?);
+        hosts.iter().all(|host| self.work_of(*host) >= SERVICES_PER_HOST_MAX).then(|| {
+            let name = &volume.name;
+            format!("volume {name} waits while host {host} works on {SERVICES_PER_HOST_MAX} other volumes")
+        })
+    }
+
+    /// Why writes to an open volume wait.
+    pub(super) fn write_obstacle(&self, volume: &Volume, reports: &OwnerReports) -> Option<String> {
+        let name = &volume.name;
+        if reports.get(&volume.id).is_some_and(|report| report.lacks_space) {
+            return Some(format!("writes to volume {name} wait: the disk of a replica is full"));
+        }
+        let (in_sync, needed) = (self.serving_members(volume).count(), volume.min_isr());
+        (in_sync < needed).then(|| {
+            let cause = self.stalled_resync(volume, reports).or_else(|| self.absent_replica(volume));
+            let cause = cause.map(|cause| format!("; {cause}")).unwrap_or_default();
+            format!(
+                "writes to volume {name} wait: {in_sync} of {needed} required replicas are in sync{cause}"
+            )
+        })
+    }
+
+    /// The first replica of a volume whose host or disk is down, in a sentence.
+    pub(super) fn absent_replica(&self, volume: &Volume) -> Option<String> {
+        let mut stores = volume.replicas.iter().filter_map(|store| self.store(*store));
+        let store = stores.find(|store| !store.is_up() || store.incarnation().is_none())?;
+        let (name, disk, word) = (&volume.name, store.name(), store.state_word());
+        Some(format!("the replica of volume {name} on {disk} is missing: its disk is {word}"))
+    }
+}
