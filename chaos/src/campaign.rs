@@ -18,8 +18,10 @@ use tests::{DiskKind, Injection, Network, Pool, VmSpec};
 use crate::collector::Collector;
 use crate::fault::Fault;
 use crate::finale;
+use crate::model::{Company, Model};
 use crate::nemesis::{self, Struck};
 use crate::observation::{Part, Recorder, Seen};
+use crate::pace;
 use crate::page;
 use crate::people::People;
 use crate::plan::{Course, Scale, Step};
@@ -35,6 +37,9 @@ const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 const SETTLE_LOST_FACTOR: u32 = 6;
 /// How often a quiet time looks at the daemons.
 const WATCH_DAEMONS_EVERY: Duration = Duration::from_millis(200);
+
+/// Pause between two steps of the workload with a model: guests and migrations need the processors, too.
+const MODEL_STEP_EVERY: Duration = Duration::from_millis(700);
 
 /// Disk of each host, small enough to be filled; it holds images, logs and every replica with room.
 const HOST_DISK_BYTES: u64 = 2 << 30;
@@ -104,8 +109,9 @@ pub fn run(config: &Config) -> Result<Report> {
         let people = has_people.then(|| People::new(pool, recorder, &vms)).transpose()?;
         start_vms(config, pool, recorder, &vms)?;
         recorder.add(Seen::Part { part: Part::Faults });
-        disturb(config, pool, recorder, &vms, people.as_ref());
-        finale::run(pool, recorder, &vms)
+        let mut model = Model::new(pool, recorder, Company::Campaign, config.seed);
+        disturb(config, pool, recorder, &vms, people.as_ref(), &mut model);
+        finale::run_beside(pool, recorder, &vms, || model.finish())
     })
 }
 
@@ -163,7 +169,14 @@ fn prepare_folder(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Faults and load, for the time of the campaign.
-fn disturb(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[String], people: Option<&People<'_>>) {
+fn disturb(
+    config: &Config,
+    pool: &Pool,
+    recorder: &Recorder,
+    vms: &[String],
+    people: Option<&People<'_>>,
+    model: &mut Model<'_>,
+) {
     let stop_load = AtomicBool::new(false);
     let load = Workload { pool, recorder, vms, stop: &stop_load, seed: config.seed };
     let stamps = Stamps::new(pool, recorder, &stop_load, config.seed);
@@ -176,6 +189,10 @@ fn disturb(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[String], pe
             for client in 0..CLIENTS {
                 scope.spawn(move || load.race(client));
             }
+        }
+        // People empty disks once the volumes of that moment have other replicas, which later volumes may lack.
+        if config.course == Course::Machines {
+            scope.spawn(|| pace::every(MODEL_STEP_EVERY, &stop_load, || model.step()));
         }
         scope.spawn(move || load.watch_state());
         scope.spawn(|| stamps.serve());

@@ -9,6 +9,7 @@ pub mod i5_tasks_end;
 pub mod i6_bounded_recovery;
 pub mod i7_no_leaks;
 pub mod i8_refusals;
+pub mod i9_model;
 pub mod register;
 mod streams;
 
@@ -19,7 +20,7 @@ use crate::observation::Observation;
 /// An invariant that did not hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// `I1` … `I8`.
+    /// `I1` … `I9`.
     pub invariant: String,
     /// When it was seen, milliseconds since the start of the run.
     pub at_ms: u64,
@@ -37,7 +38,7 @@ impl Violation {
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
 /// All of them.
-pub const ALL: [Checker; 9] = [
+pub const ALL: [Checker; 10] = [
     blocks::check,
     i1_single_copy::check,
     i2_epoch_fence::check,
@@ -47,6 +48,7 @@ pub const ALL: [Checker; 9] = [
     i6_bounded_recovery::check,
     i7_no_leaks::check,
     i8_refusals::check,
+    i9_model::check,
 ];
 
 /// Runs every checker; violations in the order of time.

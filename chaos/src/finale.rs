@@ -27,14 +27,30 @@ const GONE_DEADLINE: Duration = Duration::from_secs(30);
 /// # Errors
 /// When the pool doesn't answer.
 pub fn run(pool: &Pool, recorder: &Recorder, vms: &[String]) -> Result<()> {
+    run_beside(pool, recorder, vms, || {})
+}
+
+/// The same with a further verification, which runs while the guests reboot.
+///
+/// # Errors
+/// When the pool doesn't answer.
+pub fn run_beside(
+    pool: &Pool,
+    recorder: &Recorder,
+    vms: &[String],
+    verify: impl FnOnce() + Send,
+) -> Result<()> {
     recorder.add(Seen::Part { part: Part::Healing });
     wait_healed(pool, recorder, vms);
     recorder.add(Seen::Part { part: Part::Healed });
     wait_tasks_end(pool, recorder);
-    if let Err(error) = stamps::read_back(pool, recorder) {
-        recorder.add(Seen::Stuck { what: format!("the stamped volume: {error:#}") });
-    }
-    reboot_all(pool, recorder, vms);
+    std::thread::scope(|scope| {
+        scope.spawn(verify);
+        if let Err(error) = stamps::read_back(pool, recorder) {
+            recorder.add(Seen::Stuck { what: format!("the stamped volume: {error:#}") });
+        }
+        reboot_all(pool, recorder, vms);
+    });
     record_objects(pool, recorder)?;
     delete_all(pool, recorder)?;
     wait_tasks_end(pool, recorder);
@@ -128,6 +144,9 @@ pub fn delete_all(pool: &Pool, recorder: &Recorder) -> Result<()> {
     for vm in pool.items(&["vm", "list"])? {
         pool.poolctl(&["vm", "stop", &name(&vm), "--force"])?;
         note_failure(recorder, pool.json(&["vm", "delete", &name(&vm)]));
+    }
+    for volume in pool.items(&["volume", "list"])?.iter().filter(|volume| volume["nbd"].is_object()) {
+        note_failure(recorder, pool.json(&["volume", "nbd", &name(volume), "--stop"]));
     }
     for snapshot in pool.items(&["snapshot", "list"])? {
         note_failure(recorder, pool.json(&["snapshot", "delete", &whole_name(&snapshot)]));

@@ -26,6 +26,7 @@ pub mod injure;
 pub mod lanes;
 pub mod members;
 pub mod mistake;
+pub mod model;
 pub mod nbd;
 pub mod nemesis;
 pub mod observation;

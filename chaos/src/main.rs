@@ -83,6 +83,18 @@ enum Command {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Runs only the workload whose every byte a model predicts, with drains and killed hosts
+    Model {
+        /// Decides operations and faults; random when absent
+        #[arg(long)]
+        seed: Option<u64>,
+        /// How long the workload runs
+        #[arg(long, default_value_t = 1.0)]
+        minutes: f64,
+        /// Folder for timeline, logs and report; default target/chaos/SEED
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
     /// Runs campaigns against programs that do without one safety rule each: every one must be caught
     Teeth {
         /// Rules to do without; all by default
@@ -168,6 +180,21 @@ fn main() -> Result<ExitCode> {
         Some(Command::Attach(arguments)) => return attach_to(arguments),
         Some(Command::People { mistakes, times, seed, dir }) => {
             return make_mistakes(&mistakes, times, seed.unwrap_or_else(rand::random), dir);
+        }
+        Some(Command::Model { seed, minutes, dir }) => {
+            let seed = seed.unwrap_or_else(rand::random);
+            let config = config_of(
+                seed,
+                Duration::try_from_secs_f64(minutes * 60.0)?,
+                announce(seed, dir)?,
+                &arguments,
+            );
+            let _turn = tests::alone();
+            // The fourth host takes the replicas of a lost host or an emptied disk.
+            return tell(
+                &chaos::model::solo::run(&Config { hosts: 4, vms: 0, ..config.clone() })?,
+                &config.dir,
+            );
         }
         Some(Command::Run { file, dir }) => {
             let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or("scenario");

@@ -1,6 +1,6 @@
 //! A client of NBD that knows what it was answered: fixed newstyle, simple replies, one request at a time.
 //!
-//! Absent on purpose: everything that the stamps don't need (structured replies, TLS, several requests in flight).
+//! Absent on purpose: everything that the workloads don't need (structured replies, TLS, several requests in flight).
 
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{Read, Write};
@@ -20,6 +20,9 @@ const REPLY_ACK: u32 = 1;
 const REPLY_INFO: u32 = 3;
 const READ: u16 = 0;
 const WRITE: u16 = 1;
+const FLUSH: u16 = 3;
+const TRIM: u16 = 4;
+const WRITE_ZEROES: u16 = 6;
 /// The data is durable before the answer.
 const FUA: u16 = 1;
 /// Longest part of a handshake that is read.
@@ -76,6 +79,23 @@ impl Export {
     /// It failed, or there was no answer: it may have happened, or happen yet.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<()> {
         self.ask(WRITE, FUA, offset, u32::try_from(data.len())?, data)
+    }
+
+    /// Discards; on return it is durable.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write).
+    pub fn discard(&mut self, offset: u64, len: usize) -> Result<()> {
+        self.ask(TRIM, 0, offset, u32::try_from(len)?, &[])?;
+        self.ask(FLUSH, 0, 0, 0, &[])
+    }
+
+    /// Writes zeros; on return they are durable.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write).
+    pub fn write_zeroes(&mut self, offset: u64, len: usize) -> Result<()> {
+        self.ask(WRITE_ZEROES, FUA, offset, u32::try_from(len)?, &[])
     }
 
     /// Reads.

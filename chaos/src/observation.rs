@@ -74,6 +74,8 @@ pub enum Seen {
     Call { object: String, client: u64, from_ms: u64, asked: Asked, answer: Answer },
     /// A client's call on a block of a served volume, asked at `from_ms` and answered (or given up) at the time of the observation.
     Block { volume: String, block: u64, client: u64, from_ms: u64, call: BlockCall },
+    /// The workload with a model changed or read something.
+    Model { event: ModelEvent },
     /// The pool acknowledged that the object was created (or deleted).
     Acknowledged { object: String, exists: bool },
     /// A change of the object was asked for and the answer is unknown: it may exist or not.
@@ -120,6 +122,37 @@ pub enum BlockCall {
     Read { stamp: u64 },
     /// What was read is no stamp of anybody.
     ReadTorn,
+}
+
+/// Consecutive sectors of one write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// Number of sectors of 512 bytes.
+    pub sectors: usize,
+    /// The number of the write; 0 for zeros.
+    pub stamp: u64,
+}
+
+/// A step of the workload with a model. Snapshots are named `VOLUME@NAME`. A change that is not sure got no answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum ModelEvent {
+    /// A volume of zeros was requested.
+    Created { volume: String, sectors: usize },
+    /// A volume grew.
+    Resized { volume: String, sectors: usize },
+    /// A snapshot, a clone or an import has the content of another object.
+    Copied { from: String, to: String },
+    /// Sectors from `first` on were written, zeroed or discarded.
+    Wrote { volume: String, first: usize, run: Run, is_sure: bool },
+    /// A volume was reverted.
+    Reverted { volume: String, snapshot: String, is_sure: bool },
+    /// The whole content of a volume or snapshot; empty if the pool says that it does not exist.
+    Read { object: String, runs: Vec<Run> },
+    /// The replicas of a volume after the pool has healed. `requested` is unknown after a change without an answer.
+    Replicas { volume: String, requested: Option<u64>, wanted: u64, in_sync: u64 },
+    /// A task is running; `obstacle` is empty if it names none.
+    Running { task: String, progress: String, obstacle: String },
 }
 
 /// What a client asked for.

@@ -66,6 +66,8 @@ pub struct Report {
     pub calls: usize,
     /// Calls on blocks of the served volume.
     pub block_calls: usize,
+    /// Volumes and snapshots that were compared with the model.
+    pub model_reads: usize,
     /// Crashes of programs.
     pub crashes: Vec<String>,
     /// What did not hold.
@@ -105,6 +107,7 @@ impl Report {
                 .unwrap_or(0),
             calls: 0,
             block_calls: 0,
+            model_reads: 0,
             crashes,
             violations,
         };
@@ -119,6 +122,7 @@ impl Report {
                 }
                 Seen::Call { .. } => report.calls += 1,
                 Seen::Block { .. } => report.block_calls += 1,
+                Seen::Model { event: crate::observation::ModelEvent::Read { .. } } => report.model_reads += 1,
                 _ => {}
             }
         }
@@ -143,6 +147,7 @@ impl Report {
         line(format_args!("acknowledged guest writes {}", self.acknowledged_writes));
         line(format_args!("calls of racing clients {}", self.calls));
         line(format_args!("calls on stamped blocks {}", self.block_calls));
+        line(format_args!("comparisons with the model {}", self.model_reads));
         line(format_args!("longest outage without a fault {} ms", self.undisturbed_outage_ms_max));
         line(format_args!("recoveries {}", self.recovery_ms.len()));
         for (class, count) in histogram(&self.recovery_ms) {

@@ -1,0 +1,229 @@
+//! A random workload on volumes, whose every byte a model predicts.
+//!
+//! ```text
+//!  seed ─▶ steps ──poolctl, NBD──▶ pool ──exports──▶ stamps of all sectors
+//!            └─────── changes and reads ───────▶ timeline ─▶ checkers::i9_model
+//! ```
+//! - `steps`: the operations. `content`: bytes and their stamps. [`solo`]: a run of this workload alone.
+//!
+//! A command that fails may still take effect later. So a failed write leaves two possible stamps, and after any other failed change
+//! the volume is *retired*: it is read and deleted, never changed, and its name is not used again. Failures as such are no violation
+//! while faults strike; at the end every volume and snapshot must be readable.
+
+mod content;
+pub mod solo;
+mod steps;
+
+use anyhow::{Context as _, Result, ensure};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+use tests::Pool;
+use tests::wait::{wait_for, wait_until};
+
+use crate::observation::{ModelEvent, Recorder, Seen};
+
+/// Limit of each command: several times the loss of a host at fast timing, and no long wait at the end of a campaign.
+const COMMAND_TIMEOUT: &str = "10s";
+
+/// After the last fault, replicas are in sync and volumes readable within this time.
+const HEALED_DEADLINE: Duration = Duration::from_secs(90);
+
+/// The other load on the pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Company {
+    /// None: the workload also drains hosts, empties disks and makes volumes with one replica.
+    Alone,
+    /// That of a campaign, whose VMs need their hosts.
+    Campaign,
+}
+
+/// The workload's view of a volume.
+#[derive(Debug, Clone, Default)]
+struct Volume {
+    sectors: usize,
+    /// The requested number of replicas; none after a change without an answer.
+    replicas: Option<u64>,
+    /// Its snapshots with their sizes in sectors, oldest first.
+    snapshots: Vec<(String, usize)>,
+    /// It may not exist, or may still change by itself.
+    is_retired: bool,
+    /// A failed command names it, so its name is not used again.
+    has_late_calls: bool,
+    /// It may be served over NBD, and a write without an answer may still arrive.
+    is_served: bool,
+}
+
+/// The workload.
+#[derive(Debug)]
+pub struct Model<'a> {
+    pool: &'a Pool,
+    recorder: &'a Recorder,
+    company: Company,
+    random: StdRng,
+    volumes: BTreeMap<String, Volume>,
+    /// Names of deleted volumes.
+    free_names: Vec<String>,
+    /// The last number of a name or stamp.
+    serial: u64,
+}
+
+impl<'a> Model<'a> {
+    /// A workload without volumes. The seed decides its choices; which commands fail may differ between runs.
+    #[must_use]
+    pub fn new(pool: &'a Pool, recorder: &'a Recorder, company: Company, seed: u64) -> Self {
+        let random = StdRng::seed_from_u64(seed ^ 0x30DE1);
+        Self { pool, recorder, company, random, volumes: BTreeMap::new(), free_names: Vec::new(), serial: 0 }
+    }
+
+    /// After the last fault: checks the replicas and every byte of every volume and snapshot, then deletes them.
+    pub fn finish(mut self) {
+        let names: Vec<String> = self.volumes.keys().cloned().collect();
+        for name in names {
+            if let Err(error) = self.verify(&name) {
+                self.recorder.add(Seen::Stuck { what: format!("volume {name} of the model: {error:#}") });
+            }
+            self.delete(&name);
+        }
+    }
+
+    fn verify(&mut self, name: &str) -> Result<()> {
+        let volume = self.volumes[name].clone();
+        if volume.is_retired {
+            self.read(name, None);
+            return Ok(());
+        }
+        wait_for(HEALED_DEADLINE, "it is not served", || Ok(self.unserve(name)))?;
+        let mut shown = Value::Null;
+        let is_settled = wait_for(HEALED_DEADLINE, "its replicas are in sync", || {
+            self.record_tasks();
+            shown = self.pool.json(&["volume", "show", name])?;
+            Ok(Some(in_sync(&shown)) == shown["replicas_wanted"].as_u64())
+        });
+        if is_settled.is_err() {
+            self.note(self.pool.poolctl(&["volume", "explain", name])?.stdout);
+        }
+        let wanted = shown["replicas_wanted"].as_u64().context("it is gone")?;
+        let (requested, in_sync) = (volume.replicas, in_sync(&shown));
+        self.record(ModelEvent::Replicas { volume: name.to_owned(), requested, wanted, in_sync });
+        for snapshot in volume.snapshots.iter().map(|(name, _)| Some(name.as_str())).chain([None]) {
+            wait_until(HEALED_DEADLINE, "it is exported", || {
+                ensure!(
+                    self.read(name, snapshot),
+                    "the export of {snapshot:?} fails; the timeline has the cause"
+                );
+                Ok(Some(()))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Exports a volume or one of its snapshots, and records the content.
+    fn read(&mut self, name: &str, snapshot: Option<&str>) -> bool {
+        let file = self.file("read.raw");
+        let mut export = vec!["volume", "export", name, &file];
+        export.extend(snapshot.iter().flat_map(|snapshot| ["--snapshot", snapshot]));
+        if !self.run(&export) {
+            // A late request may have served it again.
+            self.volume(name).is_served = true;
+            self.unserve(name);
+            return false;
+        }
+        let object = snapshot.map_or_else(|| name.to_owned(), |snapshot| format!("{name}@{snapshot}"));
+        self.record(ModelEvent::Read { object, runs: content::runs(&fs::read(file).unwrap_or_default()) });
+        true
+    }
+
+    /// Ends the NBD export of a volume, if there may be one. From then on no earlier write can arrive.
+    fn unserve(&mut self, name: &str) -> bool {
+        if self.volume(name).is_served && self.change(name, &["volume", "nbd", name, "--stop"]) {
+            self.volume(name).is_served = false;
+        }
+        !self.volume(name).is_served
+    }
+
+    /// Deletes a volume with its snapshots. If that fails, the volume is retired.
+    fn delete(&mut self, name: &str) {
+        self.unserve(name);
+        let shown = self.pool.poolctl(&["--timeout", COMMAND_TIMEOUT, "volume", "show", name, "-o", "json"]);
+        let Ok(shown) = shown else { return };
+        let is_absent = shown.code == NOT_FOUND && self.volume(name).is_retired;
+        if shown.code == NOT_FOUND && !is_absent {
+            self.record(ModelEvent::Read { object: name.to_owned(), runs: Vec::new() });
+        }
+        let snapshots = shown.json().unwrap_or_default()["snapshots"].as_array().cloned().unwrap_or_default();
+        for snapshot in snapshots.iter().filter_map(Value::as_str) {
+            self.change(name, &["snapshot", "delete", &format!("{name}@{snapshot}")]);
+        }
+        self.volume(name).snapshots.clear();
+        if shown.code == NOT_FOUND || self.change(name, &["volume", "delete", name]) {
+            let volume = self.volumes.remove(name);
+            self.free_names.extend(volume.filter(|it| !it.has_late_calls).map(|_| name.to_owned()));
+        } else {
+            self.volume(name).is_retired = true;
+        }
+    }
+
+    /// Records the progress and the obstacle of each running task on volumes, disks and hosts.
+    fn record_tasks(&self) {
+        let tasks = self.pool.items(&["--timeout", COMMAND_TIMEOUT, "task", "list", "--state", "running"]);
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        for task in tasks.into_iter().flatten().filter(|task| !text(&task["operation"]).starts_with("vm.")) {
+            self.record(ModelEvent::Running {
+                task: format!("{} ({})", text(&task["id"]), text(&task["operation"])),
+                progress: format!("{} {}", text(&task["phase"]), task["progress"]["done_bytes"]),
+                obstacle: text(&task["obstacle"]),
+            });
+        }
+    }
+
+    /// Runs a command that changes a volume. Returns whether it succeeded.
+    fn change(&mut self, name: &str, arguments: &[&str]) -> bool {
+        let is_done = self.run(arguments);
+        self.volume(name).has_late_calls |= !is_done;
+        is_done
+    }
+
+    /// Runs a command, and notes it in the timeline. Returns whether it succeeded.
+    fn run(&self, arguments: &[&str]) -> bool {
+        let output = self.pool.poolctl(&[&["--timeout", COMMAND_TIMEOUT], arguments].concat());
+        let failure = match &output {
+            Ok(output) if output.code == 0 => None,
+            Ok(output) => Some(format!("exit code {}: {}", output.code, output.stderr.trim())),
+            Err(error) => Some(format!("{error:#}")),
+        };
+        self.note(format!("poolctl {}: {}", arguments.join(" "), failure.as_deref().unwrap_or("done")));
+        failure.is_none()
+    }
+
+    fn volume(&mut self, name: &str) -> &mut Volume {
+        self.volumes.entry(name.to_owned()).or_default()
+    }
+
+    /// A path without a file.
+    fn file(&self, name: &str) -> String {
+        let path: PathBuf = self.pool.dir().join(format!("model-{name}"));
+        fs::remove_file(&path).ok();
+        path.display().to_string()
+    }
+
+    fn record(&self, event: ModelEvent) {
+        self.recorder.add(Seen::Model { event });
+    }
+
+    fn note(&self, text: String) {
+        self.recorder.add(Seen::Note { text });
+    }
+}
+
+/// Exit code of `poolctl` for an object that does not exist.
+const NOT_FOUND: i32 = 3;
+
+fn in_sync(volume: &Value) -> u64 {
+    let replicas = volume["replicas"].as_array().into_iter().flatten();
+    replicas.filter(|replica| replica["state"] == "in-sync").count() as u64
+}

@@ -1,0 +1,290 @@
+//! The operations of the workload.
+
+use rand::Rng;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use std::fs;
+use std::path::Path;
+use tests::wait::wait_for;
+
+use super::content::{SECTOR_BYTES, bytes};
+use super::{Company, HEALED_DEADLINE, Model, Volume};
+use crate::nbd::Export;
+use crate::observation::{ModelEvent, Run};
+use crate::workload::PREFIX;
+
+/// Sectors of a block of 4 KiB, and of a MiB.
+const BLOCK: usize = 8;
+const MIB: usize = 2048;
+
+/// Snapshots of each volume.
+const SNAPSHOTS_MAX: usize = 4;
+
+/// The pool's default number of replicas.
+const REPLICAS_DEFAULT: u64 = 3;
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Create,
+    Write,
+    Snapshot,
+    DeleteSnapshot,
+    Clone,
+    Revert,
+    Resize,
+    Increment,
+    SetReplicas,
+    Scrub,
+    Delete,
+    Read,
+    Maintenance,
+}
+
+/// The steps with their weights.
+const STEPS: [(Step, u32); 13] = [
+    (Step::Create, 5),
+    (Step::Write, 20),
+    (Step::Snapshot, 12),
+    (Step::DeleteSnapshot, 4),
+    (Step::Clone, 8),
+    (Step::Revert, 5),
+    (Step::Resize, 2),
+    (Step::Increment, 4),
+    (Step::SetReplicas, 5),
+    (Step::Scrub, 1),
+    (Step::Delete, 6),
+    (Step::Read, 18),
+    (Step::Maintenance, 3),
+];
+
+impl Model<'_> {
+    /// Does one random operation.
+    pub fn step(&mut self) {
+        let Ok(&(step, _)) = STEPS.choose_weighted(&mut self.random, |(_, weight)| *weight) else { return };
+        let usable =
+            self.volumes.iter().filter(|(_, volume)| !volume.is_retired).map(|(name, _)| name.clone());
+        let Some(name) = usable.choose(&mut self.random) else { return self.create() };
+        if !self.unserve(&name) {
+            return;
+        }
+        let snapshots = self.volumes[&name].snapshots.clone();
+        let snapshot = snapshots.choose(&mut self.random);
+        let most = if self.company == Company::Alone { 10 } else { 4 };
+        let is_crowded = self.volumes.len() >= most;
+        match (step, snapshot) {
+            (Step::Create | Step::Clone | Step::Increment, _) if is_crowded => self.delete_one(&name),
+            (Step::Create, _) => self.create(),
+            (Step::Write, _) => self.write(&name),
+            (Step::Clone, Some(snapshot)) => self.clone_snapshot(&name, snapshot),
+            (Step::Revert, Some((snapshot, _))) => self.revert(&name, snapshot),
+            (Step::Increment, _) if snapshots.len() > 1 => self.import_increment(&name, &snapshots),
+            (Step::DeleteSnapshot, Some((snapshot, _))) => self.delete_snapshot(&name, snapshot),
+            (Step::Snapshot, Some((snapshot, _))) if snapshots.len() >= SNAPSHOTS_MAX => {
+                self.delete_snapshot(&name, snapshot);
+            }
+            (Step::Snapshot | Step::Clone | Step::Revert | Step::Increment | Step::DeleteSnapshot, _) => {
+                self.snapshot(&name);
+            }
+            (Step::Resize, _) => self.resize(&name),
+            (Step::SetReplicas, _) => self.set_replicas(&name),
+            (Step::Scrub, _) => _ = self.run(&["volume", "scrub", &name]),
+            (Step::Delete, _) => self.delete_one(&name),
+            (Step::Maintenance, _) if self.company == Company::Alone => self.maintain(),
+            (Step::Read | Step::Maintenance, snapshot) => {
+                let snapshot = snapshot.filter(|_| self.random.random_bool(0.5));
+                self.read(&name, snapshot.map(|(name, _)| name.as_str()));
+                self.record_tasks();
+            }
+        }
+    }
+
+    fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    /// Often the name of a deleted volume, whose data must not come back.
+    fn new_name(&mut self) -> String {
+        let used = self.random.random_bool(0.7).then(|| self.free_names.pop()).flatten();
+        used.unwrap_or_else(|| format!("{PREFIX}model{}", self.next_serial()))
+    }
+
+    fn some_replicas(&mut self) -> u64 {
+        let fewest = if self.company == Company::Alone { 1 } else { 2 };
+        self.random.random_range(fewest..=REPLICAS_DEFAULT)
+    }
+
+    /// Runs a command that makes a volume, with a number of replicas or with the default.
+    fn make_with_replicas(&mut self, name: &str, sectors: usize, arguments: &[&str]) {
+        let replicas = self.random.random_bool(0.5).then(|| self.some_replicas());
+        let option = replicas.map(|replicas| format!("--replicas={replicas}"));
+        let arguments: Vec<&str> = arguments.iter().copied().chain(option.as_deref()).collect();
+        let hosts = self.pool.hosts().len() as u64;
+        self.make(name, sectors, replicas.or(Some(REPLICAS_DEFAULT.min(hosts))), &arguments);
+    }
+
+    fn make(&mut self, name: &str, sectors: usize, replicas: Option<u64>, arguments: &[&str]) {
+        *self.volume(name) = Volume { sectors, replicas, ..Volume::default() };
+        self.volume(name).is_retired = !self.change(name, arguments);
+    }
+
+    /// An empty volume, or an import.
+    fn create(&mut self) {
+        let name = self.new_name();
+        let sectors = self.random.random_range(1..=3) * MIB + self.random.random_range(0..2) * 127 * BLOCK;
+        self.record(ModelEvent::Created { volume: name.clone(), sectors });
+        if self.random.random_bool(0.5) {
+            return self.make_with_replicas(
+                &name,
+                sectors,
+                &["volume", "create", &name, "--size", &size(sectors)],
+            );
+        }
+        let (file, run) = (self.file("import.raw"), Run { sectors: sectors / 2, stamp: self.next_serial() });
+        let mut content = bytes(0, run);
+        content.resize(sectors * SECTOR_BYTES, 0);
+        if fs::write(&file, content).is_ok() {
+            self.record(ModelEvent::Wrote { volume: name.clone(), first: 0, run, is_sure: true });
+            self.make_with_replicas(&name, sectors, &["volume", "import", &name, &file, "--format", "raw"]);
+        }
+    }
+
+    /// Writes, zeros and discards through any host. The volume may stay served, so that faults meet an open volume.
+    fn write(&mut self, name: &str) {
+        let host = self.pool.host(self.random.random_range(0..self.pool.hosts().len())).name();
+        let socket = self.file(&format!("{}.sock", self.serial));
+        self.next_serial();
+        self.volume(name).is_served = true;
+        if !self.change(name, &["volume", "nbd", name, "--host", host, "--listen", &format!("unix:{socket}")])
+        {
+            return;
+        }
+        if let Ok(mut export) = Export::open(Path::new(&socket), name) {
+            let requests = self.random.random_range(1..=8);
+            (0..requests).all(|_| self.request(name, &mut export));
+        }
+        if self.random.random_bool(0.7) {
+            self.unserve(name);
+        }
+    }
+
+    /// Returns whether the request was acknowledged as durable.
+    fn request(&mut self, name: &str, export: &mut Export) -> bool {
+        let total = self.volumes[name].sectors;
+        let sectors =
+            [1, 3, BLOCK, 3 * BLOCK, 137, 130 * BLOCK, MIB].choose(&mut self.random).map_or(1, |it| *it);
+        let mut first = self.random.random_range(0..=total - sectors);
+        let kind = self.random.random_range(0..6);
+        // Only whole blocks are sure to read as zeros after a discard.
+        let is_discard = kind == 0 && sectors.is_multiple_of(BLOCK);
+        if is_discard || self.random.random_bool(0.6) {
+            first -= first % BLOCK;
+        }
+        let run = Run { sectors, stamp: if kind < 2 { 0 } else { self.next_serial() } };
+        let (offset, len) = ((first * SECTOR_BYTES) as u64, sectors * SECTOR_BYTES);
+        let done = match run.stamp {
+            0 if is_discard => export.discard(offset, len),
+            0 => export.write_zeroes(offset, len),
+            _ => export.write(offset, &bytes(first, run)),
+        };
+        self.record(ModelEvent::Wrote { volume: name.to_owned(), first, run, is_sure: done.is_ok() });
+        done.is_ok()
+    }
+
+    /// A snapshot without an answer may be taken at any later time, so it is never read.
+    fn snapshot(&mut self, name: &str) {
+        let snapshot = format!("s{}", self.next_serial());
+        if self.change(name, &["volume", "snapshot", name, &snapshot]) {
+            self.record(ModelEvent::Copied { from: name.to_owned(), to: format!("{name}@{snapshot}") });
+            let volume = self.volume(name);
+            volume.snapshots.push((snapshot, volume.sectors));
+        }
+    }
+
+    fn delete_snapshot(&mut self, name: &str, snapshot: &str) {
+        self.volume(name).snapshots.retain(|(other, _)| other != snapshot);
+        self.change(name, &["snapshot", "delete", &format!("{name}@{snapshot}")]);
+    }
+
+    fn clone_snapshot(&mut self, origin: &str, (snapshot, sectors): &(String, usize)) {
+        let (from, name) = (format!("{origin}@{snapshot}"), self.new_name());
+        self.record(ModelEvent::Copied { from: from.clone(), to: name.clone() });
+        if self.random.random_bool(0.3) {
+            self.make_with_replicas(&name, *sectors, &["volume", "clone", &from, &name, "--full"]);
+        } else {
+            self.make(&name, *sectors, self.volumes[origin].replicas, &["volume", "clone", &from, &name]);
+        }
+    }
+
+    fn revert(&mut self, name: &str, snapshot: &str) {
+        let snapshot = format!("{name}@{snapshot}");
+        let is_sure = self.change(name, &["volume", "revert", &snapshot]);
+        self.record(ModelEvent::Reverted { volume: name.to_owned(), snapshot, is_sure });
+        self.volume(name).is_retired = !is_sure;
+    }
+
+    fn resize(&mut self, name: &str) {
+        let sectors =
+            self.volumes[name].sectors + [BLOCK, 129 * BLOCK].choose(&mut self.random).unwrap_or(&BLOCK);
+        if self.change(name, &["volume", "resize", name, &size(sectors)]) {
+            self.record(ModelEvent::Resized { volume: name.to_owned(), sectors });
+            self.volume(name).sectors = sectors;
+        } else {
+            // Its size is unknown, so no read could be judged.
+            self.delete(name);
+            self.volumes.remove(name);
+        }
+    }
+
+    /// Exports a snapshot and an increment on top of it, and imports both as a new volume.
+    fn import_increment(&mut self, origin: &str, snapshots: &[(String, usize)]) {
+        let newer = self.random.random_range(1..snapshots.len());
+        let ((older, _), (newer, sectors)) =
+            (&snapshots[self.random.random_range(0..newer)], &snapshots[newer]);
+        let base = self.file(if self.serial.is_multiple_of(2) { "base.raw" } else { "base.qcow2" });
+        let increment = self.file("increment.qcow2");
+        let export = ["volume", "export", origin, "--snapshot"];
+        if self.run(&[&export[..], &[older, &base]].concat())
+            && self.run(&[&export[..], &[newer, "--since", older, "--backing", &base, &increment]].concat())
+        {
+            let name = self.new_name();
+            self.record(ModelEvent::Copied { from: format!("{origin}@{newer}"), to: name.clone() });
+            self.make_with_replicas(&name, *sectors, &["volume", "import", &name, &increment]);
+            self.read(&name, None);
+        }
+    }
+
+    fn set_replicas(&mut self, name: &str) {
+        let replicas = self.some_replicas();
+        let is_done = self.change(name, &["volume", "set", name, "--replicas", &replicas.to_string()]);
+        // A call without an answer may also overtake a later one.
+        let volume = self.volume(name);
+        volume.replicas = volume.replicas.filter(|_| is_done).map(|_| replicas);
+    }
+
+    /// Reads and deletes a retired volume, or else this one.
+    fn delete_one(&mut self, name: &str) {
+        let retired = self.volumes.iter().filter(|(_, volume)| volume.is_retired).choose(&mut self.random);
+        let name = retired.map_or(name, |(name, _)| name).to_owned();
+        self.read(&name, None);
+        self.delete(&name);
+    }
+
+    /// Drains a host or empties its disk, makes a volume meanwhile, and ends the maintenance.
+    fn maintain(&mut self) {
+        let host = self.pool.host(self.random.random_range(0..self.pool.hosts().len())).name();
+        let (kind, begin, end) = if self.random.random_bool(0.5) {
+            ("host", "drain", "restore")
+        } else {
+            ("disk", "remove", "use")
+        };
+        self.run(&[kind, begin, host]);
+        self.record_tasks();
+        self.create();
+        // The default number of replicas counts disks in service, so no two may stay out of it.
+        wait_for(HEALED_DEADLINE, "the maintenance ends", || Ok(self.run(&[kind, end, host]))).ok();
+    }
+}
+
+fn size(sectors: usize) -> String {
+    format!("{}KiB", sectors * SECTOR_BYTES / 1024)
+}
