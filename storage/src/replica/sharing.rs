@@ -14,12 +14,13 @@
 //! Invariant: a block of a relative is visible in the clone only if the clone's owner has sent the same content. Until the whole
 //! base is matched or masked the replica is *unverified*: it can't be read, and after a restart its resync starts again.
 
+use super::admission::room_for;
 use super::catalog::Catalog;
+use super::clones::Comparison;
 use super::engine::Engine;
 use super::layers::Layer;
 use super::merged::Precision;
 use super::op::{CopiedRun, OpError, OpKind};
-use super::room::room_for;
 use super::state::{Replica, WriteRefused};
 use super::views::Changes;
 use crate::limits::BLOCKS_MAX;
@@ -27,7 +28,6 @@ use crate::log::{LogError, Record, RecordKind, Survives, block_checksum};
 use crate::map::{Content, TreeId};
 use crate::safety::Rule;
 use crate::types::{Kin, Origin, Relative, ReplicaHistory, Tail, View, VolumeOp};
-use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
@@ -40,12 +40,6 @@ const INHERITED: Tail = Tail { epoch: Epoch(1), sequence: Sequence(1) };
 
 /// In place of the time of cloning, marks a replica that was put on a base. No owner has epoch 0.
 const ON_BASE: Tail = Tail { epoch: Epoch(0), ..INHERITED };
-
-/// Attachments in a row that are refused while the store receives no copy at all. Owners ask twice a second: one minute.
-const IDLE_ATTEMPTS_MAX: u32 = 120;
-
-/// Attachments that are refused in all: twelve hours.
-const ATTEMPTS_MAX: u32 = 86_400;
 
 /// Runs of copied blocks that are remembered before the base is masked up to them. Copies arrive only roughly in order, and one that
 /// is overtaken by more than these is stored instead of shared.
@@ -62,94 +56,6 @@ const RUN_COST: usize = 64;
 
 /// The result of a step: the outer error ends the store, the inner one only the operation.
 type Outcome<R> = Result<Result<R, OpError>, LogError>;
-
-/// The linked clones that are attached to a store.
-#[derive(Debug, Default)]
-pub(super) struct Clones {
-    all: HashMap<VolumeId, NewClone>,
-    /// Copies that the store has received, of any volume.
-    copies: u64,
-}
-
-#[derive(Debug, Default)]
-struct NewClone {
-    kin: Kin,
-    wait: Wait,
-    /// Present while the current attachment fills an unverified replica.
-    comparison: Option<Comparison>,
-    /// Masking its relative took too long.
-    is_too_different: bool,
-}
-
-/// How long a clone has waited for its origin. The engine has no clock, so it counts attempts.
-#[derive(Debug, Default)]
-struct Wait {
-    attempts: u32,
-    idle_attempts: u32,
-    copies_seen: u64,
-}
-
-/// The progress of comparing a clone with its base.
-#[derive(Debug, Default)]
-struct Comparison {
-    /// The base is matched or masked before this block.
-    cursor: u64,
-    /// Runs that arrived since, by their first block: their end, and whether they equal the base.
-    runs: BTreeMap<u64, (u64, bool)>,
-}
-
-impl Clones {
-    pub(super) fn forget(&mut self, volume: VolumeId) {
-        self.all.remove(&volume);
-    }
-
-    fn comparison(&mut self, volume: VolumeId) -> &mut Option<Comparison> {
-        &mut self.all.entry(volume).or_default().comparison
-    }
-
-    fn is_comparing(&self, volume: VolumeId) -> bool {
-        self.all.get(&volume).is_some_and(|clone| clone.comparison.is_some())
-    }
-}
-
-impl Wait {
-    /// Counts an attempt; whether it is refused. Once the wait is over it does not start again.
-    fn goes_on(&mut self, copies: u64) -> bool {
-        if self.idle_attempts >= IDLE_ATTEMPTS_MAX || self.attempts >= ATTEMPTS_MAX {
-            return false;
-        }
-        let is_idle = std::mem::replace(&mut self.copies_seen, copies) == copies;
-        self.idle_attempts = if is_idle { self.idle_attempts + 1 } else { 0 };
-        self.attempts += 1;
-        true
-    }
-}
-
-impl Comparison {
-    /// Moves the cursor past all but `keep` runs; returns the ranges that it passed and that did not match.
-    fn advance(&mut self, keep: usize) -> Vec<Range<u64>> {
-        let mut unmatched: Vec<Range<u64>> = Vec::new();
-        while self.runs.len() > keep
-            && let Some((first, (end, is_match))) = self.runs.pop_first()
-        {
-            let passed = self.cursor..if is_match { first } else { end };
-            match unmatched.last_mut() {
-                _ if passed.is_empty() => {}
-                Some(last) if last.end == passed.start => last.end = passed.end,
-                _ => unmatched.push(passed),
-            }
-            self.cursor = self.cursor.max(end);
-        }
-        unmatched
-    }
-
-    /// The ranges that did not match, up to the end of any volume: the clone may grow beyond its relative's blocks.
-    fn finish(mut self) -> Vec<Range<u64>> {
-        let mut unmatched = self.advance(0);
-        unmatched.push(self.cursor..BLOCKS_MAX);
-        unmatched
-    }
-}
 
 impl OpKind {
     /// Whether it leaves the current content empty, with nothing below it.
@@ -175,13 +81,19 @@ impl Catalog {
         }
     }
 
-    fn has_origin(&self, origin: &Origin) -> bool {
-        self.base(origin.volume, Some(origin.snapshot), origin.at).is_some()
+    /// Whether a layer lies on none of the clone's former replica in this store. Those would count as the new replica's own.
+    fn is_foreign(&self, clone: VolumeId, base: TreeId) -> bool {
+        self.layers.chain(base).all(|(_, layer)| layer.volume != clone)
+    }
+
+    fn has_origin(&self, clone: VolumeId, origin: &Origin) -> bool {
+        let base = self.base(origin.volume, Some(origin.snapshot), origin.at);
+        base.is_some_and(|base| self.is_foreign(clone, base))
     }
 
     /// The position of a relative whose current content can be a base.
-    fn position_of(&self, relative: Relative) -> Option<Tail> {
-        let volume = self.volumes.get(&relative.volume)?;
+    fn position_of(&self, clone: VolumeId, relative: Relative) -> Option<Tail> {
+        let volume = self.volumes.get(&relative.volume).filter(|it| self.is_foreign(clone, it.top))?;
         let is_settled = volume.snapshots.keys().next_back().copied() <= relative.newest_snapshot;
         (is_settled && !volume.replica.is_incomplete()).then(|| volume.replica.tail())
     }
@@ -235,11 +147,12 @@ impl<T> Engine<T> {
         let kin = if Rule::ResyncKeepsSharing.holds() { kin } else { Kin::default() };
         let (replica, origin) = self.reader.look(|catalog| {
             let replica = catalog.volumes.get(&volume).map(|volume| volume.replica);
-            (replica, kin.origin.filter(|origin| catalog.has_origin(origin)))
+            (replica, kin.origin.filter(|origin| catalog.has_origin(volume, origin)))
         });
         let clone = self.clones.all.entry(volume).or_default();
         (clone.kin, clone.comparison) = (kin, None);
         if replica.is_some_and(|replica| replica.tail().sequence > Sequence(0)) {
+            clone.wait = Wait::default();
             return Ok(Ok(()));
         }
         if origin.is_none() && kin.is_awaited && clone.wait.goes_on(self.clones.copies) {
@@ -274,13 +187,14 @@ impl<T> Engine<T> {
             if !is_empty || is_too_different {
                 return None;
             }
-            if let Some(Origin { volume, snapshot, at, .. }) = kin.origin.filter(|it| catalog.has_origin(it))
+            if let Some(Origin { volume, snapshot, at, .. }) =
+                kin.origin.filter(|it| catalog.has_origin(volume, it))
             {
                 return Some((at, RecordKind::Share { relative: volume, snapshot: Some(snapshot) }));
             }
             let relative = kin.relative?;
             let share = RecordKind::Share { relative: relative.volume, snapshot: None };
-            Some((catalog.position_of(relative)?, share))
+            Some((catalog.position_of(volume, relative)?, share))
         });
         if let Some(step) = step
             && self.write_steps(volume, vec![step])?.is_ok()

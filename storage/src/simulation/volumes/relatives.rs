@@ -103,6 +103,15 @@ fn a_clone_that_went_back_to_a_deleted_snapshot_still_shares() {
 }
 
 #[test]
+fn a_clone_does_not_start_on_a_descendant_that_lies_on_its_former_layers() {
+    let (snapshot, delete) = (Step::Snapshot { volume: 0 }, Step::Delete { volume: 0 });
+    let descendant = [snapshot, write(0, 17, 1), snapshot, Step::Clone { volume: 0, snapshot: 1 }];
+    let remake = Step::Remake { volume: 0, store: 3 };
+    let blocks = blocks_after(&[&[CLONE, delete][..], &descendant, &[remake]].concat());
+    assert_eq!(blocks, 2 * BLOCKS + 1, "it gets a full copy");
+}
+
+#[test]
 fn a_clone_waits_for_its_origin_and_not_for_ever() {
     let mut lab = lab_after(&[], &[CLONE, Step::Close { volume: 0 }, REPLACE]);
     let clone = *lab.origins.keys().next().unwrap();
