@@ -163,7 +163,7 @@ impl World {
                 Some(Reply::Read(Ok(data))) => data,
                 None => return Ok(false),
                 Some(Reply::Read(Err(_))) if self.may_be_damaged(id) => continue,
-                Some(Reply::Read(Err(_))) if !self.bad_blocks.is_empty() => {
+                Some(Reply::Read(Err(_))) if !self.bad_blocks.is_empty() || self.is_exposed(id) => {
                     match self.check_blocks(id, view)? {
                         true => continue,
                         false => return Ok(false),
@@ -203,7 +203,7 @@ impl World {
             let (Some(reply), Some(wanted)) = (reply, wanted) else { return Ok(false) };
             let found = match reply {
                 Reply::Read(Ok(data)) if is_right(wanted, content_of(&data)) => continue,
-                Reply::Read(Err(_)) if self.may_be_bad(block, wanted) => continue,
+                Reply::Read(Err(_)) if self.may_be_bad(id, block, wanted) => continue,
                 Reply::Read(Ok(data)) => content_of(&data).to_string(),
                 reply => format!("{reply:?}"),
             };
@@ -287,7 +287,9 @@ impl World {
                 }
                 let read = read.map_err(|refused| format!("{} can't be read: {refused}", what()))?;
                 for (at, (block, wanted)) in read.into_iter().zip(*wanted).enumerate() {
-                    if block.is_err() && (self.rotten == Some(store) || self.may_be_bad(at as u64, wanted)) {
+                    if block.is_err()
+                        && (self.rotten == Some(store) || self.may_be_bad(id, at as u64, wanted))
+                    {
                         continue;
                     }
                     let block = block.map_err(|error| format!("{}: block {at}: {error}", what()))?;
@@ -295,7 +297,9 @@ impl World {
                     // A resync goes by versions, from whichever of them it copies.
                     let place = (tail.epoch, tail.sequence, number, at, found);
                     let (other, version) = *versions.entry(place).or_insert((store, block.version));
-                    if found != 0 && version != block.version {
+                    // A replica that shares its origin's blocks may not know in which epoch the clone was made.
+                    let is_inherited = version.sequence.0 == 1 && block.version.sequence.0 == 1;
+                    if found != 0 && version != block.version && !(is_inherited && volume.origin.is_some()) {
                         let (what, here) = (what(), block.version);
                         return Err(format!("{what} has block {at} of {here:?}, and {other} of {version:?}"));
                     }

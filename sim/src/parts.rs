@@ -138,6 +138,8 @@ pub struct Keepsakes {
     pub chosen: Vec<(VolumeId, u64)>,
     /// The content with which each full clone is filled.
     pub sources: BTreeMap<VolumeId, Vec<u64>>,
+    /// Volumes that had a replica on a disk when it got random damage.
+    pub exposed: BTreeSet<VolumeId>,
     /// Linked clones and their origins.
     pub linked: BTreeSet<VolumeId>,
 }

@@ -384,6 +384,7 @@ impl World {
         }
         let has_one = |volume: &&Volume| volume.replicas.contains(&store);
         self.doubted.extend(self.state.volumes.values().filter(has_one).map(|volume| volume.id));
+        self.keepsakes.exposed.extend(&self.doubted);
         if let Some(disk) = self.slot(store).map(|slot| slot.drive.disk.clone()) {
             for _ in 0..*self.random.pick(&DAMAGED_PAGES) {
                 self.rotten = self.rotten.or(disk.damage(&mut self.random).map(|_| store));
@@ -417,7 +418,10 @@ impl World {
             }
             Step::Discard { .. } => self.write(id, std::iter::once(0..SIZE.0 / BLOCK_BYTES as u64), true)?,
             Step::BadBlock { block, replicas, .. } => self.damage_block(id, block, replicas),
-            Step::Outlast { .. } => self.outlast(id),
+            Step::Outlast { .. } => {
+                self.outlast(id);
+                self.check_replicas()?;
+            }
             Step::Check { .. } => _ = self.check(id)?,
             Step::Snapshot { .. } if self.state.snapshots_of(id).count() >= SNAPSHOTS_MAX => {}
             Step::Snapshot { .. } => {

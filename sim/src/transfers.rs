@@ -70,7 +70,7 @@ impl World {
         self.wait_for_volume(id, |world| world.state.volumes.get(&id).is_none_or(|it| it.service.is_none()));
     }
 
-    fn serves(&self, id: VolumeId) -> bool {
+    pub(crate) fn serves(&self, id: VolumeId) -> bool {
         let volume = self.state.volumes.get(&id).filter(|_| self.processes.contains_key(&id));
         volume.is_some_and(|volume| volume.service.as_ref().is_some_and(|it| it.serves_at(volume.epoch)))
     }

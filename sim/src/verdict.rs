@@ -215,6 +215,12 @@ impl World {
         Some(format!("{:?} of {} neither ends nor names an obstacle: {volumes:?}", task.kind, task.object))
     }
 
+    /// While all hosts are up and no disk is full, every volume gets its replicas.
+    pub(crate) fn check_replicas(&mut self) -> Result<(), String> {
+        let is_sound = self.full.is_empty() && self.hosts.values().all(|host| host.down_since.is_none());
+        if is_sound { self.await_right(Self::lacking_replica) } else { Ok(()) }
+    }
+
     /// Every old task says what it waits for.
     pub(crate) fn check_tasks(&mut self) -> Result<(), String> {
         self.await_right(|world| world.silent_task(TASK_AGE_MS_MAX))

@@ -3,7 +3,7 @@
 use crate::parts::End;
 use crate::world::World;
 use pool_state::{
-    command::{DiskCommand, HostCommand},
+    command::{DiskCommand, HostCommand, VolumeCommand},
     state::{HostDuty, StoreSpace},
 };
 use std::time::Duration;
@@ -51,14 +51,20 @@ impl World {
         }
     }
 
-    /// The daemon that serves a volume is down until its replica has been replaced. Its process continues, and attaches to the local store
-    /// before the daemon has caught up with the log.
+    /// The host of a volume's first replica serves it, and its daemon is down until that replica has been replaced. The process continues,
+    /// and attaches to the local store before the daemon has caught up with the log.
     pub(crate) fn outlast(&mut self, id: VolumeId) {
-        let host = self.processes.get(&id).map(|process| process.host);
-        let Some(host) = host.filter(|host| self.hosts.get(host).is_some_and(|it| it.down_since.is_none()))
+        self.close_volume(id);
+        let first = self.state.volumes.get(&id).and_then(|volume| volume.replicas.first());
+        let (Some(host), Ok(listen)) = (first.map(|store| self.home(*store)), "127.0.0.1:10809".parse())
         else {
             return;
         };
+        let is_up = self.hosts.get(&host).is_some_and(|host| host.down_since.is_none());
+        let serve = VolumeCommand::ServeVolume { volume: id, host, listen };
+        if !is_up || self.ask_pool(serve).is_none() || !self.wait_for_volume(id, |world| world.serves(id)) {
+            return;
+        }
         let state = self.state.clone();
         self.stop(host, End::Killed);
         self.wait(LONG_OUTAGE);
@@ -113,10 +119,16 @@ impl World {
         }
     }
 
+    /// Whether a volume or its origin was on a disk when that got random damage. A resync carries such damage along if no replica is intact.
+    pub(crate) fn is_exposed(&self, id: VolumeId) -> bool {
+        let (exposed, linked) = (&self.keepsakes.exposed, &self.keepsakes.linked);
+        exposed.contains(&id) || linked.contains(&id) && !exposed.is_disjoint(linked)
+    }
+
     /// Whether a block that should hold one of these contents, or anything if there is none, may be unreadable.
-    pub(crate) fn may_be_bad(&self, block: u64, wanted: &[u64]) -> bool {
-        self.bad_blocks
-            .iter()
-            .any(|(bad, content)| *bad == block && (wanted.is_empty() || wanted.contains(content)))
+    pub(crate) fn may_be_bad(&self, id: VolumeId, block: u64, wanted: &[u64]) -> bool {
+        let is_meant =
+            |(bad, content): &(u64, u64)| *bad == block && (wanted.is_empty() || wanted.contains(content));
+        self.bad_blocks.iter().any(is_meant) || self.is_exposed(id)
     }
 }

@@ -118,15 +118,25 @@ fn an_idle_volume_gets_a_replica_back_that_it_gave_up() {
     assert_eq!(run(7, &[Step::Create { replicas: 3 }, FILL, fewer, WAIT, more]), Ok(()));
 }
 
+/// The recovered pool knows neither the epoch of the cloning nor that of the first writes.
+#[test]
+fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
+    let (snapshot, close) = (Step::Snapshot { volume: 0 }, Step::Close { volume: 0 });
+    let origin = [Step::Create { replicas: 3 }, FILL, snapshot, Step::Clone { volume: 0, snapshot: 0 }];
+    let write = Step::Write { volume: 0, first: 0, count: 1, zero: false };
+    let work = [Step::Backup, FILL, close, write, Step::Recover { from: Source::Backup }, WAIT];
+    let [fewer, more] = [1, 3].map(|replicas| Step::SetReplicas { volume: 0, replicas });
+    let steps = [&origin[..], &work, &[fewer, WAIT, WAIT, more, WAIT]].concat();
+    // Half of the recoveries know the newest state, and with it all epochs.
+    for seed in 0..6 {
+        assert_eq!(run(seed, &steps), Ok(()), "seed {seed}");
+    }
+}
+
 #[test]
 fn a_replica_that_was_replaced_does_not_block_its_successor() {
-    // The host that serves the volume is chosen at random, and must be that of its first replica.
     let steps = [Step::Create { replicas: 2 }, FILL, Step::Outlast { volume: 0 }];
-    let rule = Rule::Store(StoreRule::FormerReplicasStopJoining);
-    let found = (0..32).find_map(|seed| Some((seed, rule.taken_out(|| run(seed, &steps)).err()?)));
-    let (seed, error) = found.expect("nothing goes wrong without the rule");
-    assert!(error.contains("does not get its 2 replicas"), "{error}");
-    assert_eq!(run(seed, &steps), Ok(()));
+    needs(Rule::Store(StoreRule::FormerReplicasStopJoining), &steps, "does not get its 2 replicas");
 }
 
 #[test]
