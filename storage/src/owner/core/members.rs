@@ -148,7 +148,11 @@ impl Owner {
         if let Some((_, store, incarnation)) = joined.min_by_key(|(refused_at, ..)| *refused_at) {
             return self.propose(VolumeProposal::AddToIsr { volume, epoch, isr_version, store, incarnation });
         }
-        if self.unsettled.is_some_and(|unsettled| unsettled.at <= self.now) {
+        // The pool has dropped a member. Without a write nothing else would show it, and reads would keep trying that replica.
+        let is_member = |store| self.config.replicas.iter().any(|it| it.store == store && it.isr.is_some());
+        let is_outdated = self.config.isr_version > isr_version
+            && !active.view.isr.iter().all(|member| is_member(member.store));
+        if is_outdated || self.unsettled.is_some_and(|unsettled| unsettled.at <= self.now) {
             // Recorded already: it changes nothing, and is answered with the view.
             self.propose(VolumeProposal::RecordStart { volume, epoch, start: active.start });
         }
