@@ -7,15 +7,15 @@
 //! Invariants: an asker is told what is in the log, never what is on its way; what was gathered before an attachment is in the
 //! log before the attachment is answered. After an error other than `NoSpace` the engine must not be used any more.
 
+use super::admission::{Admission, room_for};
 use super::backlog::{Cleaning, Looks, Share};
 use super::catalog::Catalog;
 use super::checkpoint::{CheckpointError, Checkpoints};
+use super::clones::Clones;
 use super::gathered::Gathered;
 use super::op::{Attached, CopiedRun, Op, OpError, OpKind, Refused, Told, Watermark};
 use super::promise::Promises;
 use super::reader::Reader;
-use super::room::{Admission, room_for};
-use super::sharing::Clones;
 use super::space::{Pressure, SpaceWatch};
 use super::state::{Replica, WriteRefused};
 use crate::limits::SNAPSHOTS_HELD_MAX;

@@ -13,10 +13,12 @@
 //! operator what a copy holds, [`entangled`] lets go of what the first release has mixed, [`sharing`] starts a new replica of a clone on
 //! its relatives.
 
+mod admission;
 mod arrivals;
 mod backlog;
 mod catalog;
 mod checkpoint;
+mod clones;
 mod discards;
 mod engine;
 mod entangled;

@@ -16,8 +16,8 @@
 use super::engine::Engine;
 use super::layers::LayerWork;
 use super::space::Pressure;
+use crate::log::Room;
 use crate::log::disk::is_out_of_space;
-use crate::log::{Record, RecordKind, Room};
 use crate::safety::Rule;
 use std::io;
 use types::limits::BLOCK_BYTES;
@@ -34,28 +34,6 @@ const SLACK_BLOCKS_MIN: u64 = 48;
 
 /// A store with fewer segments has no garbage to collect, and its disk holds no segments in reserve.
 const SEGMENTS_WITH_RESERVE: usize = 3;
-
-/// The state of admission.
-#[derive(Debug, Default)]
-pub(super) struct Admission {
-    /// The headroom is below [`FULL_HALF_SEGMENTS`].
-    is_tight: bool,
-    /// There was headroom for garbage collection at some time in this run. If not, discards are the better use of the space.
-    had_headroom: bool,
-    /// The last checkpoint found no space, and that was logged.
-    pub(super) lacks_checkpoint: bool,
-}
-
-/// The class of a batch of operations.
-pub(super) fn room_for(records: &[Record]) -> Room {
-    if records.iter().any(|record| !record.kind.checksums().is_empty()) {
-        Room::Data
-    } else if records.iter().any(|record| matches!(record.kind, RecordKind::Zero | RecordKind::CopyZero)) {
-        Room::Discard
-    } else {
-        Room::All
-    }
-}
 
 impl<T> Engine<T> {
     pub(super) fn segment_blocks(&self) -> u64 {
