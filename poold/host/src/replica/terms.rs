@@ -102,7 +102,10 @@ fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<Kin> {
     }
     let origin = state.origin_of(clone).and_then(|snapshot| {
         let at = snapshot.taken_at()?;
-        let first = clone.epoch_history.iter().rfind(|epoch| epoch.start_seq == Some(Sequence(1)));
+        // After a recovery, the oldest entry may claim sequence 1 for an epoch that is later than some of the clone's writes.
+        let reliable =
+            clone.epoch_history.iter().enumerate().filter(|(at, it)| *at > 0 || it.epoch == Epoch(1));
+        let first = reliable.map(|(_, it)| it).rfind(|epoch| epoch.start_seq == Some(Sequence(1)));
         Some(Origin {
             volume: snapshot.volume,
             snapshot: snapshot.id,
