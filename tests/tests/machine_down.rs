@@ -83,6 +83,21 @@ fn a_reboot_moves_guests_away_and_a_restart_of_the_daemon_does_not() -> Result<(
 }
 
 #[test]
+fn a_shutdown_stops_an_ordered_group_in_reverse() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    pool.import_probe()?;
+    for name in ["db", "cache", "app", "web"] {
+        vm(&pool, name, "h1", "restart")?;
+    }
+    pool.json(&["group", "create", "shop", "--rule", "in-order", "--vm", "db,cache,app,web"])?;
+    let told = stop_command(&pool, pool.host(0), "stopping")?;
+    let stopped = told.lines().filter_map(|line| line.strip_prefix("vm ")?.split([' ', ':']).next());
+    ensure!(stopped.eq(["web", "app", "cache", "db"]), "{told}");
+    Ok(())
+}
+
+#[test]
 fn what_ran_runs_again_with_its_machine_after_a_shutdown_and_after_a_power_cut() -> Result<()> {
     let _turn = in_turn();
     // Each host has room for one of these VMs, so none can move.
@@ -131,6 +146,7 @@ fn guests_are_reached_without_the_daemon_below_a_path_that_is_too_long_for_socke
     let told = stop_command(&pool, host, "stopping")?;
     // The probe guest has no driver for a power button. Its process says so, if it was asked rather than killed.
     ensure!(told.contains("the power of 1 was cut"), "{told}");
+    ensure!(!told.contains("state can't be read"), "the stop order is not known: {told}");
     ensure!(host.vm_processes().is_empty(), "{told}");
     Ok(())
 }

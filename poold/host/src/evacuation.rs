@@ -10,6 +10,7 @@
 //! Invariant: a VM that was shut down for this is still wanted. [`Supervisor::go_down`] tells its end from one that somebody asked for.
 
 use crate::supervisor::{StopMode, Subject, Supervisor};
+use futures::future::join_all;
 use pool_state::{
     Command, PoolState,
     command::HostCommand,
@@ -23,6 +24,7 @@ use poold_core::{
 use proto::{GuestExit, HostId, ProcessKey, VmId};
 use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 /// How long the pool may take to accept the drain; without it, VMs are shut down.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,8 +74,8 @@ impl Evacuation {
         tracing::warn!(?move_within, "this machine goes down: its VMs leave");
         self.supervisor.go_down();
         self.move_away(Instant::now() + move_within).await;
-        let ends = self.supervisor.processes().into_iter().map(|process| self.shut_down(process.key));
-        futures::future::join_all(ends).await;
+        let state = self.context.consensus.local();
+        stop_in_order(&self.supervisor, &state, |key| self.shut_down(key)).await;
         self.wait_for_places().await;
         self.tell("no VM is left on this host".to_owned());
     }
@@ -221,15 +223,44 @@ where
     }
 }
 
-/// Shuts down in good order what runs below this host's folder, for a machine whose daemon is down. Returns how many guests were cut.
-pub async fn shut_down_without_daemon(supervisor: &Supervisor) -> usize {
-    let time = Duration::from_secs(STOP_TIMEOUT_S_DEFAULT.into());
-    let ends = supervisor.processes().into_iter().map(|process| {
-        let mode =
-            if let Subject::Vm(_) = process.key.subject { StopMode::Shutdown } else { StopMode::PowerOff };
-        supervisor.stop_within(process.key, mode, time)
+/// Stops all processes at the same time, except that a VM of an ordered group waits for the VMs that the group starts after it.
+async fn stop_in_order<F: Future>(
+    supervisor: &Supervisor,
+    state: &PoolState,
+    stop: impl Fn(ProcessKey) -> F,
+) -> Vec<F::Output> {
+    let processes: Vec<(ProcessKey, CancellationToken)> =
+        supervisor.processes().into_iter().map(|process| (process.key, CancellationToken::new())).collect();
+    let ends = processes.iter().map(|(key, stopped)| {
+        let first: Vec<Subject> = match key.subject {
+            Subject::Vm(id) => state.stops_after(id).map(|vm| Subject::Vm(vm.id)).collect(),
+            Subject::Volume(_) => Vec::new(),
+        };
+        let first = processes.iter().filter(move |(other, _)| first.contains(&other.subject));
+        let first = join_all(first.map(|(_, stopped)| stopped.cancelled()));
+        let stop = &stop;
+        async move {
+            first.await;
+            let end = stop(*key).await;
+            stopped.cancel();
+            end
+        }
     });
-    let ends = futures::future::join_all(ends).await;
+    join_all(ends).await
+}
+
+/// Shuts down all processes of a host whose daemon is down, with the stop order and timeouts of its last `state`. Returns the number of
+/// guests whose power was cut.
+pub async fn shut_down_without_daemon(supervisor: &Supervisor, state: &PoolState) -> usize {
+    let stop = |key: ProcessKey| {
+        let (mode, vm) = match key.subject {
+            Subject::Vm(id) => (StopMode::Shutdown, state.vms.get(&id)),
+            Subject::Volume(_) => (StopMode::PowerOff, None),
+        };
+        let seconds = vm.map_or(STOP_TIMEOUT_S_DEFAULT, Vm::stop_timeout_s);
+        supervisor.stop_within(key, mode, Duration::from_secs(seconds.into()))
+    };
+    let ends = stop_in_order(supervisor, state, stop).await;
     ends.into_iter().filter(|exit| *exit == GuestExit::PowerCut).count()
 }
 

@@ -2,9 +2,11 @@
 //!
 //! systemd runs it whenever it stops the service, also to start it again. Only a machine that shuts down is emptied.
 
-use super::{Failure, admin::channel, chain};
+use super::{Failure, admin::channel, chain, serve::lock};
 use crate::admission;
+use pool_state::PoolState;
 use poold_core::config::HostConfig;
+use poold_core::consensus::recover::{Place, held_state};
 use poold_core::identity::IdentityDir;
 use poold_host::evacuation::shut_down_without_daemon;
 use proto::v1::AgentEvacuateRequest;
@@ -59,7 +61,7 @@ pub async fn run(args: EvacuateArgs) -> Result<(), Failure> {
     };
     if let Err(problem) = ended {
         eprintln!("The daemon of this host does not empty it ({problem}): its VMs are shut down.");
-        shut_down(data).await?;
+        shut_down(data, &config).await?;
     }
     extension.abort();
     Ok(())
@@ -77,13 +79,24 @@ async fn follow(mut steps: tonic::Streaming<proto::v1::AgentEvacuation>) -> Resu
 }
 
 /// Shuts guests down without the daemon. It must be down: two would both give orders.
-async fn shut_down(data: &Path) -> Result<(), Failure> {
+async fn shut_down(data: &Path, config: &HostConfig) -> Result<(), Failure> {
     let supervisor = admission::processes(data).map_err(|error| Failure::failed(chain(&error)))?;
-    match shut_down_without_daemon(&supervisor).await {
+    let state = last_state(data, config).await.unwrap_or_else(|| {
+        eprintln!("The pool's state can't be read, so all VMs stop at once, with the default timeout.");
+        PoolState::default()
+    });
+    match shut_down_without_daemon(&supervisor, &state).await {
         0 => eprintln!("No VM is left on this host."),
         cut => eprintln!("No VM is left on this host; the power of {cut} was cut."),
     }
     Ok(())
+}
+
+/// The state that the daemon left, unless a daemon still holds the data folder.
+async fn last_state(data: &Path, config: &HostConfig) -> Option<PoolState> {
+    let _lock = lock(data).ok()?;
+    let (pool_id, host, feature_level) = (config.pool_id.as_str(), config.host(), config.feature_level());
+    held_state(Place { data_dir: data, pool_id, host, feature_level }).await.ok()
 }
 
 /// Whether systemd is on its way to a shutdown or reboot.

@@ -66,6 +66,11 @@ impl PoolState {
         group.vms.iter().skip_while(move |id| **id != vm).skip(1).filter_map(move |id| self.vms.get(id))
     }
 
+    /// The VMs that must stop before this one, because its group starts them later.
+    pub fn stops_after(&self, vm: VmId) -> impl Iterator<Item = &Vm> {
+        self.order_of(vm).into_iter().flat_map(move |(group, _)| self.after(group, vm))
+    }
+
     /// The VM that another one waits for before it starts or stops; none: its turn has come.
     #[must_use]
     pub fn turn_after(&self, vm: &Vm, now_ms: u64) -> Option<&Vm> {
