@@ -8,6 +8,7 @@ use crate::{
     reference::{self, Setting},
     session::Session,
     sink::Sink,
+    upgrade::{LEVEL_OF_0_3, require_level},
 };
 use clap::{Subcommand, ValueHint};
 use proto::{
@@ -120,11 +121,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
             }
         }
     }
-    let sets_nbd = !request.nbd_listen.is_empty();
-    let pool = call!(session.client, PoolServiceClient, set, request).await?;
-    if sets_nbd && pool.nbd_listen.is_empty() {
-        return Err(Failure::host_too_old("setting nbd-listen"));
+    if !request.nbd_listen.is_empty() {
+        require_level(session, LEVEL_OF_0_3, "setting nbd-listen").await?;
     }
+    let pool = call!(session.client, PoolServiceClient, set, request).await?;
     let sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",
         pool.name, pool.replicas_default, pool.cpu_overcommit, pool.cpu_profile

@@ -13,8 +13,8 @@ use proto::v1::{
 };
 use serde::Serialize;
 
-/// The feature level from which hosts know the options that change NICs and cloud-init settings.
-pub const GUEST_SETTINGS_LEVEL: u32 = 6;
+/// The feature level from which all hosts know the options that version 0.3 added.
+pub const LEVEL_OF_0_3: u32 = 6;
 
 /// Checks that all hosts know the options. An older host would ignore them and report success.
 ///

@@ -18,7 +18,7 @@ struct Browser {
     _program: Running,
     address: SocketAddr,
     cookie: String,
-    /// What the page keeps in its storage.
+    /// The value that the page keeps in its storage.
     secret: String,
 }
 

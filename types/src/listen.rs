@@ -11,6 +11,9 @@ use std::{
 /// Longest path of a unix socket in bytes: what the kernel's address has room for.
 pub const UNIX_PATH_BYTES_MAX: usize = 107;
 
+/// Ports below this one belong to system services, which could not start while a volume is served there.
+pub const UNPRIVILEGED_PORT_MIN: u16 = 1024;
+
 /// An address to listen on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ListenAddress {

@@ -9,6 +9,7 @@ use crate::{
     reference,
     session::Session,
     several,
+    upgrade::{LEVEL_OF_0_3, require_level},
 };
 use clap::{Subcommand, ValueEnum, ValueHint};
 use proto::{
@@ -86,12 +87,10 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                 ttl_seconds: ttl.as_secs(),
                 restricted,
             };
-            let made = call!(session.client, UserServiceClient, create_token, request).await?;
-            if restricted && !made.restricted {
-                let request = RevokeAccessTokenRequest { meta: new_meta(), id: made.id, cascade: false };
-                call!(session.client, UserServiceClient, revoke_token, request).await?;
-                return Err(Failure::host_too_old("--restricted"));
+            if restricted {
+                require_level(session, LEVEL_OF_0_3, "--restricted").await?;
             }
+            let made = call!(session.client, UserServiceClient, create_token, request).await?;
             match out.zip(file) {
                 Some((out, file)) => {
                     let object = out.display().to_string();
@@ -117,6 +116,9 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
             session.output.list(list.revision, &list.tokens)
         }
         UserTokenCommand::Revoke { ids, cascade } => {
+            if cascade {
+                require_level(session, LEVEL_OF_0_3, "--cascade").await?;
+            }
             let each = async |session: &mut Session, id: TokenId| {
                 revoke(RevokeAccessTokenRequest { meta: new_meta(), id: id.0, cascade }, session).await
             };
@@ -137,9 +139,6 @@ struct Revocation {
 async fn revoke(request: RevokeAccessTokenRequest, session: &mut Session) -> Result<(), Failure> {
     let (id, cascade) = (TokenId(request.id), request.cascade);
     let answer = call!(session.client, UserServiceClient, revoke_token, request).await?;
-    if cascade && !answer.tracked {
-        return Err(Failure::host_too_old(&format!("--cascade ({id} itself is revoked)")));
-    }
     let mut lines = vec![format!("{id} revoked")];
     lines.extend(answer.revoked.iter().map(|grant| format!("  also revoked: {}", grant.object)));
     lines.extend(answer.remaining.iter().map(|grant| match grant.remedy.as_str() {

@@ -44,7 +44,7 @@ pub fn seed_of(vm: &v1::Vm) -> Option<&v1::VmSeed> {
     vm.spec.as_ref()?.seed.as_ref()
 }
 
-/// What a clone inherits from its origin and probably should not.
+/// Warns of settings that a clone inherits from its origin and probably should not.
 pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -> Vec<String> {
     let name = &origin.name;
     let what = "the host name, users and SSH host keys";
@@ -76,7 +76,7 @@ pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -
     warnings
 }
 
-/// What a change of NICs means for the guest's network configuration. `vm` is the VM after the change.
+/// Warns of the effect of a NIC change on the guest's network configuration. `vm` is the VM after the change.
 pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
     let name = &vm.name;
     let adds = request.spec.as_ref().is_some_and(|spec| !spec.nics.is_empty());

@@ -15,7 +15,7 @@ use crate::{
     reference,
     session::Session,
     sizes,
-    upgrade::{GUEST_SETTINGS_LEVEL, require_level},
+    upgrade::{LEVEL_OF_0_3, require_level},
 };
 use clap::{Args, builder::BoolishValueParser};
 use proto::{
@@ -149,7 +149,7 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
         return Err(Failure::no_change("vm", &request.vm));
     }
     if request.seed.is_some() || !request.change_nics.is_empty() {
-        require_level(session, GUEST_SETTINGS_LEVEL, "--nic, --ssh-key and --network-config").await?;
+        require_level(session, LEVEL_OF_0_3, "--nic, --ssh-key and --network-config").await?;
     }
     let sent = request.clone();
     let set = call!(session.client, VmServiceClient, set, sent).await;

@@ -11,6 +11,8 @@
 //! The lease tasks supply the agreed time. Leases themselves use [`boottime`] only.
 
 use crate::faults;
+use nix::libc;
+use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -74,6 +76,18 @@ fn with_clock<T>(work: impl FnOnce(&mut PoolClock, Duration, Duration) -> T) -> 
 
 fn wall() -> Duration {
     faults::clock::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Whether a time service disciplines the kernel's clock. Setting the time by hand clears that state.
+///
+/// # Errors
+/// The kernel refuses the call.
+pub fn is_synchronised() -> io::Result<bool> {
+    // SAFETY: all fields of `timex` are integers, and `adjtimex` only fills the structure in while `modes` is 0.
+    match unsafe { libc::adjtimex(&mut std::mem::zeroed()) } {
+        -1 => Err(io::Error::last_os_error()),
+        state => Ok(state != libc::TIME_ERROR),
+    }
 }
 
 /// A time in milliseconds; the longest that fits if it is longer.

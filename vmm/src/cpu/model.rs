@@ -65,7 +65,7 @@ const CACHE_SHARING: u32 = 0xfff << 14;
 
 /// The processor that a machine gives its guest.
 pub(crate) struct CpuModel {
-    /// What the host's KVM supports.
+    /// The features that the host's KVM supports.
     host: CpuId,
     shown: CpuFeatures,
     topology: Topology,

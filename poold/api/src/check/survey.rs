@@ -2,6 +2,7 @@
 
 use super::run::{Run, answer, is_too_old, unanswered};
 use futures::StreamExt as _;
+use pool_state::alerts::CLOCK_MS_MAX;
 use pool_state::state::{Host, HostState, NetworkFault};
 use poold_core::clock::{milliseconds, unix_ms};
 use poold_core::mtu::{self, Verdict};
@@ -18,9 +19,8 @@ const PEERS_AT_ONCE: usize = 16;
 /// Readings of a clock; the one with the shortest round trip counts.
 const CLOCK_READINGS: usize = 3;
 
-/// Clock offsets: time services achieve far less than the first, and at the second the pool raises an alert.
+/// A clock offset that is worth a warning: time services achieve far less.
 const OFFSET_MS_NOTABLE: u64 = 1_000;
-const OFFSET_MS_MAX: u64 = 10_000;
 
 /// The results on which the tests with a VM depend.
 #[derive(Debug, Default)]
@@ -182,16 +182,15 @@ fn clock(topic: &Topic, own: Offset, theirs: Offset) -> CheckFinding {
     let (apart_ms, error_ms) = (own.ahead_ms.abs_diff(theirs.ahead_ms), own.error_ms + theirs.error_ms);
     let side = if own.ahead_ms < theirs.ahead_ms { "behind" } else { "ahead" };
     let message = format!("the clock is {:.3} s {side} (±{error_ms} ms)", apart_ms as f64 / 1e3);
-    let remedy =
-        "synchronise both hosts with the same time servers, and restart poold on the one that was wrong";
+    let remedy = "synchronise both hosts with the same time servers";
     match apart_ms.saturating_sub(error_ms) {
-        OFFSET_MS_MAX.. => topic.found(Grade::Failed, message, remedy),
+        CLOCK_MS_MAX.. => topic.found(Grade::Failed, message, remedy),
         OFFSET_MS_NOTABLE.. => topic.found(Grade::Warning, message, remedy),
         _ => topic.passed(message),
     }
 }
 
-/// What a path is used for.
+/// The purpose of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Traffic {
     Control,

@@ -1,7 +1,6 @@
 //! Agreement on the time of day. Hosts send their time with each lease renewal; the leader finds the time that most of them share, and
 //! returns the pool's time with its answers.
 
-use nix::libc;
 use poold_core::clock::{self, TOLERANCE, boottime, milliseconds, unix_ms};
 use proto::HostId;
 use std::collections::BTreeMap;
@@ -67,7 +66,9 @@ impl Clocks {
 
     /// Without another host to compare with: follows a step of the machine's clock if NTP made it, or if it comes soon after the start.
     pub(super) fn trust_own(&self) {
-        if boottime().saturating_sub(self.started) < STARTUP || is_synchronised() {
+        if boottime().saturating_sub(self.started) < STARTUP
+            || poold_core::clock::is_synchronised().unwrap_or(false)
+        {
             clock::agree(unix_ms());
         }
     }
@@ -79,13 +80,6 @@ fn majority_offset(mut offsets_ms: Vec<i64>, hosts: usize) -> Option<i64> {
     let median = *offsets_ms.get(offsets_ms.len() / 2)?;
     let agreeing = offsets_ms.iter().filter(|ms| ms.abs_diff(median) <= milliseconds(TOLERANCE)).count();
     (agreeing * 2 > hosts.max(offsets_ms.len())).then_some(median)
-}
-
-/// Whether the kernel's clock is disciplined by NTP. Setting the time by hand clears that state.
-fn is_synchronised() -> bool {
-    // SAFETY: all fields of `timex` are integers, and `adjtimex` only fills the structure in while `modes` is 0.
-    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
-    state >= 0 && state != libc::TIME_ERROR
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub struct Present<'a> {
     pub dependents: &'a [String],
 }
 
-/// What is to be done. New profiles have these ids.
+/// The planned changes. New profiles have these ids.
 pub fn plan(present: &Present<'_>, bridge: &str, [of_bridge, new]: [&str; 2]) -> Plan {
     let Present { uplink, uuid, .. } = *present;
     let old = parse(present.text);

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::Path, str::FromStr};
-use types::{ListenAddress, listen::UNIX_PATH_BYTES_MAX};
-
-/// The lowest port that is not reserved for system services.
-pub const UNPRIVILEGED_PORT_MIN: u16 = 1024;
+use types::{
+    ListenAddress,
+    listen::{UNIX_PATH_BYTES_MAX, UNPRIVILEGED_PORT_MIN},
+};
 
 /// Where users with the role `operator` may listen. Admins are not limited by it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

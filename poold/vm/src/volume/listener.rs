@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use nix::sys::socket::{setsockopt, sockopt};
-use proto::ListenAddress;
+use proto::{ListenAddress, listen::UNPRIVILEGED_PORT_MIN};
 use sockets::QuietStream;
 use std::fs::{self, Permissions};
 use std::io;
@@ -53,9 +53,6 @@ impl Drop for SocketFile {
         }
     }
 }
-
-/// Ports below this one belong to system services, which could not start while a volume is served there.
-const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 
 /// Checks that an address is neither a privileged port nor in one of the `reserved` folders, by whatever path.
 ///

@@ -25,7 +25,7 @@ const HIDDEN: [(&str, &str); 6] = [
     ("TSX_CTRL", "its MSR does not migrate; KVM aborts transactions for guests without RTM"),
 ];
 
-/// What a host reports to a pool whose guests boot with this machine version.
+/// The processor that a host reports to a pool whose guests boot with this machine version.
 fn reported(host: &Host, version: MachineVersion) -> CpuFeatures {
     let features = host_features(&host.cpuid(), true, host.arch_capabilities & ARCH_CAPABILITIES_KNOWN);
     match version {
