@@ -6,6 +6,7 @@
 
 mod moves;
 mod replicas;
+mod snapshots;
 mod unclaimed;
 pub mod voters;
 

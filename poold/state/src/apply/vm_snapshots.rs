@@ -5,6 +5,7 @@
 use super::{Applied, Change, check_name, cut};
 use crate::{
     command::VmSnapshotTaken,
+    features::Feature,
     limits::{VM_SNAPSHOT_ATTEMPTS_MAX, VM_SNAPSHOTS_MAX},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection, VolumeRejection},
@@ -95,7 +96,13 @@ impl Change<'_> {
             return Err(VmRejection::DisksBusy { vm: vm.name.clone(), task: other.task() }.into());
         }
         check_name(ObjectKind::Snapshot, name, others.iter().map(|other| other.name.as_str()))?;
-        if others.len() >= VM_SNAPSHOTS_MAX {
+        // The planner deletes the oldest automatic snapshots before a disk reaches its own limit.
+        let counted = match (self.state.has_feature(Feature::AutomaticSnapshots), revert) {
+            (false, _) => others.len(),
+            (true, None) => others.iter().filter(|other| other.delete_ms == 0).count(),
+            (true, Some(_)) => 0,
+        };
+        if counted >= VM_SNAPSHOTS_MAX {
             let (vm, max) = (vm.name.clone(), VM_SNAPSHOTS_MAX as u64);
             return Err(VmRejection::TooManySnapshots { vm, max }.into());
         }
@@ -291,17 +298,7 @@ impl Change<'_> {
         let snapshot = self.state.vm_snapshot(id)?.clone();
         self.check_vm_snapshot_ready(&snapshot)?;
         let name = || self.state.vm_snapshot_name(id);
-        if let Some(user) = snapshot.parts().find_map(|part| self.state.user_of(part)) {
-            let (snapshot, volume) = (name(), user.name.clone());
-            return Err(VolumeRejection::SnapshotInUse { snapshot, volume }.into());
-        }
-        let is_part = |disk: &ClonedDisk| {
-            disk.volume().is_none() && snapshot.parts().any(|part| disk.snapshot() == Some(part))
-        };
-        if let Some(cloning) = self.state.clonings.values().find(|it| it.disks.iter().any(is_part)) {
-            let (snapshot, vm) = (name(), cloning.name.clone());
-            return Err(VmRejection::SnapshotInUse { snapshot, vm }.into());
-        }
+        self.check_not_being_cloned(&snapshot.parts().collect::<Vec<_>>(), name)?;
         let reverts = |other: &VmSnapshot| {
             other.revert.is_some_and(|revert| revert.to == id) || (other.id == id && other.revert.is_some())
         };
@@ -318,6 +315,26 @@ impl Change<'_> {
         self.forget_memory_of(&snapshot)?;
         self.drop_parts(&snapshot)?;
         Ok(Outcome::Vm(snapshot.vm))
+    }
+
+    /// Checks that no clone or revert in progress needs these snapshots of disks. `name` names them in the rejection.
+    pub(super) fn check_not_being_cloned(
+        &self,
+        parts: &[SnapshotId],
+        name: impl Fn() -> String,
+    ) -> Result<(), Rejection> {
+        if let Some(user) = parts.iter().find_map(|part| self.state.user_of(*part)) {
+            let (snapshot, volume) = (name(), user.name.clone());
+            return Err(VolumeRejection::SnapshotInUse { snapshot, volume }.into());
+        }
+        let is_part = |disk: &ClonedDisk| {
+            disk.volume().is_none() && disk.snapshot().is_some_and(|part| parts.contains(&part))
+        };
+        if let Some(cloning) = self.state.clonings.values().find(|it| it.disks.iter().any(is_part)) {
+            let (snapshot, vm) = (name(), cloning.name.clone());
+            return Err(VmRejection::SnapshotInUse { snapshot, vm }.into());
+        }
+        Ok(())
     }
 
     /// Checks that the volume is not being kept together with the other disks of its VM: if that is stopped, one comes after the other, and

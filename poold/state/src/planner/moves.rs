@@ -3,12 +3,12 @@
 use super::{Draft, is_of_shutdown};
 use crate::{
     balance,
-    command::{Command, MigrationCommand, PoolCommand, TemplateCommand, VmCommand, VolumeCommand},
+    command::{Command, MigrationCommand, PoolCommand, TemplateCommand, VmCommand},
     features::Feature,
     limits::PLANNED_MOVE_RETRY_MS,
-    state::{HostDuty, MigrationOutcome, MoveCause, TaskKind, Vm, VmSnapshot},
+    state::{HostDuty, MigrationOutcome, MoveCause, TaskKind, Vm},
 };
-use types::{HostId, SnapshotId, TaskId, VmId};
+use types::{HostId, TaskId, VmId};
 
 impl Draft {
     /// Lets the moves begin whose turn has come, the oldest first, and ends those that nothing fits any more.
@@ -71,22 +71,6 @@ impl Draft {
             }
             // Refused until nothing is left to do.
             self.propose(Command::Pool(PoolCommand::FinishTask { task }));
-        }
-    }
-
-    /// Deletes snapshots of VMs that were kept for a time, and what such ones have left on disks whose VM is gone.
-    pub(super) fn drop_old_snapshots(&mut self) {
-        let is_over = |snapshot: &&VmSnapshot| (1..=self.now_ms).contains(&snapshot.delete_ms);
-        let over: Vec<_> = self.state.vm_snapshots.values().filter(is_over).map(|it| it.id).collect();
-        for snapshot in over {
-            self.propose(Command::Vm(VmCommand::DeleteVmSnapshot { snapshot }));
-        }
-        let over = self.state.index.by_end().take_while(|(end_ms, _)| *end_ms <= self.now_ms);
-        let is_there =
-            |id: &SnapshotId| self.state.snapshots.get(id).is_some_and(|it| it.taken_at().is_some());
-        let over: Vec<SnapshotId> = over.map(|(_, id)| id).filter(is_there).collect();
-        for snapshot in over {
-            self.propose(Command::Volume(VolumeCommand::DeleteSnapshot { snapshot }));
         }
     }
 

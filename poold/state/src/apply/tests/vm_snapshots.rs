@@ -5,7 +5,7 @@ use crate::{
     Command, Outcome,
     command::{PoolCommand, StopReason, TakenDisk, VmCommand, VmSnapshotTaken, VolumeCommand},
     fixture::Pool,
-    limits::{VM_REVERT_KEEP_MS, VM_SNAPSHOT_ATTEMPTS_MAX, VM_SNAPSHOTS_MAX},
+    limits::{AUTOMATIC_SNAPSHOTS_DEPTH_MAX, VM_REVERT_KEEP_MS, VM_SNAPSHOT_ATTEMPTS_MAX, VM_SNAPSHOTS_MAX},
     reconcile::{HostAction, reconcile_vm_snapshots, reconcile_work},
     state::{DiskCloning, GuestFiles, HaPolicy, Position, SnapshotState, StopMode, VolumeWork},
 };
@@ -456,6 +456,36 @@ fn a_vm_has_a_limit_of_its_own_and_says_so() {
     let refused = pool.apply(next.into()).unwrap_err();
     assert_eq!(refused.reason_code(), "TOO_MANY_SNAPSHOTS");
     assert!(refused.to_string().contains("vm web") && refused.remedy().contains("poolctl vm snapshots web"));
+}
+
+#[test]
+fn automatic_snapshots_give_way_oldest_first_and_never_prevent_a_revert() {
+    let mut pool = Pool::new(3);
+    let (vm, disks, id) = kept(&mut pool);
+    let revert_once = |pool: &mut Pool| {
+        let (before, task) = begin(pool, revert(id, false));
+        settle(pool);
+        assert_eq!(pool.task_state(task), "done");
+        before
+    };
+    let automatic = |pool: &Pool| -> Vec<VmSnapshotId> {
+        pool.state.snapshots_of_vm(vm).filter(|it| it.delete_ms != 0).map(|it| it.id).collect()
+    };
+    let take_until = |pool: &mut Pool, count: usize| {
+        for number in pool.state.snapshots_of_vm(vm).filter(|it| it.delete_ms == 0).count()..count {
+            take(pool, vm, &format!("number-{number}"));
+            settle(pool);
+        }
+    };
+    take_until(&mut pool, AUTOMATIC_SNAPSHOTS_DEPTH_MAX - 3);
+    let before: Vec<VmSnapshotId> = (0..5).map(|_| revert_once(&mut pool)).collect();
+    assert_eq!(automatic(&pool), before[2..]);
+    assert_eq!(pool.state.volume(disks[0]).unwrap().snapshots.len(), AUTOMATIC_SNAPSHOTS_DEPTH_MAX);
+
+    take_until(&mut pool, VM_SNAPSHOTS_MAX);
+    assert_eq!(automatic(&pool), before[4..], "the last revert can still be undone");
+    let last = revert_once(&mut pool);
+    assert_eq!(automatic(&pool), [last]);
 }
 
 #[test]
