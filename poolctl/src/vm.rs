@@ -2,6 +2,7 @@
 
 mod cloud_init;
 mod create;
+mod delete;
 mod explain;
 mod export;
 mod from;
@@ -24,22 +25,20 @@ use crate::{
     reference,
     session::Session,
     several,
-    upgrade::{GUEST_SETTINGS_LEVEL, require_level},
+    upgrade::{LEVEL_OF_0_3, require_level},
     wait,
 };
 use clap::Subcommand;
 use cloud_init::SeedArguments;
 use create::CreateArguments;
+use delete::DeleteArguments;
 use export::ExportArguments;
 use import::ImportArguments;
 use login::{PasswordArguments, SshKeyArguments};
 use power::{Turn, Wait};
 use proto::{
     TaskId, VmId,
-    v1::{
-        self, CloneVmRequest, ListVmsRequest, Task, VmChangeRequest, VmRef,
-        vm_service_client::VmServiceClient,
-    },
+    v1::{self, CloneVmRequest, ListVmsRequest, Task, VmRef, vm_service_client::VmServiceClient},
 };
 use set::SetArguments;
 use snapshots::{Parts, Then};
@@ -190,7 +189,7 @@ pub enum VmCommand {
     },
     /// Revert all disks of a stopped VM to a snapshot
     ///
-    /// The present state is kept as another snapshot for a week.
+    /// The present state is kept as another snapshot for a week, or until a disk has more than 100 snapshots.
     Revert {
         /// Snapshot, as VM@NAME
         #[arg(value_name = "VM@SNAPSHOT", value_parser = reference::name)]
@@ -239,12 +238,8 @@ pub enum VmCommand {
         #[arg(long = "async")]
         detach: bool,
     },
-    /// Delete a stopped VM; its volumes stay
-    Delete {
-        /// Full name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
-    },
+    /// Delete a stopped VM; its disks stay unless --disks is given
+    Delete(DeleteArguments),
 }
 
 /// Runs a command of VMs.
@@ -318,7 +313,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::Clone { vm, name, full, seed, detach } => {
             let seed = seed.read()?;
             if seed.is_some() {
-                require_level(session, GUEST_SETTINGS_LEVEL, "--ssh-key and --network-config").await?;
+                require_level(session, LEVEL_OF_0_3, "--ssh-key and --network-config").await?;
             }
             let of_vm = vm.split('@').next().unwrap_or_default().to_owned();
             let origin = call!(session.client, VmServiceClient, show, VmRef { r#ref: of_vm }).await?;
@@ -331,15 +326,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
             }
             end_of_task(session, task, &name, &format!("cloning {vm}"), detach).await
         }
-        VmCommand::Delete { vms } => {
-            let delete = async |session: &mut Session, vm: String| {
-                let request = VmChangeRequest { meta: new_meta(), vm };
-                let vm = call!(session.client, VmServiceClient, delete, request).await?;
-                let sentence = format!("vm {} deleted", vm.name);
-                session.output.changed(&vm, &sentence)
-            };
-            several::each(session, vms, delete).await
-        }
+        VmCommand::Delete(arguments) => delete::run(arguments, session).await,
     }
 }
 

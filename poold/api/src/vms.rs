@@ -75,6 +75,22 @@ impl VmApi {
         let (outcome, state) = self.context.change(principal, meta, command(vm)).await?;
         Ok(Response::new(views::task_begun(&state, outcome)?))
     }
+
+    /// Deletes a VM, and answers with the VM as it was.
+    async fn delete_by(
+        &self,
+        request: Request<VmChangeRequest>,
+        command: fn(VmId) -> VmCommand,
+    ) -> Result<Response<Vm>, Status> {
+        let principal = require_user(&request)?;
+        let VmChangeRequest { meta, vm } = request.into_inner();
+        let before = self.context.read().await?;
+        let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_vm(&vm))? else {
+            return Ok(Response::new(Vm { name: vm, ..Vm::default() }));
+        };
+        self.context.change(&principal, meta, command(found.id).into()).await?;
+        Ok(Response::new(views::vm(&before, found)))
+    }
 }
 
 fn view_of(state: &PoolState, vm: VmId) -> Result<Vm, Status> {
@@ -204,6 +220,7 @@ impl VmService for VmApi {
             "" => None,
             host => Some(views::found(state.resolve_host(host))?.id),
         };
+        crate::start_check::check(&state, &vm, meta.as_ref())?;
         let in_turn = in_turn && host.is_none() && state.has_feature(Feature::StartOrder);
         let command =
             |vm| if in_turn { VmCommand::StartVmInTurn { vm } } else { VmCommand::StartVm { vm, host } };
@@ -257,16 +274,11 @@ impl VmService for VmApi {
     }
 
     async fn delete(&self, request: Request<VmChangeRequest>) -> Result<Response<Vm>, Status> {
-        let principal = require_user(&request)?;
-        let VmChangeRequest { meta, vm } = request.into_inner();
-        let before = self.context.read().await?;
-        let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_vm(&vm))? else {
-            return Ok(Response::new(Vm { name: vm, ..Vm::default() }));
-        };
-        // The answer shows what was deleted.
-        let vm = views::vm(&before, found);
-        self.context.change(&principal, meta, Command::Vm(VmCommand::DeleteVm { vm: VmId(vm.id) })).await?;
-        Ok(Response::new(vm))
+        self.delete_by(request, |vm| VmCommand::DeleteVm { vm }).await
+    }
+
+    async fn delete_with_disks(&self, request: Request<VmChangeRequest>) -> Result<Response<Vm>, Status> {
+        self.delete_by(request, |vm| VmCommand::DeleteVmWithDisks { vm }).await
     }
 
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {

@@ -1,6 +1,5 @@
 //! Copies of VMs: one step an entry.
 
-use super::making::disk_of_vm;
 use super::{Applied, Change, check_name, check_room};
 use crate::rejection::VolumeRejection;
 use crate::{
@@ -159,7 +158,7 @@ impl Change<'_> {
     fn clone_disk(&mut self, cloning: &VmCloning, position: usize) -> Applied {
         let task = cloning.task;
         let snapshot = cloning.disks[position].snapshot().ok_or(Rejection::TaskEnded { task })?;
-        let name = disk_of_vm(&cloning.name, position);
+        let name = self.state.new_disk_name(&cloning.name, position);
         let begun = match cloning.cloning {
             DiskCloning::Linked => self.clone_volume(snapshot, &name)?,
             DiskCloning::Full => self.copy_snapshot(snapshot, &name, None)?,
@@ -179,7 +178,7 @@ impl Change<'_> {
     fn create_clone(&mut self, cloning: &VmCloning, disks: Vec<VolumeId>) -> Applied {
         let of_origin = cloning.spec.clone();
         let spec = VmSpec {
-            disks: disks.into_iter().map(DiskSpec::from).collect(),
+            disks: disks.iter().copied().map(DiskSpec::from).collect(),
             // It may be gone: the copy took its time.
             cluster: of_origin.cluster.filter(|cluster| self.state.clusters.contains(cluster)),
             // Who the origin is belongs to it alone, also if it was deleted meanwhile.
@@ -189,6 +188,7 @@ impl Change<'_> {
             ..of_origin
         };
         let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;
+        self.mark_own_disks(disks.into_iter())?;
         if let Outcome::Vm(vm) = made {
             // A guest without cloud-init has none in a copy either; one that has it reads the copy's seed when it boots.
             let origin = self.state.vms.get(&cloning.source).map(|origin| origin.seed_use);

@@ -167,7 +167,11 @@ impl Change<'_> {
                 disk.origin = Some(SnapshotId(begun(self.take_snapshot(*source, &name)?)?));
             }
             DiskStep::Clone(origin) => {
-                let name = disk_name(making, position);
+                let name = match &making.product {
+                    Product::Vm(vm) => self.state.new_disk_name(&vm.name, position),
+                    Product::Template(template) => template_disk(&template.name, making.task, position),
+                    Product::Copy(copy) => template_disk(&copy.name, making.task, position),
+                };
                 let outcome = match &making.product {
                     Product::Copy(copy) => {
                         self.copy_apart(*origin, &name, &self.state.hosts_to_avoid(copy))?
@@ -175,6 +179,9 @@ impl Change<'_> {
                     Product::Template(_) | Product::Vm(_) => self.clone_volume(*origin, &name)?,
                 };
                 let volume = VolumeId(begun(outcome)?);
+                if self.state.volume(self.state.snapshot(*origin)?.volume)?.replicas_explicit {
+                    self.mark_replicas_explicit(volume)?;
+                }
                 let template = match &making.product {
                     Product::Template(template) => Some(&template.name),
                     Product::Copy(copy) => Some(&copy.name),
@@ -243,6 +250,7 @@ impl Change<'_> {
         if let (Some(size), Some(first)) = (new.disk_size, made.clone().next()) {
             self.resize_volume(first, size)?;
         }
+        self.mark_own_disks(made.clone())?;
         let disks = made.map(DiskSpec::from).chain(new.spec.disks.iter().copied()).collect();
         let create = CreateVm { name: new.name.clone(), spec: VmSpec { disks, ..new.spec.clone() } };
         let Outcome::Vm(vm) = self.create_vm(&create)? else {
@@ -287,20 +295,6 @@ impl Change<'_> {
     }
 }
 
-/// Name of a new volume.
-fn disk_name(making: &Making, position: usize) -> String {
-    match &making.product {
-        Product::Vm(vm) => disk_of_vm(&vm.name, position),
-        Product::Template(template) => template_disk(&template.name, making.task, position),
-        Product::Copy(copy) => template_disk(&copy.name, making.task, position),
-    }
-}
-
 fn template_disk(template: &str, task: TaskId, position: usize) -> String {
     format!("{}-disk{position}", template_volume_name(template, task.0))
-}
-
-/// Name of a disk that is made with its VM.
-pub(super) fn disk_of_vm(vm: &str, position: usize) -> String {
-    format!("{vm}-disk{position}")
 }

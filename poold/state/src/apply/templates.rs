@@ -1,12 +1,10 @@
 //! Templates: what new VMs are made from, and the volumes that they keep. How they are made: `making`.
 
-use super::{
-    Applied, Change, check_name, check_range, check_room, find_mut, making::disk_of_vm, volumes::check_size,
-};
+use super::{Applied, Change, check_name, check_range, check_room, find_mut, volumes::check_size};
 use crate::{
     command::LoanEnd,
     features::Feature,
-    limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, TEMPLATES_MAX, VM_DISKS_MAX, VMS_MAX},
+    limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, TEMPLATES_MAX, VMS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, TemplateRejection, VolumeRejection},
     spec::VmSpec,
@@ -56,7 +54,7 @@ impl PoolState {
             check_room(ObjectKind::Template, self.templates.len(), TEMPLATES_MAX)?;
         }
         check_range(Field::Login, user.len() as u64, 0, LOGIN_BYTES_MAX)?;
-        spec.check()
+        spec.check(self.disks_max(spec))
     }
 
     /// Volumes of templates that no version and no making needs any more.
@@ -142,10 +140,10 @@ impl Change<'_> {
         check_room(ObjectKind::Vm, vms, VMS_MAX)?;
         for position in 0..origins.len() {
             let names = self.state.volumes.values().map(|volume| volume.name.as_str());
-            check_name(ObjectKind::Volume, &disk_of_vm(&new.name, position), names)?;
+            check_name(ObjectKind::Volume, &self.state.new_disk_name(&new.name, position), names)?;
         }
         let disks = origins.len() + new.spec.disks.len();
-        check_range(Field::Disks, disks as u64, 0, VM_DISKS_MAX as u64)?;
+        check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
         let spec = self.checked_spec(vm, &new.spec)?;
         if new.then == WhenMade::Start {
             self.state.host_for(&Vm::unused(vm, &new.name, spec))?;

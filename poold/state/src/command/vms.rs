@@ -279,7 +279,7 @@ pub enum VmCommand {
     },
     /// Clones a VM or its snapshot, and gives the clone other cloud-init settings. → `Outcome::Task`
     CloneVmWithSeed {
-        /// What is cloned.
+        /// The source of the clone.
         source: CloneSource,
         /// Name of the clone.
         name: String,
@@ -296,6 +296,11 @@ pub enum VmCommand {
         keys: UserKeys,
         /// The agent has removed the user's other keys.
         replace: bool,
+    },
+    /// Deletes a stopped VM and the disks that were created with it. → `Outcome::Vm`
+    DeleteVmWithDisks {
+        /// The VM.
+        vm: VmId,
     },
 }
 

@@ -266,6 +266,9 @@ impl Rejection {
                     "choose another name; if that host no longer exists, remove it with `poolctl host forget {name}`"
                 )
             }
+            Self::NameTaken { kind: ObjectKind::Volume, name } => format!(
+                "choose another name, or free this one with `poolctl volume set {name} --name NEW` or `poolctl volume delete {name}`"
+            ),
             Self::NameTaken { .. } => "choose another name".into(),
             Self::AddressTaken { host, .. } => {
                 format!(
@@ -414,6 +417,9 @@ fn range_remedy(field: Field, value: u64, (min, max): (u64, u64)) -> String {
     let range = format!("choose a value from {} to {}", field.show(min), field.show(max));
     if field.is_bytes() && value < min.min(UNITLESS_END) {
         format!("{range}; add a unit, for example {value}MiB: a number alone means bytes")
+    } else if field == Field::Disks && max < crate::limits::VM_DISKS_MAX as u64 {
+        let most = crate::limits::VM_DISKS_MAX;
+        format!("{range}; up to {most} disks need `--bus pci` and feature level 6 (`poolctl upgrade status`)")
     } else {
         range
     }
@@ -435,7 +441,7 @@ mod tests {
     fn a_refusal_names_the_one_of_both_sizes_of_memory_that_is_wrong() {
         let (memory, memory_max) = (types::ByteCount(1 << 30), Some(types::ByteCount(1 << 29)));
         let spec = crate::spec::VmSpec { vcpus: 1, memory, memory_max, ..Default::default() };
-        let refused = spec.check().unwrap_err().to_string();
+        let refused = spec.check(0).unwrap_err().to_string();
         assert!(refused.starts_with("memory-max 512 MiB is out of range"), "{refused}");
     }
 

@@ -219,9 +219,14 @@ fn what_can_not_be_made_is_refused_before_anything_is_made() {
     assert_eq!(refused(|vm| vm.spec.memory = ByteCount(64 * GIB)), "NO_HOST_FITS");
     assert_eq!(refused(|vm| vm.spec.disks = vec![VolumeId(9_999).into()]), "VOLUME_NOT_FOUND");
     assert_eq!(refused(|vm| vm.name = "no name".into()), "BAD_NAME");
+    assert_eq!(pool.reject(from_template(template, 2, new_vm(&pool, "new"))), "TEMPLATE_VERSION_NOT_FOUND");
+    assert_eq!(pool.state.volumes.len(), before);
+
+    // From level 6 on, the disk gets another name.
+    let mut pool = Pool::at_level(3, 5);
+    let template = golden(&mut pool);
     pool.volume("web-disk0");
     assert_eq!(pool.reject(from_template(template, 1, new_vm(&pool, "web"))), "NAME_TAKEN");
-    assert_eq!(pool.reject(from_template(template, 2, new_vm(&pool, "new"))), "TEMPLATE_VERSION_NOT_FOUND");
     assert_eq!(pool.state.volumes.len(), before + 1);
 }
 
