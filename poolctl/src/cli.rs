@@ -209,4 +209,21 @@ impl Noun {
         };
         Some(Made { kind, name: name.clone() })
     }
+
+    /// Whether the command creates volumes that it does not show.
+    #[must_use]
+    pub fn creates_volumes(&self) -> bool {
+        match self {
+            Self::Vm(VmCommand::Create(arguments)) => arguments.from.from.is_some(),
+            Self::Vm(VmCommand::Snapshot { memory, .. }) => *memory,
+            Self::Vm(VmCommand::Clone { .. } | VmCommand::Import(_) | VmCommand::Suspend { .. })
+            | Self::Volume(VolumeCommand::Clone { detach: true, .. })
+            | Self::Template(
+                TemplateCommand::Import { .. }
+                | TemplateCommand::Create { .. }
+                | TemplateCommand::Fetch { .. },
+            ) => true,
+            _ => false,
+        }
+    }
 }

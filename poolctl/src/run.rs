@@ -27,7 +27,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Noun::Man { command, .. } => return output.raw(&manual::page(&command)?),
         _ => {}
     }
-    let made = noun.made();
+    let (made, creates_volumes) = (noun.made(), noun.creates_volumes());
     if let Some(made) = &made {
         made.check()?;
     }
@@ -45,6 +45,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     let result = freshness::judged(result, is_change());
     if let Some(made) = made.filter(|_| result.is_ok()) {
         made.warn_of_namesakes(&session.client).await;
+    }
+    if creates_volumes && result.is_ok() {
+        volume::redundancy::warn_of_shortage(&session.client).await;
     }
     session.client.finish().await;
     result

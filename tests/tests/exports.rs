@@ -21,7 +21,8 @@ fn the_script_of_the_manual_keeps_a_copy_of_each_volume_for_seven_days() -> Resu
     for day in 1..=8 {
         fs::create_dir_all(dir.join(format!("2001-01-0{day}")))?;
     }
-    for name in ["data", "logs"] {
+    // The last two are named like volumes that the pool creates for itself.
+    for name in ["data", "logs", "memory-1", "wiki-template-2-disk0"] {
         pool.json(&["volume", "create", name, "--size", "16MiB"])?;
     }
     // Its disk takes no snapshot that could be deleted again.
@@ -48,12 +49,12 @@ fn the_script_of_the_manual_keeps_a_copy_of_each_volume_for_seven_days() -> Resu
     days.sort();
     assert_eq!((days.len(), days[0].as_str()), (7, "2001-01-03"), "{days:?}");
     let today = dir.join(&days[6]);
-    for file in ["pool.backup", "data.qcow2", "logs.qcow2"] {
+    for file in ["pool.backup", "data.qcow2", "logs.qcow2", "memory-1.qcow2", "wiki-template-2-disk0.qcow2"] {
         assert!(fs::metadata(today.join(file))?.len() > 0, "{file}");
     }
     let left = pool.items(&["snapshot", "list"])?;
     assert!(left.iter().all(|snapshot| snapshot["name"] != "nightly"), "{left:?}");
-    assert!(fs::read_dir(&today)?.count() == 3, "something else was exported");
+    assert!(fs::read_dir(&today)?.count() == 5, "something else was exported");
     let restored = today.join("data.qcow2").to_string_lossy().into_owned();
     assert_eq!(pool.json(&["volume", "import", "restored", &restored])?["size_bytes"], 16 << 20);
     Ok(())

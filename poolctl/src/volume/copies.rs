@@ -395,6 +395,12 @@ async fn begin(
                 let compared =
                     download(session, older, move |size, pieces| compare(base, size, pieces)).await?;
                 base = compared.written.map_err(|error| file_failure(&backing, &error))?;
+                if compared.skipped > 0 {
+                    let base = backing.display();
+                    output::warning(&format!(
+                        "note: the ranges above are of the older snapshot; {base} could not be verified there"
+                    ));
+                }
             }
             Draft::on_top(path, base)
         }

@@ -108,7 +108,11 @@ fn order_of(state: &PoolState, template: &Template, meta: Option<RequestMeta>) -
     let spec = state.with_storable_cpu_level(VmSpec { cpu_level: spec.cpu_level.or(cpu_level), ..spec });
     let replicas = newest.disks.first().and_then(|disk| {
         let snapshot = state.snapshots.get(disk)?;
-        Some(state.volumes.get(&snapshot.volume)?.replicas_wanted)
+        let volume = state.volumes.get(&snapshot.volume)?;
+        // A number that nobody chose follows the pool's default.
+        let is_chosen =
+            volume.replicas_explicit || !state.has_feature(pool_state::features::Feature::WantedReplicas);
+        (is_chosen || volume.replicas_wanted > state.default_replicas()).then_some(volume.replicas_wanted)
     });
     let known = Some(source.checksum.clone());
     let template = NewTemplate { name: template.name.clone(), user, spec, source: Some(source) };

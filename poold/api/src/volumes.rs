@@ -134,6 +134,19 @@ impl VolumeService for VolumeApi {
         changed(self.context.change(&principal, meta, command).await?)
     }
 
+    async fn raise_replicas(
+        &self,
+        request: Request<v1::RaiseReplicasRequest>,
+    ) -> Result<Response<ListVolumesResponse>, Status> {
+        let principal = require_user(&request)?;
+        let before = self.context.read().await?;
+        let meta = request.into_inner().meta;
+        let (_, state) = self.context.change(&principal, meta, VolumeCommand::RaiseReplicas.into()).await?;
+        let volumes = before.volumes_below_default().filter_map(|volume| state.volumes.get(&volume.id));
+        let volumes = volumes.map(|volume| views::volume(&state, volume)).collect();
+        Ok(Response::new(ListVolumesResponse { revision: state.revision, volumes, ..Default::default() }))
+    }
+
     async fn set(&self, request: Request<SetVolumeRequest>) -> Result<Response<Volume>, Status> {
         let principal = require_user(&request)?;
         let request = request.into_inner();

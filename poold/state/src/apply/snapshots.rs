@@ -141,7 +141,9 @@ impl Change<'_> {
         let (replicas, wanted) = (origin.replicas.clone(), origin.replicas_wanted);
         let volume = Volume {
             limits: origin.limits,
+            replicas_explicit: origin.replicas_explicit,
             origin: Some(id),
+            ancestors: self.state.ancestors_of_clone(origin),
             depth: origin.depth.saturating_add(u32::try_from(below).unwrap_or(u32::MAX)),
             scrub_from_ms: self.time_ms,
             created_ms: self.creation_ms(),

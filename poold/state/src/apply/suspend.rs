@@ -49,6 +49,16 @@ impl PoolState {
         Ok(())
     }
 
+    /// Whether a volume holds the memory of a suspended VM or of a snapshot.
+    #[must_use]
+    pub fn holds_memory(&self, volume: &crate::state::Volume) -> bool {
+        // Only unattached volumes need the search among all snapshots.
+        match volume.attached_to.and_then(|vm| self.vms.get(&vm)) {
+            Some(vm) => vm.memory_volume() == Some(volume.id),
+            None => self.check_no_memory(volume.id).is_err(),
+        }
+    }
+
     /// Checks that a volume is not for a VM's memory, which holds passwords and is of use to that VM alone.
     pub(super) fn check_no_memory(&self, id: VolumeId) -> Result<(), Rejection> {
         let volume = self.volume(id)?;

@@ -6,6 +6,7 @@
 use super::{Applied, Change, check_name, check_range, volumes::check_size};
 use crate::{
     command::SetVolume,
+    features::Feature,
     limits::{BANDWIDTH_MAX, OPERATIONS_PER_S_MAX, REPLICAS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, VolumeRejection},
@@ -23,7 +24,9 @@ impl PoolState {
             present.len() + self.hosts_with(|store| is_other(store) && fits(store))
         };
         let (may, can) = (count(|store| store.may_have_replicas()), count(|store| store.takes_replicas()));
-        if can >= wanted as usize {
+        // Replicas for drained and lost hosts are added when these return.
+        let is_later = self.counts_absent_hosts() && wanted as usize <= self.replica_hosts().count();
+        if can >= wanted as usize || is_later && can == may {
             return Ok(());
         }
         let (wanted, can, may) = (u64::from(wanted), can as u64, may as u64);
@@ -106,6 +109,7 @@ impl Change<'_> {
 
     fn set_replicas(&mut self, id: VolumeId, wanted: u32) -> Result<(), Rejection> {
         check_range(Field::Replicas, wanted.into(), 1, REPLICAS_MAX.into())?;
+        self.mark_replicas_explicit(id)?;
         let volume = self.state.volume(id)?;
         let before = volume.replicas_wanted;
         if wanted == before {
@@ -122,6 +126,29 @@ impl Change<'_> {
         }
         self.volume_mut(id)?.replicas_wanted = wanted;
         self.volume_changed(id, format!("is to have {wanted} replicas instead of {before}"))
+    }
+
+    pub(super) fn mark_replicas_explicit(&mut self, id: VolumeId) -> Result<(), Rejection> {
+        if self.state.has_feature(Feature::WantedReplicas) {
+            self.volume_mut(id)?.replicas_explicit = true;
+        }
+        Ok(())
+    }
+
+    /// Raises all volumes that are below the default. One whose writes would then wait for a resync is left for a later call.
+    pub(super) fn raise_replicas(&mut self) -> Applied {
+        let default = self.state.default_replicas();
+        let below = self.state.volumes_below_default();
+        let raised: Vec<VolumeId> =
+            below.filter(|it| !it.would_stall(it.replicas.len(), default)).map(|it| it.id).collect();
+        for id in &raised {
+            self.volume_mut(*id)?.replicas_wanted = default;
+        }
+        if !raised.is_empty() {
+            let message = format!("{} raised to {default} replicas by {}", raised.len(), self.principal);
+            self.event(EventKind::VolumeChanged, "volumes".to_owned(), message);
+        }
+        Ok(Outcome::Done)
     }
 
     fn volume_changed(&mut self, id: VolumeId, message: String) -> Result<(), Rejection> {

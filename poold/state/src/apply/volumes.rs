@@ -8,6 +8,7 @@ use crate::{
     limits::{REPLICAS_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN, VOLUMES_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection},
+    safety::Rule,
     state::{EpochStart, EventKind, IsrMember, PoolState, Store, TaskState, Volume},
 };
 use std::collections::BTreeSet;
@@ -20,10 +21,17 @@ impl PoolState {
         fitting.map(|store| store.host.id).collect::<BTreeSet<_>>().len()
     }
 
-    /// How many replicas a new volume is to have. Who names no number gets the default, or one on each host if there are fewer; a full disk
-    /// does not make it fewer without a word.
+    /// Whether drained and lost hosts count towards the number of replicas that a volume may want.
+    pub(super) fn counts_absent_hosts(&self) -> bool {
+        self.has_feature(Feature::WantedReplicas) && Rule::WantedReplicasCountAbsentHosts.holds()
+    }
+
+    /// The number of replicas that a new volume wants: the requested one, or else the default.
     pub(super) fn replicas_of_new(&self, asked: Option<u32>) -> Result<u32, Rejection> {
         let Some(wanted) = asked else {
+            if self.counts_absent_hosts() {
+                return Ok(self.default_replicas());
+            }
             let may = self.hosts_with(|store| store.may_have_replicas());
             let may = u32::try_from(may).unwrap_or(REPLICAS_MAX);
             return Ok(may.clamp(1, self.settings.replicas_default.max(1)));
@@ -40,7 +48,11 @@ impl PoolState {
 
 impl Change<'_> {
     pub(super) fn create_volume(&mut self, name: &str, size: ByteCount, replicas: Option<u32>) -> Applied {
-        self.create_volume_apart((name, size), replicas, &BTreeSet::new())
+        let outcome = self.create_volume_apart((name, size), replicas, &BTreeSet::new())?;
+        if replicas.is_some() {
+            self.mark_replicas_explicit(VolumeId(self.index))?;
+        }
+        Ok(outcome)
     }
 
     /// The same; these hosts get replicas last.
@@ -58,12 +70,20 @@ impl Change<'_> {
         let can = self.state.hosts_of(&candidates).len();
         let may = self.state.hosts_with(|store| store.may_have_replicas());
         let replicas_wanted = self.state.replicas_of_new(replicas)?;
-        let wanted = replicas_wanted as usize;
+        let mut wanted = replicas_wanted as usize;
+        let mut possible = can;
+        if self.state.counts_absent_hosts() && may > 0 {
+            possible = self.state.replica_hosts().count();
+            // The volume starts degraded, and the planner adds replicas when the hosts return. A full disk is still an error.
+            if wanted <= possible {
+                wanted = wanted.min(may);
+            }
+        }
         if can < wanted && may >= wanted {
             return Err(self.state.no_space(wanted as u64, can as u64));
         }
         if can < wanted {
-            return Err(Rejection::NotEnoughHosts { wanted: wanted as u64, up: can as u64 });
+            return Err(Rejection::NotEnoughHosts { wanted: wanted as u64, up: possible as u64 });
         }
         let mut stores: Vec<StoreId> = Vec::new();
         while stores.len() < wanted
@@ -85,7 +105,12 @@ impl Change<'_> {
             created_ms: self.creation_ms(),
             ..Volume::unused(id, name, size, stores, replicas_wanted, isr)
         };
-        let message = format!("created, {size} on {wanted} hosts");
+        let message = match replicas_wanted as usize - wanted {
+            0 => format!("created, {size} on {wanted} hosts"),
+            _ => format!(
+                "created, {size}, with {wanted} of {replicas_wanted} replicas while hosts are unavailable"
+            ),
+        };
         self.state.volumes.insert(id, volume);
         self.event(EventKind::VolumeCreated, format!("volume {name}"), message);
         Ok(Outcome::Volume(id))

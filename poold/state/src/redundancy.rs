@@ -1,0 +1,105 @@
+//! The number of replicas that volumes should have, and warnings about volumes that have fewer.
+//!
+//! The wanted number depends on the members of the pool, not on which of them are available. A volume that is created while a host is
+//! drained or lost starts degraded, and the planner adds the missing replicas later.
+
+use crate::{
+    features::Feature,
+    state::{DiskDuty, Host, HostState, PoolState, Volume},
+};
+
+/// Volumes that a warning names; it counts the others.
+const NAMED_VOLUMES_MAX: usize = 3;
+
+impl PoolState {
+    /// The members that store replicas, whether they are available or not.
+    pub(crate) fn replica_hosts(&self) -> impl Iterator<Item = &Host> {
+        self.members().filter(|host| {
+            host.state != HostState::Joining
+                && !host.is_witness()
+                && self.leaves_with(host.id).is_none()
+                && self.stores_of(host.id).any(|store| store.duty() == DiskDuty::Active)
+        })
+    }
+
+    /// The pool's `replicas-default`, limited to one replica on each host.
+    #[must_use]
+    pub fn default_replicas(&self) -> u32 {
+        let hosts = u32::try_from(self.replica_hosts().count()).unwrap_or(u32::MAX);
+        hosts.min(self.settings.replicas_default).max(1)
+    }
+
+    /// The volumes that want fewer replicas than the default, although no operator chose their number.
+    pub fn volumes_below_default(&self) -> impl Iterator<Item = &Volume> {
+        let default = self.default_replicas();
+        self.volumes.values().filter(move |volume| volume.is_below(default))
+    }
+
+    fn is_absent(&self, host: &Host) -> bool {
+        !self.stores_of(host.id).any(|store| store.may_have_replicas())
+    }
+}
+
+impl Volume {
+    /// Whether it wants fewer replicas than `default`, although no operator chose its number.
+    #[must_use]
+    pub fn is_below(&self, default: u32) -> bool {
+        !self.replicas_explicit && self.replicas_wanted < default
+    }
+}
+
+/// Names the volumes that want fewer replicas than the default, if there are any.
+#[must_use]
+pub fn below_default(state: &PoolState) -> Option<String> {
+    let mut volumes = state.volumes_below_default();
+    let names: Vec<&str> = volumes.by_ref().take(NAMED_VOLUMES_MAX).map(|it| it.name.as_str()).collect();
+    let subject = match (names.as_slice(), volumes.count()) {
+        ([], _) => return None,
+        ([name], _) => format!("volume {name} has"),
+        (_, 0) => format!("volumes {} have", names.join(", ")),
+        (_, more) => format!("volumes {} and {more} more have", names.join(", ")),
+    };
+    Some(format!("{subject} fewer replicas than the default of {}", state.default_replicas()))
+}
+
+/// [`below_default`] with its remedy.
+#[must_use]
+pub fn warning(state: &PoolState) -> Option<String> {
+    let remedy = match state.has_feature(Feature::WantedReplicas) {
+        true => "run `poolctl volume raise-replicas`",
+        false => "run `poolctl volume set NAME --replicas N` for each",
+    };
+    below_default(state).map(|problem| format!("{problem}; {remedy}"))
+}
+
+/// Explains why a new volume can't get the default number of replicas now, if it can't.
+#[must_use]
+pub fn shortage(state: &PoolState) -> Option<String> {
+    let (absent, available): (Vec<&Host>, Vec<&Host>) =
+        state.replica_hosts().partition(|host| state.is_absent(host));
+    let (available, wanted) = (available.len(), state.default_replicas());
+    if absent.is_empty() || available >= wanted as usize {
+        return None;
+    }
+    let outlook = match state.has_feature(Feature::WantedReplicas) {
+        true => "the pool adds the others afterwards",
+        false => "raise their number afterwards with `poolctl volume set NAME --replicas N`",
+    };
+    let hosts = unavailable(&absent);
+    Some(format!("new volumes have only {available} of {wanted} replicas while {hosts}; {outlook}"))
+}
+
+/// The absent hosts that could take the missing replicas of a volume, as a clause: `host h2 is unavailable`.
+#[must_use]
+pub fn awaited_hosts(state: &PoolState, volume: &Volume) -> Option<String> {
+    let is_awaited = |host: &&Host| state.is_absent(host) && state.replica_at(volume, host.id).is_none();
+    let hosts: Vec<&Host> = state.replica_hosts().filter(is_awaited).collect();
+    (!hosts.is_empty()).then(|| unavailable(&hosts))
+}
+
+fn unavailable(hosts: &[&Host]) -> String {
+    match hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().as_slice() {
+        [name] => format!("host {name} is unavailable"),
+        names => format!("hosts {} are unavailable", names.join(", ")),
+    }
+}
