@@ -49,7 +49,7 @@ fn a_guest_boots_with_sixteen_disks_and_more_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "takes 16 disks through every operation on a VM"]
+#[ignore = "takes 16 disks through every operation on a VM: `cargo xtask test --long`"]
 fn sixteen_disks_migrate_and_are_snapshotted_suspended_cloned_and_exported() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;

@@ -45,7 +45,7 @@ fn find_blocks(store: &Path, byte: u8, mut found: impl FnMut(&Path, u64) -> Resu
 }
 
 #[test]
-#[ignore = "long: opens and moves seven volumes"]
+#[ignore = "opens and moves seven volumes: `cargo xtask test --long`"]
 fn clones_keep_their_sharing_on_a_new_disk_also_without_their_snapshot_or_origin() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
@@ -97,7 +97,7 @@ fn a_disk_with_the_only_replica_of_a_damaged_block_can_be_emptied() -> Result<()
 }
 
 #[test]
-#[ignore = "long: waits until the pool gives a host's replica up"]
+#[ignore = "waits until the pool gives a host's replica up: `cargo xtask test --long`"]
 fn a_replica_that_was_dropped_while_its_daemon_was_down_does_not_block_its_successor() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;

@@ -65,7 +65,7 @@ fn a_vm_without_automatic_restart_is_named_before_and_after_its_host_fails() -> 
 }
 
 #[test]
-#[ignore = "the pool notes an alert only after 10 s"]
+#[ignore = "the pool notes an alert only after 10 s: `cargo xtask test --long`"]
 fn a_drained_host_that_is_switched_off_raises_no_critical_alert() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;

@@ -2,8 +2,10 @@
 //!
 //! - [`cpu`]: feature words of processors, and the profiles that guests are shown.
 //! - [`disk_faults`]: failures that the disks of a host are told to have.
+//! - [`files`]: bounded reads of whole files.
 //! - [`ids`]: newtypes for identifiers and positions, so that an epoch is never passed for a sequence.
 //! - [`units`]: byte counts, parsed and printed as operators write them.
+//! - [`names`]: names that the pool generates.
 //! - [`net`]: hardware addresses, subnets and ranges of addresses.
 //! - [`listen`]: addresses of NBD servers.
 //! - [`limits`]: bounds that both ends of a connection rely on.
@@ -13,10 +15,12 @@
 
 pub mod cpu;
 pub mod disk_faults;
+pub mod files;
 pub mod ids;
 pub mod limits;
 pub mod listen;
 pub mod machine_version;
+pub mod names;
 pub mod net;
 pub mod page;
 pub mod process;

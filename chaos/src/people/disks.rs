@@ -54,7 +54,7 @@ impl Slot {
         self.put_right()?;
         empty_folder(&self.point)?;
         wait_problem(pool, &self.name, REPLACE)?;
-        pool.poolctl(&["disk", "replace", &self.name])?.ok()?;
+        pool.poolctl(&["disk", "replace", &self.name, "--allow-volatile"])?.ok()?;
         wait_up(pool, &self.name)
     }
 
@@ -117,7 +117,7 @@ pub(super) fn emptied(person: &Person<'_>) -> Result<()> {
         person.copies_are_new(host);
         empty_folder(&slot.point)?;
         wait_problem(pool, &slot.name, REPLACE)?;
-        pool.poolctl(&["disk", "replace", &slot.name])?.ok()?;
+        pool.poolctl(&["disk", "replace", &slot.name, "--allow-volatile"])?.ok()?;
         wait_up(pool, &slot.name)
     })
 }
@@ -133,7 +133,7 @@ pub(super) fn replaced(person: &Person<'_>) -> Result<()> {
         new.mount_at(&slot.point)?;
         wait_problem(pool, &slot.name, REPLACE)?;
         person.copies_are_new(host);
-        pool.poolctl(&["disk", "replace", &slot.name])?.ok()?;
+        pool.poolctl(&["disk", "replace", &slot.name, "--allow-volatile"])?.ok()?;
         std::mem::replace(&mut slot.disk, new).destroy()?;
         wait_up(pool, &slot.name)
     })

@@ -39,6 +39,7 @@ pub mod refusals;
 pub mod report;
 pub mod sessions;
 pub mod snapshots;
+mod start_check;
 mod stats;
 pub mod support;
 pub mod tasks;

@@ -41,7 +41,9 @@ pub use vms::{
     CloneSource, CreateVm, ImportedDisk, MemoryStep, RestartCause, SetVm, StopReason, TakenDisk, VmCommand,
     VmMemoryMoved, VmSnapshotTaken,
 };
-pub use volumes::{IsrChange, LoanEnd, ScrubEnd, ServiceEnd, SetVolume, VolumeCommand, VolumeStart};
+pub use volumes::{
+    IsrChange, LoanEnd, RecordDamage, ScrubEnd, ServiceEnd, SetVolume, VolumeCommand, VolumeStart,
+};
 
 use serde::{Deserialize, Serialize};
 

@@ -13,8 +13,8 @@
 use crate::{
     GovernRejection, PoolState, Rejection,
     command::{
-        ClusterCommand, Command, Govern, GroupCommand, HostCommand, NetworkCommand, PoolCommand, StopReason,
-        TemplateCommand, UserCommand, VmCommand, VolumeCommand,
+        AlertCommand, ClusterCommand, Command, Govern, GroupCommand, HostCommand, MigrationCommand,
+        NetworkCommand, PoolCommand, StopReason, TemplateCommand, UserCommand, VmCommand, VolumeCommand,
     },
     spec::{PciBus, VmSpec, vm::level_of},
     state::GroupRule,
@@ -140,8 +140,8 @@ pub enum Feature {
     AccurateStatus,
     /// Generated volume names avoid existing ones, and a VM can be deleted with its disks.
     ReusableNames,
-    /// The oldest automatic snapshot gives way when a VM reaches its snapshot limit.
-    SnapshotEviction,
+    /// The automatic snapshots that reverts take don't count towards the snapshot limit of a VM.
+    AutomaticSnapshots,
 }
 
 impl Feature {
@@ -197,7 +197,7 @@ impl Feature {
             | Self::DamageReports
             | Self::AccurateStatus
             | Self::ReusableNames
-            | Self::SnapshotEviction => 6,
+            | Self::AutomaticSnapshots => 6,
         }
     }
 }
@@ -207,6 +207,13 @@ impl PoolState {
     #[must_use]
     pub fn has_feature(&self, feature: Feature) -> bool {
         self.settings.feature_level >= feature.level()
+    }
+
+    /// The number of disks that a VM with these settings may have.
+    #[must_use]
+    pub fn disks_max(&self, spec: &VmSpec) -> usize {
+        let has_slots = spec.pci.is_some() && self.has_feature(Feature::CompleteImports);
+        if has_slots { crate::limits::VM_DISKS_MAX } else { crate::limits::VM_MMIO_DISKS_MAX }
     }
 
     /// The settings of a new template for which nothing was said. vCPUs and memory must be said.
@@ -261,7 +268,13 @@ impl PoolState {
             Command::Host(HostCommand::SetHostCpu { cpu, .. }) if !cpu.features.later.is_none() => {
                 Some(Feature::LaterCpus.level())
             }
+            Command::Migration(MigrationCommand::MigrationDone { record: Some(record), .. }) => {
+                record.memory_proved_fully.then(|| Feature::AccurateStatus.level())
+            }
             Command::Cluster(ClusterCommand::CreateCluster { cpu_profile, .. }) => level_of(*cpu_profile),
+            Command::Alert(AlertCommand::SetAlerts { alerts }) => {
+                alerts.values().flatten().filter_map(|alert| alert.kind.level()).max()
+            }
             _ => None,
         };
         settings.map_or(Ok(()), |needed| self.check_needed(needed))
@@ -323,6 +336,8 @@ pub fn of(command: &Command) -> Feature {
         Command::Vm(VmCommand::CloneVmWithSeed { .. } | VmCommand::RecordVmKeys { .. }) => {
             Feature::GuestSettings
         }
+        Command::Vm(VmCommand::DeleteVmWithDisks { .. }) => Feature::ReusableNames,
+        Command::Volume(VolumeCommand::RaiseReplicas) => Feature::WantedReplicas,
         Command::Disk(_) => Feature::Disks,
         Command::Host(HostCommand::HostSilent { .. } | HostCommand::HostHeard { .. }) => Feature::Silences,
         Command::Host(HostCommand::CountStart { .. }) => Feature::CountedStarts,
@@ -331,6 +346,9 @@ pub fn of(command: &Command) -> Feature {
             VmCommand::StopVmWithin { .. } | VmCommand::VmStopped { reason: StopReason::PowerCut, .. },
         ) => Feature::StopTimes,
         Command::Host(HostCommand::SetWitness { .. }) => Feature::Witnesses,
+        Command::Unclaimed(crate::command::UnclaimedCommand::ReportSnapshots { .. }) => {
+            Feature::RecoveredOperations
+        }
         Command::Volume(VolumeCommand::RecoverVolume(_)) | Command::Unclaimed(_) => Feature::ChosenCopies,
         Command::Volume(VolumeCommand::ReportCopies(_) | VolumeCommand::GiveReportUp { .. }) => {
             Feature::FurthestCopies
@@ -350,6 +368,7 @@ pub fn of(command: &Command) -> Feature {
             Feature::HostNetworks
         }
         Command::Alert(_) => Feature::Alerts,
+        Command::Volume(VolumeCommand::RecordDamage(_)) => Feature::DamageReports,
         Command::Pool(PoolCommand::FailTask { .. }) => Feature::NamedObstacles,
         _ => Feature::Base,
     }

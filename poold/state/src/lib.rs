@@ -12,7 +12,7 @@
 //! - [`command`], [`entry`], [`outcome`], [`rejection`]: what goes in and comes out.
 //! - [`workload`]: one view of everything that runs as a process.
 //! - [`lease`], [`planner`], [`reconcile`](mod@reconcile): the decisions. [`invariants`]: what tests check after each entry.
-//! - [`alerts`]: what is worth an operator's attention.
+//! - [`alerts`]: what is worth an operator's attention. [`redundancy`]: how many replicas volumes should have.
 //! - [`recovery`]: the pool after the loss of its majority. [`stored`]: what hosts decide about the data on their disks.
 //! - [`safety`]: the rules that keep data safe, by name.
 //! - [`features`]: what a daemon of an older version would not know. [`form`]: how states are written so that it can read them.
@@ -42,6 +42,7 @@ pub mod outcome;
 pub mod planner;
 pub mod reconcile;
 pub mod recovery;
+pub mod redundancy;
 mod rehearsal;
 pub mod rejection;
 pub mod safety;

@@ -43,6 +43,8 @@ limits! {
     pub const VOLUME_DEPTH_MAX: usize = 128;
     /// Snapshots of one VM: those that a volume may have, but for some that others need.
     pub const VM_SNAPSHOTS_MAX: usize = 120;
+    /// Snapshots of a disk above which the oldest automatic ones are deleted early: below the alert, with room for those being deleted.
+    pub const AUTOMATIC_SNAPSHOTS_DEPTH_MAX: usize = 100;
     /// Attempts to keep all disks of a VM at one instant: it may start or move meanwhile, but hardly each time.
     pub const VM_SNAPSHOT_ATTEMPTS_MAX: u32 = 3;
     /// The state before a revert is kept this long, in milliseconds: a week, until which a mistake is noticed.
@@ -140,9 +142,11 @@ limits! {
     pub const VM_MEMORY_BYTES_MIN: u64 = 16 << 20;
     /// Largest memory of a VM in bytes: 1 TiB.
     pub const VM_MEMORY_BYTES_MAX: u64 = 1 << 40;
-    /// Disks of one VM: one virtio-mmio window and interrupt each.
-    pub const VM_DISKS_MAX: usize = 8;
-    /// Network interfaces of one VM: as many windows and interrupts as disks.
+    /// Disks of one VM on the PCI bus: one slot each.
+    pub const VM_DISKS_MAX: usize = 16;
+    /// Disks of one VM on virtio-mmio, where each needs an interrupt of its own, and of any VM below feature level 6.
+    pub const VM_MMIO_DISKS_MAX: usize = 8;
+    /// Network interfaces of one VM: one slot or interrupt each.
     pub const VM_NICS_MAX: usize = 8;
     /// Networks: each is a bridge at every host.
     pub const NETWORKS_MAX: usize = 256;

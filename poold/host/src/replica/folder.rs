@@ -430,7 +430,9 @@ impl DiskFolder {
 
     fn write(&self, label: &Label) -> Result<(), FolderError> {
         let path = self.path.join(LABEL);
-        write_private(&path, label.text().as_bytes()).map_err(|source| FolderError::Io { path, source })
+        let write = || write_private(&path, label.text().as_bytes());
+        let written = storage::log::disk::write_beside_store(self.path(), write);
+        written.map_err(|source| FolderError::Io { path, source })
     }
 }
 

@@ -100,6 +100,7 @@ fn describe(state: &PoolState, command: &Command) -> Option<(&'static str, Strin
         }
         Command::Volume(VolumeCommand::LimitVolume { volume: id, .. }) => ("volume.set", volume(state, *id)),
         Command::Volume(VolumeCommand::SetVolume(set)) => ("volume.set", volume(state, set.volume)),
+        Command::Volume(VolumeCommand::RaiseReplicas) => ("volume.raise-replicas", "volumes".to_owned()),
         Command::Volume(VolumeCommand::DeleteVolume { volume: id }) => ("volume.delete", volume(state, *id)),
         Command::Volume(VolumeCommand::ImportVolume { name, .. }) => {
             ("volume.import", format!("volume {name}"))
@@ -171,6 +172,7 @@ fn describe_rest(state: &PoolState, command: &Command) -> Option<(&'static str, 
         Command::Vm(VmCommand::PullVmDevices { vm: id }) => ("vm.pull", vm(state, *id)),
         Command::Vm(VmCommand::ChangeVmLogin { vm: id }) => ("vm.login", vm(state, *id)),
         Command::Vm(VmCommand::DeleteVm { vm: id }) => ("vm.delete", vm(state, *id)),
+        Command::Vm(VmCommand::DeleteVmWithDisks { vm: id }) => ("vm.delete-with-disks", vm(state, *id)),
         Command::Vm(VmCommand::StartVm { vm: id, .. } | VmCommand::StartVmInTurn { vm: id }) => {
             ("vm.start", vm(state, *id))
         }

@@ -173,9 +173,11 @@ impl Change<'_> {
             VolumeCommand::WorkOnVolume { volume, host } => self.work_on_volume(*volume, *host),
             VolumeCommand::FinishVolumeWork { volume } => self.finish_volume_work(*volume),
             VolumeCommand::SetVolume(set) => self.set_volume(set),
+            VolumeCommand::RaiseReplicas => self.raise_replicas(),
             VolumeCommand::RecoverVolume(choice) => self.recover_volume(choice),
             VolumeCommand::ReportCopies(report) => self.report_copies(report),
             VolumeCommand::GiveReportUp { store } => self.give_report_up(*store),
+            VolumeCommand::RecordDamage(report) => self.record_damage(report),
         }
     }
 
@@ -186,6 +188,7 @@ impl Change<'_> {
             VmCommand::StepVmClone { task } => self.step_vm_clone(*task),
             VmCommand::SetVm(set) => self.set_vm(set),
             VmCommand::DeleteVm { vm } => self.delete_vm(*vm),
+            VmCommand::DeleteVmWithDisks { vm } => self.delete_vm_with_disks(*vm),
             VmCommand::StartVm { vm, host } => self.start_vm(*vm, *host),
             VmCommand::StopVm { vm, mode } => self.stop_vm(*vm, *mode),
             VmCommand::StopVmWithin { vm, seconds } => self.stop_vm_within(*vm, *seconds),

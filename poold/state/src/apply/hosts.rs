@@ -209,9 +209,13 @@ impl Change<'_> {
         check_up(host)?;
         host.state = HostState::Lost;
         host.lost_ms = Some(time_ms);
-        let name = host.name.clone();
+        let (name, is_drained) = (host.name.clone(), host.duty == HostDuty::Maintenance);
         self.state.silences.remove(&id);
-        self.event(EventKind::HostLost, format!("host {name}"), "declared lost: it renewed no lease".into());
+        let message = match is_drained && self.state.has_feature(Feature::AccurateStatus) {
+            true => "is off for maintenance",
+            false => "declared lost: it renewed no lease",
+        };
+        self.event(EventKind::HostLost, format!("host {name}"), message.into());
         self.end_migrations_of(id, &format!("host {name} was lost"))?;
         for vm in self.vms_on(id) {
             self.vm_lost_its_host(vm, &name)?;

@@ -8,7 +8,7 @@
 //! - `pool`, `hosts`, `tokens`, `images`, `volumes`: one kind of object each. `volume_settings`, `network_settings`: what of them can be changed.
 //! - `replicas`: where replicas are. `services`: processes of volumes without a VM.
 //! - `silences`, `alerts`: what the leader notes for the next one.
-//! - `vm_snapshots`: all disks of a VM at one instant. `vm_reverts`: back to that.
+//! - `vm_snapshots`: all disks of a VM at one instant. `vm_reverts`: back to that. `vm_disks`: disks that are created with their VM.
 //! - `suspend`: VMs whose memory is in a volume. `snapshot_memory`: the same for their snapshots.
 //! - `vms`: creating, deleting and what an operator wants of a VM. `vm_settings`: changes of what it is. `run`: starts, ends, restarts and recovery.
 //! - `migrations`: the moves. `queue`: moves that wait, and the limits that they wait for. `tasks`: long operations and their ends.
@@ -27,6 +27,7 @@ mod audit;
 mod cloning;
 mod clusters;
 mod cpu;
+mod damage;
 mod disks;
 mod dispatch;
 mod duty;
@@ -50,9 +51,11 @@ mod ownership;
 mod placement;
 mod plugging;
 mod pool;
+mod principal;
 mod queue;
 mod reclaim;
 mod recover_volume;
+mod relatives;
 mod replicas;
 mod requests;
 mod reserved;
@@ -74,6 +77,7 @@ mod tokens;
 mod turns;
 mod unclaimed;
 mod users;
+mod vm_disks;
 mod vm_reverts;
 mod vm_settings;
 mod vm_snapshots;
@@ -151,12 +155,13 @@ impl PoolState {
 
     /// Does what an entry says, or a part of it when it is refused.
     fn change(&mut self, index: u64, entry: &Entry) -> Applied {
+        let principal = principal::acting(self, entry);
         let mut change = Change {
             state: self,
             index,
             time_ms: entry.time_ms,
             seed: &entry.seed,
-            principal: &entry.principal,
+            principal: &principal,
             request_id: entry.request_id.as_deref().unwrap_or_default(),
             ordinal: 0,
         };

@@ -62,7 +62,7 @@ impl Change<'_> {
 
     /// The settings as they can be kept: each in its range, what they refer to is there, and interfaces have addresses.
     pub(super) fn checked_spec(&self, id: VmId, spec: &VmSpec) -> Result<VmSpec, Rejection> {
-        spec.check()?;
+        spec.check(self.state.disks_max(spec))?;
         for image in spec.kernel.iter().chain(&spec.initrd) {
             self.state.image(*image)?;
         }

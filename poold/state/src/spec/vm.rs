@@ -8,8 +8,8 @@ use super::{GuestSeed, PciBus};
 use crate::{
     form::is_default,
     limits::{
-        CMDLINE_BYTES_MAX, STOP_TIMEOUT_S_DEFAULT, STOP_TIMEOUT_S_MAX, VCPUS_MAX, VM_DISKS_MAX,
-        VM_MEMORY_BYTES_MAX, VM_MEMORY_BYTES_MIN, VM_NICS_MAX,
+        CMDLINE_BYTES_MAX, STOP_TIMEOUT_S_DEFAULT, STOP_TIMEOUT_S_MAX, VCPUS_MAX, VM_MEMORY_BYTES_MAX,
+        VM_MEMORY_BYTES_MIN, VM_NICS_MAX,
     },
     rejection::{Field, MemoryRejection, NetworkRejection, Rejection, check_length, check_range},
 };
@@ -314,8 +314,8 @@ impl VmSpec {
     /// Checks each setting by itself. What it refers to (volumes, images, networks, a cluster) only the state knows.
     ///
     /// # Errors
-    /// The first one that is out of its range.
-    pub fn check(&self) -> Result<(), Rejection> {
+    /// The first one that is out of its range. `disks_max` depends on the feature level: see `PoolState::disks_max`.
+    pub fn check(&self, disks_max: usize) -> Result<(), Rejection> {
         let Self {
             vcpus,
             memory,
@@ -356,7 +356,7 @@ impl VmSpec {
         if !cmdline.is_empty() {
             check_length(Field::Cmdline, cmdline.as_bytes(), CMDLINE_BYTES_MAX)?;
         }
-        check_range(Field::Disks, disks.len() as u64, 0, VM_DISKS_MAX as u64)?;
+        check_range(Field::Disks, disks.len() as u64, 0, disks_max as u64)?;
         let (count, max) = (nics.len() as u64, VM_NICS_MAX as u64);
         if count > max {
             return Err(NetworkRejection::TooManyCards { count, max }.into());

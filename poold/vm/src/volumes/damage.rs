@@ -2,6 +2,7 @@
 //!
 //! A check relies on nothing but reads: it finds out which of the suspect blocks are still unreadable, and in which snapshots.
 
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use proto::limits::BLOCK_BYTES;
 use proto::v1::{self, BlockRange, VolumeChecked};
 use std::collections::BTreeSet;
@@ -12,6 +13,9 @@ use tonic::Status;
 
 /// Blocks that one check reads in each view: 32 MiB, and twice as many as an owner remembers.
 const SUSPECTS_MAX: usize = 8192;
+
+/// Reads in flight: each of a damaged block goes to all replicas in turn.
+const READS_MAX: usize = 16;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -38,20 +42,14 @@ pub async fn check(volume: &VolumeHandle, suspects: &[BlockRange]) -> Result<Vol
     if blocks.is_empty() {
         return Ok(VolumeChecked { partial, ..VolumeChecked::default() });
     }
-    let mut unreadable = BTreeSet::new();
-    for block in &blocks {
-        if is_damaged(volume, View::Live, *block).await.map_err(aborted)? {
-            unreadable.insert(*block);
-        }
-    }
+    let unreadable: BTreeSet<u64> =
+        damaged(volume, View::Live, &blocks).try_collect().await.map_err(aborted)?;
     let (lineage, _) = volume.lineage().await.map_err(aborted)?;
     let mut snapshot_ids = Vec::new();
     for snapshot in lineage.snapshots.iter().map(|info| info.snapshot) {
-        for block in &blocks {
-            if is_damaged(volume, View::Snapshot(snapshot), *block).await.map_err(aborted)? {
-                snapshot_ids.push(snapshot.0);
-                break;
-            }
+        let mut found = damaged(volume, View::Snapshot(snapshot), &blocks);
+        if found.try_next().await.map_err(aborted)?.is_some() {
+            snapshot_ids.push(snapshot.0);
         }
     }
     let others = blocks.difference(&unreadable).filter(|_| !snapshot_ids.is_empty());
@@ -59,13 +57,21 @@ pub async fn check(volume: &VolumeHandle, suspects: &[BlockRange]) -> Result<Vol
     Ok(VolumeChecked { ranges: ranges(&unreadable), snapshot_ids, snapshot_ranges, partial })
 }
 
-async fn is_damaged(volume: &VolumeHandle, view: View, block: u64) -> Result<bool, VolumeError> {
-    match volume.read_view(view, block * BLOCK, 1).await {
-        // The snapshot was deleted during the check.
-        Ok(_) | Err(VolumeError::UnknownSnapshot { .. }) => Ok(false),
-        Err(VolumeError::Damaged { .. }) => Ok(true),
-        Err(error) => Err(error),
-    }
+/// The unreadable ones among these blocks of a view.
+fn damaged<'a>(
+    volume: &'a VolumeHandle,
+    view: View,
+    blocks: &'a BTreeSet<u64>,
+) -> BoxStream<'a, Result<u64, VolumeError>> {
+    let read = move |block: u64| async move {
+        match volume.read_view(view, block * BLOCK, 1).await {
+            // The snapshot was deleted during the check.
+            Ok(_) | Err(VolumeError::UnknownSnapshot { .. }) => None,
+            Err(VolumeError::Damaged { .. }) => Some(Ok(block)),
+            Err(error) => Some(Err(error)),
+        }
+    };
+    stream::iter(blocks.iter().copied()).map(read).buffered(READS_MAX).filter_map(std::future::ready).boxed()
 }
 
 /// Joins ascending blocks.
