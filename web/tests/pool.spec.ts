@@ -167,7 +167,7 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Name").fill("web-disk");
     await dialog.getByRole("button", { name: "Create" }).click();
-    await dialog.getByRole("alert").getByText("web-disk").waitFor();
+    await dialog.getByRole("alert").getByText("`web-disk` already exists").waitFor();
   });
 
   test("stays within its policy for content", () => {
