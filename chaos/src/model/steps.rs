@@ -105,7 +105,8 @@ impl Model<'_> {
     /// Often the name of a deleted volume, whose data must not come back.
     fn new_name(&mut self) -> String {
         let used = self.random.random_bool(0.7).then(|| self.free_names.pop()).flatten();
-        used.unwrap_or_else(|| format!("{PREFIX}model{}", self.next_serial()))
+        // Commands that only read accept the beginning of a name, so none may be the beginning of another.
+        used.unwrap_or_else(|| format!("{PREFIX}model{:07}", self.next_serial()))
     }
 
     fn some_replicas(&mut self) -> u64 {
@@ -192,7 +193,7 @@ impl Model<'_> {
 
     /// A snapshot without an answer may be taken at any later time, so it is never read.
     fn snapshot(&mut self, name: &str) {
-        let snapshot = format!("s{}", self.next_serial());
+        let snapshot = format!("s{:07}", self.next_serial());
         if self.change(name, &["volume", "snapshot", name, &snapshot]) {
             self.record(ModelEvent::Copied { from: name.to_owned(), to: format!("{name}@{snapshot}") });
             let volume = self.volume(name);
