@@ -188,7 +188,7 @@ fn a_hop_does_no_access_to_a_device_twice() {
     rig.wait_beats(1);
     rig.machine.pause().unwrap();
     let text = rig.text();
-    let (_, beats) = text.split_once("verified=0 errors=0\n").expect("it has booted");
+    let (_, beats) = text.split_once("verified=0 errors=0\r\n").expect("it has booted");
     // The last line may not be complete.
     let beats: Vec<_> = beats.lines().take(30).collect();
     for (number, line) in (1..).zip(&beats) {
