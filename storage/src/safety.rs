@@ -24,6 +24,10 @@ pub enum Rule {
     DivergentTailIsCut,
     /// A voided block is remembered until it is overwritten, also by a replica that restarts.
     VoidIsRemembered,
+    /// A replica that is being resynced stores a tombstone for every discarded block, also for one that it has not received yet.
+    ResyncKeepsDiscards,
+    /// A batch is admitted only if the disk still has room for a checkpoint and for garbage collection.
+    CheckpointHasRoom,
     /// A batch counts only if all of it is there.
     BatchIsWhole,
     /// A write is acknowledged when every member of the in-sync set has it.
@@ -70,6 +74,12 @@ pub enum Rule {
     CloneOfWholeSnapshot,
     /// What the origin of a clone went back to is no beginning of the clone.
     CloneBeginsByItself,
+    /// A resync takes each block from any replica that has it, and carries a block that none has as damaged.
+    ResyncPassesDamage,
+    /// A replica that the pool has dropped or keeps refusing stops joining, and does not hold up the others.
+    FormerReplicasStopJoining,
+    /// A new replica of a linked clone shares blocks with its origin or another relative in the same store.
+    ResyncKeepsSharing,
 }
 
 impl Rule {
@@ -120,7 +130,7 @@ impl Rule {
 #[cfg(test)]
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 31] = [
         Self::PromiseIsDurable,
         Self::EpochIsChecked,
         Self::SessionIsChecked,
@@ -128,6 +138,8 @@ impl Rule {
         Self::NoGap,
         Self::DivergentTailIsCut,
         Self::VoidIsRemembered,
+        Self::ResyncKeepsDiscards,
+        Self::CheckpointHasRoom,
         Self::BatchIsWhole,
         Self::AllMembersAcknowledge,
         Self::JoiningCounts,
@@ -155,6 +167,10 @@ impl Rule {
 
 #[cfg(any(test, feature = "simulation"))]
 impl Rule {
+    /// Those that let a resync finish, and in little space. No data is lost without them.
+    pub const OF_RESYNCS: [Self; 3] =
+        [Self::ResyncPassesDamage, Self::FormerReplicasStopJoining, Self::ResyncKeepsSharing];
+
     /// Those that matter where several volumes share a store and its layers. The simulation of the whole pool can take them out.
     pub const OF_CLONES: [Self; 5] = [
         Self::OriginCountsAsCloned,

@@ -2,11 +2,12 @@
 
 use super::config::{ActivateError, ActivationStart, ResyncStatus, VolumeConfig, VolumeError, VolumeStatus};
 use super::core::Owner;
+use super::faults::VolumeFaults;
 use super::meter::{IoKind, IoMeter, IoStats, Traffic};
 use super::spans::{Span, Spans};
 use super::task::{Message, VolumeTask};
 use crate::hashed::HashedBlocks;
-use crate::limits::{WINDOW_BYTES, ZERO_BLOCKS_MAX, write_cost};
+use crate::limits::{WINDOW_BYTES, write_cost};
 use crate::log::disk::{aligned, full};
 use crate::types::View;
 use crate::wire::DATA_BYTES_MAX;
@@ -18,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, StoreId, VolumeId};
+
+mod discard;
 
 /// Bytes of reads that may be on their way: bounds what their answers take.
 const READ_WINDOW_BYTES: usize = 16 << 20;
@@ -42,7 +45,7 @@ pub struct VolumeHandle {
     spans: Arc<Spans>,
     size: Arc<AtomicU64>,
     meter: Arc<IoMeter>,
-    resyncs: watch::Receiver<Vec<ResyncStatus>>,
+    resyncs: watch::Receiver<(Vec<ResyncStatus>, VolumeFaults)>,
     traffic: Arc<Traffic>,
 }
 
@@ -54,7 +57,7 @@ impl VolumeHandle {
         let (volume, owner) = (config.volume, Owner::new(config.clone()));
         let (messages, queue) = mpsc::channel(MESSAGES_MAX);
         let (publish, published) = watch::channel(owner.status());
-        let (publish_resyncs, resyncs) = watch::channel(Vec::new());
+        let (publish_resyncs, resyncs) = watch::channel(Default::default());
         let traffic = Arc::<Traffic>::default();
         let task = VolumeTask::new(owner, queue, (publish, publish_resyncs), traffic.clone());
         tokio::spawn(task.run(config));
@@ -125,7 +128,21 @@ impl VolumeHandle {
     /// The replicas that are being made equal, some moments ago.
     #[must_use]
     pub fn resyncs(&self) -> Vec<ResyncStatus> {
-        self.resyncs.borrow().clone()
+        self.resyncs.borrow().0.clone()
+    }
+
+    /// Unreadable blocks and stalled resyncs, some moments ago.
+    #[must_use]
+    pub fn faults(&self) -> VolumeFaults {
+        self.resyncs.borrow().1.clone()
+    }
+
+    /// The blocks that are known as unreadable right now, in the current content or in a snapshot; ascending.
+    ///
+    /// # Errors
+    /// Closed.
+    pub async fn unreadable_blocks(&self) -> Result<Vec<BlockIndex>, VolumeError> {
+        self.ask(VolumeError::Closed, |answer| Message::Unreadable { answer }).await
     }
 
     /// Bytes that went to each host's replica since the volume was opened: writes, copies and requests.
@@ -292,22 +309,6 @@ impl VolumeHandle {
         self.write_bytes(offset, zeroes(first - offset)).await?;
         self.write_bytes(end, zeroes(offset + len - end)).await?;
         self.zero_blocks(first / BLOCK, end / BLOCK).await
-    }
-
-    async fn zero_blocks(&self, first: u64, end: u64) -> Result<(), VolumeError> {
-        if first >= end {
-            return Ok(());
-        }
-        let _held = self.spans.hold(Span::whole(first..end)).await;
-        let mut at = first;
-        while at < end {
-            let count = (end - at).min(u64::from(ZERO_BLOCKS_MAX));
-            let blocks = u32::try_from(count).expect("bounded above");
-            let answer = self.submit(BlockIndex(at), blocks, None).await?;
-            answer.await.map_err(|_| VolumeError::Closed)??;
-            at += count;
-        }
-        Ok(())
     }
 
     /// Waits for everything in flight, flushes, and refuses I/O from then on until [`resume`](Self::resume). Returns the
