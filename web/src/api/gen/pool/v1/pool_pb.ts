@@ -1394,7 +1394,7 @@ export type Host = Message<"pool.v1.Host"> & {
   sinceMs: bigint;
 
   /**
-   * What of its CPUs is busy, of 1000, and what of its memory is in use. Only in the answers of Show and List and in LiveUpdate; absent: it
+   * CPU utilisation of the host in permille, and its used memory. Only in the answers of Show and List and in LiveUpdate; absent: it
    * has not answered.
    *
    * @generated from field: optional uint32 cpu_permille = 42;
@@ -4320,7 +4320,7 @@ export type Volume = Message<"pool.v1.Volume"> & {
   vmState: string;
 
   /**
-   * What it holds: data, template (a disk of a template) or memory (of a suspended VM or of a snapshot).
+   * The content type: data, template (a disk of a template) or memory (of a suspended VM or of a snapshot).
    *
    * @generated from field: string content = 100;
    */
