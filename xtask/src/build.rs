@@ -4,7 +4,6 @@ use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, forget_this_package, workspace_d
 use anyhow::{Context, Result, bail};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -33,6 +32,21 @@ impl Profile {
             Self::Release => "release",
             Self::Sabotage => "sabotage/debug",
         })
+    }
+
+    /// Returns a cargo command, such as `build` or `test`, that uses this profile.
+    pub fn cargo(self, subcommand: &str) -> Command {
+        let mut command = cargo(&[subcommand]);
+        match self {
+            Self::Dev => {}
+            // The check compiles through clippy. Without that wrapper, all commands share one release build.
+            Self::Release => _ = command.arg("--release").env_remove("RUSTC_WORKSPACE_WRAPPER"),
+            Self::Sabotage => {
+                let directory = ::tests::binaries::target_root().join("sabotage");
+                command.args(["--features", "chaos/sabotage", "--target-dir"]).arg(directory);
+            }
+        }
+        command
     }
 }
 
@@ -67,20 +81,11 @@ pub fn programs(profile: Profile) -> Result<PathBuf> {
 }
 
 fn build(profile: Profile, packages: &[&str], targets: &[&str]) -> Result<PathBuf> {
-    let (root, folder) = (::tests::binaries::target_root(), profile.directory());
+    let folder = profile.directory();
     if is_prebuilt() {
         return Ok(folder);
     }
-    let mut command = cargo(&["build"]);
-    command.args(packages).args(targets);
-    match profile {
-        Profile::Dev => {}
-        Profile::Release => _ = command.arg("--release"),
-        Profile::Sabotage => {
-            command.args(["--features", "chaos/sabotage", "--target-dir"]).arg(root.join("sabotage"));
-        }
-    }
-    run(&mut command)?;
+    run(profile.cargo("build").args(packages).args(targets))?;
     ::tests::build_probe()?;
     Ok(folder)
 }
@@ -93,12 +98,6 @@ pub fn example(profile: Profile, name: &str) -> Result<PathBuf> {
 /// Builds the `pool-load` load generator and returns its path.
 pub fn load_program(profile: Profile) -> Result<PathBuf> {
     Ok(build(profile, &ALL_PACKAGES, &["--features", "tests/load", "--bin", "pool-load"])?.join("pool-load"))
-}
-
-/// Runs tests against the programs that are already built; `targets` chooses the tests.
-pub fn run_tests<S: AsRef<OsStr>>(targets: &[S]) -> Result<()> {
-    let mut command = cargo(&["test", "--quiet", "--no-fail-fast"]);
-    run(prebuilt(command.args(ALL_PACKAGES).args(targets)))
 }
 
 /// Tells the test harness in a child process that all programs are already built.

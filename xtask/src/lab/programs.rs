@@ -1,6 +1,6 @@
 //! Prepares our programs for the lab machine: builds and strips them, and finds their shared libraries.
 
-use crate::build::{Profile, cargo};
+use crate::build::{Profile, RELEASED_PACKAGES};
 use ::tests::binaries::{ALL_PACKAGES, PROGRAMS};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -49,12 +49,24 @@ pub struct Programs(Vec<(Kind, Program)>);
 
 impl Programs {
     /// Builds the programs, tests and examples that scenarios run.
+    ///
+    /// With [`Profile::Release`] the pool's programs are those of a release, and the VMM's example is optimised for the
+    /// benchmarks. The tests that drive them stay unoptimised, which saves a second release build of the workspace.
     pub fn build(profile: Profile, needs_all_tests: bool) -> Result<Self> {
+        let mut built = Vec::new();
+        if profile == Profile::Release {
+            built.extend(Self::run(profile.cargo("build").args(RELEASED_PACKAGES).arg(PROGRAMS))?);
+            built.extend(Self::run(profile.cargo("build").args(["-p", "vmm", "--example", "lab"]))?);
+        }
         let tests = if needs_all_tests { &ALL_TESTS[..] } else { &OWN_TESTS };
-        let mut command = cargo(&["build"]);
-        command.args(ALL_PACKAGES).args(["--message-format", "json-render-diagnostics"]);
-        command.args((profile == Profile::Release).then_some("--release"));
-        command.arg(PROGRAMS).args(tests).args(EXAMPLES);
+        let mut command = Profile::Dev.cargo("build");
+        built.extend(Self::run(command.args(ALL_PACKAGES).arg(PROGRAMS).args(tests).args(EXAMPLES))?);
+        Ok(Self(built))
+    }
+
+    /// Runs `cargo build` and returns the executables that it reports.
+    fn run(command: &mut Command) -> Result<Vec<(Kind, Program)>> {
+        command.args(["--message-format", "json-render-diagnostics"]);
         let output = command.stderr(Stdio::inherit()).output().context("start cargo")?;
         ensure!(output.status.success(), "`{command:?}` failed ({})", output.status);
         let mut built = Vec::new();
@@ -73,10 +85,10 @@ impl Programs {
                 built.push((kind, Program { name, path: PathBuf::from(path) }));
             }
         }
-        Ok(Self(built))
+        Ok(built)
     }
 
-    /// Returns the executable with this kind and name. Tests and examples are named `DIRECTORY-TARGET`.
+    /// Returns the first executable with this kind and name. Tests and examples are named `DIRECTORY-TARGET`.
     pub fn get(&self, kind: Kind, name: &str) -> Result<Program> {
         let found = self.0.iter().find(|(of, program)| *of == kind && program.name == name);
         found.map(|(_, program)| program.clone()).with_context(|| format!("{kind:?} {name} is not built"))

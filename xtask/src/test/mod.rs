@@ -49,9 +49,7 @@ static STEPS: &[Step] = &[
     Step::new("lints", "builds and lints all other tests, and the examples", suites::build_tests)
         .needs(PROGRAMS)
         .background(),
-    Step::new("doc-tests", "examples in doc comments", || build::run_tests(&["--profile", "dev", "--doc"]))
-        .needs(PROGRAMS)
-        .background(),
+    Step::new("doc-tests", "examples in doc comments", suites::doc_tests).needs(PROGRAMS).background(),
     Step::new("simulations", "simulations on a simulated clock", suites::simulations)
         .needs(TESTS)
         .background(),
@@ -74,7 +72,7 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .only_with_kvm()
         .exclusive(),
-    Step::new("long-tests", "tests that are marked as long", long_tests).needs(PROGRAMS).long(),
+    Step::new("long-tests", "tests that are marked as long", long_tests).needs(TESTS).long(),
     Step::new("long-released", "compatibility with the programs of 0.1", || released::run_older(&programs()))
         .needs(PROGRAMS)
         .long(),
@@ -148,16 +146,16 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Runs the long tests, except those that have steps of their own.
 fn long_tests() -> Result<()> {
     machine::prepare_long_tests()?;
-    let targets = ["--exclude", "sim", "--lib", "--test", "*"];
-    build::run_tests(&[&targets[..], &["--", "--ignored", "--skip", lab::processors::TEST]].concat())
+    suites::ignored("sim", lab::processors::TEST)
 }
 
 /// The search has a time limit, so it is optimised for speed, including the state machine.
 fn long_simulations() -> Result<()> {
-    let mut test =
-        cargo(&["test", "--release", "--config", "profile.release.package.pool-state.opt-level=3"]);
+    let mut test = Profile::Release.cargo("test");
+    test.args(["--config", "profile.release.package.pool-state.opt-level=3"]);
     build::run(test.args(["-p", "sim", "--", "--ignored", "--nocapture"]))
 }
 

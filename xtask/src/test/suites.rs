@@ -6,7 +6,7 @@
 use super::record;
 use crate::build::{cargo, prebuilt};
 use crate::together::{self, Job};
-use ::tests::binaries::{PROGRAMS, build_probe, forget_this_package};
+use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, build_probe, forget_this_package};
 use ::tests::turn::TIMES_VARIABLE;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -160,6 +160,18 @@ pub fn unit(end_to_end: &[&str], has_kvm: bool) -> Result<()> {
         }
     }
     together::run(vec![unit, integration], show)
+}
+
+/// Runs the tests that are marked `#[ignore]`, except those of one package and those that match `except_test`.
+pub fn ignored(except_package: &str, except_test: &str) -> Result<()> {
+    let suites = built(FULL_LIST)?.into_iter().filter(|suite| suite.package != except_package);
+    together::run(vec![suites.map(|suite| suite.job(&["--ignored", "--skip", except_test])).collect()], show)
+}
+
+/// Runs the examples in doc comments, with the libraries that [`build_programs`] has built.
+pub fn doc_tests() -> Result<()> {
+    let mut test = cargo(&["test", "--quiet", "--no-fail-fast", "--profile", "dev", "--doc"]);
+    crate::build::run(prebuilt(test.args(ALL_PACKAGES)))
 }
 
 /// Prints the output of a test executable. The lines of tests that have passed go to the file of test times instead.
