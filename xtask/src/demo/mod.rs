@@ -31,7 +31,7 @@ const WRITES: u64 = 20;
 /// Builds the programs, unless they are prebuilt as in the lab, and returns their directory.
 fn programs() -> Result<PathBuf> {
     if !build::is_prebuilt() {
-        println!("Building (only the first time takes long) …");
+        println!("Building; the first build takes several minutes …");
     }
     build::programs(Profile::Dev)
 }
@@ -39,7 +39,7 @@ fn programs() -> Result<PathBuf> {
 /// Runs the demo and prints its measurements.
 pub fn run() -> Result<()> {
     if let Some(why) = machine::kvm_is_missing() {
-        println!("{why}: the demo runs in the lab, a machine in software; that takes some minutes");
+        println!("{why}: the demo runs under QEMU emulation, which takes several minutes");
         return lab::show("demo");
     }
     machine::prepare_run()?;
@@ -55,11 +55,11 @@ pub fn run() -> Result<()> {
     drop(pool);
     ensure!(
         !dir.exists() && !tests::leftovers::anything_runs_below(&dir),
-        "something is left in {}",
+        "the demo left files in {}",
         dir.display()
     );
     print_table(&migration, &recovery)?;
-    println!("\nTook {:.0} s. Every process and file of it is gone.", start.elapsed().as_secs_f64());
+    println!("\nThe demo took {:.0} s. Its processes and files have been removed.", start.elapsed().as_secs_f64());
     Ok(())
 }
 
@@ -76,9 +76,9 @@ pub fn keep() -> Result<()> {
     make_pool(&mut pool)?;
     match &without_kvm {
         None => start_vm(&pool)?,
-        Some(why) => println!("\n{why}: the pool can have volumes, and no VMs"),
+        Some(why) => println!("\n{why}: this pool can store volumes but can't run VMs"),
     }
-    title("It is yours");
+    title("The pool is ready");
     let (mut console, address) = web::open(&pool)?;
     let port = address.rsplit(':').next().and_then(|rest| rest.split('/').next()).unwrap_or_default();
     println!("web console   {address}");
@@ -88,9 +88,9 @@ pub fn keep() -> Result<()> {
         pool.admin_config().display()
     );
     println!(
-        "\nThe address works once. In a browser elsewhere it does after `ssh -L {port}:127.0.0.1:{port} THIS-MACHINE`."
+        "\nThe link can be used once. From another machine, first run `ssh -L {port}:127.0.0.1:{port} THIS-MACHINE`."
     );
-    println!("Ctrl-C ends the pool; every process and file of it goes.");
+    println!("Ctrl-C stops the pool and removes its files.");
     // Ctrl-C ends both xtask and `poolctl web`; the guard process then cleans up.
     console.0.wait().context("wait for poolctl web")?;
     Ok(())
@@ -162,7 +162,7 @@ fn migrate(pool: &Pool) -> Result<Migration> {
     let record = pool.json(&["migration", "show", last["id"].as_str().context("it has an id")?])?;
     ensure!(record["outcome"] == "done" && record["memory_proved"] == true, "the migration failed: {record}");
     let after = pool.wait_beats("web", 3, PATIENCE)?;
-    ensure!(after.boots == 1 && after.acked > before.acked, "the guest did not just go on: {after:?}");
+    ensure!(after.boots == 1 && after.acked > before.acked, "the guest did not continue: {after:?}");
     Ok(Migration { record, before, after })
 }
 
@@ -175,10 +175,10 @@ struct Recovery {
 }
 
 fn kill_host(pool: &Pool) -> Result<Recovery> {
-    title("The host that runs it dies");
+    title("Host failure and automatic restart");
     let victim = pool.host_named(&pool.vm_host("web")?)?;
     let before = pool.wait_probe("web", PATIENCE, "writes on", |guest| guest.acked >= WRITES)?;
-    println!("kill -9 of poold and of the VM's process at {}", victim.name());
+    println!("kill -9 of poold and of the VM's process on {}", victim.name());
     victim.kill9_host()?;
     let killed = Instant::now();
     let found = wait_elsewhere(pool, victim, before.acked)?;
@@ -207,22 +207,22 @@ fn print_table(migration: &Migration, recovery: &Recovery) -> Result<()> {
     table.add_row([
         "migration".to_owned(),
         format!("{:.0} ms", number("total_ms")?),
-        "one process is left; the guest never booted again".to_owned(),
+        "one VM process remains; the guest did not reboot".to_owned(),
     ]);
     table.add_row([
-        "blackout".to_owned(),
+        "downtime".to_owned(),
         format!("{:.1} ms", number("blackout_ms")?),
         "hash of all guest memory equal on both sides".to_owned(),
     ]);
     table.add_row([
         "sent".to_owned(),
         format!("{} for {}", mib(number("bytes_sent")?), mib(number("memory_bytes")?)),
-        format!("disk writes went on: {} → {}", migration.before.acked, migration.after.acked),
+        format!("disk writes continued: {} → {}", migration.before.acked, migration.after.acked),
     ]);
     table.add_row([
         "recovery".to_owned(),
         format!("{:.1} s", recovery.took.as_secs_f64()),
-        format!("kill -9 to the first beat of the guest at {}", recovery.host),
+        format!("from kill -9 to the guest's first heartbeat on {}", recovery.host),
     ]);
     table.add_row([
         "disk".to_owned(),
