@@ -84,13 +84,13 @@ const KEYS: &[(&str, &str)] = &[
     ("Migration.id", "serialize_with = \"crate::json::migration\""),
     ("Migration.task", "serialize_with = \"crate::json::task\""),
     ("Migration.revision", "skip"),
-    // Flatten the record into the migration, with all its keys present from the start.
+    // Flatten `record` into the migration's JSON object, with default values while there is no record yet.
     ("Migration.record", "flatten, serialize_with = \"crate::json::or_default\""),
     ("MigrationRecord.blackout_parts", "serialize_with = \"crate::json::or_default\""),
     ("MigrationRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("RoundRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("Network.id", "serialize_with = \"crate::json::network\""),
-    // Only `poolctl upgrade status` shows this field.
+    // Skip the supported feature level, which only `poolctl upgrade status` shows.
     ("Pool.feature_level_supported", "skip"),
     ("ReplicaSync.permille", "rename = \"percent\", serialize_with = \"crate::json::percent_if_known\""),
     ("Replica.obstacle", "skip_serializing_if = \"String::is_empty\""),
@@ -100,16 +100,16 @@ const KEYS: &[(&str, &str)] = &[
     ("Task.obstacle", "skip_serializing_if = \"String::is_empty\""),
     ("TaskProgress.permille", "rename = \"percent\", serialize_with = \"crate::json::percent\""),
     ("Template.id", "serialize_with = \"crate::json::template\""),
-    // `calls` is filled only for the calling user.
+    // Omit `User.calls` when empty: it is filled only for the calling user.
     ("User.calls", "skip_serializing_if = \"Vec::is_empty\""),
     ("Vm.id", "serialize_with = \"crate::json::vm\""),
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
     ("Volume.id", "serialize_with = \"crate::json::volume\""),
-    // These fields are omitted when empty; only an import sets `boot`.
+    // Omit `attached_to`, `vm_state` and `boot` from the JSON when empty; only an import sets `boot`.
     ("Volume.attached_to", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.vm_state", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.boot", "skip_serializing_if = \"Option::is_none\""),
-    // These warnings are omitted when empty, as they are for almost all volumes.
+    // `outgrows` and `damage` are warnings that almost no volume has, so they are omitted when empty.
     ("Volume.outgrows", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.damage", "skip_serializing_if = \"Option::is_none\""),
     ("Volume.operations_per_s_max", "rename = \"iops_max\""),
@@ -126,7 +126,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    // The gRPC reflection service serves these descriptors.
+    // Save the protobuf descriptors for the gRPC reflection service.
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut builder = tonic_prost_build::configure();
     for message in JSON_MESSAGES {

@@ -59,7 +59,7 @@ const GUEST_DISK: &str = "16MiB";
 pub struct Config {
     /// Seed for the faults and the load.
     pub seed: u64,
-    /// How long faults are injected.
+    /// Duration of the fault injection.
     pub duration: Duration,
     /// The source of the faults: machine failures, operator mistakes or both.
     pub course: FaultMix,
@@ -185,7 +185,8 @@ fn disturb(
     let stamps = Stamps::new(pool, recorder, &stop_load, config.seed);
     std::thread::scope(|scope| {
         scope.spawn(move || load.change_objects());
-        // A run of only operator mistakes measures how fast the pool recovers from them, so it uses a lighter load.
+        // A campaign with only operator mistakes measures how fast the pool recovers from them, so it uses a lighter
+        // load.
         if !matches!(config.course, FaultMix::People { .. }) {
             scope.spawn(move || load.migrate());
             scope.spawn(move || load.change_snapshots());
@@ -193,8 +194,8 @@ fn disturb(
                 scope.spawn(move || load.race(client));
             }
         }
-        // Skip the model workload with operator mistakes: a disk is emptied once the existing volumes have other
-        // replicas, which volumes created later may lack.
+        // Run the model workload only with machine faults. One operator mistake empties a disk once the existing
+        // volumes have other replicas, which volumes that the model creates later may lack.
         if config.course == FaultMix::Machines {
             scope.spawn(|| pace::every(MODEL_STEP_EVERY, &stop_load, || model.step()));
         }

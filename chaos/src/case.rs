@@ -150,7 +150,7 @@ impl<'a> Case<'a> {
             }
             Step::Cancel {} => {
                 let (_, _, id) = self.last_migration.as_ref().context("there is no migration")?;
-                // The cancellation may come too late, which is a valid outcome.
+                // The migration may be too far along to cancel, so a failure of the command is only logged.
                 let output = self.pool.poolctl(&["migration", "cancel", id])?;
                 self.note(format!("cancel ended with {}: {}", output.code, output.stderr.trim()));
                 Ok(())
@@ -324,7 +324,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Undoes the oldest faults.
+    /// Undoes the `first` oldest injected faults.
     fn heal(&mut self, first: usize) {
         for (number, struck) in self.struck.drain(..first.min(self.struck.len())) {
             if let Err(error) = nemesis::undo(self.pool, self.recorder, &struck) {
@@ -345,7 +345,8 @@ impl<'a> Case<'a> {
     }
 
     fn poolctl(&self, run: &str, codes: &[i32]) -> Result<()> {
-        // Resolve a role only if the command uses it; a stopped VM, for example, has no host.
+        // Replace placeholders such as `OWNER` with host names on demand, since not all may resolve: a stopped VM has
+        // no host.
         let own = |word: &str| -> Result<String> {
             let role = match word {
                 "OWNER" => Role::Owner,

@@ -24,7 +24,7 @@ const LINE_BYTES_MAX: usize = 4096;
 #[derive(Debug, Clone, Copy)]
 pub struct Collector<'a> {
     pub pool: &'a Pool,
-    /// Receives all observations.
+    /// Records the collector's observations in the run's timeline.
     pub recorder: &'a Recorder,
     /// Set at the end of the run to stop the collector.
     pub stop: &'a AtomicBool,
@@ -160,14 +160,14 @@ impl Tail<'_> {
     }
 }
 
-/// Converts a line of the probe guest to its statement about memory and disk, if it makes one.
+/// Converts a console line of the probe guest to an observation about its memory or disk, if it contains one.
 pub(crate) fn guest_line(line: Line) -> Option<GuestLine> {
     Some(match line {
         Line::Boot { disk_counter, errors, .. } => GuestLine::Boot { disk_counter, errors },
         Line::Disk { acked } => GuestLine::Acked { counter: acked, errors: 0 },
         Line::Beat { acked, errors, .. } => GuestLine::Acked { counter: acked, errors },
         Line::Error(text) => GuestLine::Error { text },
-        // Network lines say nothing about memory or disk.
+        // Ignore the guest's network output, which says nothing about its memory or disk.
         Line::Address(_) | Line::Net { .. } => return None,
     })
 }
@@ -212,10 +212,10 @@ mod tests_of_console {
     fn lines_are_whole_and_keep_their_place_over_pieces_overlaps_and_gaps() {
         let mut console = Console::default();
         assert_eq!(console.feed(0, b"ab\ncd"), [(0, "ab\n".to_owned())]);
-        // The server may answer from an earlier byte than asked.
+        // The console server may resend output from before the requested offset.
         assert_eq!(console.feed(3, b"cdef\n"), [(3, "cdef\n".to_owned())]);
         assert_eq!(console.feed(8, b"gh"), []);
-        // Bytes 10 to 19 are lost, so the line that began at offset 8 is discarded.
+        // Skip bytes 10 to 19: the partial line that began at offset 8 must be discarded.
         assert_eq!(console.feed(20, b"ij\n"), [(20, "ij\n".to_owned())]);
         assert_eq!(console.next_offset, 23);
     }

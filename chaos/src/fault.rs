@@ -21,9 +21,9 @@ pub enum Victim {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskPart {
-    /// Reads of segments.
+    /// Reads of the block store's segment files.
     Reads,
-    /// Writes of segments.
+    /// Writes to the block store's segment files.
     Writes,
     /// Syncs of segments or of the Raft log.
     Syncs,
@@ -35,7 +35,7 @@ pub enum DiskPart {
 pub enum Kept {
     /// The Raft log.
     Log,
-    /// The newest snapshot of the state.
+    /// The newest Raft snapshot of the pool state.
     Snapshot,
 }
 

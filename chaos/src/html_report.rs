@@ -10,7 +10,7 @@ use crate::lanes::{Bar, Lane, Paint, lanes};
 use crate::observation::{Observation, Seen};
 use crate::report::{Report, Verdict, histogram};
 
-/// Width of one second in the plot; long runs scroll horizontally.
+/// Width of one second in the plot, in pixels; long runs scroll horizontally.
 const PIXELS_A_SECOND: f64 = 12.0;
 /// Width of the column of lane names.
 const NAMES_WIDTH: f64 = 190.0;
@@ -67,7 +67,7 @@ fn render(report: &Report, observations: &[Observation]) -> String {
     page
 }
 
-/// Returns the head of the text report, without its histogram and lists.
+/// Returns the summary at the top of the text report, without the histogram and lists.
 fn summary(report: &Report) -> String {
     let text = report.text();
     text.lines()

@@ -17,14 +17,14 @@ use crate::observation::{CopyId, Observation, Seen};
 /// may be late.
 const SAME_RUN_MS: u64 = 800;
 
-/// The meaning of a bar's colour.
+/// What the colour of a bar in the timeline represents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Paint {
-    /// The named host; each host has its own colour.
+    /// The bar shows the host with this name; each host has its own colour.
     Host(String),
     /// The number of in-sync replicas.
     Replicas(usize),
-    /// An active fault.
+    /// The period during which an injected fault is active.
     Fault,
     /// A migration that succeeded.
     Migrated,
@@ -34,12 +34,12 @@ pub enum Paint {
     Downtime,
 }
 
-/// One bar of a lane.
+/// A bar in one lane of the timeline chart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bar {
-    /// Start time of the bar.
+    /// Time at which the bar starts on the timeline, in milliseconds.
     pub from_ms: u64,
-    /// End time of the bar.
+    /// End time of the bar in the timeline plot, in milliseconds.
     pub to_ms: u64,
     pub paint: Paint,
     /// Text shown inside the bar, if it fits.
@@ -49,7 +49,7 @@ pub struct Bar {
 /// One row of the timeline plot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
-    /// The label at the start of the row.
+    /// Label of this row in the timeline plot.
     pub name: String,
     pub bars: Vec<Bar>,
 }
@@ -79,7 +79,7 @@ fn end_ms(observations: &[Observation]) -> u64 {
     observations.last().map_or(0, |observation| observation.at_ms)
 }
 
-/// Returns the lanes of the faults: as many as there were concurrent faults.
+/// Returns the timeline rows that show faults, using as many rows as there were concurrent faults.
 fn faults(observations: &[Observation]) -> Vec<Lane> {
     let mut ends: BTreeMap<usize, u64> = BTreeMap::new();
     for observation in observations {
@@ -97,7 +97,7 @@ fn faults(observations: &[Observation]) -> Vec<Lane> {
     lanes
 }
 
-/// Adds a bar to the first lane in which it doesn't overlap, or to a new lane.
+/// Adds a bar to the first timeline row in which it overlaps no other bar, or to a new row.
 fn place(lanes: &mut Vec<Lane>, name: &str, bar: Bar) {
     let is_free = |lane: &&mut Lane| lane.bars.last().is_none_or(|last| last.to_ms <= bar.from_ms);
     match lanes.iter_mut().find(is_free) {
@@ -129,7 +129,7 @@ fn whole_ms(ms: Option<f64>) -> u64 {
     ms.unwrap_or(0.0) as u64
 }
 
-/// Builds a lane from a step function: each value holds until a different one is observed.
+/// Builds a timeline lane in which each observed value is drawn as a bar until a different one is observed.
 fn steps<T: PartialEq>(
     name: &str,
     values: impl Iterator<Item = (u64, T)>,
@@ -192,7 +192,7 @@ fn placements(observations: &[Observation]) -> Vec<Lane> {
         let mut lanes = Vec::new();
         let mut last_to_ms = 0;
         for (_, mut bar) in bars {
-            // A hand-over between two scans looks like a short overlap, so trim it.
+            // Trim a short overlap between two VM instances: it is only a hand-over that happened between two scans.
             if bar.from_ms < last_to_ms && bar.from_ms + SAME_RUN_MS >= last_to_ms && last_to_ms < bar.to_ms {
                 bar.from_ms = last_to_ms;
             }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 /// Length of each campaign in a long run: short enough for its timeline to be checked and read.
 const LEG: Duration = Duration::from_secs(600);
-/// Time limit for a run of operator mistakes; a longer run means that something is wrong.
+/// Time limit for a chaos run that injects operator mistakes; exceeding it means that something is wrong.
 const MISTAKES_MAX: Duration = Duration::from_secs(4 * 3600);
 /// Minimum remaining time for starting a final campaign; a shorter one would exercise nothing.
 const LAST_LEG_MIN: Duration = Duration::from_secs(30);
@@ -190,7 +190,7 @@ fn main() -> Result<ExitCode> {
                 &arguments,
             );
             let _turn = tests::alone();
-            // The fourth host takes the replicas of a lost host or an emptied disk.
+            // Use four hosts, so that a spare one can take over the replicas of a failed host or a drained disk.
             return print_report(
                 &chaos::model_campaign::run(&Config { hosts: 4, vms: 0, ..config.clone() })?,
                 &config.dir,
@@ -309,7 +309,7 @@ fn attach_to(arguments: AttachArguments) -> Result<ExitCode> {
 fn scenarios(names: &[String]) -> Result<ExitCode> {
     let mut out = std::io::stdout();
     let all = scenario::load_all(&tests::binaries::workspace_dir().join("chaos/scenarios"))?;
-    // `all` excludes the operator mistakes, which the `people` command covers in one run.
+    // The name `all` excludes the operator-mistake scenarios, which the `people` command covers in one run.
     let of_people: BTreeMap<String, Scenario> =
         Mistake::ALL.map(|mistake| (mistake.name().to_owned(), Scenario::of(mistake))).into();
     if names.is_empty() {

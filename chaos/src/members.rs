@@ -70,7 +70,7 @@ pub fn is_listed(pool: &Pool, host: &Host) -> Result<bool> {
 pub fn remove(pool: &Pool, host: &Host) -> Result<()> {
     wait_for(DEADLINE, &format!("{} is removed", host.name()), || {
         let output = pool.poolctl(&["host", "remove", host.name()])?;
-        // The refusal names the blocking export in the command `poolctl volume nbd NAME --stop`.
+        // If an NBD export blocks the removal, take its volume from the error's hint `poolctl volume nbd NAME --stop`.
         let served =
             output.stderr.split_once("poolctl volume nbd ").and_then(|(_, rest)| rest.split_once(' '));
         if let Some((volume, _)) = served {

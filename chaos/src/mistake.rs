@@ -38,14 +38,14 @@ pub enum Mistake {
     HostNeverStarted,
     /// A host is installed while its clock is wrong.
     ClockAtInstallation,
-    /// Commands are given a name prefix that several objects share.
+    /// The operator passes commands a name prefix that matches several objects.
     NamesArePrefixes,
     /// A command is interrupted or killed, or its output is closed.
     ClientInterrupted,
 }
 
 impl Mistake {
-    /// All kinds of mistake.
+    /// Every kind of operator mistake that can be injected.
     pub const ALL: [Self; 18] = [
         Self::DiskNotMounted,
         Self::DiskEmptied,
@@ -92,7 +92,7 @@ impl Mistake {
         }
     }
 
-    /// Returns a one-line description of the expected behaviour.
+    /// Returns a one-line description of how the pool should respond to this operator mistake.
     #[must_use]
     pub fn says(self) -> &'static str {
         match self {

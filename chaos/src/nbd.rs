@@ -58,7 +58,7 @@ impl Export {
         hello.extend((4 + name_len + 2).to_be_bytes());
         hello.extend(name_len.to_be_bytes());
         hello.extend(name.as_bytes());
-        // Request no additional information items.
+        // End the `NBD_OPT_GO` option with a count of zero information requests.
         hello.extend(0_u16.to_be_bytes());
         export.stream.write_all(&hello)?;
         loop {

@@ -273,8 +273,8 @@ fn inject_in_daemon(host: &Host, fault: Fault) -> Result<Undo> {
     })
 }
 
-/// Sends an injection command. A suspended daemon executes it on resuming, after the reply has timed out, so a timeout
-/// counts as success and the fault is undone later.
+/// Sends a fault injection command to a daemon. A timeout counts as success, so that the fault is undone later: a
+/// suspended daemon still executes the command when it resumes.
 fn send_injection(host: &Host, fault: &str) -> Result<()> {
     let is_late = |error: &anyhow::Error| {
         let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
@@ -290,7 +290,8 @@ fn send_injection(host: &Host, fault: &str) -> Result<()> {
 fn wait_for_exit_after_disk_fault(host: &Host) {
     let tail = host.log_tail();
     if DISK_FAILED.iter().any(|said| tail.contains(said)) {
-        // The message may predate the daemon's last start, in which case the daemon stays alive.
+        // Ignore a timeout: the logged disk failure may predate the daemon's last start, in which case the daemon stays
+        // alive.
         wait_for(ENDS_WITHIN, "the daemon ends", || Ok(host.daemon().is_none())).ok();
     }
 }

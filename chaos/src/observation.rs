@@ -17,23 +17,23 @@ pub struct CopyId {
     pub vm: u64,
     /// Epoch of the placement that the process was started for.
     pub epoch: u64,
-    /// Name of the instance's host.
+    /// Name of the host on which the VM instance runs.
     pub host: String,
-    /// A number that is unique among the run's processes, even if a pid is reused.
+    /// Identifies the instance's process uniquely within the chaos run, even if its pid is reused.
     pub process: u64,
 }
 
-/// An observed event.
+/// An event that the chaos harness observed during a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "seen", rename_all = "kebab-case")]
 pub enum Seen {
     /// The parameters of the run; the first entry of a timeline.
     Started { seed: u64, hosts: usize, lost_ms: u64 },
-    /// The run enters its next phase.
+    /// The chaos run enters its next phase.
     Part { part: Part },
     /// The VM is monitored: it is expected to keep running until the pool has healed.
     Watched { vm: u64, name: String },
-    /// A fault begins; `struck` describes its victim.
+    /// An injected fault begins; `struck` describes the affected component.
     FaultBegins { number: usize, fault: Fault, struck: String },
     /// A fault was undone, for example by restarting the daemon or restoring the network.
     FaultEnds { number: usize },
@@ -62,11 +62,11 @@ pub enum Seen {
     Promises { host: String, promises: Vec<(u64, u64)> },
     /// An operator replaced a host's store with an empty one, so its promises are gone.
     NewStore { host: String },
-    /// A command was refused. `before` and `after` list the state that no other client changes.
+    /// The pool refused a command. `before` and `after` list the objects that no other client changes, for comparison.
     Refused { command: String, said: String, before: Vec<String>, after: Vec<String> },
     /// The pool reported its leader.
     Leader { host: String },
-    /// Some host reported a VM's placement as of a revision of that VM.
+    /// A host reported a VM's placement, as of the given revision of the VM.
     Placement { vm: u64, name: String, revision: u64, epoch: u64, host: String, state: String },
     /// A quorum read returned a VM's placement. The request was sent at `from_ms` and answered at the time of the
     /// observation.
@@ -82,7 +82,7 @@ pub enum Seen {
     Acknowledged { object: String, exists: bool },
     /// A change of the object was requested but its outcome is unknown, so the object may or may not exist.
     Unknown { object: String },
-    /// The list of all objects at the end of the run.
+    /// The objects that the pool lists at the end of the run.
     FinalObjects { objects: Vec<String> },
     /// The pool reported a task's state.
     Task { id: String, kind: String, state: String },
@@ -100,7 +100,7 @@ pub enum Seen {
     Note { text: String },
 }
 
-/// A phase of a run.
+/// A phase of a chaos run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Part {
@@ -120,7 +120,7 @@ pub enum BlockCall {
     Wrote { stamp: u64 },
     /// The write got no reply: it may have taken effect, may do so later, or never.
     MayHaveWritten { stamp: u64 },
-    /// A read returned this stamp.
+    /// A read returned the data of the write that `stamp` identifies.
     Read { stamp: u64 },
     /// A read returned data that matches no single stamp.
     ReadTorn,
@@ -129,7 +129,7 @@ pub enum BlockCall {
 /// Consecutive sectors of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// Number of sectors of 512 bytes.
+    /// Length of the run in 512-byte sectors.
     pub sectors: usize,
     /// The stamp that identifies the write; 0 for zeros.
     pub stamp: u64,
@@ -144,17 +144,17 @@ pub enum ModelEvent {
     Created { volume: String, sectors: usize },
     /// A volume was resized.
     Resized { volume: String, sectors: usize },
-    /// A snapshot, a clone or an import has the content of another object.
+    /// The snapshot, clone or imported volume `to` was created with the content of `from`.
     Copied { from: String, to: String },
-    /// Sectors from `first` on were written, zeroed or discarded.
+    /// A run of a volume's sectors, starting at `first`, was written, zeroed or discarded.
     Wrote { volume: String, first: usize, run: Run, is_sure: bool },
     /// A volume was reverted to a snapshot.
     Reverted { volume: String, snapshot: String, is_sure: bool },
     /// The whole content of a volume or snapshot; empty if the pool says that it does not exist.
     Read { object: String, runs: Vec<Run> },
-    /// The replicas of a volume after the pool has healed. `requested` is unknown after a change without an answer.
+    /// A volume's replica counts after the pool has healed. `requested` is `None` if a change to it got no response.
     Replicas { volume: String, requested: Option<u64>, wanted: u64, in_sync: u64 },
-    /// A task is running; `obstacle` is empty if it names none.
+    /// A task is running; `obstacle` is what blocks it, or empty if it reports nothing.
     Running { task: String, progress: String, obstacle: String },
 }
 
@@ -174,11 +174,11 @@ pub enum Asked {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
-    /// The operation succeeded.
+    /// The client's request succeeded.
     Done,
     /// The object exists: a create failed for that reason, or a lookup found it.
     Exists,
-    /// The object does not exist.
+    /// The object that the call named does not exist.
     Missing,
     /// There was no response, or an inconclusive one: the operation may take effect later, or never.
     Unknown,
@@ -188,7 +188,7 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "kebab-case")]
 pub enum GuestLine {
-    /// The guest booted and found this counter on its disk.
+    /// The guest has booted and read the write counter `disk_counter` from its disk.
     Boot { disk_counter: u64, errors: u64 },
     /// The disk has acknowledged the guest's writes up to this counter.
     Acked { counter: u64, errors: u64 },

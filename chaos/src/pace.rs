@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Sleeps for `time`.
 pub fn pause(time: Duration) {
-    // Nothing is ever sent on the channel.
+    // Nothing is ever sent on this channel, so the receive lasts for the full timeout.
     let (_pace, ticks) = mpsc::channel::<()>();
     ticks.recv_timeout(time).ok();
 }

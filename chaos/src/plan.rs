@@ -23,14 +23,14 @@ const MISTAKE_GAP_MS: u64 = 300;
 pub enum FaultMix {
     /// Failures of machines, disks and networks.
     Machines,
-    /// Machine failures and operator mistakes.
+    /// Both machine failures and operator mistakes.
     Mixed,
-    /// Only operator mistakes, each made `times` times.
+    /// Inject only operator mistakes, each `times` times.
     People { mistakes: Vec<Mistake>, times: u64 },
 }
 
 impl FaultMix {
-    /// Returns the steps for a seed. The sequence is finite only for [`Self::People`].
+    /// Returns the fault plan's steps for a random seed. The sequence is finite only for [`Self::People`].
     #[must_use]
     pub fn steps(&self, seed: u64, scale: Scale) -> Box<dyn Iterator<Item = Step>> {
         match self {
@@ -57,7 +57,7 @@ fn only(mistakes: &[Mistake], seed: u64, times: u64) -> Vec<Step> {
 /// One step of a fault schedule: a pause, then a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// Quiet time before the fault, in which VMs migrate.
+    /// Fault-free time before the fault is injected, during which VMs migrate.
     pub gap_ms: u64,
     /// Whether to wait for every VM's heartbeat first. Otherwise the fault may hit during the recovery from the
     /// previous one.
@@ -67,12 +67,11 @@ pub struct Step {
     pub also: Option<Fault>,
 }
 
-/// The properties of the pool for which a plan is generated.
+/// The properties of the pool for which a fault plan is generated.
 #[derive(Debug, Clone, Copy)]
 pub struct Scale {
-    /// Number of hosts.
     pub hosts: usize,
-    /// Number of VMs.
+    /// Number of VMs in the pool.
     pub vms: usize,
     /// The pool's host-down timeout; fault durations are drawn around it.
     pub lost_ms: u64,
@@ -96,7 +95,7 @@ impl Plan {
         Self { random: StdRng::seed_from_u64(seed), scale, mistakes: None }
     }
 
-    /// Adds operator mistakes to the plan.
+    /// Mixes simulated operator mistakes into the fault plan.
     #[must_use]
     pub fn with_people(self) -> Self {
         Self { mistakes: Some(0), ..self }
@@ -209,8 +208,8 @@ impl Plan {
         }
     }
 
-    /// Draws how long a VM process is suspended: a third of the host-down timeout, which its lease survives, or most of
-    /// it.
+    /// Picks how long a VM process is suspended: a third of the host-down timeout, which its lease survives, or four
+    /// fifths of that timeout.
     fn stop_ms(&mut self) -> u64 {
         let lost = self.scale.lost_ms;
         if self.random.random_bool(0.5) { lost / 3 } else { lost * 4 / 5 }
@@ -267,7 +266,7 @@ mod tests {
     fn every_kind_of_fault_comes_and_absences_lie_around_the_loss() {
         let steps: Vec<Step> = Plan::new(1, SCALE).take(3000).collect();
         let kinds: BTreeSet<&str> = steps.iter().map(|step| step.fault.kind()).collect();
-        // Only scenarios flip bits, since a second fault could remove the good replicas.
+        // Random plans omit bit flips, which only scenarios inject: a second fault could remove the good replicas.
         assert_eq!(kinds.len(), 29, "{kinds:?}");
         let aways: Vec<u64> = steps.iter().map(|step| step.fault.away_ms()).filter(|&ms| ms > 0).collect();
         assert!(aways.iter().any(|&ms| ms < SCALE.lost_ms / 3) && aways.iter().any(|&ms| ms > SCALE.lost_ms));

@@ -19,7 +19,7 @@ const ESRCH: i32 = 3;
 #[derive(Debug, Clone)]
 pub struct Squeezed {
     group: PathBuf,
-    /// The cgroup to which the processes return.
+    /// The processes' original cgroup, to which they return on release.
     home: PathBuf,
 }
 
@@ -90,7 +90,7 @@ fn home(root: &Path, pid: &str) -> Result<PathBuf> {
 
 fn enter(group: &Path, pid: i32) -> Result<()> {
     match fs::write(group.join("cgroup.procs"), pid.to_string()) {
-        // The process has already exited.
+        // Ignore a process that has already exited.
         Err(error) if error.raw_os_error() == Some(ESRCH) => Ok(()),
         result => result.with_context(|| format!("put process {pid} into {}", group.display())),
     }

@@ -43,10 +43,10 @@ impl Verdict {
     }
 }
 
-/// The summary of a run.
+/// The summary of a chaos run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Seed of the run.
+    /// Random seed of the chaos run.
     pub seed: u64,
     pub verdict: Verdict,
     /// Number of faults of each kind.
@@ -170,7 +170,7 @@ impl Report {
     }
 }
 
-/// The totals of several runs.
+/// The totals of several chaos runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sum {
     runs: usize,

@@ -49,13 +49,13 @@ pub struct Scenario {
     /// Migration phases. The steps run once for each, with `PHASE` replaced by its name.
     #[serde(default)]
     pub phases: Vec<String>,
-    /// The steps, in order.
+    /// The scenario's steps, in execution order.
     #[serde(rename = "step")]
     pub steps: Vec<Step>,
 }
 
 impl Scenario {
-    /// Builds the scenario for an operator mistake, which makes it once in each variant.
+    /// Builds the scenario that makes an operator mistake once in each of its variants.
     #[must_use]
     pub fn of(mistake: Mistake) -> Self {
         let mut steps = vec![Step::Mistake(mistake); VARIANTS];
@@ -79,7 +79,7 @@ impl Scenario {
     }
 }
 
-/// Number of variants tried for each mistake; most have two.
+/// Number of variants tried for each operator mistake; most have two.
 const VARIANTS: usize = 2;
 
 fn three() -> usize {
@@ -122,7 +122,7 @@ impl Profile {
 pub enum Role {
     /// The source host of the last `migrate`, or the VM's current host if there was none.
     Source,
-    /// The target host of the last `migrate`.
+    /// The target host of the scenario's last `migrate` step.
     Target,
     /// The VM's current host.
     Owner,
@@ -130,11 +130,11 @@ pub enum Role {
     Replica,
     /// The second host that has a replica and doesn't run the VM.
     OtherReplica,
-    /// The first host with neither the VM nor a replica.
+    /// The first host that neither runs the VM nor has a replica.
     Spare,
-    /// The host selected by the last `mark` step.
+    /// The host selected by the scenario's last `mark` step.
     Marked,
-    /// The Raft leader.
+    /// The host that is the current Raft leader.
     Leader,
 }
 
@@ -219,7 +219,7 @@ pub enum Step {
     WaitPhase(String),
     /// Injects a fault, which lasts until `heal`.
     Strike {
-        /// The kind of fault.
+        /// The kind of fault to inject.
         blow: Blow,
         /// The host to inject the fault into.
         at: Role,
@@ -230,7 +230,7 @@ pub enum Step {
     Hold(f64),
     /// Undoes all faults, or only the oldest ones.
     Heal {
-        /// Number of faults to undo; all by default.
+        /// Number of faults to undo, oldest first; `None` undoes all.
         first: Option<usize>,
     },
     /// Requests cancellation of the migration, which may come too late.
@@ -239,7 +239,7 @@ pub enum Step {
     Poolctl {
         /// The arguments of `poolctl`.
         run: String,
-        /// The accepted exit codes.
+        /// The `poolctl` exit codes with which the step passes.
         codes: Vec<i32>,
     },
     /// Waits until the migration has ended, and requires one of these outcomes.
@@ -248,26 +248,26 @@ pub enum Step {
     Runs {},
     /// Waits until every replica of the volume is in sync.
     InSync {},
-    /// Remembers a host as `marked`.
+    /// Gives a host the role `marked`, so that later steps can refer to it.
     Mark(Role),
     /// Waits until the pool reports a host in the given state.
     WaitHost {
         /// The host to wait for.
         at: Role,
-        /// The expected state, such as `lost`.
+        /// The host state to wait for, such as `lost`.
         state: String,
     },
     /// Declares that the host may no longer be a member, so its daemon may exit until `rejoin`.
     Outside(Role),
-    /// Reinstalls and rejoins a host declared `outside`, unless it has come back by itself.
+    /// Reinstalls and rejoins a host named in an earlier `outside` step, unless it has come back by itself.
     Rejoin(Role),
     /// Joins all spare machines concurrently.
     Join {},
-    /// An operator makes a mistake and recovers from it.
+    /// Simulates an operator mistake and the recovery from it.
     Mistake(Mistake),
     /// Runs clients that create and delete volumes and VMs.
     Load {
-        /// Duration of the load.
+        /// How long the clients run, in seconds.
         seconds: u64,
     },
 }

@@ -12,7 +12,7 @@ pub struct Series(Vec<(String, Ended)>);
 #[derive(Debug)]
 enum Ended {
     Judged(Verdict),
-    /// The scenario couldn't be run, so it proved nothing.
+    /// The scenario couldn't be run, so it has no verdict.
     Broken(String),
     /// The scenario was skipped because this machine doesn't support it.
     LeftOut(String),

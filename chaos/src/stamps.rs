@@ -25,7 +25,7 @@ use crate::pace;
 
 /// Name of the stamped volume, which no other client uses.
 pub const VOLUME: &str = "chaos-stamped";
-/// Number of blocks in use; few, so that calls contend.
+/// Number of volume blocks that the clients use; few, so that their reads and writes contend.
 const BLOCKS: u64 = 6;
 const BLOCK_BYTES: usize = 4096;
 /// Number of concurrent clients.

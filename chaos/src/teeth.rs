@@ -19,7 +19,7 @@ pub struct Bounds {
     pub seed: u64,
     /// Minutes of fault injection in each campaign.
     pub minutes: f64,
-    /// Number of campaigns after which the disabled rule counts as undetected.
+    /// Number of chaos campaigns without a violation after which the disabled safety rule counts as undetected.
     pub campaigns: u32,
 }
 
@@ -55,7 +55,7 @@ fn aimed_at(sabotage: Sabotage) -> Option<&'static str> {
 /// Whether the checkers detected a disabled rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detection {
-    /// A campaign failed, as it should.
+    /// A chaos campaign failed with the rule disabled, as it should.
     Caught,
     /// All campaigns passed despite the disabled rule.
     Missed,

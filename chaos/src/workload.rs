@@ -16,7 +16,7 @@ use crate::pace;
 const MIGRATE_EVERY: Duration = Duration::from_millis(700);
 /// Pause between two changes of objects.
 const CHANGE_EVERY: Duration = Duration::from_millis(1500);
-/// Command line of the short-lived guests, which do almost nothing.
+/// Kernel command line of the short-lived VMs that clients race to create and delete; a near-idle workload.
 const RACER_CMDLINE: &str = "wss=1M rate=1M busy=1";
 /// Maximum number of objects that an API client keeps at once; the oldest is deleted first.
 const OBJECTS_MAX: usize = 4;
@@ -39,9 +39,9 @@ pub struct Workload<'a> {
     pub recorder: &'a Recorder,
     /// Names of the VMs.
     pub vms: &'a [String],
-    /// Set to stop the load.
+    /// Flag that stops the workload when set.
     pub stop: &'a AtomicBool,
-    /// Seed of all random choices.
+    /// Seed for all of the workload's random choices.
     pub seed: u64,
 }
 
@@ -109,7 +109,7 @@ impl Workload<'_> {
             let deletes = next - oldest >= OBJECTS_MAX;
             let (object, output) = if deletes { delete(oldest) } else { create(next) };
             *(if deletes { &mut oldest } else { &mut next }) += 1;
-            // Any result other than success leaves the outcome unknown.
+            // A command that didn't succeed may still take effect, so record its outcome as unknown.
             self.recorder.add(match output {
                 Some(output) if output.code == DONE => Seen::Acknowledged { object, exists: !deletes },
                 _ => Seen::Unknown { object },
@@ -161,13 +161,13 @@ impl Workload<'_> {
         let answer = match &output {
             Ok(output) if output.code == DONE => Answer::Done,
             Ok(output) if output.code == NOT_FOUND && asked == Asked::Delete => Answer::Missing,
-            // The request was repeated after another change had replaced its first result, so its outcome is unknown.
+            // The outcome is unknown: the request was retried after another change had replaced its recorded result.
             Ok(output) if output.stderr.contains("already used for another change") => Answer::Unknown,
             Ok(output) if output.code == BLOCKED => {
                 if asked == Asked::Create && !output.stderr.contains("exists") {
                     return;
                 }
-                // An object whose deletion is blocked, such as a running VM, exists.
+                // A blocked deletion, such as that of a running VM, shows that the object exists.
                 Answer::Exists
             }
             _ => Answer::Unknown,

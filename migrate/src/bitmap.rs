@@ -70,7 +70,7 @@ impl PageBitmap {
         word & (1 << (page.0 % WORD_PAGES)) != 0
     }
 
-    /// Empties the set.
+    /// Removes all pages from the bitmap.
     pub fn clear(&mut self) {
         self.words.fill(0);
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Batches per measurement window (2 MiB): long enough to smooth out scheduling noise, short compared with a round.
 const WINDOW_BATCHES: u32 = 8;
 
-/// Number of windows to wait before the next compression trial after compression turned out slower.
+/// Number of measurement windows to wait before compression is tried again after it turned out slower.
 const HOLD_WINDOWS: u32 = 32;
 
 /// Largest compressed size, in percent of the raw size, that justifies decompression time on the target.
@@ -24,9 +24,8 @@ const RATIO_PERCENT_MAX: u64 = 85;
 /// Number of batches after which a compression trial ends if the pages do not compress.
 const TRIAL_BATCHES: u32 = 2;
 
-/// Windows between the first two compression trials while pages do not compress. The interval doubles with each trial
-/// up to
-/// [`HOLD_WINDOWS`], because a trial costs as much as sending its pages twice.
+/// Number of measurement windows before compression is first retried on incompressible pages. The interval doubles with
+/// each retry up to [`HOLD_WINDOWS`], because a retry costs as much as sending its pages twice.
 const TRIAL_WINDOWS: u32 = 8;
 
 /// Encoding currently used for page data.
@@ -45,7 +44,7 @@ pub struct BatchTiming {
     pub raw_bytes: u64,
     /// Bytes handed to the link.
     pub sent_bytes: u64,
-    /// Time from the end of the previous batch to the end of this one.
+    /// Time from the end of the previous page batch to the end of this batch.
     pub elapsed: Duration,
     /// Part of `elapsed` spent waiting for the link.
     pub waited: Duration,
@@ -65,7 +64,7 @@ pub struct CodecChoice {
     window: BatchTiming,
     batches: u32,
     hold_windows: u32,
-    /// Number of windows to wait if the next compression trial finds nothing to compress.
+    /// Number of measurement windows to wait if the next attempt at compression finds nothing to compress.
     next_hold: u32,
     /// Page bytes per second that the link carried without compression.
     raw_rate: f64,
@@ -98,8 +97,8 @@ impl CodecChoice {
         self.window.elapsed += batch.elapsed;
         self.window.waited += batch.waited;
         self.batches += 1;
-        // Incompressible pages show up quickly. One batch is not enough, because part of it may have been encoded
-        // before the trial.
+        // Stop compressing early if the pages prove incompressible. One batch is not enough to tell, because part of it
+        // may have been encoded before compression was enabled.
         let has_shown = self.batches >= TRIAL_BATCHES && self.window.raw_bytes > 0;
         let is_refuted = has_shown && self.codec == Codec::Compact && !self.window.is_small();
         if self.batches == WINDOW_BATCHES || is_refuted {

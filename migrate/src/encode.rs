@@ -33,14 +33,16 @@ pub(crate) const CHUNK_WORDS: usize = 16;
 /// Number of pages per chunk.
 const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * WORD_PAGES;
 
-/// Which pages a round carries.
+/// Selects the guest pages that a migration round sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoundScope {
-    /// All guest pages. Pages not in the bitmap are unchanged from the target's retained image and are not read.
+    /// The round covers all guest pages. Pages not in the bitmap are unchanged from the target's retained image and are
+    /// not read.
     Everything,
-    /// The pages of the dirty bitmap, while the guest runs.
+    /// The pages marked in the dirty bitmap, sent while the guest runs.
     Dirty,
-    /// The pages of the dirty bitmap, with the guest paused. No page can become dirty any more, so no bit is cleared.
+    /// The dirty pages in the final round, with the guest paused. No page can become dirty any more, so no dirty bit is
+    /// cleared.
     Last,
 }
 
@@ -59,7 +61,7 @@ pub trait BatchSink {
     /// Returns the codec for the next run of pages.
     fn codec(&self) -> Codec;
 
-    /// Reports the number of pages that remain in the round.
+    /// Reports the number of pages that are still to be sent in the current pre-copy round.
     fn remaining(&mut self, pages: u64);
 
     /// Returns the buffer pool from which batches are allocated.
@@ -68,13 +70,13 @@ pub trait BatchSink {
     }
 }
 
-/// Reasons why a round was not sent completely.
+/// Reasons why a pre-copy round was not sent completely.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
     /// An operation on the source VM failed.
     #[error(transparent)]
     Vm(#[from] VmError),
-    /// The sink stopped the round.
+    /// The sink for the encoded pages cancelled the pre-copy round.
     #[error("the round was cancelled")]
     Stopped,
 }
@@ -94,16 +96,15 @@ pub struct RoundTotals {
     pub bytes: u64,
 }
 
-/// Parameters of a round to send.
+/// Parameters for sending one round of guest pages.
 #[derive(Debug, Clone, Copy)]
 pub struct RoundPlan<'a> {
-    /// Round number.
     pub round: Round,
     /// Which pages the round covers, and whether the guest can still change them.
     pub scope: RoundScope,
     /// Pages to send.
     pub pages: &'a PageBitmap,
-    /// Range of bitmap words of `pages` to send; `None` for all.
+    /// The part of `pages` to send, as a range of bitmap words; `None` sends all.
     pub window: Option<(usize, usize)>,
     /// Number of bulk streams, which must be the same in all rounds.
     pub streams: u8,
@@ -170,16 +171,17 @@ struct PageRun {
 enum Kind {
     Zero,
     Data,
-    /// Unchanged from the target's retained image.
+    /// The page is identical in the memory image that the target has retained.
     Kept,
 }
 
-/// The encoder's prediction for the next pages. A wrong prediction costs one extra copy of them.
+/// The encoder's prediction of whether the next pages will all be sent raw. A wrong prediction costs one extra memory
+/// copy of those pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PagePrediction {
-    /// All pages will be sent raw.
+    /// All of the next pages are predicted to be sent raw.
     Plain,
-    /// Some pages will be zero or otherwise need no raw transfer.
+    /// Some of the next pages will be zero, or for another reason won't be sent uncompressed.
     Mixed,
 }
 
@@ -269,7 +271,7 @@ impl<S: BatchSink> Encoder<'_, S> {
             }
             plain += 1;
         }
-        // The first page that is not sent raw, and all pages after it, move to the scratch buffer.
+        // Move the first page that can't be sent raw, and all pages after it, to the scratch buffer.
         self.scratch.clear();
         self.scratch.extend_from_slice(&bytes[plain * PAGE_BYTES..]);
         if plain > 0 {
@@ -288,8 +290,8 @@ impl<S: BatchSink> Encoder<'_, S> {
         Ok(())
     }
 
-    /// Classifies pages as zero, data or shortcut and sends them in runs. `known` is a shortcut already found for the
-    /// first page, which `held` has already recorded.
+    /// Classifies pages as zero, data, or a `Shortcut` that avoids sending the full page, and sends them in runs.
+    /// `known` is a shortcut already found for the first page, which `held` has already recorded.
     fn classify(
         &mut self,
         lane: usize,
@@ -304,8 +306,8 @@ impl<S: BatchSink> Encoder<'_, S> {
             let kind = if known.is_none() && is_zero(content) {
                 Kind::Zero
             } else {
-                // `held` records zero pages only when they are sent, so send the pending ones before looking up this
-                // page.
+                // `held`, the record of the target's memory, learns of zero pages only when they are sent, so send the
+                // pending run of zeros before looking up this page.
                 if open.as_ref().is_some_and(|stretch| stretch.kind == Kind::Zero) {
                     self.stretch(lane, open.take(), first, bytes)?;
                 }
@@ -313,7 +315,8 @@ impl<S: BatchSink> Encoder<'_, S> {
                 match known.take().or_else(look) {
                     None => Kind::Data,
                     Some(Shortcut::Kept) => Kind::Kept,
-                    // Send the pending run first, so that frames go out in the order in which `held` recorded them.
+                    // Send the pending run of pages first, so that frames go out in the order in which `held` recorded
+                    // the pages.
                     Some(shortcut) => {
                         self.stretch(lane, open.take(), first, bytes)?;
                         self.shortcut(lane, PageIndex(at), &shortcut)?;

@@ -57,7 +57,7 @@ pub fn encode(kept: &RetainedPages, reader: WireVersion) -> Option<Vec<u8>> {
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&hashes.page_count().to_le_bytes());
     if version > VERSIONS[0] {
-        // 0 means unknown; no migration has this id.
+        // Write the id of the migration that left this image, or 0 if it is unknown; no migration has id 0.
         out.extend_from_slice(&kept.left_by.map_or(0, |migration| migration.0).to_le_bytes());
     }
     let mut page = 0;

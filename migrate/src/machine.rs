@@ -56,8 +56,8 @@ pub struct VcpuActivity {
 pub enum TrackedSince {
     /// Dirty tracking has just started.
     Now,
-    /// Dirty tracking has been on since the VM arrived by this migration, before it first ran on this host, and no bit
-    /// has been cleared.
+    /// Dirty tracking has been on since the given migration brought the VM here, before it first ran on this host, and
+    /// no dirty bit has been cleared.
     Arrival(MigrationId),
 }
 
@@ -155,7 +155,7 @@ pub type FaultSink = Box<dyn Fn(PageIndex) + Send>;
 pub enum PageSupply {
     /// The source is connected and answers page requests.
     Flows,
-    /// The link to the source is down.
+    /// The connection to the migration source is down.
     Broken,
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Moment(pub Duration);
 
 impl Moment {
-    /// Returns the moment that is `wait` later.
+    /// Returns this time plus `wait`, saturating on overflow.
     #[must_use]
     pub fn after(self, wait: Duration) -> Self {
         Self(self.0.saturating_add(wait))

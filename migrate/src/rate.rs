@@ -14,18 +14,18 @@ const BURST_TIME: Duration = Duration::from_millis(5);
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
     bytes_per_s: NonZeroU64,
-    /// Time at which all bytes taken so far are paid off.
+    /// Time at which the rate limit has caught up with all bytes taken from the bucket so far.
     paid_at: Moment,
 }
 
 impl TokenBucket {
-    /// Creates a bucket that is empty at `now`.
+    /// Creates a token bucket that is empty at `now`.
     #[must_use]
     pub fn new(bytes_per_s: NonZeroU64, now: Moment) -> Self {
         Self { bytes_per_s, paid_at: now }
     }
 
-    /// Takes `bytes` and returns how long to wait before the next take.
+    /// Takes `bytes` from the token bucket and returns how long the caller must wait before taking more.
     pub fn take(&mut self, now: Moment, bytes: u64) -> Duration {
         let earliest = Moment(now.0.saturating_sub(BURST_TIME));
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.get() as f64);

@@ -34,7 +34,7 @@ impl PageCounts {
         self.raw + self.compressed + self.delta + self.reference
     }
 
-    /// Adds the counts of `other` to these.
+    /// Adds the page counts of `other` to `self`.
     pub fn add(&mut self, other: &Self) {
         self.zero += other.zero;
         self.raw += other.raw;
@@ -87,7 +87,8 @@ pub struct DowntimeParts {
     pub drain: Duration,
     /// Time to send the last pages, until the target confirmed them.
     pub last_pages: Duration,
-    /// Time to save the VM state, plus any time by which its transfer and restore outlasted the last pages.
+    /// Time to save the VM state, plus any time by which its transfer and restore took longer than sending the last
+    /// pages.
     pub state: Duration,
     /// Time by which memory verification outlasted the transfer of pages and state.
     pub proof: Duration,
@@ -114,7 +115,7 @@ pub const ROUNDS_KEPT_MAX: usize = 64;
 /// Statistics of one migration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MigrationStats {
-    /// Time since the start of the migration task.
+    /// Time elapsed since the migration began.
     pub total: Duration,
     /// Breakdown of the downtime; parts that are not known yet are zero.
     pub downtime: DowntimeParts,
@@ -123,7 +124,7 @@ pub struct MigrationStats {
     pub downtime_expected: Duration,
     /// Number of rounds started, including the final one.
     pub rounds: u32,
-    /// Statistics of the last [`ROUNDS_KEPT_MAX`] rounds.
+    /// Statistics of the last [`ROUNDS_KEPT_MAX`] pre-copy rounds.
     pub per_round: Vec<RoundStats>,
     /// Bytes sent on the network, including all protocol overhead.
     pub bytes_sent: u64,
@@ -146,7 +147,7 @@ pub struct MigrationStats {
     /// Estimated time until the VM runs on the target, based on the last finished round; `None` while there is no
     /// estimate.
     pub eta: Option<Duration>,
-    /// Possible error of `eta`, in percent.
+    /// Margin of error of the estimated time remaining (`eta`), in percent.
     pub eta_error_percent: u8,
     /// CPU time of the migration engine on the source, excluding the vCPUs.
     pub source_cpu: Duration,

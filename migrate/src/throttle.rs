@@ -26,7 +26,7 @@ pub struct VcpuThrottler {
     before: Vec<VcpuActivity>,
     /// Dirty rate of each vCPU at full speed, in arbitrary units. Empty until the first estimate.
     rates: Vec<f64>,
-    /// Throttling percentages that were issued last.
+    /// The most recently issued throttle percentage of each vCPU.
     percents: Vec<u8>,
 }
 
@@ -98,7 +98,7 @@ mod tests {
         VcpuActivity { faults, cpu: Duration::from_millis(cpu_ms) }
     }
 
-    /// Returns the throttling percentages after a round with the given vCPU activity.
+    /// Returns each vCPU's throttling percentage after a pre-copy round with the given vCPU activity.
     fn after(dirty_pages: u64, done: &[VcpuActivity], percent: u8) -> Vec<u8> {
         let mut dirtiers = VcpuThrottler::default();
         dirtiers.learn(0, vec![VcpuActivity::default(); done.len()]);
@@ -110,7 +110,7 @@ mod tests {
     fn the_vcpu_that_writes_is_slowed_and_the_one_that_computes_is_not() {
         let done = [activity(9_000, 500), activity(100, 500)];
         assert_eq!(after(9_000, &done, 60), [61, 0]);
-        // The two heavy writers bear the whole reduction and end up at the same rate.
+        // Only the two vCPUs that write most are throttled, and they end up at the same dirty rate.
         let done = [activity(6_000, 500), activity(3_000, 500), activity(1_000, 500)];
         assert_eq!(after(10_000, &done, 50), [67, 33, 0]);
     }
@@ -128,7 +128,7 @@ mod tests {
         dirtiers.learn(9_000, vec![activity(8_000, 0), activity(1_000, 0)]);
         assert_eq!(dirtiers.slow(50), Some(vec![56, 0]));
         assert_eq!(dirtiers.slow(50), None, "nothing new");
-        // The first vCPU ran at 44 % of its full rate.
+        // Throttled by 56 %, the first vCPU dirties pages at 44 % of its full rate.
         dirtiers.learn(4_520, vec![activity(8_000 + 3_520, 0), activity(2_000, 0)]);
         assert_eq!(dirtiers.slow(50), None, "and it goes on to be slowed by as much");
         assert_eq!(dirtiers.slow(0), Some(Vec::new()));

@@ -11,18 +11,18 @@ use std::{
 };
 use types::PageIndex;
 
-/// Bitmap words per background piece: 1 MiB of guest memory. Smaller pieces follow the guest's accesses more closely
-/// but need more calls.
+/// Size of one chunk of the background post-copy transfer, in bitmap words: 1 MiB of guest memory. Smaller chunks
+/// follow the guest's accesses more closely but need more calls.
 const PIECE_WORDS: usize = 4;
 
 /// Lock-free set of unsent post-copy pages. Pages are only ever removed.
 #[derive(Debug)]
 pub struct Unsent {
     words: Vec<AtomicU64>,
-    /// Missing pages that have not been sent urgently yet.
+    /// Bitmap of the missing pages that have not yet been sent on the urgent path, in response to a fault.
     urgent: Vec<AtomicU64>,
-    /// Bitmap word at which the background sender continues: at the last faulted page, since the next faults are likely
-    /// nearby.
+    /// Index of the bitmap word at which the background sender continues. A page fault moves it to the faulted page,
+    /// since the next faults are likely nearby.
     next: AtomicUsize,
 }
 
@@ -37,7 +37,8 @@ impl Unsent {
         }
     }
 
-    /// Claims a faulted page for urgent sending. Returns false if it was claimed before or was never missing.
+    /// Marks a page that the target faulted on as sent urgently. Returns false if it was marked before or was never
+    /// missing.
     pub fn take(&self, page: PageIndex) -> bool {
         let index = (page.0 / WORD_PAGES) as usize;
         let (Some(word), Some(urgent)) = (self.words.get(index), self.urgent.get(index)) else {
@@ -51,7 +52,8 @@ impl Unsent {
         is_first
     }
 
-    /// Moves the unsent pages of the next non-empty piece into `into`, and returns the piece's range of bitmap words.
+    /// Moves the unsent pages of the next non-empty chunk of the bitmap into `into`, and returns that chunk's word
+    /// range.
     pub fn take_piece(&self, into: &mut PageBitmap) -> Option<Range<usize>> {
         let pieces = self.words.len().div_ceil(PIECE_WORDS);
         let start = self.next.load(Ordering::Relaxed) / PIECE_WORDS;
@@ -61,7 +63,7 @@ impl Unsent {
                 self.words[words.clone()].iter().map(|word| word.swap(0, Ordering::Relaxed)).collect();
             if taken.iter().any(|word| *word != 0) {
                 into.merge(words.start, &taken);
-                // Advance the position only if no fault has moved it in the meantime.
+                // Advance the background sender's position, unless a page fault has moved it in the meantime.
                 let from = start * PIECE_WORDS;
                 let _ = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
                     (next / PIECE_WORDS * PIECE_WORDS == from).then_some(words.end)

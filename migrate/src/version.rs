@@ -17,7 +17,7 @@
 /// Version of the migration wire protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WireVersion {
-    /// The protocol of 0.1. Versions 1 to 3 were never released.
+    /// The protocol of release 0.1. Versions 1 to 3 were never released.
     V4,
     /// The saved VM state uses named fields, so that different releases can exchange it.
     V5,
@@ -27,7 +27,7 @@ impl WireVersion {
     /// All supported versions, newest first.
     pub const ALL: [Self; 2] = [Self::V5, Self::V4];
 
-    /// The newest supported version.
+    /// The newest supported version of the migration protocol.
     pub const NEWEST: Self = Self::ALL[0];
 
     /// Returns the version number that is sent in `Hello`.

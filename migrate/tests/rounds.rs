@@ -1,5 +1,5 @@
-//! Copies rounds directly from one model guest to another, without the state machines, while the guest writes during
-//! every call of the engine.
+//! Tests pre-copy rounds directly between two model guests, without the state machines, while the source guest writes
+//! during every call of the migration engine.
 
 #[path = "support/packets.rs"]
 mod packets;

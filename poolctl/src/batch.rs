@@ -13,7 +13,7 @@ use crate::{
 };
 use std::ops::ControlFlow;
 
-/// Collects the exit codes of the objects that have failed so far.
+/// Collects the exit codes of the failures of a command that acts on several objects.
 struct Tally {
     objects: usize,
     exits: Vec<Exit>,

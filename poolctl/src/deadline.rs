@@ -56,7 +56,7 @@ mod tests {
     async fn a_command_that_can_not_be_dropped_is_ended_all_the_same() {
         let (sender, receiver) = mpsc::channel();
         let stuck = move |limit| sender.send(limit).unwrap();
-        // The command blocks the runtime's only thread, like a read from an idle pipe.
+        // Simulate a command that blocks the runtime's only thread, as a read from an idle pipe would.
         let command = async move {
             assert_eq!(receiver.recv(), Ok(Duration::from_millis(1)));
             Ok(())

@@ -13,7 +13,7 @@ pub enum Exit {
     /// The command line or a configuration value is invalid. Unreadable, unwritable or damaged files are not usage
     /// errors.
     Usage = 2,
-    /// An object does not exist.
+    /// An object that the command names does not exist.
     NotFound = 3,
     /// The request is not possible in the pool's current state.
     Blocked = 4,
@@ -61,7 +61,7 @@ pub struct Failure {
     pub reason: String,
     /// The affected object, such as `vm web1`; empty if the cause already names it.
     pub object: String,
-    /// One-line description of the cause.
+    /// One-line description of why the command failed.
     pub cause: String,
     /// Suggested next step; empty if there is none.
     pub remedy: String,
@@ -119,7 +119,7 @@ impl Failure {
         Self::new(Exit::Failed, "LOCAL_ERROR", object, error.to_string())
     }
 
-    /// Returns the failure for an expired client-side deadline. `then` says what happens to the request.
+    /// Returns the failure for an expired client-side deadline. `then` tells the operator what becomes of the request.
     #[must_use]
     pub fn timed_out(object: impl Into<String>, limit: std::time::Duration, then: &str) -> Self {
         Self::new(Exit::TimedOut, "TIMED_OUT", object, format!("not finished within {limit:?}; {then}"))
@@ -138,7 +138,7 @@ impl From<Status> for Failure {
         let failure =
             Self { exit, reason, object: one_line(&detail.object), cause, remedy: one_line(&detail.remedy) };
         if status.code() == Code::Unimplemented && failure.remedy.is_empty() {
-            // During a rolling upgrade, the responding host may be older than this client.
+            // Suggest an upgrade: during a rolling upgrade, the responding host may be older than this client.
             return failure.with_remedy(
                 "upgrade poold on all hosts; `poolctl upgrade status` shows which ones are behind",
             );

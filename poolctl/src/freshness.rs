@@ -31,12 +31,12 @@ pub fn time_of(age: Duration) -> u64 {
     u64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Records that a stale state from `since_ms` was used.
+/// Records that the command used a stale pool state dating from `since_ms`. The oldest such time is kept.
 pub fn note(since_ms: u64) {
     SINCE.set(Some(SINCE.get().map_or(since_ms, |other| other.min(since_ms))));
 }
 
-/// Clears the staleness record when a watch is reopened.
+/// Forgets that a stale pool state was used. Called when a watch is reopened.
 pub fn forget() {
     SINCE.set(None);
 }
@@ -61,7 +61,7 @@ pub fn check_result(result: Result<(), Failure>, is_change: bool) -> Result<(), 
     let Some(since_ms) = since_ms().filter(|_| !is_change) else { return result };
     let (object, cause) = match result {
         Ok(()) => ("pool".to_owned(), sentence(since_ms)),
-        // These errors were derived from stale state, so they are unreliable too.
+        // Not-found, blocked and usage errors were derived from stale state, so report them as no-quorum too.
         Err(Failure { exit: Exit::NotFound | Exit::Blocked | Exit::Usage, object, cause, .. }) => {
             (object, format!("{cause}; {}", sentence(since_ms)))
         }
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(seen.exit, Exit::NoQuorum);
         assert!(seen.cause.starts_with("there is no vm `a`; as of 2000"), "{seen}");
         assert!(sentence(300).starts_with("this host has no state of the pool yet"));
-        // A successful change is not turned into a failure.
+        // A command that changed the pool successfully doesn't fail just because it also read a stale state.
         assert_eq!(check_result(Ok(()), true), Ok(()));
         forget();
         assert_eq!(check_result(Ok(()), false), Ok(()));

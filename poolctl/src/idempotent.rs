@@ -11,7 +11,7 @@ use proto::v1::{Vm, VmRef, vm_service_client::VmServiceClient};
 pub enum RequestOutcome<T, O> {
     /// The request was carried out; holds the response.
     Applied(T),
-    /// The object was already in the requested state; holds the object.
+    /// Nothing was changed, because the returned object was already in the requested state.
     Unchanged(O),
 }
 

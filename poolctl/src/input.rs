@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 256 << 10;
 pub fn spawn_reader<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
-        // The receiver is gone if the command has already ended.
+        // Ignore a failed send: the receiver is gone if the command has already ended.
         let _ = sender.send(work());
     });
     receiver

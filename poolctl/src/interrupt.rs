@@ -30,7 +30,7 @@ pub fn watch() -> std::io::Result<oneshot::Receiver<Signal>> {
     let (sender, receiver) = oneshot::channel();
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let Ok(signal) = signals.wait() else { return };
-        // If the receiver is gone, the program is already exiting.
+        // Sending the signal fails only if the program is already exiting.
         let _ = sender.send(signal);
         thread::sleep(CLOSE_LIMIT * 2);
         // The command could not be dropped because it is blocked in a system call, so force the exit.
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn exit_codes_are_those_of_a_shell_and_ignored_signals_are_seen() {
         assert_eq!([Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM].map(code), [129, 130, 143]);
-        // The Rust runtime ignores SIGPIPE.
+        // SIGPIPE must appear in the mask of ignored signals, because the Rust runtime ignores it.
         assert_eq!(ignored() >> (Signal::SIGPIPE as i32 - 1) & 1, 1);
     }
 }

@@ -37,7 +37,7 @@ pub enum Kind {
     Volume,
     /// A snapshot of a volume.
     Snapshot {
-        /// Volume whose snapshots are meant; empty for all volumes.
+        /// Name of the volume to which the snapshots belong; empty for all volumes.
         volume: String,
     },
     /// A kernel or initrd image.
@@ -120,11 +120,10 @@ impl Kind {
     }
 }
 
-/// An object that the command will create or rename.
+/// A pool object (VM, volume, network, …) that the CLI command will create or rename.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NewObject {
     pub kind: Kind,
-    /// The object's new name.
     pub name: String,
 }
 

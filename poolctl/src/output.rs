@@ -47,7 +47,7 @@ pub trait Object: Serialize {
     const WIDE: &'static [&'static str];
     /// Returns the text that `-o name` prints.
     fn name(&self) -> String;
-    /// Returns the cells for `COLUMNS`, followed by those for `WIDE`.
+    /// Returns the object's table row: the cells for `COLUMNS`, followed by those for `WIDE`.
     fn cells(&self) -> Vec<String>;
 }
 
@@ -58,7 +58,7 @@ struct One<'a, T> {
     /// Omitted if the object has its own `kind` field.
     #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
-    /// Unix time in milliseconds of the state, if it is stale.
+    /// Unix time in milliseconds since which the displayed pool state is stale; omitted if it is current.
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_since_ms: Option<u64>,
     #[serde(flatten)]
@@ -71,7 +71,7 @@ struct Many<'a, T> {
     api_version: &'static str,
     kind: String,
     revision: u64,
-    /// Unix time in milliseconds of the state, if it is stale.
+    /// If the pool state is stale, the Unix time in milliseconds since which it has been.
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_since_ms: Option<u64>,
     items: &'a [T],
@@ -83,7 +83,7 @@ pub struct Output<W: Write> {
     format: Format,
     /// Whether an object has been printed, so that the next one needs a separator.
     is_begun: bool,
-    /// Time of the stale state that the last staleness notice referred to.
+    /// Timestamp of the stale pool state that the user was last warned about.
     dated_ms: Option<u64>,
 }
 
@@ -339,7 +339,7 @@ pub fn report_usage(error: &clap::Error, arguments: impl Iterator<Item: Into<OsS
         return ExitCode::SUCCESS;
     }
     if error.kind() == ErrorKind::InvalidUtf8 {
-        // No advice is possible, because the arguments are not valid UTF-8.
+        // Print clap's error without advice, because the arguments are not valid UTF-8.
         error.print().ok();
         return ExitCode::from(Exit::Usage as u8);
     }
@@ -365,7 +365,7 @@ fn advice(kind: ErrorKind, words: &[String]) -> Option<String> {
                 .to_owned(),
         );
     }
-    // Word processors replace two hyphens with a dash.
+    // Detect an option pasted from a word processor, which replaces two hyphens with a dash.
     if let Some((word, flag)) =
         words.iter().find_map(|word| Some((word, word.strip_prefix(['–', '—', '‐', '−'])?)))
     {

@@ -154,7 +154,7 @@ fn line(migration: &v1::Migration) -> String {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // The fallback is unreachable: the templates are literals in this file, and a test parses each.
+    // The default style is never used: the templates are literals in this file, and a test parses each.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 

@@ -14,18 +14,18 @@ pub enum ValueError {
     /// The text is not a duration.
     #[error(transparent)]
     Duration(#[from] ParseDurationError),
-    /// The value is below the minimum.
+    /// A command-line value is below its minimum.
     #[error("`{text}` is too small; it must be at least {least}")]
     TooSmall {
-        /// The text as given.
+        /// The value that is too small, as it was typed.
         text: String,
         /// The smallest valid value.
         least: &'static str,
     },
-    /// The text is neither `KEY=VALUE` nor `KEY-`.
+    /// The label argument is neither `KEY=VALUE` nor `KEY-`.
     #[error("`{text}` is not a label; write KEY=VALUE to set a label or KEY- to remove it")]
     Label {
-        /// The text as given.
+        /// The argument that is not a valid label.
         text: String,
     },
     /// A label has an empty value.
@@ -37,27 +37,27 @@ pub enum ValueError {
     /// One argument contains several labels.
     #[error("`{text}` looks like several labels; separate them with spaces: {apart}")]
     SeveralLabels {
-        /// The text as given.
+        /// The argument that contains several labels.
         text: String,
-        /// The same labels, separated by spaces.
+        /// Suggested correction: the labels separated by spaces.
         apart: String,
     },
     /// The text is not an IPv4 address.
     #[error("`{text}` is not an IPv4 address; write {}", .meant.as_deref().unwrap_or("one such as 10.7.0.1"))]
     Ipv4 {
-        /// The text as given.
+        /// The invalid address, as the user typed it.
         text: String,
         /// Suggested correction if the text is an address with a prefix length.
         meant: Option<String>,
     },
-    /// The text does not name a pool setting.
+    /// The argument does not name a pool setting.
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
          scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never) or \
          nbd-listen=DIR,PORTS (or any)"
     )]
     Setting {
-        /// The text as given.
+        /// The argument that names no pool setting.
         text: String,
     },
     /// The value is invalid for the pool setting.
@@ -65,21 +65,18 @@ pub enum ValueError {
     SettingValue {
         /// Name of the setting.
         name: String,
-        /// The value as given.
+        /// The invalid value, as the operator wrote it.
         value: String,
         /// Description of the valid values.
         wanted: &'static str,
     },
     /// The path is not absolute.
     #[error("`{text}` is not an absolute path; write one such as /mnt/ssd2")]
-    Folder {
-        /// The text as given.
-        text: String,
-    },
+    Folder { text: String },
     /// The text is neither an id of the expected kind nor a number.
     #[error("`{text}` is not an id; write {prefix}NUMBER or the number alone")]
     Id {
-        /// The text as given.
+        /// The invalid ID as the user typed it.
         text: String,
         /// Prefix of the expected kind of id, including the hyphen.
         prefix: &'static str,
@@ -234,9 +231,9 @@ fn some_bytes(text: &str, count: ByteCount) -> Result<ByteCount, AnyError> {
 /// Whether a new size is absolute or relative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SizeFrom {
-    /// The size is the new total.
+    /// The size is absolute.
     Zero,
-    /// The size is added to the current size.
+    /// The given size is an increase over the current size.
     Current,
 }
 
@@ -265,9 +262,9 @@ pub fn new_size(text: &str) -> Result<NewSize, AnyError> {
 /// A change to one host label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Label {
-    /// `KEY=VALUE`
+    /// Sets a label: `KEY=VALUE`.
     Set(String, String),
-    /// `KEY-`
+    /// `KEY-`: removes the label.
     Remove(String),
 }
 
@@ -285,7 +282,7 @@ pub fn label(text: &str) -> Result<Label, ValueError> {
             Err(ValueError::Label { text: text.to_owned() })
         }
         Label::Set(key, value) if value.is_empty() => Err(ValueError::NoLabelValue { key }),
-        // `x=a=b` is one label, `x=a,y=b` is meant as two.
+        // Reject `x=a,y=b`, which is meant as two labels; `x=a=b` is a single valid label.
         Label::Set(_, value) if value.split_once(',').is_some_and(|(_, rest)| rest.contains('=')) => {
             Err(ValueError::SeveralLabels { text: text.to_owned(), apart: text.replace(',', " ") })
         }
@@ -293,18 +290,18 @@ pub fn label(text: &str) -> Result<Label, ValueError> {
     }
 }
 
-/// A setting of the pool.
+/// A pool setting, parsed from a `KEY=VALUE` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setting {
-    /// `name=NAME`
+    /// The pool's name: `name=NAME`.
     Name(String),
-    /// `replicas-default=N`
+    /// Default replica count of new volumes: `replicas-default=N`.
     ReplicasDefault(u32),
     /// `cpu-overcommit=N`
     CpuOvercommit(u32),
     /// `cpu-profile=NAME`
     CpuProfile(CpuProfile),
-    /// `scrub-interval=DURATION`, `scrub-interval=never`
+    /// Interval between periodic scrubs: `scrub-interval=DURATION` or `scrub-interval=never`.
     ScrubInterval(Duration),
     /// `scrub-rate=BYTES`
     ScrubRate(ByteCount),

@@ -63,7 +63,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
 
 /// Exits the process when a timed-out command can't be dropped.
 fn end(limit: Duration, format: Format) {
-    // The command may have been at a password prompt, with the terminal in raw mode.
+    // Restore the terminal, which is in raw mode if the command was at a password prompt.
     let _ = crossterm::terminal::disable_raw_mode();
     let failure = timed_out(limit);
     let _ = output::report(&failure, format);

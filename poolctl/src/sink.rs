@@ -12,7 +12,7 @@ use std::{
 
 /// An open destination for a backup or support bundle.
 pub enum Sink {
-    /// A file that gets its name when it is finished.
+    /// A new file that appears under its final name only once it is complete.
     File(Box<NewFile>),
     /// Standard output. Only the exit code shows whether the data is complete.
     Output(io::Stdout),

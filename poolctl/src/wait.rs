@@ -130,7 +130,7 @@ pub fn migration_result(migration: &Migration) -> Result<(), Failure> {
     }
 }
 
-/// Rewords a timeout's cause to say that the operation continues without the client.
+/// Rewrites a timeout's error message to say that the operation continues without the client.
 fn timeout_cause(failure: &Failure) -> String {
     let time = failure.cause.split_once(';').map_or(failure.cause.as_str(), |(time, _)| time);
     format!("{time}; it continues")

@@ -30,15 +30,14 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why this host must not start.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// The other hosts have refused the start.
+    /// The pool's other hosts have refused to let this daemon start.
     #[error(transparent)]
     Refused(#[from] StartRefused),
     /// The start counter can't be read or written.
     #[error("{file}: {source}", file = .data.join("starts").display())]
     Starts {
-        /// The data directory.
+        /// The data directory that holds the start counter.
         data: std::path::PathBuf,
-        /// The underlying I/O error.
         source: io::Error,
     },
     /// The listening port can't be used.
@@ -59,8 +58,8 @@ pub struct StartingHost<'a> {
 }
 
 impl StartingHost<'_> {
-    /// Asks the other hosts, increments the start counter and announces it. Returns the listener and the start
-    /// counters.
+    /// Checks this daemon start with the other hosts, then increments and announces the start counter. Returns the
+    /// listener and the start counters.
     ///
     /// # Errors
     /// Fails if the host must not start.
@@ -68,7 +67,7 @@ impl StartingHost<'_> {
         let at = |source| AdmissionError::Starts { data: self.data.to_owned(), source };
         let (starts, exists) = Starts::open(self.data).map_err(at)?;
         if !exists {
-            // On the first counted start, only the Raft log has the other hosts' addresses.
+            // Without a start counter file, read the other hosts' addresses from the Raft log, which alone has them.
             let state = self.held_state().await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the pool's state can't be read before the start");
                 PoolState::default()
@@ -108,7 +107,7 @@ impl StartingHost<'_> {
         let RoundResult { known, answered, .. } = ask(&options, starts.own()).await?;
         let start = starts.count(known, self.boot_id).map_err(at)?;
         options.others.retain(|(host, _)| answered.contains(host));
-        // A host that already knows this start number has learned it from a copy of the data directory.
+        // Announce the new start count. A peer that already knows it has seen a copy of this data directory start.
         let own = OwnStarts::Counted(start.saturating_sub(1));
         if let Err(refused) = announce(&options, own, starts, self.config.listen).await {
             starts.take_back(start).map_err(at)?;

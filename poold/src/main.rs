@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let is_member = config.is_some();
     let usual = match &cli.command {
         CliCommand::Serve { .. } => LOG_FILTER,
-        // Other commands print their own results, so they log less.
+        // Commands other than `serve` print their own results, so they log less.
         _ => COMMAND_LOG_FILTER,
     };
     let configured = config.and_then(|config| config.log_filter);

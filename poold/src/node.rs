@@ -96,7 +96,7 @@ pub enum NodeError {
     /// A system file can't be read.
     #[error("{what}: {source}")]
     System {
-        /// Path of the file.
+        /// Path of the system file that can't be read.
         what: &'static str,
         /// The underlying I/O error.
         source: io::Error,
@@ -106,7 +106,7 @@ pub enum NodeError {
 /// A fatal failure of the running node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeFailure {
-    /// The block store stopped.
+    /// The block store stopped with an error.
     #[error("the block store stopped: {0}")]
     Replica(ReplicaError),
     /// A task panicked.
@@ -290,14 +290,14 @@ async fn watch(
                     stopped = Some(NodeFailure::Panic(error));
                     break;
                 }
-                // Tasks end by themselves only at a shutdown.
+                // A task returns normally only at shutdown, so this is not a failure.
                 Some(Ok(())) => {}
                 None => break,
             },
         }
     }
     if let Some(stopped) = stopped {
-        // The receiver is gone if the daemon is already exiting.
+        // Ignore a failed send: the receiver is gone if the daemon is already exiting.
         let _ = failure.send(stopped);
         shutdown.cancel();
     }

@@ -8,7 +8,7 @@ use std::{
 };
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Polling interval for a missing address.
+/// Interval for polling whether a missing local IP address has appeared.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between warnings about an address that is still missing.

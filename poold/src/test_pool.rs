@@ -105,7 +105,7 @@ impl TestHost {
         let dir = IdentityDir::open(&self.data_dir).unwrap();
         let keeper = IdentityTask { consensus: consensus.clone(), dir, identity }.run(shutdown.clone());
         let counts = starts::monitor_starts(starts, consensus.clone(), self.address);
-        // A real daemon exits when the pool rejects it; here the test decides that.
+        // Ignore the monitor's result: a real daemon exits when the pool rejects its start, but here the test decides.
         let counts = async { drop(counts.await) };
         // Answer UDP probes in place of the block store.
         let port = udp_port(self.address).await;

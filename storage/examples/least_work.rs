@@ -97,7 +97,7 @@ fn replicate(file: &File, place: ReplicaLocation, writes: &Receiver<()>) -> Resu
     let (key, mut data) = (key()?, buffer());
     for (write, ()) in writes.iter().enumerate() {
         if place == ReplicaLocation::Remote {
-            // Encryption stands in for decryption, which costs the same.
+            // Model a remote replica's decryption by encrypting, which costs the same.
             encrypt(&key, &mut data)?;
         }
         file.write_all_at(&data, write as u64 % FILE_WRITES * WRITE_BYTES as u64)?;

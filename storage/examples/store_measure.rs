@@ -31,7 +31,7 @@ use storage::{HashedBlocks, ReplicaHistory, Tail};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, VolumeId};
 
-/// Prints a line.
+/// Prints a line to standard output, and propagates a write error.
 macro_rules! say {
     ($($part:tt)*) => { writeln!(std::io::stdout(), $($part)*)? };
 }

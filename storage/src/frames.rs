@@ -37,7 +37,7 @@ const PREFIX_BYTES: usize = 8;
 /// A protocol frame: a header and optional block data.
 #[derive(Debug, Clone)]
 pub struct Frame<H> {
-    /// The decoded request or response.
+    /// The frame's decoded header: a request or a response.
     pub header: H,
     /// Block data that follows the header; may be empty.
     pub data: Bytes,
@@ -83,7 +83,7 @@ pub async fn write_vectored(stream: &mut (impl AsyncWrite + Unpin), chunks: &[By
 #[derive(Default)]
 pub struct ChunkQueue {
     chunks: Vec<Bytes>,
-    /// Coalesced small pieces that come after `chunks` in the stream.
+    /// Buffer that coalesces small writes; its bytes follow `chunks` in the stream.
     small: BytesMut,
 }
 

@@ -16,8 +16,8 @@ use types::{BlockIndex, VolumeId};
 /// Returns a 64-bit BLAKE3 checksum over volume, block index and content, so that misplaced blocks are detected too.
 #[must_use]
 pub fn block_checksum(volume: VolumeId, block: BlockIndex, data: &[u8]) -> u64 {
-    // Volume and index form the hash key rather than a prefix, so the content stays aligned to BLAKE3's chunks, which
-    // are hashed in parallel.
+    // Use volume and block index as the hash key rather than as a prefix, so that the content stays aligned to BLAKE3's
+    // chunks, which are hashed in parallel.
     let mut place = [0; 32];
     place[..8].copy_from_slice(&volume.0.to_le_bytes());
     place[8..16].copy_from_slice(&block.0.to_le_bytes());
@@ -112,7 +112,6 @@ impl HashedBlocks {
         (data.len() == checksums.len() * BLOCK_BYTES).then_some(Self { data, checksums })
     }
 
-    /// Returns the block data.
     #[must_use]
     pub fn data(&self) -> &Bytes {
         &self.data

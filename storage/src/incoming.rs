@@ -44,8 +44,8 @@ pub trait Incoming: Send + Unpin {
     /// Appends the next `len` bytes to `out`, waiting for any that are not buffered yet.
     fn read(&mut self, len: usize, out: &mut BytesMut) -> impl Future<Output = io::Result<()>> + Send {
         async move {
-            // A small remainder is read through the buffer together with the following frames; a large one is read
-            // directly into `out`.
+            // If only a few bytes are missing, read them through the buffer together with the following frames;
+            // otherwise read directly into `out`.
             while self.buffered_len() < len && len - self.buffered_len() < LARGE_BYTES {
                 self.fill().await?;
             }

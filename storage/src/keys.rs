@@ -10,7 +10,7 @@ pub struct TreeId(pub u64);
 /// The version of a block, identified by the write that produced it. Versions are ordered like the writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct BlockVersion {
-    /// Epoch of the write.
+    /// Epoch of the write that produced the block.
     pub epoch: Epoch,
     /// Sequence number of the write.
     pub sequence: Sequence,

@@ -23,7 +23,7 @@ impl PinnedFolder {
     /// Fails if the directory doesn't exist or can't be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         let folder = File::open(path)?;
-        // The kernel resolves this link to the open directory itself, not to its original path.
+        // The kernel resolves `/proc/self/fd/N` to the open directory itself, not to its original path.
         let path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
         Ok(Self { path, _folder: Arc::new(folder) })
     }

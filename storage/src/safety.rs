@@ -10,17 +10,17 @@ use types::Sabotage;
 /// A safety rule of the block store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
-    /// A replica makes its promise of an epoch durable before it accepts the owner.
+    /// A replica durably records a new owner's epoch, its promise to reject older ones, before it accepts that owner.
     PromiseIsDurable,
-    /// A replica accepts only operations of the promised epoch.
+    /// A replica accepts only operations from the owner epoch that it has promised.
     EpochIsChecked,
     /// A replica accepts only operations of the latest attachment.
     SessionIsChecked,
-    /// Batched operations of an older owner are written before a newer epoch is promised, or never.
+    /// An older owner's batched operations are either written before a newer epoch is promised, or never written.
     PromiseIsABarrier,
     /// A replica accepts writes only in sequence order, without gaps.
     NoGap,
-    /// A divergent tail is voided before a resync.
+    /// Writes at the end of a replica that diverge from the volume's history are invalidated before a resync.
     DivergentTailIsCut,
     /// A voided block is remembered until it is overwritten, even across a restart of the replica.
     VoidIsRemembered,
@@ -70,10 +70,10 @@ pub enum Rule {
     /// Layers that no log record names are numbered separately, because a replay assigns them different numbers than
     /// the original run did.
     UnnamedLayersKeepApart,
-    /// A clone remembers when it was cloned even if its live data is rebased, because its snapshots still depend on the
-    /// origin.
+    /// A clone keeps the position at which it was cloned even if a resync rebases its live data, because its snapshots
+    /// still depend on the origin.
     CloneRemembersItsStart,
-    /// A clone replica is based on a snapshot only in a store where that snapshot is complete.
+    /// A clone's replica is based on the origin snapshot only in a store where that snapshot is complete.
     CloneOfWholeSnapshot,
     /// A revert of a clone's origin does not count as the start of the clone's own data.
     CloneBeginsByItself,

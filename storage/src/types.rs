@@ -19,7 +19,7 @@ pub struct IsrMember {
     pub incarnation: Incarnation,
 }
 
-/// The first write sequence of an epoch.
+/// The sequence number at which a volume epoch's writes begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     pub epoch: Epoch,
@@ -92,7 +92,7 @@ pub enum ProposalError {
     Unavailable { cause: String },
 }
 
-/// The pool's knowledge of a replica, which tells its store what data to expect.
+/// A replica's history according to the pool state, which tells its store what data it should hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaHistory {
     /// The replica may be empty: it is new or out of sync, or no owner has activated the volume yet.
@@ -118,7 +118,8 @@ pub struct RelatedVolumes {
     pub origin: Option<Origin>,
     /// Another volume with the same ancestry that is in sync in this store.
     pub relative: Option<Relative>,
-    /// Whether the origin or an older relative is still being copied to this store, so that waiting saves space.
+    /// Whether the origin or an older related volume is still being copied to this store. If so, delaying the clone's
+    /// resync saves space.
     pub is_awaited: bool,
 }
 
@@ -133,7 +134,7 @@ pub struct Origin {
     pub at: Tail,
     /// The clone's epoch at the time of cloning, if the pool still remembers it.
     pub cloned_in: Option<Epoch>,
-    /// The clone's oldest epoch that the pool remembers.
+    /// The oldest epoch in the clone's epoch history in the pool state.
     pub oldest_epoch: Epoch,
 }
 
@@ -142,8 +143,8 @@ pub struct Origin {
 pub struct Relative {
     /// Id of the related volume.
     pub volume: VolumeId,
-    /// The related volume's newest snapshot that the pool has recorded as taken. A newer snapshot may still be voided,
-    /// along with everything based on it.
+    /// The related volume's newest snapshot that the pool has recorded as taken. A resync may still discard a newer
+    /// snapshot, along with everything based on it.
     pub newest_snapshot: Option<SnapshotId>,
 }
 
@@ -161,7 +162,7 @@ pub struct Attachment {
     /// Whether each block is read at most once, like the memory of a suspended VM, so that the page cache should be
     /// bypassed.
     pub is_read_once: bool,
-    /// Whether the pool's feature level allows the store to take damaged blocks from a resync.
+    /// Whether the pool's feature level lets a resync store unreadable blocks on this replica, marked as damaged.
     pub carries_damage: bool,
 }
 
@@ -183,7 +184,7 @@ pub enum AttachRefused {
     /// The pool's state can't be read.
     #[error("the pool did not respond: {cause}")]
     Unavailable { cause: String },
-    /// The store failed.
+    /// The replica's block store has failed.
     #[error("the store failed: {cause}")]
     Store { cause: String },
 }
@@ -233,9 +234,9 @@ pub enum View {
 /// Metadata of a snapshot on a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotInfo {
-    /// Id of the snapshot.
     pub snapshot: SnapshotId,
-    /// Position of the operation that took the snapshot. The same id with another position is a different snapshot.
+    /// Position in the write order at which the snapshot was taken. The same id at another position is a different
+    /// snapshot.
     pub tail: Tail,
     /// The parent snapshot, if any.
     pub parent: Option<SnapshotId>,

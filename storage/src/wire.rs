@@ -57,7 +57,7 @@ pub struct RequestId(pub u64);
 /// Wire form of a block's version, which identifies the write that produced it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WireVersion {
-    /// Epoch of the write.
+    /// Epoch of the write that produced the block.
     pub epoch: Epoch,
     /// Sequence number of the write.
     pub sequence: Sequence,
@@ -68,7 +68,6 @@ pub struct WireVersion {
 pub struct WireRun {
     /// Index of the first block of the run.
     pub first: BlockIndex,
-    /// Number of blocks in the run.
     pub count: u32,
     /// Version of the blocks; zero for blocks that were never written.
     pub version: WireVersion,
@@ -93,7 +92,7 @@ impl WireRun {
 /// A request from an owner to a replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Request {
-    /// The greeting that opens a connection.
+    /// The first request on a connection; carries the protocol version.
     Hello { version: u32 },
     /// Attaches as the volume's owner at an epoch, which the replica promises to honor by rejecting older ones.
     Attach { id: RequestId, volume: VolumeId, epoch: Epoch, secret: AttachmentSecret },
@@ -104,7 +103,7 @@ pub enum Request {
     Op { sequence: Sequence, op: VolumeOp },
     /// Makes all earlier writes durable.
     Flush,
-    /// Reads blocks of a view.
+    /// Reads blocks of the live volume or of a snapshot.
     Read { id: RequestId, view: View, first: BlockIndex, count: u32 },
     /// Reads blocks with their versions, for a resync.
     Fetch { id: RequestId, view: View, first: BlockIndex, count: u32 },
@@ -135,16 +134,16 @@ pub enum Request {
     Extend { id: RequestId, tail: Tail, first: BlockIndex, count: u32, checksums: Checksums },
     /// Appends the next snapshot, revert or clone operation of a previous owner to the replica's tail.
     ExtendOp { id: RequestId, tail: Tail, op: VolumeOp },
-    /// Voids the live data and restarts it on snapshot `parent`, or empty. `begun` is the sequence at which the layer
-    /// began: that of the snapshot or of a revert.
+    /// Discards the replica's live data and starts a new top layer on snapshot `parent`, or an empty one. `begun` is
+    /// the sequence at which the layer began: that of the snapshot or of a revert.
     Rebase { id: RequestId, parent: Option<SnapshotId>, begun: Sequence },
-    /// Turns the data that the resync has copied so far into this snapshot.
+    /// Turns the data that the resync has copied so far into the given snapshot.
     Freeze { id: RequestId, snapshot: SnapshotId, tail: Tail },
     /// Deletes a snapshot that the in-sync replicas don't have.
     Forget { id: RequestId, snapshot: SnapshotId },
     /// Voids all writes after position `cut`.
     Truncate { id: RequestId, cut: Tail },
-    /// Announces that live writes follow, starting after position `last`.
+    /// Tells a replica under resync that live writes follow, starting after position `last`.
     Begin { id: RequestId, last: Tail },
     /// Completes a resync: the replica holds all writes up to `tail`.
     Complete { id: RequestId, tail: Tail },
@@ -201,28 +200,28 @@ impl Request {
 /// A message from a replica to an owner.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Response {
-    /// Answer to `Hello`.
+    /// The replica's handshake reply to `Hello`, with its protocol version and incarnation.
     Welcome { version: u32, incarnation: Incarnation },
-    /// Answer to the request with this id.
+    /// Answer to the request identified by `id`.
     Answer { id: RequestId, answer: Answer },
-    /// The sequences up to which writes are in the log and durable, and whether the disk is full.
+    /// The highest write sequences that the replica has logged and made durable, and whether its disk is full.
     Watermark { written: Sequence, durable: Sequence, full: bool },
     /// Writes are refused: a newer owner exists.
     Fenced { promised: Epoch },
-    /// Writes are refused; the owner must attach again.
+    /// The replica refuses further writes until the owner attaches again.
     Broken,
 }
 
 /// The answer to a request with an id.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Answer {
-    /// The owner is attached; reports the state of the replica.
+    /// The attach request succeeded; the fields report the replica's state.
     Attached {
         tail: Tail,
         incomplete: bool,
         full: bool,
-        /// The highest epoch promised before this attachment. It is the owner's own if the answer to an earlier attempt
-        /// was lost.
+        /// The highest epoch that the replica had promised before this attach request. It equals the owner's epoch if
+        /// the response to an earlier attempt was lost.
         before: Epoch,
         /// The replica's snapshot lineage.
         lineage: Lineage,
@@ -241,7 +240,7 @@ pub enum Answer {
     Write { tail: Tail, first: BlockIndex, count: u32, zero: bool },
     /// The snapshot, revert or clone operation requested by `NextWrite`.
     Op { tail: Tail, op: VolumeOp },
-    /// The number of verified blocks, the damaged blocks, and the block at which to continue.
+    /// Result of a checksum verification: the number of blocks checked, the damaged ones, and where to continue.
     Verified { checked: u64, damaged: Vec<BlockIndex>, next: Option<BlockIndex> },
     /// The pool's result for a proposal.
     Proposed(Result<VolumeView, ProposalError>),
@@ -253,7 +252,7 @@ pub enum Answer {
     Failed { cause: String },
     /// The owner's session is out of sync, or the replica has lost its data; the owner must attach again.
     Broken,
-    /// The answer to `Inspect`; a block of zeros has no checksum.
+    /// Reply to `Inspect`: the block's version and checksum. A block of zeros has no checksum.
     Inspected { version: WireVersion, checksum: Option<u64> },
 }
 

@@ -42,13 +42,13 @@ const TOOL_DEADLINE: Duration = Duration::from_secs(120);
 /// Size of the tmpfs for disk images. The images are sparse, so only written data uses memory.
 const IMAGES_BYTES: u64 = 1 << 40;
 
-/// Size of the trial disk that tests whether this machine supports volatile disks.
+/// Size of the scratch disk used to test whether this machine supports volatile disks.
 const TRIAL_DISK_BYTES: u64 = 16 << 20;
 
 /// The backing of a test host's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskKind {
-    /// A tmpfs, which never loses written data.
+    /// A tmpfs, which keeps all written data until it is unmounted.
     Memory,
     /// An ext4 file system that supports simulated power cuts.
     Volatile,
@@ -197,7 +197,7 @@ pub fn unmount_unused(point: &Path) -> Result<()> {
 pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     empty_folder(to)?;
-    // Disk images and logs are sparse files.
+    // Keep the copy sparse, because disk images and logs are sparse files.
     tool(Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to))
 }
 

@@ -55,7 +55,7 @@ const UNUSED_MAC: &str = "02:00:00:00:00:01";
 /// The kind of network that connects the hosts of a test pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
-    /// One address in 127/8 per host. Needs no privileges.
+    /// One loopback address in 127/8 per host. Needs no privileges.
     Loopback,
     /// One port of `::1` per host, since IPv6 has only one loopback address. Needs no privileges.
     LoopbackIpv6,
@@ -361,7 +361,7 @@ fn free_loopback_network() -> Result<u32> {
     static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
     for _ in 0..LOOPBACK_TRIES {
         let turn = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        // 127.64.0.0/10 holds 16384 networks; the pid spreads concurrent runs over them.
+        // 127.64.0.0/10 holds 16384 /24 networks. Derive the choice from the pid, so that concurrent test runs differ.
         let slot = (std::process::id().wrapping_mul(LOOPBACK_TRIES) + turn) % 16384;
         let network = Ipv4Addr::new(127, 64, 0, 0).to_bits() + (slot << 8);
         let first = (Ipv4Addr::from_bits(network + 1), PORT);

@@ -256,7 +256,7 @@ impl Host {
     /// Fails if a process does not exit, or the host's disk is not volatile.
     pub fn cut_power(&self) -> Result<()> {
         let disk = self.disk.as_ref().context("the host has no disk of its own")?;
-        // Check before killing: after an error, the caller would not restart the host.
+        // Check that the power can be cut before killing the host: after an error, the caller would not restart it.
         disk.check_power()?;
         self.kill9_host()?;
         disk.cut_power()

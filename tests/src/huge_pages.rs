@@ -27,12 +27,12 @@ impl HugePages {
         Ok(pages)
     }
 
-    /// Changes the reservation to `more` pages above the original count.
+    /// Sets the number of reserved huge pages to `more` above the original count.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::add`].
     pub fn set(&mut self, more: u64) -> Result<()> {
-        // Ignore write errors: the count that is read back shows whether the kernel complied.
+        // Ignore write errors: reading the count back shows how many huge pages the kernel has reserved.
         let _ = fs::write(COUNT, (self.before + more).to_string());
         self.count = read()?;
         Ok(())

@@ -67,7 +67,7 @@ pub fn collect(root: &Path) {
 pub fn collect_after(mut alive: impl Read, owner: ProcessId, root: &Path) {
     // Treat a read error like end of file.
     let _ = io::copy(&mut alive, &mut io::sink());
-    // If the owner is still alive after the deadline, `collect` keeps its runs.
+    // Ignore a timeout: `collect` keeps the test runs of an owner process that is still alive.
     let _ = owner.wait_gone(DEATH_DEADLINE);
     collect(root);
 }
@@ -136,9 +136,10 @@ mod tests {
         let mut child =
             Command::new("tail").arg("-F").arg(dead.join("log")).stderr(Stdio::null()).spawn().unwrap();
         crate::wait::wait_for(DEATH_DEADLINE, "the child shows", || Ok(anything_runs_below(&dead))).unwrap();
-        // No process has this start time, so the owner counts as dead.
+        // Write an owner file with a start time that no process has, so that the run's owner counts as dead.
         fs::write(dead.join("owner"), format!("{} 1", pid_of_this())).unwrap();
-        // Simulate a dead owner: the pipe is at end of file, and no process has the start time.
+        // Simulate that the run's owner process has died: its pipe is at end of file, and no process has its start
+        // time.
         collect_after(io::empty(), ProcessId { pid: pid_of_this(), start_ticks: 1 }, root.path());
         assert!(live.dir.exists());
         assert!(!dead.exists());

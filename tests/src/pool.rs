@@ -253,7 +253,7 @@ impl Pool {
         &self.hosts
     }
 
-    /// Returns the hosts beyond the initial ones, whether or not they have joined since.
+    /// Returns the spare hosts, which were not initial pool members, whether or not they have joined since.
     #[must_use]
     pub fn spares(&self) -> &[Host] {
         &self.hosts[self.settings.hosts.min(self.hosts.len())..]

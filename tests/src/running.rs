@@ -9,7 +9,7 @@ pub struct Running(pub Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
+        // Ignore errors: `kill` and `wait` fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -38,7 +38,7 @@ struct Held {
     machine: Option<Flock<File>>,
 }
 
-/// A reservation of pool slots, released on drop.
+/// A test's reservation of this machine's capacity for running test pools, released on drop.
 #[derive(Debug)]
 pub struct Turn {
     pools: usize,
@@ -68,8 +68,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// Appends the duration of this turn to the file of test times, if there is one. A test's thread has the name of
-    /// the test.
+    /// Appends how long the test held this reservation to the file of test times, if there is one. The test's name is
+    /// taken from the current thread.
     fn record_time(&self) -> Option<()> {
         let path = std::env::var_os(TIMES_VARIABLE)?;
         let thread = std::thread::current();

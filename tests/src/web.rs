@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub enum Answer {
     /// Sends the file, or the requested range of it.
     File(Vec<u8>),
-    /// Sends only this many bytes of the requested range, then closes the connection.
+    /// Sends only the given number of bytes of the requested range, then closes the connection.
     Broken(Vec<u8>, usize),
     /// Sends the whole file and ignores any `Range` header.
     Whole(Vec<u8>),

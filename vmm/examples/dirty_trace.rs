@@ -50,7 +50,7 @@ fn main() -> Result<()> {
         machine.fetch_dirty(|_, of_slot| words.extend_from_slice(of_slot))?;
         machine.clear_dirty(types::PageIndex(0), &words)?;
         std::thread::sleep(step.saturating_sub(begun.elapsed()));
-        // Skip the first step, because all pages are marked dirty when logging starts.
+        // Don't print the first time step, because all pages are marked dirty when logging starts.
         if number > 0 {
             write!(out, "{}", begun.elapsed().as_micros())?;
             runs(&words).iter().try_for_each(|(first, count)| write!(out, " {first}+{count}"))?;

@@ -26,7 +26,7 @@ pub const REGISTER_CENTURY: u8 = 0x32;
 
 /// Value of register A: 32.768 kHz divider, no periodic interrupt, and never "update in progress".
 const A_RUNNING: u8 = 0x26;
-/// Value of register B: 24-hour mode in binary-coded decimal.
+/// Value of RTC register B: 24-hour mode in binary-coded decimal.
 const B_24_HOURS: u8 = 0x02;
 /// Value of register D: time and memory are valid.
 const D_VALID: u8 = 0x80;
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn the_time_of_day_reads_in_decimal_digits() {
-        // Thursday, 2024-02-29 23:59:58, and two seconds later.
+        // Read the clock on Thursday, 2024-02-29 at 23:59:58, then two seconds later, and at the Unix epoch.
         let registers = [REGISTER_CENTURY, 0x09, 0x08, 0x07, 0x06, 0x04, 0x02, 0x00];
         assert_eq!(read(1_709_251_198, &registers), [0x20, 0x24, 0x02, 0x29, 0x05, 0x23, 0x59, 0x58]);
         assert_eq!(read(1_709_251_200, &registers), [0x20, 0x24, 0x03, 0x01, 0x06, 0x00, 0x00, 0x00]);

@@ -105,7 +105,7 @@ struct Shared {
     /// Bitmap of the pages that haven't arrived yet.
     missing: Vec<AtomicU64>,
     left: AtomicU64,
-    // Keeps the registered mappings alive.
+    // Keeps the guest memory that is registered with the userfaultfd mapped.
     _memory: Arc<Memory>,
     /// Suspends free page reporting, because a page that the guest frees could be filled again.
     _held: ReportsHeld,
@@ -168,7 +168,7 @@ impl DemandPaging {
         });
         for run in missing {
             memory.zero_pages(run.clone())?;
-            // A page that the kernel zeroed but kept resident would not fault, so the guest would read zeros.
+            // Fail if the kernel zeroed a page but kept it resident: it would not fault, so the guest would read zeros.
             if let Some(stays) = memory.resident(run.clone())?.first() {
                 return Err(MemoryError::StillResident { page: stays.start });
             }
@@ -223,8 +223,8 @@ impl DemandPaging {
 impl Drop for DemandPaging {
     fn drop(&mut self) {
         if self.left() > 0 {
-            // Leave the handler thread running with the descriptor, so that waiters keep sleeping until the process
-            // exits.
+            // Keep the fault handler thread and its userfaultfd, so that threads that wait for a missing page stay
+            // blocked until the process exits.
             tracing::warn!(pages = self.left(), "guest pages are permanently missing; the VM can't continue");
             return;
         }
@@ -268,7 +268,7 @@ impl Shared {
         Some((mapping.address + skipped * PAGE, mapping.pages - skipped))
     }
 
-    /// Adds pages to the missing set.
+    /// Marks guest pages as missing.
     fn mark_missing(&self, pages: Range<u64>) {
         for (word, bits) in words(pages) {
             let before = self.missing[word].fetch_or(bits, Ordering::SeqCst);
@@ -303,7 +303,7 @@ impl Shared {
             // and the kernel fills it only if it is absent.
             match checked(unsafe { ioctl_with_mut_ref(&self.uffd, UFFDIO_COPY(), &mut copy) }) {
                 Ok(()) => break,
-                // The address space is being changed; retry.
+                // Retry on EAGAIN, which userfaultfd returns while the address space is being changed.
                 Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => {}
                 Err(error) => return Err(failed(error)),
             }
@@ -376,7 +376,7 @@ impl Shared {
             match checked(unsafe { ioctl_with_mut_ref(&self.uffd, UFFDIO_ZEROPAGE(), &mut zero) }) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => {}
-                // The page was installed meanwhile, so wake its waiters to retry.
+                // Another thread has mapped the page meanwhile, so just wake the threads that faulted on it.
                 Err(error) if error.raw_os_error() == Some(libc::EEXIST) => return self.wake(start, 1),
                 Err(error) => return Err(error),
             }
@@ -400,7 +400,7 @@ impl Shared {
             }
             let bytes = match events.read(&mut messages) {
                 Ok(bytes) => bytes,
-                // The fault was resolved between the poll and the read.
+                // The page fault was resolved between the poll and the read.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                 Err(error) => return Err(error),
             };

@@ -38,7 +38,7 @@ const SEED_SERIAL: &str = "seed";
 /// The resources of a device: guest memory, its interrupt, and the eventfd that wakes its thread.
 type DeviceResources = (Arc<GuestRam>, Interrupt, EventFd);
 
-/// Constructor of a device from its resources.
+/// Creates a virtio device from its guest memory, interrupt and wake-up eventfd.
 type DeviceFactory<'a> = dyn FnOnce(DeviceResources) -> Result<Arc<dyn VirtioDevice>, MachineError> + 'a;
 
 /// A device that is yet to be created and connected.
@@ -257,7 +257,7 @@ impl MessageSink for KvmMessages {
         let (address_lo, address_hi) = (address as u32, (address >> 32) as u32);
         if let Err(error) = self.0.signal_msi(kvm_msi { address_lo, address_hi, data, ..Default::default() })
         {
-            // The guest addressed the message to a vCPU that doesn't exist.
+            // Delivery fails if the guest addressed the MSI to a vCPU that doesn't exist.
             tracing::debug!(%error, address, data, "an MSI message of the guest can't be delivered");
         }
     }

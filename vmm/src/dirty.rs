@@ -24,7 +24,7 @@ pub const CLEAR_GRANULE_PAGES: u64 = 64;
 /// Dirty bitmap of the pages that devices wrote. As with KVM's log of guest writes, fetching doesn't clear it.
 #[derive(Default)]
 pub struct DeviceWrites {
-    /// One bitmap per memory slot, with 64 pages per word.
+    /// One dirty bitmap per KVM memory slot, with 64 pages per word.
     slots: Mutex<Vec<Vec<u64>>>,
 }
 
@@ -34,7 +34,7 @@ impl DeviceWrites {
         self.slots().clear();
     }
 
-    /// Merges the newly `written` pages into the slot's bitmap, and ORs the whole bitmap into `words`.
+    /// Merges the newly `written` pages into the memory slot's dirty bitmap, and ORs that bitmap into `words`.
     pub fn fetch(&self, slot: usize, written: Vec<u64>, words: &mut [u64]) {
         let mut slots = self.slots();
         if slots.len() <= slot {

@@ -27,7 +27,7 @@ struct Access {
 /// The source of userfaultfd descriptors.
 enum UserfaultfdSource {
     Device(File),
-    /// A single descriptor that was created early. The first caller takes it.
+    /// A single userfaultfd that was created in advance. The first caller takes it.
     Early(Mutex<Option<OwnedFd>>),
 }
 

@@ -11,7 +11,7 @@ pub enum MemoryError {
         "guest memory of {size} is not a whole number of 4 KiB pages, or differs from the size of its file"
     )]
     BadSize { size: ByteCount },
-    /// The kernel failed to allocate the memory.
+    /// The kernel failed to allocate the guest's memory.
     #[error("{size} of guest memory can't be allocated")]
     Allocate {
         size: ByteCount,

@@ -24,7 +24,7 @@ const MOUNT_ATTR_NOEXEC: libc::c_uint = 8;
 
 const MODE: libc::mode_t = 0o600;
 
-/// The file that was created before privileges were dropped. The process's machine takes it.
+/// The guest memory file created before privileges were dropped, held until the process builds its machine.
 static EARLY: OnceLock<Mutex<Option<File>>> = OnceLock::new();
 
 /// Creates the memory file now, before privileges are dropped.

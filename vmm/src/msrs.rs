@@ -83,7 +83,7 @@ const FEATURE_MSRS: [(RangeInclusive<u32>, &[FeatureBit]); 19] = [
     // The paravirtual clock's legacy MSR number.
     (0x12..=0x12, &[(KVM, 0, Eax, 0)]),
     (0x3b..=0x3b, &[(7, 0, Ebx, 1)]),
-    // Speculation control, under Intel's and AMD's feature flags.
+    // `IA32_SPEC_CTRL` (speculation control), which any of these Intel or AMD feature flags provides.
     (
         0x48..=0x48,
         &[
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn what_every_guest_has_moves_and_what_is_the_hosts_stays() {
-        // TSC, APIC base, SYSENTER, PAT, EFER, STAR, GS base.
+        // MSRs that are always migrated: TSC, APIC base, SYSENTER, PAT, EFER, STAR, GS base.
         for msr in [0x10, 0x1b, 0x174, 0x277, 0xc000_0080, 0xc000_0081, 0xc000_0102] {
             assert_eq!(msr_policy(msr, &[]), MsrPolicy::Migrate, "{msr:#x}");
         }

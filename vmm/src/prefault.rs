@@ -76,7 +76,7 @@ impl MemoryPrefaulter {
             PrefaultMode::Huge => self.touch_huge(piece),
             PrefaultMode::Small => {
                 for page in piece * CHUNK_PAGES..(piece + 1) * CHUNK_PAGES {
-                    // The read can't fail, because the page is within guest memory.
+                    // Fault the page in by reading it. The read can't fail, because the page is within guest memory.
                     let _ = self.memory.read_pages(PageIndex(page), &mut [0]);
                 }
             }
@@ -88,7 +88,7 @@ impl MemoryPrefaulter {
         let Some(Ok(piece)) = offset.map(|offset| self.huge_mapping.get_slice(offset, CHUNK_BYTES)) else {
             return;
         };
-        // The load can't fail, because the slice is not empty.
+        // Read one byte to fault in the huge page. This can't fail, because the slice is not empty.
         let _ = piece.load::<u8>(0, std::sync::atomic::Ordering::Relaxed);
         // Unmap the chunk now; otherwise it counts twice in the process's RSS and is slow to unmap later.
         //
@@ -99,7 +99,7 @@ impl MemoryPrefaulter {
     }
 
     fn costs(&self) -> MutexGuard<'_, PrefaultCosts> {
-        // Ignore lock poisoning: any cost values are acceptable.
+        // Ignore lock poisoning: the prefault cost estimates are only a heuristic, so any values are safe.
         self.costs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -115,7 +115,7 @@ enum PrefaultMode {
     Small,
 }
 
-/// Moving average of the cost of prefaulting one chunk in each mode.
+/// Moving averages of the time to prefault one chunk with huge pages and with small pages.
 #[derive(Debug, Default)]
 struct PrefaultCosts {
     huge: Duration,

@@ -22,7 +22,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use vmm_sys_util::signal::{SIGRTMIN, register_signal_handler};
 
-/// Interval between repeated kicks.
+/// Interval at which the signal that kicks a vCPU out of guest mode is repeated.
 const KICK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Interval at which a vCPU polls for the renewal of an expired lease. The fencing thread pauses it properly within
@@ -113,8 +113,8 @@ impl Vcpu {
         self.kick();
     }
 
-    /// Keeps a running vCPU out of the guest until `until`. If the kick is lost, this throttle period is skipped; a
-    /// stop request ends it.
+    /// Keeps a running vCPU out of guest mode until `until`. If the signal that interrupts the vCPU is lost, this
+    /// throttle period is skipped; a stop request ends the period early.
     pub fn throttle(&self, until: Instant) {
         let mut control = self.shared.control();
         if control.wanted == TargetState::Run {
@@ -252,7 +252,7 @@ impl Shared {
     /// Tells a guest that uses kvmclock that it was paused, so that its watchdog doesn't report a soft lockup.
     fn notify_guest_of_pause(&self) {
         if let Err(error) = self.fd().kvmclock_ctrl() {
-            // KVM rejects the call until the guest has set up kvmclock.
+            // A failure is harmless: KVM rejects `KVM_KVMCLOCK_CTRL` until the guest has set up kvmclock.
             tracing::trace!(%error, "kvmclock_ctrl");
         }
     }
@@ -279,7 +279,7 @@ impl Shared {
 enum RunOutcome {
     /// The guest caused an exit, which was handled. `Some` means that the guest has terminated.
     Exit(Option<GuestExit>),
-    /// The VMM interrupted the run, and no instruction is half completed.
+    /// The VMM interrupted `KVM_RUN`, and no guest instruction is half completed.
     Interrupted,
 }
 

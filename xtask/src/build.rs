@@ -16,7 +16,7 @@ pub const RELEASED_PACKAGES: [&str; 6] = ["-p", "poold", "-p", "poold-vm", "-p",
 /// The build profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// Quick to build; used by the tests.
+    /// The development build, which is quick to compile and used by the tests.
     Dev,
     /// The optimised release build.
     Release,
@@ -25,7 +25,7 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// The directory of the programs.
+    /// Returns the directory in which cargo puts the programs built with this profile.
     pub fn directory(self) -> PathBuf {
         ::tests::binaries::target_root().join(match self {
             Self::Dev => "debug",
@@ -39,7 +39,7 @@ impl Profile {
         let mut command = cargo(&[subcommand]);
         match self {
             Self::Dev => {}
-            // The check compiles through clippy. Without that wrapper, all commands share one release build.
+            // The test run sets clippy as the compiler wrapper. Unset it, so that all commands share one release build.
             Self::Release => _ = command.arg("--release").env_remove("RUSTC_WORKSPACE_WRAPPER"),
             Self::Sabotage => {
                 let directory = ::tests::binaries::target_root().join("sabotage");

@@ -19,7 +19,7 @@ pub const COMMAND: &str = "collect-leftovers";
 pub struct Guard(#[expect(dead_code, reason = "nothing is left to clean up when it is dropped")] Running);
 
 impl Guard {
-    /// Starts the guard process.
+    /// Starts the guard process, which cleans up after this process.
     pub fn start() -> Result<Self> {
         let mut command = Command::new("/proc/self/exe");
         // Use a separate process group, so that terminal signals such as Ctrl-C do not reach the guard.
@@ -31,7 +31,7 @@ impl Guard {
 
 /// Entry point of the guard process: waits for the parent to exit, then removes its leftovers.
 pub fn run() {
-    // If the parent has already exited, there is nothing to wait for.
+    // Wait for the parent process only if it has not exited yet.
     let parent = nix::unistd::getppid().as_raw();
     if let Some(parent) = ProcessId::of(parent) {
         leftovers::collect_after(std::io::stdin(), parent, Path::new(RUNS_DIR));

@@ -77,7 +77,7 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
     ("ip", "iproute2"),
 ];
 
-/// Tool lists whose programs must not be removed by installing another package.
+/// All lists of required tools. Installing a package must not remove any of their programs.
 const ALL_TOOLS: [&[(&str, &str)]; 14] = [
     &BUILD_TOOLS,
     &RUN_TOOLS,

@@ -26,7 +26,7 @@ pub fn run(programs: &Path, has_kvm: bool) -> Result<()> {
     NEED_KVM.iter().filter(|_| has_kvm).try_for_each(|name| script(name, NEWEST, programs))
 }
 
-/// Tests the programs in `programs` together with the older release.
+/// Runs the compatibility tests between the binaries in `programs` and the `OLDER` release.
 pub fn run_older(programs: &Path) -> Result<()> {
     NEED_KVM.iter().try_for_each(|name| script(name, OLDER, programs))
 }

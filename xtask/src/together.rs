@@ -27,8 +27,8 @@ impl Job {
     }
 }
 
-/// Runs the lanes in parallel, and the jobs of a lane one after the other. `show` gets the name and output of each job
-/// when it ends. All jobs run, even after a failure; the error names those that failed.
+/// Runs the job lists (`lanes`) in parallel, and the jobs within each list in order. `show` gets the name and output of
+/// each job when it ends. All jobs run, even after a failure; the error names those that failed.
 pub fn run(lanes: Vec<Vec<Job>>, show: impl Fn(&str, &str) + Sync) -> Result<()> {
     let failure = |mut job: Job| job.run(&show).err().map(|error| format!("{} failed ({error:#})", job.name));
     let failures: Vec<String> = thread::scope(|scope| {

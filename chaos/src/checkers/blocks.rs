@@ -18,7 +18,7 @@ use crate::observation::{BlockCall, Observation, Seen};
 /// A read or write of one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
-    /// Time at which the request was sent.
+    /// Time at which the block read or write was sent.
     pub from_ms: u64,
     /// Time at which the response arrived.
     pub to_ms: u64,
@@ -26,14 +26,14 @@ pub struct Call {
     pub call: BlockCall,
 }
 
-/// A stamp's write and the reads that returned it.
+/// Timing of the write of one stamp (a unique block value) and of the reads that returned it.
 #[derive(Debug, Clone, Copy)]
 struct Cluster {
     /// Start time of the write; 0 for the block's initial content.
     written_from_ms: u64,
     earliest_end_ms: u64,
     latest_begin_ms: u64,
-    /// Time of the last response, for the report.
+    /// Time of the last response to this write or to a read of its value, for the violation report.
     seen_ms: u64,
 }
 

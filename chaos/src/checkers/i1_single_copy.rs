@@ -35,7 +35,7 @@ impl Run {
 
 #[derive(Debug, Default)]
 struct Track {
-    /// Start time of the last scan, and the vCPU time that it read.
+    /// Start time of the last scan of this VM instance, and the vCPU time that the scan read.
     last: Option<(u64, u64)>,
     runs: Vec<Run>,
     reported: bool,

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Violation, streams};
 use crate::observation::{GuestLine, Observation, Seen};
 
-/// Reports all evidence of a write below a promised epoch.
+/// Checks epoch fencing: reports all evidence of a write at an epoch below one that a replica has promised.
 #[must_use]
 pub fn check(observations: &[Observation]) -> Vec<Violation> {
     let mut violations = check_volume_epochs(observations);
@@ -23,7 +23,7 @@ pub fn check(observations: &[Observation]) -> Vec<Violation> {
     violations
 }
 
-/// For each revision, a volume's epoch and the time at which it was observed.
+/// Maps each pool state revision to a volume's epoch at that revision and the time at which it was observed.
 type Epochs = BTreeMap<u64, (u64, u64)>;
 
 fn check_volume_epochs(observations: &[Observation]) -> Vec<Violation> {
@@ -54,7 +54,7 @@ fn check_volume_epochs(observations: &[Observation]) -> Vec<Violation> {
 struct Ownership {
     /// Highest sequence that the owner had issued when it was first seen active.
     first_issued: Option<u64>,
-    /// Highest sequence that the owner ever acknowledged; `at_ms` is when that was observed.
+    /// Highest write sequence number that the owner ever acknowledged; `at_ms` is when that was observed.
     acknowledged: u64,
     at_ms: u64,
 }
@@ -96,7 +96,7 @@ fn check_counters(observations: &[Observation]) -> Vec<Violation> {
         let mut acked = 0;
         for lines in copies {
             let first = &lines[0];
-            // Boot lines are left to I4, which compares the same counters.
+            // Skip the guest's boot lines: the checker of invariant I4 compares their counters.
             if let GuestLine::Acked { counter, .. } = first.line
                 && *counter < acked
             {
@@ -140,7 +140,7 @@ fn check_promises(observations: &[Observation]) -> Vec<Violation> {
             Seen::Promises { host, promises } => {
                 let of_host = spoken.iter().filter(|((of, _), _)| of == host);
                 for ((_, volume), promised) in of_host {
-                    // Each of the host's disks that has held a replica reports a promise; take the highest.
+                    // Each of the host's disks that has held a replica reports a promised epoch; take the highest.
                     let of_volume = promises.iter().filter(|(of, _)| of == volume);
                     let kept = of_volume.map(|(_, epoch)| *epoch).max().unwrap_or(0);
                     if kept < *promised {
@@ -172,10 +172,10 @@ mod tests {
             let (volume, hosts) = ("v".to_owned(), vec!["h1".to_owned()]);
             at(revision, Seen::InSync { volume, revision, hosts, id, epoch, isr_version: 1 })
         };
-        // The second answer came from a lagging host, as its lower revision shows.
+        // A lower epoch at a lower revision is a stale answer from a lagging host, not a violation.
         assert_eq!(check(&[volume(5, 20, 4), volume(5, 10, 3)]), []);
         assert_eq!(check(&[volume(5, 20, 4), volume(5, 30, 3)]).len(), 1);
-        // The volume was deleted, and a new volume reuses its name.
+        // A lower epoch is valid for a new volume that reuses a deleted volume's name.
         assert_eq!(check(&[volume(5, 20, 4), volume(6, 30, 0)]), []);
     }
 
@@ -206,7 +206,7 @@ mod tests {
         };
         let left = at(4, Seen::Promises { host: "h3".to_owned(), promises: Vec::new() });
         assert_eq!(check(&[served[0].clone(), at(2, stale), left]), []);
-        // The pool's state has epoch 4, but its owner was never seen active.
+        // The pool state has epoch 4, but no owner was seen active in it, so a promise of epoch 3 is enough.
         assert_eq!(check(&[served.to_vec(), vec![promises(4, 3)]].concat()), []);
         assert_eq!(check(&[served.to_vec(), vec![promises(4, 2)]].concat()).len(), 1);
         let gone = at(4, Seen::Promises { host: "h2".to_owned(), promises: Vec::new() });

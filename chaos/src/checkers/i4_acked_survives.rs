@@ -50,7 +50,7 @@ fn check_guests(observations: &[Observation]) -> Vec<Violation> {
                         violation(format!(
                             "{who}: found counter {disk_counter} at boot, but {acked} was acknowledged"
                         ));
-                        // Each loss is reported once.
+                        // Lower the expected counter, so that the lost writes are reported only once.
                         acked = *disk_counter;
                     }
                     if *errors > 0 {
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(check(&good), []);
         let bad = [guest(1, &a, 0, boot(0)), guest(2, &a, 40, acked(9)), guest(3, &b, 0, boot(8))];
         assert_eq!(check(&bad).len(), 1);
-        // The old instance's line is read late, but the epochs determine the order.
+        // The old instance's console line is observed last, but the checker orders the lines by epoch.
         let late = [guest(1, &a, 0, boot(0)), guest(2, &b, 0, boot(8)), guest(3, &a, 40, acked(9))];
         assert_eq!(check(&late).len(), 1);
     }

@@ -29,20 +29,20 @@ pub struct Outage {
     pub vm: u64,
     /// Time at which an instance of the VM last ran.
     pub from_ms: u64,
-    /// Time at which an instance ran again, or the end of the checked period.
+    /// End of the outage: the time at which the VM ran again, or the end of the checked period.
     pub to_ms: u64,
     /// The part of the outage during which no fault was active.
     pub undisturbed_ms: u64,
 }
 
-/// Reports every outage that exceeds the bound.
+/// Reports every VM outage whose fault-free part exceeds the bound on recovery time.
 #[must_use]
 pub fn check(observations: &[Observation]) -> Vec<Violation> {
     let started = observations.iter().find_map(|observation| match &observation.seen {
         Seen::Started { lost_ms, .. } => Some(*lost_ms),
         _ => None,
     });
-    // Without the pool's timing there is no bound.
+    // Skip the check if the timeline lacks the host failure timeout, from which the recovery bound is derived.
     let Some(lost_ms) = started else { return Vec::new() };
     let bound_ms = lost_ms * BOUND_LOST_FACTOR + BOUND_BOOT_MS;
     let too_long = outages(observations).into_iter().filter(|outage| outage.undisturbed_ms > bound_ms);
@@ -150,7 +150,8 @@ pub fn recovery_times(observations: &[Observation]) -> Vec<u64> {
                 if let Some((old, last_ran_ms)) = running.insert(copy.vm, (copy, observation.at_ms))
                     && let Some(fault_ms) = fault_ms
                     && old != copy
-                    // An instance that still ran well after the fault wasn't killed by it; it was migrated.
+                    // Don't count a VM instance that still ran well after the fault: it was migrated, not killed by the
+                    // fault.
                     && last_ran_ms < fault_ms + STANDS_MS
                     && observation.at_ms > fault_ms
                 {

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Violation;
 use crate::observation::{ModelEvent, Observation, Run, Seen};
 
-/// A task that shows neither progress nor an obstacle for this long, while no fault is active, hangs silently. The volumes of the workload
-/// are copied in seconds.
+/// Time without progress or a reported obstacle, while no fault is active, after which a task counts as hung. The
+/// workload's volumes are copied in seconds.
 const SILENT_MS_MAX: u64 = 45_000;
 
-/// The possible stamps of each sector.
+/// The model's content of a volume: for each sector, the write stamps that it may hold.
 type Content = Vec<Vec<u64>>;
 
 /// Reports every read that contradicts the model, every wrong replica count, and every silently stalled task.
@@ -50,7 +50,7 @@ impl Model {
             }
             ModelEvent::Reverted { volume, snapshot, is_sure } => {
                 let old = self.0.get(snapshot)?.clone();
-                // A revert doesn't change the volume's size.
+                // A revert keeps the volume's size; sectors beyond the snapshot's end become zeros.
                 for (at, sector) in self.0.get_mut(volume)?.iter_mut().enumerate() {
                     change(sector, old.get(at).map_or(&[0], Vec::as_slice), *is_sure);
                 }

@@ -37,7 +37,7 @@ impl Violation {
 /// A function that finds the violations of one invariant in a timeline.
 pub type Checker = fn(&[Observation]) -> Vec<Violation>;
 
-/// All checkers.
+/// All invariant checkers that run on a timeline.
 pub const ALL: [Checker; 10] = [
     blocks::check,
     i1_single_copy::check,

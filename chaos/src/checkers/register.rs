@@ -9,16 +9,16 @@ use std::collections::BTreeSet;
 
 use crate::observation::{Answer, Asked};
 
-/// One call on the object.
+/// One client operation in the history of an object that is checked for linearizability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
     /// Time at which the request was sent.
     pub from_ms: u64,
     /// Time at which the response arrived.
     pub to_ms: u64,
-    /// The requested operation.
+    /// The operation that the client requested.
     pub asked: Asked,
-    /// The response.
+    /// The response that the client received.
     pub answer: Answer,
 }
 
@@ -42,7 +42,7 @@ impl Call {
     }
 }
 
-/// Maximum number of sets of placed calls to search. A history that needs more passes unchecked.
+/// Maximum number of sets of linearized calls that the search visits. A history that needs more passes unchecked.
 const SETS_MAX: usize = 200_000;
 
 /// Returns the first answered call that is inconsistent with the calls answered before it, or `None` if the history is
@@ -83,7 +83,8 @@ fn explains(calls: &[Call]) -> bool {
         for (index, call) in left().filter(|(_, call)| call.from_ms <= first_end) {
             let Some(exists_after) = call.apply(exists) else { continue };
             if call.answer == Answer::Unknown && exists_after == exists {
-                // This unanswered call would have no effect here; leave it for a later position.
+                // This unanswered call would have no effect here, so leave it for a later position in the
+                // linearization.
                 continue;
             }
             let mut placed = placed.clone();

@@ -1,13 +1,14 @@
-//! Sectors whose every byte follows from a stamp and their position, so that a timeline can hold the content of a volume as a few runs.
+//! Test data in which every byte of a sector derives from a write's stamp and the sector's position, so that a timeline
+//! can record a volume's content as a few runs of sectors.
 
 use crate::observation::Run;
 
 pub const SECTOR_BYTES: usize = 512;
 
-/// The stamp of a sector that no write explains: it is torn, damaged, or belongs somewhere else.
+/// Write stamp reported for a sector that matches no write: it is torn, damaged, or misplaced.
 const GARBAGE: u64 = u64::MAX;
 
-/// Returns the bytes of a run that starts at sector `first`. Stamp 0 yields zeros.
+/// Returns the bytes of a run of equally stamped sectors that starts at sector `first`. Stamp 0 yields zeros.
 pub fn bytes(first: usize, run: Run) -> Vec<u8> {
     const WORDS: usize = SECTOR_BYTES / size_of::<u64>();
     let word = |at: usize| match at % WORDS {

@@ -34,16 +34,16 @@ const COMMAND_TIMEOUT: &str = "10s";
 /// detection, recovery and resync at default timings, with a margin.
 pub(crate) const HEALED_DEADLINE: Duration = Duration::from_secs(90);
 
-/// The other load that runs alongside the model workload.
+/// The load, if any, that runs alongside the model-checked volume workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OtherLoad {
-    /// No other load: the workload also drains hosts, empties disks and creates volumes with one replica.
+    /// The model workload runs alone, so it may also drain hosts and disks and create volumes with one replica.
     Alone,
-    /// The load of a campaign, whose VMs need their hosts to stay in service.
+    /// A chaos campaign runs at the same time, and its VMs need their hosts to stay in service.
     Campaign,
 }
 
-/// The workload's view of a volume.
+/// The expected state of a volume, as tracked by the test workload.
 #[derive(Debug, Clone, Default)]
 struct Volume {
     sectors: usize,
@@ -51,11 +51,11 @@ struct Volume {
     replicas: Option<u64>,
     /// The volume's snapshots with their sizes in sectors, oldest first.
     snapshots: Vec<(String, usize)>,
-    /// The volume may not exist, or a failed command may still change it.
+    /// Whether the workload no longer uses the volume, since it may not exist or a failed command may still change it.
     is_retired: bool,
     /// A failed command on this volume may still take effect, so its name is not reused.
     has_late_calls: bool,
-    /// The volume may be exported over NBD, so an unanswered write may still arrive.
+    /// Whether the volume may be exported over NBD, in which case an unanswered write may still take effect.
     is_served: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct Model<'a> {
     volumes: BTreeMap<String, Volume>,
     /// Names of deleted volumes, available for reuse.
     free_names: Vec<String>,
-    /// The last serial number used for a name or stamp.
+    /// The last serial number used for an object name or for stamping written data.
     serial: u64,
 }
 
@@ -130,7 +130,7 @@ impl<'a> Model<'a> {
         let mut export = vec!["volume", "export", name, &file];
         export.extend(snapshot.iter().flat_map(|snapshot| ["--snapshot", snapshot]));
         if !self.run(&export) {
-            // A delayed request may have started the NBD export again.
+            // Stop the NBD export again: a delayed request may have restarted it and so blocked this read.
             self.volume(name).is_served = true;
             self.unserve(name);
             return false;
@@ -148,7 +148,7 @@ impl<'a> Model<'a> {
         !self.volume(name).is_served
     }
 
-    /// Deletes a volume with its snapshots. If that fails, the volume is retired.
+    /// Deletes a volume with its snapshots. If that fails, the workload stops using the volume.
     fn delete(&mut self, name: &str) {
         self.unserve(name);
         let shown = self.pool.poolctl(&["--timeout", COMMAND_TIMEOUT, "volume", "show", name, "-o", "json"]);

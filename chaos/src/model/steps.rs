@@ -57,7 +57,7 @@ const STEPS: [(Step, u32); 13] = [
 ];
 
 impl Model<'_> {
-    /// Does one random operation.
+    /// Performs one random operation of the model workload, such as a volume write, clone or read.
     pub fn step(&mut self) {
         let Ok(&(step, _)) = STEPS.choose_weighted(&mut self.random, |(_, weight)| *weight) else { return };
         let usable =

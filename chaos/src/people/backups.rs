@@ -40,7 +40,7 @@ impl<'a> SmallPool<'a> {
     /// Returns the path of a scratch file that doesn't exist yet.
     fn file(&self, name: &str) -> String {
         let path = self.pool.dir().join(format!("{OWN}small-{name}"));
-        // An earlier run of this mistake may have left the file behind.
+        // Remove any file that an earlier run of this operator-mistake scenario has left behind.
         let _ = fs::remove_file(&path);
         path.to_string_lossy().into_owned()
     }
@@ -92,14 +92,14 @@ pub(super) fn old(person: &Person<'_>) -> Result<()> {
     ensure!(said.contains("volume since: newer than the backup"), "{said}");
     small.check("before", 0x11)?;
     if person.variant(2) == 0 {
-        // Variant 1: the operator follows the message and restores the volume from lost-found.
+        // Variant 1: the operator follows the recovery's advice and restores the volume from lost-found data.
         let id = wait_until(PATIENCE, "the newer volume is listed", || {
             let list = small.ask(&["volume", "lost-found", "list", "-o", "json"])?.json()?;
             Ok(list["items"][0]["id"].as_str().map(ToOwned::to_owned))
         })?;
         small.ask(&["volume", "lost-found", "restore", &id, "first", "since"])?;
     } else {
-        // Variant 2: the operator finds the newer backup.
+        // Variant 2: the operator finds the newer backup and recovers the pool again from it.
         small.recover(&new)?;
     }
     small.check("since", 0x22)?;

@@ -1,4 +1,4 @@
-//! Client mistakes: commands with a name prefix, and commands that are interrupted.
+//! Simulated operator mistakes: giving only a prefix of an object's name, and interrupting a command.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use std::fs;
@@ -50,7 +50,7 @@ pub(super) fn half_names(person: &Person<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The way in which a command is cut short.
+/// How a `poolctl` command is interrupted.
 #[derive(Debug, Clone, Copy)]
 enum End {
     /// SIGINT, as from Ctrl-C.
@@ -61,7 +61,7 @@ enum End {
     Unread,
 }
 
-/// The command that is interrupted.
+/// The `poolctl` command that the simulated operator interrupts.
 #[derive(Debug, Clone, Copy)]
 enum Work {
     Import,
@@ -152,7 +152,7 @@ impl Work {
                     _ => bail!("{}", found.stderr),
                 }
             }),
-            // These operations are atomic, so either outcome is valid.
+            // Create, snapshot and migrate are atomic, so there is nothing to check whether or not they took effect.
             Self::Create | Self::Snapshot | Self::Migrate => Ok(()),
         }
     }

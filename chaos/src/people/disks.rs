@@ -14,7 +14,7 @@ use crate::observation::Seen;
 /// Size of an extra disk, far more than a run writes. Only written blocks take memory.
 const DISK_BYTES: u64 = 4 << 30;
 
-/// The remedy that a host suggests for a disk that can replace the previous one.
+/// The command that a host suggests when it finds a new disk that can replace the previous one.
 const REPLACE: &str = "poolctl disk replace";
 
 /// A host's extra disk and its mount point.
@@ -24,7 +24,7 @@ pub(super) struct Slot {
     name: String,
     point: PathBuf,
     disk: SpareDisk,
-    /// Number of disks created for this slot, used to give each a unique name.
+    /// Number of disks created so far for this mount point, used to give each a unique name.
     made: u32,
 }
 
@@ -38,7 +38,7 @@ impl Slot {
         Ok(Self { host: host.index(), name, point, disk, made })
     }
 
-    /// Returns the index of the slot's host.
+    /// Returns the index of the host that this disk is attached to.
     pub fn host(&self) -> usize {
         self.host
     }
@@ -49,7 +49,7 @@ impl Slot {
         self.disk.mount_at(&self.point)
     }
 
-    /// Resets the slot after a failed recovery: mounts the correct disk, empties it and has the pool replace it.
+    /// Resets the disk slot after a failed recovery: mounts the correct disk, empties it and has the pool replace it.
     pub fn reset(&mut self, pool: &Pool) -> Result<()> {
         self.remount()?;
         empty_folder(&self.point)?;
@@ -58,7 +58,7 @@ impl Slot {
         wait_up(pool, &self.name)
     }
 
-    /// Creates another empty disk for this slot.
+    /// Creates another empty disk that can be mounted at this slot's mount point.
     fn make_other(&mut self, pool: &Pool) -> Result<SpareDisk> {
         self.made += 1;
         make(pool, pool.host(self.host).name(), self.made)
@@ -126,7 +126,7 @@ pub(super) fn replaced(person: &Person<'_>) -> Result<()> {
     let (pool, host) = (person.pool(), person.victim()?);
     person.with_slot(host, |slot| {
         let replace = || pool.poolctl(&["disk", "replace", &slot.name]);
-        // Replacing must be refused while the old disk still works.
+        // `disk replace` must be refused while the old disk still works.
         person.refused(replace, (4, "in use and works"), Unchanged::Pool)?;
         let new = slot.make_other(pool)?;
         unmount(&slot.point)?;
@@ -167,7 +167,7 @@ pub(super) fn old(person: &Person<'_>) -> Result<()> {
         host.kill9_host()?;
         copy_folder(&slot.point, copy.content())?;
         host.start_daemon()?;
-        // Wait for the disk's label to change; until then the copy is not outdated.
+        // The saved copy of the disk is outdated only once the disk's label has changed, so wait for that.
         let label = |folder: &Path| Ok::<_, anyhow::Error>(fs::read(folder.join("disk"))?);
         wait_for(PATIENCE, "the disk is used again", || Ok(label(&slot.point)? != label(copy.content())?))?;
         wait_up(pool, &slot.name)?;

@@ -13,8 +13,8 @@ use crate::members;
 /// The message of a daemon that refuses to start from an outdated data directory.
 const IS_OLD: &str = "is an old copy";
 
-/// The message of a daemon that got no answer in time at startup and later finds that the host was started on another
-/// machine.
+/// The message of a daemon whose peers did not answer at startup, and which later finds that its host was also started
+/// on another machine.
 const IS_ELSEWHERE: &str = "a copy of its data directory is in use elsewhere";
 
 /// A copy of a data directory that is deleted when dropped.
@@ -30,7 +30,7 @@ impl DataDirCopy {
 
 impl Drop for DataDirCopy {
     fn drop(&mut self) {
-        // Anything left over is removed with the run's directory.
+        // Ignore errors: anything left over is removed with the chaos run's directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -49,7 +49,7 @@ impl Person<'_> {
         let data = host.data_dir().to_string_lossy().into_owned();
         let ended = self.pool().poold_at(host.index(), &["serve", "--data", &data])?.expect_code(4)?;
         ensure!([IS_OLD, IS_ELSEWHERE].iter().any(|word| ended.stderr.contains(word)), "{}", ended.stderr);
-        // Its contact with the pool must not have made this copy count as the newer one.
+        // Start it again: contacting the pool must not have made the duplicate data directory count as the newer one.
         self.does_not_start(host, IS_OLD).map(drop)
     }
 
@@ -87,20 +87,20 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
     original.kill9_host()?;
     copy_folder(original.data_dir(), machine.data_dir())?;
     if person.variant(2) == 0 {
-        // The original starts first, which makes the copy outdated.
+        // The original host starts first, which makes the copy of its data directory outdated.
         let before = original.counted_start();
         original.start_daemon()?;
         wait_for(PATIENCE, "its start is counted", || Ok(original.counted_start() > before))?;
-        // The copy is configured with the original's address, which this machine doesn't have.
+        // The cloned host is configured with the original's address, which its machine doesn't have.
         person.waits_for_address(machine, original.address())?;
         machine.configure("listen", machine.address().to_string())?;
         person.does_not_start(machine, IS_OLD)?;
-        // Follow the message: join the machine again with an empty data directory.
+        // Do as the error message advises: join the machine again with an empty data directory.
         machine.wipe()?;
         members::join(pool, machine)?;
         return members::remove(pool, machine);
     }
-    // The copy starts first, without the original's disks.
+    // The machine with the copied data directory starts first, without the original host's disks.
     person.unplug(original)?;
     machine.configure("listen", machine.address().to_string())?;
     machine.start_daemon()?;
@@ -109,7 +109,7 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
         Ok(shown["state"] == "up" && shown["address"] == machine.address().to_string())
     })?;
     person.gives_way(original)?;
-    // Follow the message: restore the newest data directory, which is the copy's.
+    // Do as the daemon's error message advises: give the original host the newest data directory, the clone's.
     machine.kill9_host()?;
     copy_folder(machine.data_dir(), original.data_dir())?;
     machine.wipe()?;

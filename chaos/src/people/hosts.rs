@@ -67,7 +67,7 @@ pub(super) fn readdressed(person: &Person<'_>) -> Result<()> {
         })
     };
     host.kill9_daemon()?;
-    // Configure an address that no machine has.
+    // Configure a listen address that no machine has.
     let mut address = host.address();
     address.set_ip([10, 99, 0, 250].into());
     host.configure("listen", address.to_string())?;
@@ -88,13 +88,13 @@ pub(super) fn never_started(person: &Person<'_>) -> Result<()> {
     let pool = person.pool();
     let host = members::spare(pool, person.recorder())?;
     members::join_only(pool, host)?;
-    // The host that never started must not block other operations.
+    // Check that a host that joined but never started its daemon doesn't block other operations.
     let volume = format!("{}{}", super::OWN, person.nth);
     pool.create_volume(&volume, "1MiB", 3)?;
     pool.json(&["volume", "delete", &volume])?;
     person.people.vms.iter().try_for_each(|vm| pool.wait_beats(vm, 3, PATIENCE).map(drop))?;
     if person.variant(2) == 0 {
-        // In this variant the operator starts the host after all.
+        // Variant: the operator starts the joined host's daemon before removing the host.
         host.start_daemon()?;
         pool.wait_host_state(host.name(), "up", PATIENCE)?;
         return members::remove(pool, host);
@@ -123,7 +123,7 @@ pub(super) fn clock_at_installation(person: &Person<'_>) -> Result<()> {
         members::join(pool, machine)?;
         return members::remove(pool, machine);
     }
-    // The first host of a new pool has no other clock to compare with.
+    // Found a new pool with the wrong clock, which succeeds because the first host has no other clock to compare with.
     found_alone(person, machine, &wrong)?;
     machine.wipe()
 }
@@ -148,14 +148,15 @@ fn found_alone(person: &Person<'_>, machine: &Host, wrong: &[(String, String)]) 
         })
     };
     machine.start_daemon_with(wrong)?;
-    // A client on this machine has the same wrong clock.
+    // Query the pool from a client on the same machine, which has the same wrong clock.
     ask("admin.toml", &["pool", "status"], wrong)?;
     machine.kill9_host()?;
     machine.start_daemon()?;
     let create = ["volume", "create", "people-early", "--size", "1MiB"];
     let created = ask("admin.toml", &create, &[])?;
     if created.code != 0 {
-        // The administrator's certificate was issued with the wrong clock and has already expired.
+        // The command may fail because the administrator's certificate, issued under the wrong clock, has already
+        // expired.
         ensure!(created.stderr.contains("poold admin"), "it does not say what to do: {}", created.stderr);
         let out = machine.data_dir().join("again.toml").to_string_lossy().into_owned();
         pool.poold_at(machine.index(), &["admin", "again", "--out", &out, "--data", &data])?.ok()?;

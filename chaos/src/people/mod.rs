@@ -75,8 +75,8 @@ impl<'a> People<'a> {
         Ok(Self { pool, recorder, vms, slots: RefCell::new(slots) })
     }
 
-    /// Makes a mistake, follows the product's messages, and waits until the pool is healthy, recording any failure.
-    /// `nth` selects the host and the variant.
+    /// Simulates an operator mistake, follows the advice in poold's messages, and waits until the pool is healthy,
+    /// recording any failure. `nth` selects the host and the mistake's variant.
     pub fn make(&self, number: usize, mistake: Mistake, nth: u64) {
         let before = self.wait_healthy().context("before the mistake");
         let (fault, struck) = (Fault::Mistake { mistake, nth }, mistake.says().to_owned());
@@ -138,7 +138,8 @@ struct Person<'a> {
 /// The state that a refused command must leave unchanged.
 #[derive(Debug, Clone, Copy)]
 enum Unchanged<'a> {
-    /// The pool's hosts and disks, and the objects that these scenarios created. The load changes everything else.
+    /// The pool's hosts and disks, and the objects that the operator scenarios created. The background load changes
+    /// everything else.
     Pool,
     /// The data directory of a host whose daemon is down.
     Folder(&'a Path),

@@ -34,7 +34,7 @@ pub(super) fn twice(person: &Person<'_>) -> Result<()> {
     let pool = person.pool();
     let hosts: Vec<&Host> = pool.hosts().iter().filter(|host| host.is_member()).collect();
     hosts.iter().try_for_each(|host| host.kill9_host())?;
-    // Follow the message: start the recovery on the host with the newest state.
+    // As the recovery command advises, find the host with the newest state and start the recovery there.
     let mut newest = None;
     for host in &hosts {
         let data = data_of(host);
@@ -101,7 +101,7 @@ pub(super) fn from_wrong_host(person: &Person<'_>) -> Result<()> {
         person.refused(run, (4, "belongs to no pool"), Unchanged::Folder(machine.data_dir()))?;
         return Ok(());
     }
-    // Only this host is down, but the operator wrongly assumes that the other hosts are lost.
+    // Kill one host and try to recover the pool from it, as an operator who wrongly believes the others are lost.
     let host = person.victim()?;
     host.kill9_host()?;
     let data = data_of(host);

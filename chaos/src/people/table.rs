@@ -11,7 +11,7 @@ use crate::observation::{Observation, Seen};
 /// Maximum number of characters shown of a problem; the report has the full text.
 const SHOWN_CHARS: usize = 160;
 
-/// The table row for one kind of mistake.
+/// The report's table row for one kind of operator mistake.
 #[derive(Debug, Default)]
 struct Row {
     times: usize,
@@ -52,7 +52,7 @@ pub fn of(observations: &[Observation], violations: &[Violation]) -> String {
             }
         };
         let seconds = row.longest_ms as f64 / 1e3;
-        // Writing to a string does not fail.
+        // Ignore the result, since writing to a `String` can't fail.
         let _ = writeln!(text, "{:<26} {:>5} {seconds:>7.1} s  {result}", mistake.name(), row.times);
     }
     text

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 /// The reason why a block request failed. The guest sees an I/O error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    /// The range is outside the disk.
+    /// The requested byte range is outside the disk.
     #[error("bytes {offset}+{len} are outside the disk of {capacity} bytes")]
     OutOfRange { offset: u64, len: u64, capacity: u64 },
     /// The disk is read-only.

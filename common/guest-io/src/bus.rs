@@ -12,7 +12,7 @@ pub enum MachineBus {
     /// virtio-mmio, on which devices change only at boot.
     #[default]
     Mmio,
-    /// PCI, which supports hot-plug.
+    /// virtio-pci, which supports hot-plug.
     Pci(PciPositions),
 }
 

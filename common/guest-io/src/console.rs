@@ -68,7 +68,7 @@ impl ConsoleRing {
 /// Saved console output, which migrates with the machine.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ConsoleHistory {
-    /// The most recent output.
+    /// The most recent console output.
     bytes: Bytes,
     /// Total number of bytes ever written to the console.
     end: u64,

@@ -10,12 +10,12 @@ const TO_GUEST_BYTES_MAX: usize = 1 << 20;
 /// Backpressure threshold: with this many unread bytes from the guest, the device stops reading its queue.
 const FROM_GUEST_BYTES_MAX: usize = 256 << 10;
 
-/// The buffer towards the guest is full, because the guest doesn't read.
+/// Error for a full host-to-guest buffer: the guest is not reading its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the guest is not reading its input")]
 pub struct PortFull;
 
-/// Callback for each change of the link. It must not block.
+/// Callback for each change of a `PortLink`. It must not block.
 type Listener = Box<dyn Fn() + Send + Sync>;
 
 /// The host end of a byte stream to a program in the guest.
@@ -45,7 +45,7 @@ impl PortLink {
     /// Registers a callback for when the guest writes data, or opens or closes the port. Only the first registration
     /// takes effect.
     pub fn listen(&self, listener: impl Fn() + Send + Sync + 'static) {
-        // A second registration would be a programming error, and is ignored.
+        // Ignore the error of a second listener registration, which would be a programming error.
         let _ = self.listener.set(Box::new(listener));
     }
 
@@ -87,7 +87,7 @@ impl PortLink {
 
     /// Registers the eventfd that wakes the device's worker thread.
     pub fn connect(&self, wake: EventFd) {
-        // A link has only one device, so the cell is always empty here.
+        // Setting the eventfd can't fail: a link has only one device, which connects once.
         let _ = self.wake.set(wake);
     }
 

@@ -22,8 +22,8 @@ pub struct NetConfig {
 /// The link state of a NIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// Frames are sent and received.
+    /// The link is up: the NIC sends and receives frames.
     Up,
-    /// No frames are sent or received.
+    /// The link is down: the NIC neither sends nor receives frames.
     Down,
 }

@@ -130,7 +130,7 @@ pub fn answer(
     let request = parse(frame, mac, FROM_CLIENT)?;
     let kind = match request.kind {
         DISCOVER => OFFER,
-        // The request selects another DHCP server, so it must not be acknowledged.
+        // Ignore a DHCPREQUEST that selects another server.
         REQUEST if request.server.is_some_and(|server| server != addressing.server()) => return None,
         REQUEST if request.requested_ip == Some(addressing.ip) => ACK,
         REQUEST => NAK,
@@ -383,7 +383,8 @@ mod tests {
         let at = |ip, port| (Some(MAC), Some(ip), Some(port));
         let everybody = (Some(BROADCAST), Some(Ipv4Addr::BROADCAST), Some(68));
         for flags in [0, FLAG_BROADCAST] {
-            // The client renews its lease, or asks only for the other settings.
+            // A client that already has its address renews the lease (DHCPREQUEST) or asks only for settings
+            // (DHCPINFORM).
             assert_eq!(to(flags, [Some(IP), None], REQUEST, &[]), at(IP, 68));
             assert_eq!(to(flags, [Some(IP), None], INFORM, &[]), at(IP, 68));
             for addresses in [[None, Some(RELAY)], [Some(IP), Some(RELAY)]] {
@@ -406,7 +407,8 @@ mod tests {
         let given = answer(&request(REQUEST, &wanted), MAC, &addressing()).unwrap();
         assert_eq!(confirmed(&given, MAC), Some(IP));
         assert_eq!(confirmed(&given, MacAddress([2; 6])), None);
-        // Truncate only up to the message type, the first option; later options are optional.
+        // A reply that is truncated before the end of its message type, the first option, confirms nothing. Later
+        // options are optional.
         for len in 0..ETHERNET_BYTES + 28 + BOOTP_BYTES + COOKIE.len() + 3 {
             assert_eq!(confirmed(&given[..len], MAC), None, "{len}");
         }

@@ -84,7 +84,7 @@ pub fn checksum(parts: &[&[u8]]) -> u16 {
         for pair in part.chunks(2) {
             sum += u32::from(u16::from_be_bytes([pair[0], pair.get(1).copied().unwrap_or(0)]));
         }
-        // Folding once per part prevents overflow, because a part has at most 64 KiB.
+        // Fold the carries after each part. A part has at most 64 KiB, so the 32-bit sum can't overflow.
         sum = (sum & 0xffff) + (sum >> 16);
     }
     while sum > 0xffff {

@@ -55,22 +55,22 @@ pub struct Identity {
 /// The IPv6 policy of a NIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ipv6Use {
-    /// Any source address is allowed, because the LAN has an IPv6 router.
+    /// Any IPv6 source address is allowed, because the LAN has an IPv6 router.
     Lan,
     /// Only link-local source addresses are allowed.
     LinkLocal,
-    /// IPv6 is dropped in both directions.
+    /// The NIC's IPv6 traffic is dropped in both directions.
     Off,
 }
 
-/// The guard's decision on a frame.
+/// The network guard's decision on a frame from the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// The frame is forwarded to the tap.
     Pass,
     /// The frame is a request for the built-in DHCP server.
     Dhcp,
-    /// The frame is dropped for this reason.
+    /// The frame is dropped; holds the reason.
     Drop(&'static str),
 }
 
@@ -368,7 +368,7 @@ mod tests {
         let mut endless = advertisement(MAC);
         endless[25] = 0;
         assert!(matches!(judged(&endless), Verdict::Drop(_)));
-        // The same advertisement in an atomic fragment is dropped.
+        // A valid neighbour advertisement must be dropped if it is wrapped in an atomic IPv6 fragment.
         let whole = [&[PROTOCOL_ICMPV6, 0, 0, 0, 0, 0, 0, 9][..], &advertisement(MAC)].concat();
         assert!(drops(&ipv6(LINK_LOCAL, 44, &whole), FREE));
     }

@@ -34,7 +34,7 @@ pub struct LearnedAddresses {
 }
 
 impl LearnedAddresses {
-    /// Records an address, unless an operator couldn't connect to it.
+    /// Records an address of the guest, unless it is of a kind that an operator couldn't connect to.
     pub fn note(&mut self, address: IpAddr) {
         match address {
             IpAddr::V4(ip) if is_reachable_v4(ip) => self.ipv4 = Some(ip),
@@ -130,7 +130,7 @@ mod tests {
             ["::", "2001:db8::7", "fe80::1"].map(|ip| ip.parse().unwrap());
         assert_eq!(heard(&[arp(IP), solicitation(none, own)]), ["192.168.7.20", "2001:db8::7"]);
         assert_eq!(heard(&[solicitation(own, gateway)]), ["2001:db8::7"]);
-        // The most recent address wins.
+        // If the guest announces two IPv4 addresses, only the most recent one is kept.
         assert_eq!(heard(&[arp(Ipv4Addr::new(10, 0, 0, 9)), arp(IP)]), ["192.168.7.20"]);
     }
 

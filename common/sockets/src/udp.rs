@@ -74,7 +74,8 @@ impl AsyncUdpSocket for QuietUdp {
         for (index, contents) in transmit.contents.chunks(SEND_BYTES_MAX / segment * segment).enumerate() {
             let part = Transmit { contents, src_ip: transmit.src_ip, ..*transmit };
             match self.send(&part) {
-                // Earlier chunks were sent, so report success. The rest counts as packet loss, and QUIC retransmits it.
+                // Earlier chunks were sent, so report success. QUIC treats the unsent chunks as lost and retransmits
+                // them.
                 Err(error) if index > 0 && error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 sent => sent?,
             }
@@ -94,7 +95,8 @@ impl AsyncUdpSocket for QuietUdp {
                 ready.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta))
             {
                 if received.as_ref().is_ok_and(|count| *count < buffers.len()) {
-                    // A short batch has drained the socket; new datagrams trigger another wakeup.
+                    // Fewer datagrams than buffers means that the socket is drained; new datagrams trigger another
+                    // wakeup.
                     ready.clear_ready();
                 }
                 return Poll::Ready(received);
@@ -161,7 +163,7 @@ mod tests {
             poller.as_mut().poll_writable(&mut Context::from_waker(Waker::noop())).is_ready()
         };
         assert!(may_send(&mut one) && may_send(&mut one));
-        // A loopback socket never fills up, so set the flag by hand.
+        // A loopback socket's send buffer never fills up, so set `is_full` manually.
         socket.is_full.store(true, Ordering::Relaxed);
         assert!(!may_send(&mut one) && !may_send(&mut other), "the kernel is asked first");
         std::future::poll_fn(|cx| one.as_mut().poll_writable(cx)).await.unwrap();

@@ -18,9 +18,8 @@ pub struct DiskFaults {
 /// A disk operation into which a fault can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskOperation {
-    /// Reading from the disk.
     Read,
-    /// Writing to the disk.
+    /// A write to the disk.
     Write,
     /// Syncing written data to stable storage.
     Sync,

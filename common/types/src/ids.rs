@@ -10,9 +10,8 @@ use std::{fmt, str::FromStr};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not an id of the form `{prefix}NUMBER`")]
 pub struct ParseIdError {
-    /// The rejected text.
     pub text: String,
-    /// The expected prefix, including its dash.
+    /// The expected id prefix, including its dash.
     pub prefix: &'static str,
 }
 

@@ -28,7 +28,7 @@ pub const WRITES_APART_MAX: u64 = 8192;
 /// Space reserved after a VM's saved memory for its vCPU and device state, in bytes. Only the used part is allocated.
 pub const STORED_STATE_BYTES: u64 = 8 << 20;
 
-/// Smallest volume in bytes.
+/// Minimum size of a volume in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
 
 /// Size in bytes of the chunk of an image or snapshot that one message carries.

@@ -30,7 +30,7 @@ pub enum ParseListenError {
     /// The text is neither `unix:PATH` nor `IP:PORT`.
     #[error("`{text}` is neither unix:PATH nor IP:PORT")]
     Form {
-        /// The rejected text.
+        /// The text that failed to parse as a listen address.
         text: String,
     },
     /// The path is not valid for a Unix socket.
@@ -38,7 +38,7 @@ pub enum ParseListenError {
         "the path of a unix socket must be absolute, printable and of at most {UNIX_PATH_BYTES_MAX} bytes, not `{path}`"
     )]
     Path {
-        /// The rejected path.
+        /// The invalid socket path.
         path: String,
     },
 }

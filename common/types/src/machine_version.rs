@@ -16,10 +16,10 @@ impl MachineVersion {
     /// ACPI.
     pub const FIRST: Self = Self(1);
 
-    /// Version 2: adds a port for the guest agent.
+    /// Machine version 2: adds a port for the guest agent.
     pub const AGENT: Self = Self(2);
 
-    /// Version 3: adds a consistent CPU model, and NICs that report their network's MTU.
+    /// Machine version 3: adds a consistent CPU model, and NICs that report their network's MTU.
     pub const CONSISTENT_CPU: Self = Self(3);
 
     /// The newest version that this release supports; it supports all earlier versions too.

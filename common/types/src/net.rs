@@ -23,7 +23,7 @@ impl fmt::Display for MacAddress {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a valid unicast MAC address; write one such as 0a:1b:2c:3d:4e:5f")]
 pub struct ParseMacError {
-    /// The rejected text.
+    /// The text that is not a unicast MAC address.
     pub text: String,
 }
 
@@ -57,14 +57,14 @@ pub struct Ipv4Subnet {
     "`{text}` is not an IPv4 subnet; write an address and a prefix length from 8 to 30, such as 10.7.0.0/24"
 )]
 pub struct ParseSubnetError {
-    /// The rejected text.
+    /// The input that could not be parsed.
     pub text: String,
 }
 
 impl Ipv4Subnet {
     /// Shortest allowed prefix; a larger subnet is most likely a mistake.
     pub const PREFIX_MIN: u8 = 8;
-    /// Longest prefix that leaves addresses for a gateway and a guest.
+    /// Longest subnet prefix that leaves addresses for a gateway and a guest.
     pub const PREFIX_MAX: u8 = 30;
 
     /// Returns the subnet that contains `address`, or `None` if the prefix length is out of range.
@@ -159,7 +159,7 @@ pub struct Ipv4Range {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a range of IPv4 addresses; write 10.7.0.100-10.7.0.199, or one address")]
 pub struct ParseRangeError {
-    /// The rejected text.
+    /// The input that could not be parsed.
     pub text: String,
 }
 

@@ -30,7 +30,7 @@ impl MemoryPages {
         if huge { Self::Huge } else { Self::Small }
     }
 
-    /// Returns whether these are huge pages, as the flag of an API message.
+    /// Returns whether guest memory uses huge pages; API messages carry this as a boolean.
     #[must_use]
     pub fn is_huge(self) -> bool {
         self == Self::Huge

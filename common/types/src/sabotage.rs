@@ -3,13 +3,13 @@
 //! Only a build with the `sabotage` feature can do so: there, the environment variable `POOL_SABOTAGE` names the one
 //! rule that a process skips. In every other build [`Sabotage::is_on`] is constant `false` and the variable is ignored.
 
-/// The environment variable that names the rule to skip.
+/// The environment variable that names the safety rule to violate.
 pub const VARIABLE: &str = "POOL_SABOTAGE";
 
 /// A deliberate violation of one safety rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sabotage {
-    /// A replica does not make its promise to an epoch durable.
+    /// Injected bug: a replica does not sync its promised epoch to disk.
     PromiseNotSynced,
     /// A replica accepts writes of any epoch.
     EpochUnchecked,
@@ -17,13 +17,13 @@ pub enum Sabotage {
     ResumeBeforeCommit,
     /// An owner continues without a replica that is still in the pool's in-sync set.
     LeaveWithoutCommit,
-    /// A resync keeps the last, divergent writes of a superseded owner.
+    /// Injected bug: a resync keeps the last, divergent writes of a superseded owner.
     DivergentTailKept,
     /// vCPUs keep running after the host's lease has expired.
     LeaseIgnored,
     /// Some pages that are dirtied during pre-copy are not sent again.
     DirtyBitsLost,
-    /// A write is acknowledged as soon as one in-sync replica has it.
+    /// The owner acknowledges a write as soon as one in-sync replica has it, instead of waiting for all.
     AcknowledgedEarly,
 }
 
@@ -55,7 +55,7 @@ impl Sabotage {
         }
     }
 
-    /// Returns `false`: sabotage is not compiled into this build.
+    /// Returns `false`, because this build cannot disable safety rules (no `sabotage` feature).
     #[cfg(not(feature = "sabotage"))]
     #[inline]
     #[must_use]

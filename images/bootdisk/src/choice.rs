@@ -183,7 +183,7 @@ impl Choice {
                 }
                 arguments
             }
-            // The entry's initrd may find the root file system by itself.
+            // Leave a menu entry without `root=`: its initrd may find the root file system by itself.
             None if self.is_from_menu => return Ok(()),
             None => {
                 let uuid = fstab::guess_root(system, all)?.and_then(FileSystem::uuid);

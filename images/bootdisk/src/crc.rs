@@ -47,7 +47,7 @@ mod tests {
     fn the_known_values_come_out() {
         assert_eq!(!CASTAGNOLI.update(!0, b"123456789"), 0xe306_9283);
         assert_eq!(!IEEE.update(!0, b"123456789"), 0xcbf4_3926);
-        // The non-reflected variant is CRC-32/MPEG-2.
+        // The non-reflected (MSB-first) variant must give the check value of CRC-32/MPEG-2.
         assert_eq!(update_msb_first(!0, b"123456789"), 0x0376_e6e7);
     }
 }

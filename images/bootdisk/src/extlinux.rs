@@ -16,7 +16,7 @@ pub struct Label {
     pub kernel: String,
     pub initrds: Vec<String>,
     pub arguments: String,
-    /// The label's own `APPEND`. If absent, the menu's global `APPEND` applies.
+    /// The `APPEND` arguments of this extlinux label. If absent, the menu's global `APPEND` applies.
     append: Option<String>,
     is_menu_default: bool,
 }
@@ -159,7 +159,7 @@ impl Label {
             }
         }
         self.arguments = arguments.join(" ").trim().to_owned();
-        // Arguments on the `KERNEL` line (`KERNEL /vmlinuz root=…`) come first.
+        // Arguments on the `KERNEL` line (`KERNEL /vmlinuz root=…`) precede those from `APPEND`.
         let (kernel, own) = split_word(&self.kernel);
         if !own.is_empty() {
             self.arguments = format!("{own} {}", self.arguments).trim_end().to_owned();

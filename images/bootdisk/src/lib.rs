@@ -159,7 +159,7 @@ fn load(
             Some((disk, offset)) if bytes.len().is_multiple_of(SECTOR) => {
                 writes.push(DiskWrite { disk, offset, bytes });
             }
-            // GRUB could not write this file in place either.
+            // Only note the skipped write: real GRUB could not write this file in place either.
             _ => notes.push(format!("{} of {} can't be written in place", place.path, system.place())),
         }
     }
@@ -254,14 +254,14 @@ mod tests {
         let menu = "menuentry a {\n linux /vmlinuz-1 ro\n initrd /initrd.img-1\n}\n";
         let root = Disk::gpt(&[&Root::new().file("etc/fstab", "/dev/sda1 / ext4\n/dev/sdb1 /boot ext4\n")]);
         let kernels = Disk::gpt(&[&boot().file("grub/grub.cfg", menu)]);
-        // A data disk may look like this: a protective MBR without a GPT header.
+        // Add a disk with a protective MBR but no GPT header, as a data disk may have.
         let mut data = testing::gpt(&[]);
         data[512..520].fill(0);
         let found = find_among(&[root.clone(), kernels, testing::Image::new(data)], "").unwrap();
         assert_eq!(found.description, "/vmlinuz-1 of partition 1 of disk 2");
         assert_eq!(found.cmdline, "console=ttyS0 root=/dev/vda1 ro");
         assert_eq!(text(&found.initrd.unwrap()), "the initrd");
-        // The `/boot` disk comes before the root disk, and there is no boot menu.
+        // The kernel is also found if the `/boot` disk precedes the root disk and there is no boot menu.
         let root = Disk::gpt(&[&Root::new().file("etc/fstab", "/dev/sdb1 / ext4\n/dev/sda1 /boot ext4\n")]);
         let found = find_among(&[Disk::gpt(&[&boot()]), root.clone()], "").unwrap();
         assert_eq!(found.cmdline, "console=ttyS0 root=/dev/vdb1 ro");

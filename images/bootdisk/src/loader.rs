@@ -23,7 +23,7 @@ pub struct LoaderEntry {
     /// Kernel path as written in the entry, relative to the root of the entry's file system.
     pub linux: String,
     pub initrds: Vec<String>,
-    /// All `options` lines, joined by spaces.
+    /// The boot loader entry's `options` lines (its kernel command line), joined by spaces.
     pub options: Option<String>,
     /// Whether the entry's boot counter has no tries left (`NAME+0-3.conf`).
     is_bad: bool,
@@ -57,7 +57,7 @@ impl LoaderEntry {
         (!entry.linux.is_empty()).then_some(entry)
     }
 
-    /// Orders entries as the specification sorts the menu, top entry first.
+    /// Orders entries as the Boot Loader Specification sorts the menu, top entry first.
     fn compare(&self, other: &Self) -> Ordering {
         let has_key = |entry: &Self| !entry.sort_key.is_empty();
         let keys = match (has_key(self), has_key(other)) {

@@ -56,7 +56,7 @@ pub fn kernel(
 /// A kernel in its package's directory under `/usr/lib/modules`.
 pub struct PackagedKernel {
     pub kernel: String,
-    /// Path of the initrd in the same directory, if any.
+    /// Path of the initrd in the kernel's directory, if any.
     pub initrd: Option<String>,
     /// Package name and version, either of which may appear in the name of an initrd in `/boot`.
     names: Vec<String>,

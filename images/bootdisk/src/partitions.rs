@@ -49,7 +49,7 @@ pub enum Purpose {
     Efi,
     /// The BIOS boot partition, which holds GRUB's code on a GPT disk.
     GrubCode,
-    /// Any other partition.
+    /// A partition that is neither an EFI system partition nor a BIOS boot partition.
     Data,
 }
 
@@ -97,7 +97,7 @@ pub fn partitions(disk: &mut DiskReader) -> Result<Vec<Partition>, DiskBootError
             found.push(check_bounds(disk, &entry.of_mbr(number))?);
         }
     }
-    // A boot sector without partition entries may belong to a file system on the whole disk.
+    // With no partition entries, treat the whole disk as one partition: the boot sector may be a file system's.
     Ok(if found.is_empty() { vec![whole] } else { found })
 }
 
@@ -176,7 +176,8 @@ fn gpt(disk: &mut DiskReader) -> Result<Vec<Partition>, DiskBootError> {
         Err(DiskBootError::Partitions { .. }) => gpt_at(disk, last),
         main => main,
     };
-    // Explain a GPT for 4096-byte sectors; the guest's kernel would find no partitions either.
+    // Give a specific error for a GPT written for 4096-byte sectors; the guest's kernel would find no partitions
+    // either.
     if matches!(found, Err(DiskBootError::Partitions { .. }))
         && disk.size() >= 2 * LARGE_SECTOR
         && sector(disk, LARGE_SECTOR)?.starts_with(GPT_SIGNATURE)

@@ -13,7 +13,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of one backend read. A 14 MiB kernel takes 56 round trips.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Number of cached chunks: enough for metadata tables, a few directories and the current file.
+/// Number of disk chunks in the read cache: enough for metadata tables, a few directories and the current file.
 const CHUNKS_MAX: usize = 8;
 
 /// Maximum number of bytes read in one search: the largest kernel and initrd, with ample margin.

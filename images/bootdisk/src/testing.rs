@@ -309,7 +309,7 @@ impl Corrupter {
         let file = File::open(&self.image).unwrap();
         let mut changes: Vec<(u64, Vec<u8>)> = Vec::new();
         for _ in 0..next() % 8 + 1 {
-            // The first blocks hold the superblock and the top-level metadata.
+            // Half of the time, corrupt one of the first blocks, which hold the superblock and the top-level metadata.
             let among = if next().is_multiple_of(2) { self.used.len().min(12) } else { self.used.len() };
             let at = self.used[next() % among];
             if !changes.iter().any(|(changed, _)| *changed == at) {

@@ -17,7 +17,8 @@ const IMAGES_DIR: &str = "/EFI/Linux";
 /// UEFI's default boot path, which holds a boot loader or a unified kernel image.
 const FALLBACK: &str = "/EFI/BOOT/BOOTX64.EFI";
 
-/// Maximum number of images tried, since each must be copied to be identified. A system usually keeps two or three.
+/// Maximum number of unified kernel images tried, since each must be copied to be identified. A system usually keeps
+/// two or three.
 const IMAGES_MAX: usize = 16;
 
 /// Maximum number of sections examined. An image has about ten.
@@ -270,7 +271,7 @@ mod tests {
         let mut far = whole.clone();
         far[60..64].fill(0xff);
         assert_eq!(sections_of(&far), 0);
-        // Give the second section the same file offset as the first.
+        // Give the image's second PE section the same file offset as its first.
         let mut shared = whole;
         let places = [0, 1].map(|index| DOS_HEADER + COFF_HEADER + index * SECTION_HEADER + 20);
         shared.copy_within(places[0]..places[0] + 4, places[1]);

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Number of menus in a regular test run (10 s on two cores), and in the long run.
+/// Number of GRUB menus generated in a regular test run (10 s on two cores), and in the long run.
 const SOME: u64 = 120;
 const ALL: u64 = 1000;
 
@@ -158,7 +158,7 @@ struct Writer {
     draw: Draw,
     text: String,
     depth: usize,
-    /// Number of callable functions: those defined before the current one.
+    /// Number of functions that the generated script may call here: those defined before the current one.
     functions: usize,
     loops: usize,
 }
@@ -332,7 +332,7 @@ impl Writer {
     }
 }
 
-/// The files of one generated menu.
+/// The configuration files of one generated GRUB menu.
 struct Files {
     menu: String,
     extra: String,

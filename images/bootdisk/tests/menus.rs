@@ -262,7 +262,7 @@ fn an_entry_that_boots_once_boots_once() {
         let disk = Image::of(&case.systems);
         let first = bootdisk::find(disk.clone(), "").unwrap();
         assert_eq!(first.kernel_path, case.expected("kernel"));
-        // The boot choice stays the same until the writes are applied.
+        // The one-time entry stays selected until the boot loader's writes are applied to the disk.
         assert_eq!(bootdisk::find(disk.clone(), "").unwrap().kernel_path, first.kernel_path);
         disk.write(&first.writes);
         let second = bootdisk::find(disk.clone(), "").unwrap();

@@ -112,7 +112,7 @@ pub trait Dial: Send + Sync {
 /// A [`Dial`] that uses this machine's DNS resolver and proxies, and applies the address filter.
 #[derive(Debug, Default, Clone)]
 pub struct Resolver {
-    /// Refused addresses: those of the pool's hosts and of this machine.
+    /// Addresses to which connections are refused: those of the pool's hosts and of this machine.
     hosts: Vec<IpAddr>,
     proxies: Proxies,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::CpuLevel;
 use url::Url;
 
-/// The built-in catalogue.
+/// The built-in catalogue of downloadable images, in TOML.
 const SHIPPED: &str = include_str!("../catalogue.toml");
 
 /// Value of `signature` for a checksum list that contains its own signature.
@@ -46,7 +46,7 @@ pub struct Catalogue {
 pub struct System {
     /// The name by which users select the system.
     pub name: String,
-    /// Human-readable title.
+    /// Human-readable name of the operating system.
     pub title: String,
     /// The login account that cloud-init creates.
     pub user: Option<String>,
@@ -63,7 +63,7 @@ pub struct System {
 pub struct Signature {
     /// URL of the detached signature, or `None` if the list is signed inline.
     pub detached: Option<Url>,
-    /// URL of the public key.
+    /// URL of the public key that verifies the checksum list.
     pub key: Url,
     /// Required fingerprint of the key: 40 upper-case hexadecimal digits.
     pub fingerprint: String,

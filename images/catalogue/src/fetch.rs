@@ -122,7 +122,7 @@ impl Fetcher {
     /// Fails if the checksum list can't be downloaded, has a bad signature or lacks the image.
     pub async fn published(&self, system: &System) -> Result<(Checksum, Proof), FetchError> {
         let list = system.checksums.to_string();
-        // A signed list needs no secure transport.
+        // Allow redirects to plain HTTP only if the checksum list is signed.
         let way = if system.signature.is_some() { RedirectPolicy::Any } else { RedirectPolicy::KeepHttps };
         let mut text = self.get_small_file(&system.checksums, way, "a list of checksums").await?;
         let mut proof = if system.checksums.scheme() == "https" { Proof::Https } else { Proof::Unproved };
@@ -252,7 +252,7 @@ impl Fetcher {
             progress(part.len, answer.len);
         }
         match answer.len {
-            // Some servers close the connection early without an error.
+            // Check the length, because some servers close the connection early without an error.
             Some(len) if part.len < len => {
                 Err(HttpError::Short { url: answer.url.to_string(), sent: part.len, len }.into())
             }

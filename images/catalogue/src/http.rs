@@ -33,7 +33,7 @@ const RELAY_BYTES: usize = 256 << 10;
 /// Failure to download a file over HTTP.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The connection can't be opened.
+    /// The connection to the server can't be opened.
     #[error(transparent)]
     Dial(#[from] DialError),
     /// The TLS handshake has failed, e.g. because the certificate is invalid or for another name.
@@ -68,7 +68,7 @@ pub enum HttpError {
         #[source]
         source: Box<HttpError>,
     },
-    /// Too many redirects.
+    /// The request was redirected too many times.
     #[error("{url} redirects more than {REDIRECTS_MAX} times")]
     Redirects { url: String },
     /// A redirect points to an invalid or forbidden URL.
@@ -87,7 +87,7 @@ pub enum HttpError {
     /// The response ended before the end of the file.
     #[error("{url}: the response ended after {sent} of {len} bytes")]
     Short { url: String, sent: u64, len: u64 },
-    /// The idle timeout has expired.
+    /// The server sent no data within the idle timeout.
     #[error("{url}: the server sent no data for {SILENCE_MAX:?}")]
     Silent { url: String },
     /// The file exceeds the size limit for its kind.
@@ -243,7 +243,7 @@ fn answer_only(mut stream: TcpStream) -> DuplexStream {
     let (client, mut relay) = tokio::io::duplex(RELAY_BYTES);
     tokio::spawn(async move {
         relay.read_u8().await?;
-        // An error truncates the response, which its reader detects.
+        // A relay error needs no handling: it truncates the response, which the HTTP client detects.
         tokio::io::copy(&mut stream, &mut relay).await
     });
     client
@@ -256,7 +256,7 @@ async fn request(
 ) -> Result<Response<Incoming>, HttpError> {
     let broken = |source| HttpError::Broken { url: url.to_string(), source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // The connection task ends with the body, and reports its errors through the body.
+    // Detach the connection task: it ends with the response body, which also reports its errors.
     tokio::spawn(connection);
     let place = &url[url::Position::BeforePath..url::Position::AfterQuery];
     let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
@@ -332,7 +332,7 @@ impl FileResponse {
             match frame {
                 None => return Ok(None),
                 Some(Err(source)) => return Err(HttpError::Broken { url: self.url.to_string(), source }),
-                // HTTP trailers are ignored.
+                // Return data frames, and skip HTTP trailers.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));

@@ -18,7 +18,7 @@ const NOTE_BYTES_MAX: u64 = 64 << 10;
 /// Failure to open or verify a local image.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalImageError {
-    /// The directory has no metadata file for this system.
+    /// The image directory has no metadata file for the requested operating system.
     #[error("{} does not exist: download it with `poolctl template fetch {name} --to {}`", .note.display(), .note.parent().unwrap_or(Path::new(".")).display())]
     Missing { name: String, note: PathBuf },
     /// The metadata file is invalid.
@@ -41,7 +41,7 @@ pub enum LocalImageError {
 pub struct LocalImage {
     /// The system's name in the catalogue.
     pub name: String,
-    /// Human-readable title.
+    /// Human-readable name of the image's operating system.
     pub title: String,
     /// The guest's login account.
     pub user: Option<String>,
@@ -51,7 +51,7 @@ pub struct LocalImage {
     pub checksum: Checksum,
     /// URL from which the image was downloaded.
     pub source: String,
-    /// How the checksum was authenticated.
+    /// How the image's checksum was authenticated.
     pub proof: Proof,
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Proof {
-    /// The distributor has signed the checksum with this key.
+    /// The distributor has signed the checksum with the key that has this fingerprint.
     Signed { fingerprint: String },
     /// The checksum came from the distributor's server over https.
     Https,

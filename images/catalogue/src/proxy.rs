@@ -56,7 +56,8 @@ impl FromStr for Proxy {
             Some(_) => return Err(invalid()),
             None => text,
         };
-        // Split first: a URL parser would take the part of a password before `#` or `/` for the host.
+        // Split off the credentials before parsing: a URL parser would take the part of a password before `#` or `/`
+        // for the host.
         let (credentials, address) = rest.rsplit_once('@').map_or((None, rest), |(who, at)| (Some(who), at));
         let url = Url::parse(&format!("http://{address}")).map_err(|_| invalid())?;
         let host = url.host().filter(|_| &url[Position::BeforePath..] == "/").ok_or_else(invalid)?;

@@ -75,7 +75,7 @@ async fn an_image_comes_with_its_checksum_and_is_fetched_once() {
     let _ = server.asked();
     assert!(fetch(&server, &system(""), folder.path()).await.unwrap().was_cached);
     assert_eq!(server.asked(), ["/d/SUMS"]);
-    // A corrupt image is downloaded again, and so is a new version.
+    // A corrupt cached image is downloaded again, and a newly published version is downloaded too.
     std::fs::write(&fetched.kept.path, "spoilt").unwrap();
     let spoilt = LocalImage::open(folder.path(), "small").unwrap_err().to_string();
     assert!(spoilt.contains("fetch it again"), "{spoilt}");
@@ -124,7 +124,7 @@ async fn a_wrong_image_never_gets_its_name() {
     let error = fetch(&server, &system(""), folder.path()).await.unwrap_err();
     assert!(matches!(error, FetchError::Mismatch { .. }), "{error}");
     assert_eq!(files(folder.path()), [] as [&str; 0]);
-    // A new version is published during the download.
+    // A new image version is published during the download, so the checksum list must be fetched again.
     server.answer("/d/SUMS", &[sums(&image(1)), sums(&image(2))]);
     let fetched = fetch(&server, &system(""), folder.path()).await.unwrap();
     assert_eq!(std::fs::read(fetched.kept.path).unwrap(), image(2));
@@ -334,7 +334,7 @@ async fn a_signed_list_counts_only_with_the_right_key() {
         fetch(&server, &inline, folder.path()).await.unwrap().kept.proof,
         Proof::Signed { fingerprint: right }
     );
-    // Text outside the signed block is ignored.
+    // A checksum line outside the signed block of the list must be ignored.
     let hex: String = digest(&SHA256, b"").as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let unsigned = [format!("{}  disk.raw\n\n", hex.repeat(2)).as_bytes(), &signed].concat();
     server.answer("/d/SUMS", &[Answer::File(unsigned)]);

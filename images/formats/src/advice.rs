@@ -58,7 +58,7 @@ pub fn decrypt_command(path: &Path) -> String {
 
 /// Returns the commands that decompress a file and, if necessary, convert its content.
 pub fn unpack_commands(packing: CompressionFormat, path: &Path, inside: Option<&Foreign>) -> String {
-    // tar decompresses its input itself.
+    // A compressed tar archive needs no separate decompression step, because tar does that itself.
     if let Some(archive) = inside.filter(
         |inside| matches!(inside.conversion, Conversion::Unpack(command) if command.starts_with("tar")),
     ) {

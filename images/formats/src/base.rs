@@ -22,9 +22,9 @@ pub struct Base {
     format: &'static str,
     mark: Option<Mark>,
     sample: Identity,
-    /// Hash of the base's content; set once the base has been compared with the snapshot.
+    /// Hash of the base image's content; set once the image has been compared with the snapshot.
     digest: Identity,
-    /// The base's content, or the reason why this crate can't read it (QEMU may still be able to).
+    /// The base image's content, or the reason why this crate can't read it (QEMU may still be able to).
     disk: Result<Disk, Option<ImageError>>,
 }
 
@@ -53,7 +53,8 @@ impl Base {
                 let mark = Header::read(&file)?.mark;
                 let (sample, disk) = match increment::open(file, &LocalFolder::of(path), Verify::Samples) {
                     Ok(Chain { mut disk, .. }) => (sample(&mut disk)?, Ok(disk)),
-                    // The base may depend on backing files that only QEMU can open.
+                    // Accept a base image whose own backing files can't be opened here, since QEMU may be able to open
+                    // them.
                     Err(error @ (ImageError::ForeignBase { .. } | ImageError::Base { .. })) => {
                         (Identity::default(), Err(Some(error)))
                     }
@@ -72,19 +73,20 @@ impl Base {
         (self.name.clone(), self.format.to_owned())
     }
 
-    /// Returns the header mark for an increment that is written on top of this base.
+    /// Returns the `pool` header extension for an incremental image that is written on top of this base.
     pub fn mark(&self, own: Identity, snapshot: Identity) -> Mark {
         let base = self.mark.map_or(Identity::default(), |mark| mark.own);
         Mark { own, base, base_sample: self.sample, snapshot, base_digest: self.digest }
     }
 
-    /// Returns the snapshot recorded in the base's mark. Raw files, converted files and older exports record none and
-    /// need a [`Comparison`].
+    /// Returns the snapshot recorded in the base file's export header extension. Raw files, converted files and older
+    /// exports record none and need a [`Comparison`].
     pub fn snapshot(&self) -> Option<Identity> {
         self.mark.map(|mark| mark.snapshot).filter(|known| *known != Identity::default())
     }
 
-    /// Checks that the snapshot recorded in the base's mark, if any, is the one that the increment starts from.
+    /// Checks that the base image, if it records which snapshot it was exported from, matches the snapshot that the
+    /// incremental export starts from.
     ///
     /// # Errors
     /// Fails if the base is an export of a different snapshot.
@@ -108,7 +110,7 @@ impl Base {
     }
 }
 
-/// Compares a base with the content of a snapshot, byte for byte.
+/// A byte-for-byte comparison of an incremental export's base image with the content of a snapshot.
 pub struct Comparison {
     base: Base,
     /// Offset up to which the base and the snapshot are known to be equal.
@@ -117,7 +119,7 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Starts a comparison at offset 0.
+    /// Starts a comparison with `base`, at offset 0.
     pub fn new(base: Base) -> Self {
         Self { base, at: 0, digest: Digest::default() }
     }
@@ -139,7 +141,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Accepts the base's content unverified for a range of the snapshot that the pool can't read.
+    /// Skips the comparison for a range of the snapshot that the pool can't read, and accepts the base image's content
+    /// for it.
     ///
     /// # Errors
     /// Same as [`piece`](Self::piece).

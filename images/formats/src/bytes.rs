@@ -6,7 +6,7 @@ pub fn big(bytes: &[u8], at: usize, len: usize) -> u64 {
     field.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Little-endian counterpart of [`big`].
+/// Like [`big`], but reads a little-endian integer of `len` bytes at offset `at`.
 pub fn little(bytes: &[u8], at: usize, len: usize) -> u64 {
     let field = bytes.get(at..at + len).unwrap_or_default();
     field.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))

@@ -39,7 +39,7 @@ pub enum DetectedFormat {
     Disk(DiskKind),
     /// A compressed file. The inner format is detected after decompression.
     Packed(CompressionFormat),
-    /// A recognized but unsupported format.
+    /// A file format that is recognized but not supported.
     Foreign(Foreign),
 }
 
@@ -72,13 +72,13 @@ pub struct Foreign {
 pub enum Conversion {
     /// Convert with qemu-img, which detects the format itself.
     Convert,
-    /// Convert with qemu-img, naming this source format explicitly.
+    /// Convert with qemu-img, passing the given source format explicitly.
     ConvertAs(&'static str),
-    /// Extract the archive with this command.
+    /// Command that extracts the archive.
     Unpack(&'static str),
     /// Decompress with this command, which writes to standard output.
     Decompress(&'static str),
-    /// No single command applies; show these instructions instead.
+    /// No single command converts the file; show the given instructions instead.
     Instructions(&'static str),
 }
 

@@ -10,7 +10,7 @@ use crate::{
 use std::ops::Range;
 use types::limits::BLOCK_BYTES;
 
-/// Size of the read buffer.
+/// Size of the buffer for reading a disk to hash it.
 const BUFFER_BYTES: u64 = 1 << 20;
 
 /// Incremental hasher for a disk's content.

@@ -22,7 +22,7 @@ pub enum Run {
 
 /// Format-specific backend of a [`Disk`]. It is accessed only within the disk's size.
 pub trait Content: Send + Sync {
-    /// Returns the kind of the run at `offset` and a lower bound on its length.
+    /// Returns whether the extent at `offset` holds data or zeros, and a lower bound on its length.
     ///
     /// # Errors
     /// The image can't be read.
@@ -62,7 +62,7 @@ impl Disk {
         self.size
     }
 
-    /// Returns the kind of the run at `offset` and a lower bound on its length.
+    /// Returns whether the range at `offset` holds data or zeros, and a lower bound on its length.
     ///
     /// # Errors
     /// The image can't be read.
@@ -97,7 +97,7 @@ impl Content for File {
         Ok(match seek(Whence::SeekData) {
             Ok(0) => (Run::Data, seek(Whence::SeekHole).unwrap_or(u64::MAX)),
             Ok(hole) => (Run::Zeros, hole),
-            // The rest of the file is a hole.
+            // `ENXIO` means that no data follows the offset, so the rest of the file is a hole.
             Err(Errno::ENXIO) => (Run::Zeros, u64::MAX),
             Err(_) => (Run::Data, u64::MAX),
         })

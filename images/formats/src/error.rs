@@ -57,7 +57,7 @@ pub enum ImageError {
     /// The image is truncated.
     #[error("the image is not whole: {problem}")]
     CutOff {
-        /// Evidence of the truncation.
+        /// Description of what shows that the image is truncated.
         problem: String,
     },
     /// The base of a new increment is not the snapshot that the increment begins at.
@@ -66,7 +66,7 @@ pub enum ImageError {
     /// The base of a new increment has other content than the snapshot that the increment begins at.
     #[error("it is not an export of the snapshot given with --since: they differ at byte {offset}")]
     OtherContent {
-        /// Offset of the first byte that differs.
+        /// Offset of the first byte in which the base image and the snapshot differ.
         offset: u64,
     },
     /// A delta disk that can't be merged with its parent.
@@ -81,17 +81,17 @@ pub enum ImageError {
     /// A raw disk is shorter than its partition table or file system declares.
     #[error("the image is not whole: its {what} ends at {end}, and the file at {has}")]
     EndsEarly {
-        /// Structure that declares the size: a file system or the last partition.
+        /// The on-disk structure that declares the disk's size: a file system or the last partition.
         what: &'static str,
-        /// Declared minimum length of the disk.
+        /// Minimum length of the disk according to its partition table or file system.
         end: ByteCount,
-        /// Actual length of the file.
+        /// Actual length of the image file.
         has: ByteCount,
     },
     /// The image's metadata is inconsistent.
     #[error("the image is damaged: {problem}")]
     Damaged {
-        /// Description of the inconsistency.
+        /// Description of the inconsistency in the image's metadata.
         problem: String,
     },
     /// QEMU has set the qcow2 image's corrupt flag.
@@ -123,17 +123,17 @@ pub enum ImageError {
     /// The base image of an increment is missing or can't be read.
     #[error("it contains only the changes since {name:?}, which must be in the same directory: {problem}")]
     Base {
-        /// File name of the base, in the increment's directory.
+        /// File name of the base image, which must be in the same directory as the incremental image.
         name: String,
-        /// Reason why the base can't be used.
+        /// Reason why the base image can't be used.
         problem: String,
     },
     /// There is not enough scratch space to decompress an image that needs random access.
     #[error("the image must be unpacked first, but {} has less than {needed} of free space", .folder.display())]
     NoScratch {
-        /// Scratch directory that was tried.
+        /// The scratch directory that lacks the space.
         folder: PathBuf,
-        /// Space required.
+        /// Scratch space needed to unpack the image.
         needed: ByteCount,
     },
     /// The output file already exists.
@@ -142,13 +142,13 @@ pub enum ImageError {
     /// The output file would exceed the file system's maximum file size.
     #[error("its file system does not support files of {size}")]
     TooLong {
-        /// Required file size.
+        /// Size that the output file would need.
         size: ByteCount,
     },
     /// The output file's extension denotes a format that can't be written.
     #[error("its name ends in .{ending}, but only raw and qcow2 images can be written")]
     NotWritten {
-        /// The file name extension.
+        /// The unsupported extension of the output file's name.
         ending: String,
     },
     /// An I/O operation failed.
@@ -178,7 +178,7 @@ impl ImageError {
             Self::Foreign(foreign) => return for_foreign_format(foreign, path),
             Self::ForeignInside { inside, packing } => return unpack_commands(*packing, path, Some(inside)),
             Self::Hungry { packing } => {
-                // The zstd program also limits the window size by default.
+                // The `zstd` program also limits the window size by default, so the suggested command needs `--long`.
                 return unpack_commands(*packing, path, None).replace("zstd -dc", "zstd -dc --long=31");
             }
             Self::Packed { packing } => return unpack_commands(*packing, path, None),

@@ -26,7 +26,7 @@ const SAMPLE_BLOCKS: u64 = 256;
 
 /// A qcow2 file together with its backing chain.
 pub struct Chain {
-    /// The merged content of all files in the chain.
+    /// The disk content that results from merging all files in the backing chain.
     pub disk: Disk,
     /// Names of the backing files, topmost first.
     pub bases: Vec<String>,
@@ -35,9 +35,9 @@ pub struct Chain {
 /// How thoroughly the bases of a chain are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verify {
-    /// Check the marks and content samples; enough for adding an increment to the chain.
+    /// Check the images' `pool` header extensions and content samples; enough for adding an increment to the chain.
     Samples,
-    /// Also check the hashes of the full content; used for a restore.
+    /// Check the hashes of the full content in addition to the samples; used for a restore.
     Content,
 }
 
@@ -108,7 +108,7 @@ pub fn open(file: File, folder: &dyn Folder, verify: Verify) -> Result<Chain, Im
     Ok(Chain { disk, bases })
 }
 
-/// Returns whether `disk`, whose file has `mark`, is the base that `increment` was exported on.
+/// Returns whether `disk`, with header extension `mark`, is the base of the incremental export `increment`.
 fn is_base(
     increment: &Mark,
     disk: &mut Disk,

@@ -47,7 +47,7 @@ fn a_base_that_differs_from_its_snapshot_anywhere_is_refused() {
     let (path, snapshot) = (root.path().join("base.raw"), [(0, 1), (UNSAMPLED, 2)]);
     fs::write(&path, disk(&snapshot)).unwrap();
     compared(&path, &snapshot).unwrap();
-    // Corrupt the base in three places: within a piece, between two pieces, and after the last piece.
+    // Corrupt the base inside one of the snapshot's data pieces, between two pieces, and after the last piece.
     for at in [UNSAMPLED + 9, 3 << 20, SIZE - 1] {
         let mut other = disk(&snapshot);
         other[at] = 7;
@@ -68,7 +68,8 @@ fn a_restore_finds_any_change_to_a_compared_base_and_still_reads_older_increment
     let (path, snapshot) = (root.path().join("base.raw"), [(0, 1), (UNSAMPLED, 2)]);
     let (new, old) = (root.path().join("new.qcow2"), root.path().join("old.qcow2"));
     fs::write(&path, disk(&snapshot)).unwrap();
-    // Release 0.2 compared nothing, so its increments have no hash of the base.
+    // Release 0.2 did not compare the base image with the snapshot, so its incremental exports have no hash of the
+    // base.
     for (top, base) in [(&new, compared(&path, &snapshot)), (&old, Base::open(&path, &old))] {
         let mut target = Draft::on_top(top, base.unwrap()).unwrap().start(SIZE as u64).unwrap();
         target.write(4096, &[3; 4096]).unwrap();

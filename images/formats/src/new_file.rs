@@ -29,7 +29,7 @@ const PRIVATE: u32 = 0o600;
 pub struct NewFile {
     path: PathBuf,
     file: File,
-    /// Temporary path, if the file needs one.
+    /// Path of the file until it gets its final name, if it needs a temporary one.
     part: Option<PathBuf>,
 }
 
@@ -81,7 +81,7 @@ impl NewFile {
         &self.file
     }
 
-    /// Returns the file's final path.
+    /// Returns the path that the file will have once it is complete.
     pub fn path(&self) -> &Path {
         &self.path
     }

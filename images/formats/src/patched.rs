@@ -10,9 +10,9 @@ use std::{fs::File, os::unix::fs::FileExt as _};
 /// A pending write that is overlaid on the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// Start offset of the write.
+    /// File offset at which the write starts.
     pub at: u64,
-    /// Length of the write in bytes.
+    /// Number of bytes that the write covers.
     pub len: u64,
     /// Data to write, or `None` for zeros.
     pub data: Option<Vec<u8>>,
@@ -24,7 +24,7 @@ pub struct Patched {
     start: u64,
     /// Number of bytes of the view that are backed by the file.
     backed_len: u64,
-    /// Total length of the view. Bytes beyond the file-backed part read as zeros.
+    /// Length of the patched contents in bytes. Bytes beyond the file-backed part read as zeros.
     len: u64,
     /// Pending writes, in the order in which they apply.
     writes: Vec<Write>,
@@ -41,7 +41,7 @@ impl Patched {
         Self { writes, len: self.len.max(len), ..self }
     }
 
-    /// Returns the total length of the view in bytes.
+    /// Returns the length of the patched file contents in bytes.
     pub fn len(&self) -> u64 {
         self.len
     }
@@ -74,7 +74,7 @@ impl Patched {
 }
 
 impl Content for Patched {
-    /// Asks the file system for holes, unless pending writes could cover them.
+    /// Returns the run of data or holes at `offset`. Reports data if pending writes could cover the file's holes.
     fn run(&mut self, offset: u64) -> Result<(Run, u64), ImageError> {
         if self.writes.is_empty() && offset < self.backed_len {
             return self.file.run(self.start.saturating_add(offset));

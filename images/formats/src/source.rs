@@ -89,7 +89,7 @@ enum Content {
 pub enum Step {
     /// The first `len` bytes of the buffer hold the disk's data at `offset`.
     Data { offset: u64, len: usize },
-    /// The disk contains only zeros up to offset `end`.
+    /// The disk contains only zeros from the current position up to offset `end`.
     Zeros { end: u64 },
     /// The end of the disk has been reached.
     End,
@@ -145,7 +145,8 @@ impl Source {
             ),
         };
         let OpenedImage { content, size, bases, layout } = opened.map_err(|error| match error {
-            // The remedies of these errors are commands that need a standalone file, so advise extracting the archive.
+            // The usual remedies for the errors below are commands that need a standalone file, so advise extracting
+            // the archive instead.
             ImageError::Foreign(_)
             | ImageError::ForeignInside { .. }
             | ImageError::PackedTwice { .. }
@@ -220,7 +221,7 @@ impl Source {
     /// read may be inconsistent.
     pub fn next(&mut self, buffer: &mut [u8]) -> Result<Step, ImageError> {
         let step = self.step(buffer);
-        // A concurrent modification is the likely cause of any other error, so report it instead.
+        // On an error or at the end, check whether an image file was modified meanwhile, and report that as the cause.
         if matches!(step, Err(_) | Ok(Step::End)) {
             for (file, stamp) in &self.watched {
                 if Stamp::of(file)? != *stamp {

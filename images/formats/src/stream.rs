@@ -32,7 +32,7 @@ pub struct VmdkStream<W: Write> {
     /// Number of sectors written so far.
     at: u64,
     size: u64,
-    /// Content and index of the grain that is being filled.
+    /// Content (`grain`) and index (`number`) of the VMDK grain that is being filled.
     grain: Vec<u8>,
     number: u64,
     /// Sector offsets of the grains in the current table, and of all earlier tables.

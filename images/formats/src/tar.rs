@@ -73,7 +73,7 @@ pub fn member(header: &[u8]) -> Option<Member> {
         let text = std::str::from_utf8(field).ok()?.trim_matches(['\0', ' ']);
         u64::from_str_radix(text, 8).ok()
     };
-    // The checksum is computed with its own field set to spaces.
+    // A tar header's checksum is computed with the checksum field itself set to spaces.
     let sum: u64 = header.iter().map(|byte| u64::from(*byte)).sum();
     let own: u64 = header[148..156].iter().map(|byte| u64::from(*byte)).sum();
     if header[0] == 0 || octal(&header[148..156])? != sum - own + 8 * u64::from(b' ') {
@@ -111,7 +111,7 @@ pub fn members(archive: &impl FileExt) -> Vec<Member> {
     let mut members = Vec::new();
     let (mut at, mut header, mut more) = (0_u64, [0; 512], ExtendedHeader::default());
     for _ in 0..MEMBERS_MAX {
-        // A read error ends the listing.
+        // Stop listing members at a read error.
         if archive.read_exact_at(&mut header, at).is_err() {
             break;
         }

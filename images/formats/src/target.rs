@@ -64,7 +64,7 @@ struct Increment {
     open: Option<PartialCluster>,
 }
 
-/// A partly changed cluster. Its unchanged bytes are copied from the base.
+/// A partly overwritten image cluster. Its unchanged bytes are copied from the base image.
 struct PartialCluster {
     at: u64,
     data: Vec<u8>,
@@ -88,7 +88,7 @@ impl Draft {
         Ok(Self { file: NewFile::begin(path)?, plan, snapshot: Identity::default() })
     }
 
-    /// Sets the snapshot to record in the image's mark.
+    /// Sets the snapshot ID to record in the image's `pool` header extension.
     #[must_use]
     pub fn with_snapshot(self, snapshot: Identity) -> Self {
         Self { snapshot, ..self }
@@ -216,7 +216,7 @@ impl Increment {
         Ok(())
     }
 
-    /// Returns the buffer of the partly changed cluster at `at`, which is initialized from the base.
+    /// Returns the buffer of the partly changed qcow2 cluster at `at`, initialized from the backing image.
     fn open(&mut self, at: u64) -> Result<&mut [u8], ImageError> {
         let open = match self.open.take() {
             Some(open) if open.at == at => open,

@@ -462,7 +462,8 @@ fn increments_are_read_on_top_of_their_base_wherever_both_are_moved() {
             qemu_img(&["convert", "-O", "raw", moved.join(name).to_str().unwrap(), flat.to_str().unwrap()]);
             assert!(fs::read(flat).unwrap() == *expected, "{name} on {base} as qemu reads it");
         }
-        // A converted base is still accepted; a different disk under the base's name is not.
+        // A base image rewritten by `qemu-img convert` is still accepted; a different disk under the base's name is
+        // not.
         let kept = moved.join("kept");
         fs::rename(moved.join(base), &kept).unwrap();
         let missing = open(&moved.join("wed.qcow2"), None).err().unwrap();
@@ -495,7 +496,7 @@ fn an_increment_is_not_written_on_top_of_the_export_of_another_snapshot() {
         Draft::on_top(&top, base).unwrap().with_snapshot(identity("tuesday")).start(1 << 20).unwrap();
     target.finish().unwrap();
     assert!(Base::open(&top, &mon).unwrap().check(snapshot).is_err());
-    // A raw file has no mark, so its content must be compared.
+    // A raw file doesn't record which snapshot it holds, so its content must be compared instead.
     assert_eq!(Base::open(&lab.path("raw"), &top).unwrap().snapshot(), None);
 }
 

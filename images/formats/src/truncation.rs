@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_ends_before_its_last_partition_was_cut_off() {
-        // A partition of 2048 sectors that starts at sector 2048, and so ends at 2 MiB.
+        // An MBR entry for a partition of 2048 sectors that starts at sector 2048, and so ends at 2 MiB.
         let entry = [0x80, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 8, 0, 0];
         sector_with(446, &entry, 2 << 20).unwrap();
         assert!(sector_with(446, &entry, (2 << 20) - 1).is_err());
@@ -126,7 +126,7 @@ mod tests {
         let mut table = b"EFI PART".to_vec();
         table.resize(1024, 0);
         (table[72], table[80], table[84]) = (2, 4, 128);
-        // The second GPT entry ends at sector 4095.
+        // Add a second GPT entry, for a partition that ends at sector 4095.
         table[512 + 128] = 1;
         table[512 + 128 + 40..512 + 128 + 42].copy_from_slice(&4095_u16.to_le_bytes());
         sector_with(512, &table, 2 << 20).unwrap();

@@ -159,7 +159,7 @@ impl Vmdk {
             self.read_file(&mut header, at)?;
             GRAIN_HEADER_BYTES as u64 + little(&header, 8, 4)
         } else {
-            // The disk may end within its last grain.
+            // The last grain may be short, because the disk may end within it.
             let before = (number as u64 * self.table_entries + entry as u64) * self.grain_bytes;
             size.saturating_sub(before).min(self.grain_bytes)
         };

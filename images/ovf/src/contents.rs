@@ -46,9 +46,9 @@ pub enum PackageError {
     TooLong {
         /// Which file is too long: "descriptor" or "manifest".
         what: &'static str,
-        /// Length of the file in bytes.
+        /// Length of the oversized file in bytes.
         bytes: u64,
-        /// Size limit in bytes.
+        /// Maximum allowed length of the file, in bytes.
         max: u64,
     },
     /// The descriptor's character encoding is unsupported, or its bytes are invalid in that encoding.
@@ -56,7 +56,7 @@ pub enum PackageError {
         "its descriptor can't be read as {0}; supported encodings are UTF-8, UTF-16, ISO-8859-1 and Windows-1252"
     )]
     Encoding(String),
-    /// The descriptor is invalid.
+    /// The OVF descriptor is invalid.
     #[error(transparent)]
     Descriptor(#[from] OvfError),
     /// An archive member is stored as a sparse file.
@@ -75,7 +75,7 @@ pub enum PackageError {
         name: String,
         /// Actual length of the file in bytes.
         has: u64,
-        /// The length that the descriptor or the archive declares.
+        /// The file's length as declared by the descriptor or the archive, in bytes.
         expected: u64,
     },
     /// A disk file is split into too many chunks.
@@ -89,7 +89,7 @@ pub enum PackageError {
     WrongFormat {
         /// Name of the disk file.
         name: String,
-        /// Format that the descriptor declares.
+        /// Disk image format that the OVF descriptor declares.
         declared: &'static str,
     },
     /// A disk image can't be read.
@@ -144,7 +144,7 @@ impl PackageError {
 pub enum FileLocation {
     /// Members of a tar archive, by name. `folder` is the descriptor's directory in the archive, with a trailing slash.
     Archive { members: BTreeMap<String, Member>, folder: String },
-    /// Files in a directory. Each is represented as a member that starts at offset 0.
+    /// Files in a directory. Each is represented like an archive member that starts at offset 0.
     Directory(PathBuf),
 }
 

@@ -118,8 +118,8 @@ impl<'a> Item<'a> {
         Self { fields, is_conditional: attribute(node, "configuration").is_some() }
     }
 
-    /// Returns whether a later element with the same ID describes this same device. Hand-edited descriptors repeat IDs
-    /// by mistake, which must not cause a disk to be dropped.
+    /// Returns whether a later OVF item with the same ID describes the same device as this one. Hand-edited descriptors
+    /// repeat IDs by mistake, which must not cause a disk to be dropped.
     fn is_refined_by(&self, later: &Self) -> bool {
         let types = self.text("resourcetype").zip(later.text("resourcetype"));
         let is_single = matches!(self.kind(), Kind::Cpu | Kind::Memory);
@@ -185,7 +185,7 @@ pub fn disks<'i, 'a>(items: &'i [Item<'a>]) -> Vec<&'i Item<'a>> {
         .collect();
     let parent = |item: &Item<'_>| by_id.get(item.text("parent")?).copied();
     let all = || items.iter().filter(|item| item.kind() == Kind::Disk);
-    // Hyper-V and Xen put a drive item between the controller and the disk, and likewise for an ISO image.
+    // Hyper-V and Xen put a drive item between the controller and a disk or ISO image.
     let drives: BTreeSet<&str> = all().filter_map(|disk| disk.text("parent")).collect();
     let is_drive = |item: &Item<'_>| {
         item.kind() == Kind::Disk
@@ -200,7 +200,7 @@ pub fn disks<'i, 'a>(items: &'i [Item<'a>]) -> Vec<&'i Item<'a>> {
     for disk in all().filter(|disk| !is_drive(disk) && !is_medium(disk)) {
         let drive = parent(disk).map(|(_, it)| it).filter(|it| is_drive(it)).unwrap_or(disk);
         let controller = parent(drive);
-        // Type 20 covers SATA, NVMe and other controllers, so the subtype must distinguish them.
+        // OVF resource type 20 covers SATA, NVMe and other controllers, so use the subtype to distinguish them.
         let kind = controller.map(|(_, it)| {
             let kind = it.number("resourcetype");
             (kind, it.text("resourcesubtype").filter(|_| kind == Some(20)))

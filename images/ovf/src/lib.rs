@@ -94,7 +94,7 @@ pub struct Machine {
     pub disks: Vec<Disk>,
     /// The machine's NICs, in order.
     pub nics: Vec<Nic>,
-    /// Descriptions of the machine's other devices.
+    /// Descriptions of the machine's devices other than disks and NICs.
     pub others: Vec<String>,
     /// The machine's position in the appliance's start order, or `None` if it has none.
     pub start: Option<Start>,
@@ -148,19 +148,19 @@ pub enum OvfError {
     /// A machine lacks a required setting.
     #[error("virtual machine {machine} has no {what}")]
     Missing {
-        /// Name of the machine.
+        /// Name of the virtual machine in the OVF descriptor.
         machine: String,
-        /// The setting that is missing.
+        /// Name of the required setting that the machine lacks.
         what: &'static str,
     },
     /// A machine's setting has an invalid value.
     #[error("virtual machine {machine}: `{text}` is not a valid {what}")]
     BadValue {
-        /// Name of the machine.
+        /// Name of the virtual machine in the OVF descriptor.
         machine: String,
-        /// The kind of value that was expected.
+        /// The kind of value that the setting should have.
         what: &'static str,
-        /// The value as written in the descriptor.
+        /// The invalid value as written in the OVF descriptor.
         text: String,
     },
     /// A machine refers to a disk that the descriptor does not declare.
@@ -174,12 +174,12 @@ pub enum OvfError {
     /// A machine has more than [`DISKS_MAX`] disks.
     #[error("virtual machine {machine} has {count} disks; a VM has at most {DISKS_MAX}")]
     TooManyDisks {
-        /// Name of the machine.
+        /// Name of the virtual machine that has too many disks.
         machine: String,
         /// Number of disks that the machine has.
         count: usize,
     },
-    /// A disk or file whose description is invalid.
+    /// The descriptor's entry for a disk or file is invalid.
     #[error("disk `{disk}` {problem}")]
     BadDisk {
         /// OVF id of the disk.

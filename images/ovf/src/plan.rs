@@ -99,7 +99,7 @@ pub enum PlanError {
     /// A network mapping names a network that the appliance does not have.
     #[error("it has no network {name:?}; its networks are: {}", .known.join(", "))]
     NoSuchNetwork {
-        /// Network name given in the mapping.
+        /// The unknown network name that the mapping gives.
         name: String,
         /// Names of the appliance's networks.
         known: Vec<String>,
@@ -209,8 +209,8 @@ fn valid(name: &str) -> Result<String, PlanError> {
     valid.ok_or_else(|| PlanError::BadName(name.to_owned()))
 }
 
-/// Chooses the VM names. If several VMs can't keep their own names, they become `NAME-OWN` or, failing that, `NAME-1`,
-/// `NAME-2`.
+/// Chooses the VM names. If the machines of a multi-VM appliance can't keep their own names, each gets `given` as a
+/// prefix or, failing that, is named `given` plus a number.
 fn vm_names(
     machines: &[&Machine],
     given: Option<&str>,
@@ -271,7 +271,7 @@ fn planned(machine: &Machine, name: String, nets: &[Network], volumes: &mut BTre
     });
     PlannedVm {
         vcpus: u32::try_from(machine.vcpus).unwrap_or(u32::MAX),
-        // Round up to whole pages, because the descriptor may use decimal units.
+        // Round the memory size up to whole pages, because the OVF descriptor may use decimal units.
         memory_bytes: machine.memory_bytes.checked_next_multiple_of(BLOCK_BYTES as u64).unwrap_or(u64::MAX),
         networks,
         macs,

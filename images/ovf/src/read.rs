@@ -59,7 +59,8 @@ pub fn parse(text: &str) -> Result<Appliance, OvfError> {
 }
 
 fn check_complexity(text: &str) -> Result<(), OvfError> {
-    // No `<` occurs within a tag, and each attribute has a quote after its `=`.
+    // Count attributes without parsing the XML: no `<` occurs within a tag, and each attribute has a quote after its
+    // `=`.
     let attributes =
         |tag: &str| tag.split('=').filter(|rest| rest.trim_start().starts_with(['"', '\''])).count();
     if text.split('<').any(|tag| attributes(tag) > ATTRIBUTES_MAX) {
@@ -75,7 +76,7 @@ fn is_system(node: &Node<'_, '_>) -> bool {
     is_named(node, "VirtualSystem") || (is_named(node, "Content") && is_typed())
 }
 
-/// The parts of a descriptor that all machines refer to.
+/// The parts of an OVF descriptor that all of its virtual machines share.
 struct Envelope<'a, 'input> {
     references: References<'a, 'input>,
     startup: Vec<Node<'a, 'input>>,
@@ -147,7 +148,7 @@ impl<'a, 'input> Envelope<'a, 'input> {
             value
         };
         Ok(Machine {
-            // The standard requires neither a vCPU count nor a memory size.
+            // OVF requires neither a vCPU count nor a memory size, so fall back to defaults.
             vcpus: nutanix_vcpus(hardware).or(vcpus).unwrap_or_else(|| assume("processors", "1 vCPU", 1)),
             memory_bytes: memory_bytes.unwrap_or_else(|| assume("memory", "1 GiB", 1 << 30)),
             is_uefi: is_uefi(system, hardware),
@@ -187,7 +188,7 @@ impl<'a, 'input> Envelope<'a, 'input> {
         let item = self.startup.iter().find(|item| attribute(**item, "id") == Some(machine))?;
         let number = |name| attribute(*item, name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         let order = number("order");
-        // Order 0 means that the machine's start order does not matter.
+        // An OVF `order` of 0 means that the VM may start at any point.
         (order > 0).then(|| Start { order, delay_s: number("startDelay") })
     }
 }

@@ -28,7 +28,7 @@ pub struct References<'a, 'input> {
     /// `File` elements by ID and also by name, because oVirt refers to files by name.
     files: BTreeMap<&'a str, Node<'a, 'input>>,
     disks: BTreeMap<&'a str, Node<'a, 'input>>,
-    /// The files of the disks that were resolved so far.
+    /// The disk files that the references resolved so far point to.
     used: BTreeMap<String, DiskFile>,
 }
 
@@ -126,7 +126,7 @@ impl<'a, 'input> References<'a, 'input> {
                 ));
             }
         }
-        // A disk without a file adds nothing to its parent.
+        // Resolve the chain from the base disk up. A disk without a file has the same content as its parent.
         let (mut file, mut capacity_bytes) = (None, None);
         for layer in chain.into_iter().rev() {
             let id = attribute(layer, "diskId").unwrap_or_default();
@@ -169,7 +169,7 @@ impl<'a, 'input> References<'a, 'input> {
             format: FORMATS.iter().find(|(word, _)| format.contains(word)).map(|(_, name)| *name),
             parent,
         };
-        // Requiring one parent per file also prevents cycles in the file chains.
+        // Each disk file may have only one parent, which also prevents cycles in the chains of files.
         if self.used.entry(name.to_owned()).or_insert_with(|| declared.clone()).parent != declared.parent {
             return Err(bad(disk, "shares its file with a disk that has another parent"));
         }
@@ -181,8 +181,8 @@ impl<'a, 'input> References<'a, 'input> {
     /// # Errors
     /// Fails if a machine has no disk with content while a disk that may belong to it is attached to no device.
     pub fn finish(self, machines: &[Machine]) -> Result<(BTreeMap<String, DiskFile>, Vec<String>), OvfError> {
-        // If every machine has content, an unattached disk is a leftover, as in VMware's vCenter appliance, and is only
-        // reported as unused.
+        // Check for unattached disks only if a machine has no disk with content. Otherwise they are leftovers, as in
+        // VMware's vCenter appliance, and are only reported as unused.
         if machines.iter().any(|machine| machine.disks.iter().all(|disk| disk.file.is_none())) {
             self.check_attached()?;
         }

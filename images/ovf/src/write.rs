@@ -29,9 +29,10 @@ const SCSI_CONTROLLER_UNIT: usize = 7;
 /// share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hardware {
-    /// PVSCSI and VMXNET3. Proxmox accepts them too. VirtualBox imports them as LSI Logic and Intel devices.
+    /// VMware's PVSCSI and VMXNET3 devices. Proxmox accepts them too; VirtualBox imports them as LSI Logic and Intel
+    /// devices.
     Vmware,
-    /// virtio-scsi and virtio-net.
+    /// Describes the VM's devices as virtio-scsi and virtio-net.
     VirtualBox,
 }
 

@@ -14,7 +14,7 @@ pub struct KeyReset {
     pub user: String,
     /// The new SSH keys, as lines of `authorized_keys`.
     pub ssh_keys: Vec<String>,
-    /// Revision of the reset. Changing it triggers another reset.
+    /// Revision of the SSH key reset; changing it makes the guest reset the keys again.
     pub revision: u64,
 }
 

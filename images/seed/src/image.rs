@@ -16,7 +16,6 @@ pub struct Image {
 pub struct Extent {
     /// Start offset of the extent in bytes.
     pub offset: u64,
-    /// Content of the extent.
     pub data: Vec<u8>,
 }
 

@@ -27,7 +27,7 @@ const FILES_AT: u32 = 640;
 /// Empty space after the files, because the last 512 KiB are probed for ZFS and RAID signatures.
 const END_BYTES: u64 = 512 << 10;
 
-/// The disk size is a multiple of this, which is the alignment of the ZFS and RAID signatures.
+/// Granularity of the seed disk's size, which matches the alignment of the ZFS and RAID signatures.
 const SIZE_STEP_BYTES: u64 = 256 << 10;
 
 /// Fixed timestamp of all records, which keeps the image reproducible: 1980-01-01 00:00:00 UTC, with the year counted
@@ -147,7 +147,7 @@ fn descriptor(label: &str, sectors: u32) -> Vec<u8> {
     // Blank identifiers: volume set, publisher, preparer and application; copyright, abstract and bibliographic files.
     bytes.extend(padded("", 4 * 128 + 3 * 37));
     bytes.extend([NO_DATE; 4].concat());
-    // File structure version.
+    // The ISO 9660 descriptor's file structure version, which is always 1.
     bytes.push(1);
     bytes
 }
@@ -181,7 +181,7 @@ fn record(identifier: &[u8], flags: u8, place: SectorExtent, system_use: &[u8]) 
     bytes.extend(both(place.sector));
     bytes.extend(both(place.bytes));
     bytes.extend(RECORDED);
-    // The file is not interleaved and is on the first volume.
+    // Flags, then zeros for no interleaving, then the volume sequence number 1.
     bytes.extend([flags, 0, 0]);
     bytes.extend(both_short(1));
     bytes.push(u8::try_from(identifier.len()).expect("identifiers are short"));

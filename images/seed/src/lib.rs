@@ -69,7 +69,7 @@ pub struct Seed {
     /// Whether the NICs or the network configuration changed after the first boot. If so, the kernel command line also
     /// needs [`REWRITE_NETWORK_ARGUMENT`].
     pub network_changed: bool,
-    /// Users whose `authorized_keys` on the disk may hold removed keys.
+    /// Guest users whose `authorized_keys` file may still hold SSH keys that were removed.
     pub key_resets: Vec<KeyReset>,
 }
 
@@ -130,7 +130,8 @@ impl Seed {
         let mut user = serde_json::Map::new();
         if let Some(name) = &self.user {
             user.insert("name".to_owned(), name.as_str().into());
-            // Otherwise `useradd` fails if the image has a group of this name, such as Ubuntu's `admin`. cloud-init creates a missing one.
+            // Name the primary group, or `useradd` fails if the image already has a group with the user's name, such as
+            // Ubuntu's `admin`. cloud-init creates the group if it is missing.
             user.insert("primary_group".to_owned(), name.as_str().into());
         }
         if let Some(hash) = &self.password_hash {

@@ -69,7 +69,7 @@ pub fn check_user_name(name: &str) -> Result<(), NameError> {
 /// # Errors
 /// Fails for any other text, which would lock the user out or store a plain password.
 pub fn check_password_hash(hash: &str) -> Result<(), NameError> {
-    /// Upper bound that exceeds the length of any real hash.
+    /// Maximum length of a password hash; longer than any real one.
     const HASH_BYTES_MAX: usize = 512;
     let parts: Vec<&str> = hash.split('$').collect();
     let is_hash = hash.len() <= HASH_BYTES_MAX

@@ -59,12 +59,12 @@ pub enum NetworkConfigError {
     /// The file is not valid YAML of the expected form.
     #[error("the network configuration can't be read: {0}")]
     Unreadable(#[from] YamlError),
-    /// The file declares no version that cloud-init knows.
+    /// The network configuration declares no version that cloud-init knows.
     #[error("the network configuration has no `version: 2` (as netplan) or `version: 1`: add it at the top")]
     NoVersion,
 }
 
-/// The keys that identify a configuration's version. Netplan files nest them under `network`.
+/// The keys that identify a network configuration's format version. Netplan files nest them under `network`.
 #[derive(Deserialize)]
 struct Versioned {
     version: Option<u64>,
@@ -78,7 +78,7 @@ struct Inner {
     config: Option<Config>,
 }
 
-/// The value of `config`: the word `disabled`, or the list of version 1.
+/// The value of cloud-init's network `config` key: the word `disabled`, or a list in the version 1 format.
 struct Config {
     is_disabled: bool,
 }

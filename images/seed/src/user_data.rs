@@ -19,7 +19,7 @@ pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
 const BEGINNINGS: [&str; 5] = ["#!", "#cloud-boothook", "#include", "#part-handler", JINJA];
 
 const CLOUD_CONFIG: &str = "#cloud-config";
-/// Formats whose prefix starts with `#cloud-config`: a list of parts, and a JSON patch.
+/// User data formats whose prefix starts with `#cloud-config`: a multi-part archive, and a JSON patch.
 const ARCHIVE: &str = "#cloud-config-archive";
 const PATCH: &str = "#cloud-config-jsonp";
 
@@ -60,7 +60,7 @@ pub enum UserDataError {
     /// The gzip data is truncated or corrupted.
     #[error("the user data is a damaged gzip file: compress it again")]
     Damaged,
-    /// The first line matches no format that cloud-init knows.
+    /// The user data's first line matches no format that cloud-init knows.
     #[error(
         "the user data begins with `{beginning}`, which cloud-init does not recognize: its first line must be \
          `{CLOUD_CONFIG}` for settings, or `#!/bin/sh` for a script"
@@ -126,7 +126,7 @@ fn check_kind(text: &str) -> Result<(), UserDataError> {
     if trimmed.is_empty() {
         return Err(UserDataError::Empty);
     }
-    // All prefixes are ASCII, so ASCII lowercasing is sufficient.
+    // The prefixes that identify user data formats are all ASCII, so ASCII lowercasing is sufficient.
     let beginning = trimmed.lines().next().unwrap_or_default().to_ascii_lowercase();
     let begins = |kind: &str| beginning.starts_with(kind);
     let head = &text.as_bytes()[..text.len().min(MIME_WITHIN)];

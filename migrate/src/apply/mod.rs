@@ -45,7 +45,7 @@ pub enum ApplyError {
     /// A compressed block does not decompress to the announced number of pages.
     #[error("the compressed block that starts at page {first} can't be decompressed")]
     Block {
-        /// First page of the block.
+        /// First guest page in the compressed block.
         first: PageIndex,
     },
     /// A delta is based on a version of the page that the target does not hold.
@@ -53,9 +53,9 @@ pub enum ApplyError {
     Base {
         /// Page that the delta applies to.
         page: PageIndex,
-        /// Round of the version that the delta is based on.
+        /// Migration round in which the delta's base version of the page was sent.
         base: Round,
-        /// Round of the version that the target holds.
+        /// Pre-copy round of the page version that the target holds.
         held: Round,
     },
     /// The source refers to a page of the retained memory image that is absent or already overwritten.
@@ -67,45 +67,45 @@ pub enum ApplyError {
     /// A post-copy page arrived as a delta or reference instead of in full.
     #[error("post-copy page {page} arrived as a delta or reference instead of in full")]
     NotWhole {
-        /// Page that arrived incomplete.
+        /// The page that arrived as a delta or reference.
         page: PageIndex,
     },
     /// A duplicate-page reference points to a page whose content does not match the hash.
     #[error("page {page} refers to page {source_page}, which has different content on the target")]
     Reference {
-        /// Page that was sent as a reference.
+        /// The duplicate page, which was sent as a reference to `source_page`.
         page: PageIndex,
-        /// Page that should hold the referenced content.
+        /// The referenced page, which should have the same content as `page`.
         source_page: PageIndex,
     },
     /// A stream's round numbers are not consecutive, or a frame belongs to a finished round.
     #[error("a frame of round {found} after the end of round {ended}", found = found.0, ended = ended.0)]
     RoundOrder {
-        /// Round of the frame.
+        /// Pre-copy round that the out-of-order frame belongs to.
         found: Round,
-        /// Last round that the stream had finished.
+        /// Last pre-copy round that the stream had finished.
         ended: Round,
     },
     /// A stream delivered a different number of pages than it announced.
     #[error("round {round} announced {announced} pages but delivered {received}", round = round.0)]
     PageTotal {
-        /// Round in which the counts differ.
+        /// Migration round in which the announced and received page counts differ.
         round: Round,
-        /// Page count in the round's end frame.
+        /// Page count that the stream's `RoundEnd` frame announced.
         announced: u64,
-        /// Page count actually received.
+        /// Number of pages that the stream actually delivered in the round.
         received: u64,
     },
     /// The first round, which must cover all of guest memory, omitted a page.
     #[error("the first round did not deliver page {first}")]
     Missing {
-        /// First omitted page.
+        /// The first guest page that the round omitted.
         first: PageIndex,
     },
     /// A batch arrived on a stream that the handshake did not announce.
     #[error("batch on unknown stream {stream}")]
     Stream {
-        /// Index of the unknown stream.
+        /// Index of the bulk stream that the handshake did not announce.
         stream: u8,
     },
 }
@@ -119,7 +119,7 @@ struct StreamProgress {
 /// Writes received batches to the target VM's memory and tracks which pages have arrived.
 #[derive(Debug)]
 pub struct PageApplier {
-    /// For each page, the round of its current copy; 0 if none has arrived.
+    /// For each page, the migration round that delivered its current content; 0 if none has arrived.
     rounds: Vec<u32>,
     /// Pages that hold data, as opposed to zero pages.
     written: PageBitmap,
@@ -132,7 +132,7 @@ pub struct PageApplier {
     on_demand: Option<PostCopyState>,
 }
 
-/// Post-copy state. The guest may already be running, so only missing pages may be written.
+/// The target's post-copy state. The guest may already be running, so only missing pages may be written.
 #[derive(Debug)]
 struct PostCopyState {
     round: Round,
@@ -144,7 +144,7 @@ struct PostCopyState {
 /// Whether page hashes are kept for memory verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepHashes {
-    /// Keep the hashes of this sample of pages.
+    /// Keep the hashes of the pages in the given sample.
     Of(Sample),
     /// Keep no hashes, because memory will not be verified.
     No,
@@ -188,8 +188,8 @@ impl PageApplier {
         }
     }
 
-    /// Switches to post-copy: from now on only the `missing` pages are accepted, once each and as copies of `round`.
-    /// All batches sent earlier must have been applied.
+    /// Switches to post-copy: from now on only the `missing` pages are accepted, once each and in frames of round
+    /// `round`. All batches sent earlier must have been applied.
     pub fn begin_on_demand(&mut self, round: Round, missing: PageBitmap) {
         // A running guest changes its memory, so page hashes can no longer verify it.
         self.hashes = None;
@@ -332,11 +332,11 @@ impl PageApplier {
                 self.unpacked = unpacked;
                 Ok(())
             }
-            // The running guest may have changed the pages that these frames depend on.
+            // Reject frames that depend on other pages, which the running guest may have changed during post-copy.
             PageFrame::Delta { page, .. }
             | PageFrame::Reference { page, .. }
             | PageFrame::Kept { first: page, .. } => Err(ApplyError::NotWhole { page }),
-            // Post-copy completion is tracked per page, not per round.
+            // Ignore the end of a round: post-copy completion is tracked per page.
             PageFrame::RoundEnd { .. } => Ok(()),
         }
     }
@@ -449,7 +449,7 @@ impl PageApplier {
         Ok(())
     }
 
-    /// Returns whether a copy from `round` is at least as new as the page's current one, and if so records that round.
+    /// Returns whether `page` as sent in `round` is at least as new as the version held, and if so records that round.
     fn accept(&mut self, page: u64, round: Round) -> bool {
         let held = &mut self.rounds[page as usize];
         let is_newer = *held <= round.0;

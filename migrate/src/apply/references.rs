@@ -40,13 +40,14 @@ impl ReferenceResolver {
     ) -> Result<Option<Bytes>, VmError> {
         let at = usize::from(hash[0]) % CACHE_ENTRIES;
         if let Some((_, content)) = self.contents[at].as_ref().filter(|(known, _)| *known == hash) {
-            // The cached content matches the hash even if the source page has changed since.
+            // A cache hit is valid even if the source page has changed since, because entries are keyed by content
+            // hash.
             return Ok(Some(content.clone()));
         }
         if !is_written {
             return Ok(None);
         }
-        // The source page may still be in the pending run.
+        // Write the pending run of pages first, since it may contain the page that is about to be read.
         self.write(vm)?;
         let mut content = vec![0; PAGE_BYTES];
         vm.read_pages(source, &mut content)?;

@@ -107,7 +107,7 @@ fn lies_of_the_peer_are_typed_errors() {
     assert!(matches!(apply(0, &[block]), ApplyError::Block { .. }));
 }
 
-/// During post-copy the guest runs, so a page that is not missing may be newer than an arriving copy.
+/// During post-copy the guest runs on the target, so an arriving page must not overwrite one that is already there.
 #[test]
 fn on_demand_only_missing_pages_are_placed_and_each_of_them_once() {
     let memory = Memory::new(6);
@@ -139,7 +139,7 @@ fn delta(round: u32, page: u64, base: u32, block: &[u8]) -> PageFrame<'_> {
     PageFrame::Delta { round: Round(round), page: PageIndex(page), base: Round(base), block }
 }
 
-/// A page of the retained image counts as delivered, unless it has been overwritten.
+/// A page of the memory image that the target retained counts as delivered, unless it has been overwritten.
 #[test]
 fn kept_pages_stay_and_others_can_not_be_called_kept() {
     let (data, kept_page) = (vec![5; PAGE_BYTES], vec![8; PAGE_BYTES]);
@@ -193,7 +193,7 @@ fn deltas_and_references_bring_the_content_that_they_name() {
     assert_eq!(applier.proof(), fresh.unwrap());
 }
 
-/// Consecutive duplicate pages are written with one call per run, whatever lies between the runs.
+/// The target writes consecutive duplicate pages to guest memory in batches, not with one call per page.
 #[test]
 fn references_in_a_row_are_written_at_once() {
     let (memory, content) = (Memory::new(600), vec![7; PAGE_BYTES]);
@@ -216,7 +216,8 @@ fn references_in_a_row_are_written_at_once() {
     assert!([400, 449, 452].iter().all(|page| memory.first_byte(*page) == 0));
 }
 
-/// A referenced page may itself have arrived as a reference in the same batch, and may change later.
+/// The source page of a duplicate-page reference may itself have arrived as a reference in the same batch, and may
+/// change later.
 #[test]
 fn a_reference_names_the_content_that_its_page_had_then() {
     let (memory, old, new) = (Memory::new(9), vec![1; PAGE_BYTES], vec![2; PAGE_BYTES]);

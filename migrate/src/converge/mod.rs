@@ -28,7 +28,8 @@ use std::{str::FromStr, time::Duration};
 /// Default downtime limit, short enough that a guest hardly notices the pause.
 pub const DOWNTIME_LIMIT_DEFAULT: Duration = Duration::from_millis(30);
 
-/// Number of rounds without progress before the controller escalates. A single such round may be noise.
+/// Number of pre-copy rounds without progress before the convergence controller escalates. A single such round may be
+/// noise.
 const STALLED_ROUNDS: u32 = 2;
 
 /// Maximum number of times the downtime limit is doubled: 30 ms becomes 240 ms, still too short to cause a TCP
@@ -44,8 +45,9 @@ const THROTTLE_MAX_PERCENT: u8 = 80;
 /// Number of rounds after which `must-finish` pauses the VM, even if all rounds were quick.
 const MUST_FINISH_ROUNDS: u32 = 24;
 
-/// Time budget of a `must-finish` migration up to its last page, in percent of the duration of the first, full round.
-/// It leaves a margin for the fixed part of the downtime, so that the total stays within 1.5 times that round.
+/// Time budget of a `must-finish` migration up to its last page, in percent of the duration of the first pre-copy
+/// round. It leaves a margin for the fixed part of the downtime, so that the total stays within 1.5 times the first
+/// round.
 const MUST_FINISH_PERCENT: u32 = 145;
 
 /// Number of pre-copy rounds before the switch to post-copy. The first sends the pages that the guest does not write,
@@ -59,7 +61,7 @@ const HOPELESS_SHARE: f64 = 0.9;
 /// Share of the link throughput that a throttled guest may dirty, so that each round halves the number of dirty pages.
 const THROTTLED_SHARE: f64 = 0.5;
 
-/// Maximum number of rounds that a forecast simulates. If the migration needs more, there is no forecast.
+/// Maximum number of pre-copy rounds that a forecast simulates. If the migration needs more, there is no forecast.
 const FORECAST_ROUNDS: u32 = 64;
 
 /// Number of recent rounds that the guest model uses. More would reflect workload phases that have ended.
@@ -76,8 +78,8 @@ const SHORTENING_ROUNDS_MAX: u32 = 4;
 /// dirty bitmap.
 const SHORTENING_TIME_MIN: Duration = Duration::from_millis(2);
 
-/// Minimum number of dirty pages for a downtime-shortening round. With fewer pages, the result of a round is mostly
-/// noise.
+/// Minimum number of dirty pages for an extra pre-copy round that is meant to shorten the downtime. With fewer pages,
+/// the result of a round is mostly noise.
 const SHORTENING_PAGES_MIN: u64 = 256;
 
 /// Maximum forecast error at which a downtime-shortening round is tried. An unpredictable guest may end it with more
@@ -87,8 +89,8 @@ const SHORTENING_ERROR_MAX: f64 = 0.3;
 /// Time after which a migration with the `gentle` policy gives up.
 pub const GENTLE_DEADLINE: Duration = Duration::from_secs(600);
 
-/// The final pages may always take 1/N of the downtime limit. With a large fixed cost, waiting for fewer pages would
-/// not shorten the downtime in proportion.
+/// Transferring the final pages may always take 1/`PAGES_SHARE_MIN` of the downtime limit. With a large fixed cost,
+/// waiting for fewer pages would not shorten the downtime in proportion.
 const PAGES_SHARE_MIN: u32 = 4;
 
 /// Weight of older rounds in the throughput estimate, so that a tiny round does not hide the link's capacity.
@@ -99,19 +101,19 @@ const HISTORY_WEIGHT: f64 = 0.3;
 pub enum Policy {
     /// Never throttles the guest and never raises the downtime limit.
     Gentle,
-    /// Raises the downtime limit, then throttles the guest, then gives up.
+    /// Raises the downtime limit, then throttles the guest, and aborts the migration if it still doesn't converge.
     #[default]
     Default,
     /// Never throttles the guest on the source; pages still dirty after two rounds are fetched by post-copy.
     PostCopy,
-    /// Finishes within a bounded number of rounds, whatever the downtime.
+    /// Finishes the migration within a bounded number of pre-copy rounds, whatever the downtime.
     MustFinish,
 }
 
 /// Error from parsing the name of a migration policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// No policy has this name.
+    /// The name is not that of any migration policy.
     #[error("`{name}` is not a migration policy; use gentle, default, post-copy or must-finish")]
     Unknown {
         /// The rejected policy name.
@@ -140,7 +142,7 @@ pub struct RoundMeasurements {
     pub data_pages: u64,
     /// Time from the round's first page to the target's confirmation.
     pub took: Duration,
-    /// Number of dirty pages at the end of the round.
+    /// Number of dirty pages at the end of the pre-copy round.
     pub dirty_pages: u64,
     /// Number of resident pages that memory verification would hash; 0 if verification is off.
     pub proof_pages: u64,
@@ -151,7 +153,7 @@ pub struct RoundMeasurements {
 pub enum Decision {
     /// Run another pre-copy round.
     Round {
-        /// Throttling for that round, in percent of vCPU time; 0 for none.
+        /// Throttling for the next pre-copy round, in percent of vCPU time; 0 for none.
         throttle_percent: u8,
     },
     /// Pause the VM and copy the remaining dirty pages.
@@ -168,7 +170,7 @@ pub enum Decision {
     GiveUp {
         /// Predicted transfer time of the remaining dirty pages.
         predicted: Duration,
-        /// Downtime limit after all raises.
+        /// The downtime limit, including all increases that the policy has made.
         limit: Duration,
     },
 }
@@ -180,7 +182,7 @@ pub struct Forecast {
     pub eta: Duration,
     /// Predicted downtime, which is included in `eta`.
     pub downtime: Duration,
-    /// Recent relative error of the per-round dirty page predictions.
+    /// Recent relative error in predicting the number of dirty pages per pre-copy round.
     pub error: f64,
 }
 
@@ -402,7 +404,8 @@ impl Convergence {
         self.dirty_pages_per_s >= self.pages_per_s * HOPELESS_SHARE
     }
 
-    /// Takes the escalation steps that are due. Returns false if the policy has none left.
+    /// Escalates a migration that is not converging, for example by raising its downtime limit. Returns false if the
+    /// policy has no escalation step left.
     fn escalate(&mut self, now: Moment, predicted: Duration, fixed: Duration) -> bool {
         if self.policy == Policy::Gentle {
             return now < self.deadline;
@@ -417,7 +420,8 @@ impl Convergence {
         self.stalled = 0;
         self.best_dirty = u64::MAX;
         if self.raises < RAISES_MAX {
-            // Double the limit once or, if the guest can't converge, until the final pages fit or no raise is left.
+            // Double the downtime limit once or, if the guest can't converge, until the predicted downtime fits or
+            // `RAISES_MAX` is reached.
             loop {
                 self.raises += 1;
                 self.limit *= 2;

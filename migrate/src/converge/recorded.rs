@@ -147,7 +147,7 @@ fn recorded_guests_end_and_the_forecasts_on_the_way_are_bounded() {
 const ETA_ERROR_MAX: f64 = 0.5;
 const DOWNTIME_ERROR_MAX: f64 = 0.52;
 
-/// Ratios of dirty rate to link speed at which convergence is so slow that a few pages decide the end. The measured ETA
-/// error is 1.39.
+/// Ratios of dirty rate to link speed at which pre-copy converges so slowly that a few pages decide when it ends. The
+/// measured ETA error is 1.39.
 const CLOSE_SHARES: Range<f64> = 0.8..1.1;
 const CLOSE_ETA_ERROR_MAX: f64 = 1.75;

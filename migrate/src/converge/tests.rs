@@ -45,7 +45,7 @@ fn what_the_proof_costs_at_this_host_is_part_of_the_expected_blackout() {
         }
     };
     assert!(expected(HASH_BYTES_PER_S) < 0.1);
-    // Hashing 128 MiB at 64 MiB/s takes 2 s.
+    // Verifying 128 MiB at a hash rate of 64 MiB/s adds 2 s to the expected downtime.
     assert!((expected(64 << 20) - 2.0).abs() < 0.1);
 }
 
@@ -152,8 +152,7 @@ fn forecasts_of_end_and_blackout_are_close_from_the_second_round_on() {
         for (at, forecast) in run.forecasts.iter().skip(1) {
             let forecast = forecast.unwrap();
             let left = end - at;
-            // The remaining time counts as at least a tenth of the total, because errors close to the end matter
-            // little.
+            // Divide the error by at least a tenth of the total time, because errors close to the end matter little.
             let wrong = (forecast.eta.as_secs_f64() - left).abs() / left.max(0.1 * end);
             assert!(wrong < *bound, "trace {index} at {at:.2} s: {forecast:?}, was {left:.3} s");
         }
@@ -178,7 +177,7 @@ fn a_guest_that_outruns_the_link_is_done_with_in_one_and_a_half_copies() {
         let run = follow(Policy::MustFinish, &trace);
         assert!(matches!(run.end, Decision::Stop { .. }));
         assert!(run.total <= 1.5 * run.first_round, "{set}: {} of {}", run.total, run.first_round);
-        // The default policy also terminates, either by raising the downtime limit or by giving up.
+        // Pre-copy also ends under the default policy, which either raises the downtime limit or gives up.
         let run = follow(Policy::Default, &trace);
         assert!(run.total <= 2.6 * run.first_round, "{set}: {} of {}", run.total, run.first_round);
     }
@@ -245,7 +244,8 @@ fn a_short_round_more_makes_the_blackout_of_a_steady_guest_shorter() {
     let Decision::Stop { downtime_expected } = run.end else { panic!("{:?}", run.end) };
     assert!(run.last_pages < SHORTENING_TIME_MIN.as_secs_f64(), "{} s of pages are left", run.last_pages);
     assert!(downtime_expected < FIXED_COST + SHORTENING_TIME_MIN, "{downtime_expected:?}");
-    // The whole working set is dirty again immediately, so another round would gain nothing.
+    // A guest that dirties its whole working set again immediately gets no extra pre-copy round, which would gain
+    // nothing.
     let trace = Trace { set: 4_096.0, rate: |_| 1e9, noise: STEADY };
     let run = follow(Policy::Default, &trace);
     let Decision::Stop { .. } = run.end else { panic!("{:?}", run.end) };

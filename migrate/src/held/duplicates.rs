@@ -19,7 +19,8 @@ const TABLE_SLOTS: usize = 1 << 16;
 /// equal, fingerprinting is a tenth of the sender's work.
 const MISSES_MAX: u32 = 2048;
 
-/// Pages per fingerprint after too many misses. A run of equal pages is still detected after about this many pages.
+/// After too many misses, only one in this many pages is fingerprinted. A run of duplicate pages is still detected
+/// after about this many pages.
 const SAMPLING_INTERVAL: u64 = 16;
 
 /// Number of repeated contents whose blake3 hashes are cached (256 KiB with the contents). A guest that writes many
@@ -46,7 +47,7 @@ pub(super) struct DuplicateIndex {
     pages: Vec<Option<PageIndex>>,
     /// Cache of blake3 hashes, direct-mapped by fingerprint.
     hashed: Vec<Option<HashedContent>>,
-    /// Number of fingerprints computed since the last duplicate was found.
+    /// Number of page fingerprints computed since the last duplicate page was found.
     misses: u32,
 }
 

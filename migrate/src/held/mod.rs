@@ -36,7 +36,7 @@ pub const VERSIONS_BYTES: usize = 64 << 20;
 /// Maximum size of a delta. Above half a page, decoding costs more than the saved bytes are worth.
 const DELTA_BYTES_MAX: usize = PAGE_BYTES / 2;
 
-/// The last sent content of a page.
+/// The content of a guest page as it was last sent to the target.
 struct Version {
     page: PageIndex,
     round: Round,
@@ -90,16 +90,16 @@ impl Versions {
 pub(crate) enum Shortcut {
     /// The target's retained image already has this content in this page.
     Kept,
-    /// The target has the same content in another page.
+    /// The target already has this page's content in another page.
     Reference {
-        /// Page that holds the content on the target.
+        /// The page on the target that already holds the same content.
         source: PageIndex,
-        /// Hash of the referenced content.
+        /// Hash of the content of the `source` page.
         hash: MemoryHash,
     },
     /// The page is sent as a delta against the version that the target holds.
     Delta {
-        /// Round of the version that the delta is based on.
+        /// Migration round in which the delta's base version of the page was sent.
         base: Round,
         /// lz4-compressed XOR of the new and the old content.
         block: Vec<u8>,
@@ -109,9 +109,9 @@ pub(crate) enum Shortcut {
 /// Whether to spend CPU time on delta encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deltas {
-    /// Try deltas, because the link is the bottleneck.
+    /// Try delta encoding, because the network link is the bottleneck.
     Try,
-    /// Skip deltas, because the link is not the bottleneck.
+    /// Skip delta encoding, because the network link is not the bottleneck.
     Skip,
 }
 
@@ -139,7 +139,8 @@ pub struct TargetContents {
 pub type FingerprintKey = [u64; 4];
 
 impl TargetContents {
-    /// Creates the record for an empty target. If `hashes` is given, it is updated with the hashes of sent pages.
+    /// Creates the source's record of the pages on a target that holds none yet. If `hashes` is given, it is updated
+    /// with the hashes of sent pages.
     #[must_use]
     pub fn new(hashes: Option<PageHashes>, versions_bytes: usize) -> Self {
         Self {
@@ -164,12 +165,12 @@ impl TargetContents {
         self.kept = Some(kept);
     }
 
-    /// Returns the migration by which the VM left the host that retained the image.
+    /// Returns the migration during which the target, then the source, retained its image of the VM's memory.
     pub(crate) fn left_by(&self) -> Option<MigrationId> {
         self.kept.as_ref()?.left_by
     }
 
-    /// Declares that the first round examines only pages written since the target retained its image.
+    /// Limits the first pre-copy round to the pages written since the target retained its memory image.
     pub(crate) fn scan_written_only(&mut self) {
         self.first_round_scan = FirstRoundScan::WrittenPages;
     }
@@ -216,8 +217,8 @@ impl TargetContents {
         if let Some(hashes) = &mut self.hashes {
             hashes.set(page, content);
         }
-        // Unless the link is the bottleneck, sending a written page is faster than comparing it with the retained
-        // image.
+        // Unless the network is the bottleneck, sending a dirty page is faster than comparing it with the target's
+        // retained image.
         let compares =
             round == Round(1) && (self.first_round_scan == FirstRoundScan::AllPages || deltas == Deltas::Try);
         if compares
@@ -239,7 +240,7 @@ impl TargetContents {
         if shortcut.is_none() {
             shortcut = self.delta(page, content);
         }
-        // Most pages of the first round are never sent again, so they are not cached.
+        // Cache pages for delta encoding only after the first pre-copy round, most of whose pages are never resent.
         if round > Round(1) {
             self.versions.keep(page, round, content);
         } else {

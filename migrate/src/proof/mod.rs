@@ -141,7 +141,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// The sample that contains every page.
+    /// The memory verification sample that covers every page.
     pub const ALL: Self = Self { stride: 1, first: 0 };
 
     /// Picks about [`SAMPLE_PAGES`] evenly spaced pages, with a start offset derived from `seed`.
@@ -170,7 +170,7 @@ pub struct PageHashes {
     hashes: Vec<MemoryHash>,
     groups: Vec<Group>,
     group_pages: u64,
-    /// Pages for which hashes are kept.
+    /// The sample of pages whose hashes are kept.
     sample: Sample,
 }
 
@@ -185,7 +185,7 @@ struct Group {
 pub const ZERO_MARK: MemoryHash = [0; 32];
 
 impl PageHashes {
-    /// Creates the hashes of an all-zero memory.
+    /// Creates the page hashes for a guest memory that is all zeros.
     #[must_use]
     pub fn new(page_count: u64) -> Self {
         Self::sampled(page_count, Sample::ALL)
@@ -245,7 +245,7 @@ impl PageHashes {
         self.hashes.len() as u64
     }
 
-    /// Returns the sample of pages for which hashes are kept.
+    /// Returns the subset of pages whose hashes are kept for memory verification.
     #[must_use]
     pub fn sample(&self) -> Sample {
         self.sample
@@ -260,7 +260,7 @@ impl PageHashes {
         &self.hashes[page.0 as usize]
     }
 
-    /// Hashes the page's new content, if the page is in the sample.
+    /// Hashes a page's new content, if the page is in the sample for memory verification.
     ///
     /// # Panics
     /// The page is outside of the memory.
@@ -563,7 +563,7 @@ mod tests {
         assert!((900..=1024).contains(&count), "{count}");
         assert_eq!(all.restricted(sample).combine(), some.combine());
         assert_ne!(all.combine(), some.combine());
-        // A misbehaving peer may send a zero stride.
+        // A sample with a zero stride, which a misbehaving peer may send, must not cause a panic.
         assert!(Sample { stride: 0, first: 0 }.contains(PageIndex(3)));
     }
 

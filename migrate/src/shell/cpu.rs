@@ -20,7 +20,7 @@ pub(super) struct CpuMeter {
 
 #[derive(Debug, Default)]
 struct Spent {
-    /// CPU time of threads that are no longer registered.
+    /// Accumulated CPU time of threads that have unregistered.
     before: Duration,
     /// Registered threads, each with its CPU time at registration.
     threads: Vec<(Pid, Duration)>,

@@ -167,7 +167,7 @@ mod tests {
         let connection = source.connect(address, SERVER_NAME).unwrap().await.unwrap();
         let _accepted = accepting.await.unwrap();
         let begun = Instant::now();
-        // MTU discovery is a binary search, so it gets close to the maximum quickly.
+        // Wait until the path MTU is near the maximum, which is quick because discovery is a binary search.
         while connection.stats().path.current_mtu < LOCAL_PACKET_BYTES_MAX - 1_000 {
             assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", connection.stats().path);
             tokio::task::yield_now().await;

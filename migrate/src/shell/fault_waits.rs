@@ -28,7 +28,7 @@ impl FaultWaits {
         self.times().pending.entry(page).or_insert_with(Instant::now);
     }
 
-    /// Ends the waits for all pages that have arrived.
+    /// Stops timing the page faults whose pages have arrived, and adds their waits to the totals.
     pub(super) fn end(&self, is_there: impl Fn(PageIndex) -> bool) {
         let Times { pending: under_way, count, sum } = &mut *self.times();
         under_way.retain(|page, begun| {
@@ -41,7 +41,7 @@ impl FaultWaits {
         });
     }
 
-    /// Returns the number of finished waits and their total duration.
+    /// Returns the number of resolved page faults and their total wait time.
     pub(super) fn total(&self) -> (u64, Duration) {
         let times = self.times();
         (times.count, times.sum)

@@ -36,8 +36,8 @@ const QUEUE_BATCHES: usize = 4;
 /// block while the queue is full.
 const QUEUE_EVENTS: usize = 64;
 
-/// Capacity of the outgoing control message queue. A round needs one message, the set of missing pages one per 4 GiB of
-/// memory, and each faulting thread of a post-copy VM one.
+/// Capacity of the outgoing control message queue. It must hold one message per pre-copy round, one per 4 GiB of memory
+/// for the set of missing pages, and one per faulting thread in post-copy.
 const QUEUE_MESSAGES: usize = 1024;
 
 /// Time allowed for sending the final packets, so that the peer learns that the link was closed.
@@ -69,7 +69,7 @@ struct LinkEvents<E> {
     link: LinkNumber,
 }
 
-/// Number of a link within one migration, counted from 1.
+/// Sequence number of a source-to-target link within one migration, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct LinkNumber(u32);
 
@@ -83,7 +83,7 @@ impl<E> Clone for LinkEvents<E> {
 }
 
 impl<E> LinkEvents<E> {
-    /// Sends an event to the driver. Fails if the driver has ended.
+    /// Sends a link event to the task that drives the migration. Fails if that task has ended.
     async fn send(&self, event: E) -> Result<(), DriverEnded> {
         self.events.send((self.link, event)).await.map_err(|_| DriverEnded)
     }
@@ -93,7 +93,7 @@ impl<E> LinkEvents<E> {
         self.events.blocking_send((self.link, event)).map_err(|_| DriverEnded)
     }
 
-    /// Waits until the driver has ended.
+    /// Waits until the migration's driver task has ended and receives no more events.
     async fn closed(&self) {
         self.events.closed().await;
     }

@@ -1,7 +1,8 @@
 //! Prefaults the target's memory for a batch before the batch is queued for the applier.
 //!
-//! In the first round, most of the cost of a page is the kernel allocating and clearing it. A single thread applies all
-//! batches, so each stream prefaults for itself, which spreads this work over as many CPUs as there are streams.
+//! In the first pre-copy round, most of the cost of a page is the kernel allocating and clearing it. A single thread
+//! applies all batches, so each stream prefaults for itself, which spreads this work over as many CPUs as there are
+//! streams.
 
 use super::cpu::CpuMeter;
 use crate::{

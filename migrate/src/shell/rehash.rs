@@ -6,6 +6,7 @@ pub enum Rehash {
     /// Pages are hashed as they arrive, and the hashes are combined at the end.
     #[default]
     Incremental,
-    /// The verified pages are read again at the end. This is slow, but shows that nothing else wrote to them.
+    /// The pages to verify are read and hashed again at the end. This is slow, but shows that nothing else wrote to
+    /// them.
     Full,
 }

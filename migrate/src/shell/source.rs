@@ -30,7 +30,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 use types::PageIndex;
 
-/// Interval between progress updates.
+/// Interval between updates of the migration's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Capacity of the queue of requests from handles. Each handle waits for its reply.
@@ -122,7 +122,7 @@ struct Driver<V> {
     published: watch::Sender<SourceProgress>,
     link: Option<Link>,
     link_number: LinkNumber,
-    /// Bytes sent on earlier links of this migration.
+    /// Bytes sent on this migration's earlier connections to the target.
     bytes_before: u64,
     /// Queue of post-copy pages that the target has faulted on, which are sent before all others.
     urgent: Option<std_mpsc::Sender<PageIndex>>,
@@ -372,7 +372,7 @@ impl<V: SourceVm> Driver<V> {
     }
 
     fn send_urgent(&self, page: PageIndex) {
-        // If the urgent sender is gone, the page is sent in the background or on the next link.
+        // If the thread for urgent pages is gone, the page is sent in the background or after a reconnection.
         if let Some(urgent) = &self.urgent {
             let _ = urgent.send(page);
         }

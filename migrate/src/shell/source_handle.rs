@@ -126,7 +126,7 @@ impl SourceHandle {
     /// Cancels the migration. The VM is running again once the phase is `Aborted`.
     ///
     /// # Errors
-    /// The commit has been proposed.
+    /// Fails if the migration's commit has already been proposed to the pool.
     pub async fn cancel(&self) -> Result<(), CancelRefused> {
         self.ask(Request::Cancel).await.unwrap_or(Ok(()))
     }

@@ -68,7 +68,7 @@ pub(super) enum JobResult {
 /// State shared between the driver and the running worker thread.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    /// Cancellation flag; rounds and hashing stop as soon as it is set.
+    /// Cancellation flag; sending and hashing pages stop as soon as it is set.
     pub(super) is_cancelled: AtomicBool,
     pub(super) pages_remaining: AtomicU64,
 }
@@ -81,7 +81,7 @@ pub(super) struct Worker<V> {
     held: TargetContents,
     sink: QueueSink,
     migration: MigrationId,
-    /// Since when the dirty bitmap has been recording writes.
+    /// The point from which the dirty bitmap has been recording guest writes.
     since: TrackedSince,
 }
 
@@ -146,7 +146,7 @@ impl<V: SourceVm> Worker<V> {
                     tracing::warn!(%error, "can't read the source's memory; no image is retained for a return migration");
                     None
                 });
-                // If the requester is gone, the image is simply not retained.
+                // Send the index of the memory image. If the requester is gone, the image is simply not retained.
                 let kept = hashes.map(|hashes| RetainedPages { hashes, left_by: Some(self.migration) });
                 let _ = answer.send(kept.and_then(|kept| index::encode(&kept, WireVersion::NEWEST)));
                 return None;
@@ -183,7 +183,7 @@ impl<V: SourceVm> Worker<V> {
             },
             Job::Serve { round, unsent } => match self.serve(round, &unsent) {
                 Ok(totals) => JobResult::Event(SourceEvent::RoundSent(totals)),
-                // The link is down; the missing pages are sent on the next link.
+                // The connection to the target is down; the missing pages are sent after reconnecting.
                 Err(EncodeError::Stopped) => return None,
                 Err(error) => failed(&error),
             },
@@ -209,7 +209,7 @@ impl<V: SourceVm> Worker<V> {
         self.vm.fetch_dirty(&mut self.dirty)
     }
 
-    /// Verifies the sampled pages. Runs after the last round, so the pages marked dirty have just been sent.
+    /// Runs sampled memory verification. Called after the last round, so the pages marked dirty have just been sent.
     fn prove(&mut self) -> Result<Option<SourceEvent>, VmError> {
         if self.shared.is_cancelled.load(Ordering::Relaxed) {
             return Ok(None);

@@ -50,7 +50,7 @@ const QUEUE_REQUESTS: usize = 4;
 pub struct TargetConfig {
     /// Id of this migration attempt.
     pub migration: MigrationId,
-    /// VM to receive.
+    /// ID of the VM that is being migrated in.
     pub vm: VmId,
     /// Address to listen on.
     pub listen_ip: IpAddr,
@@ -101,7 +101,7 @@ impl TargetHandle {
     /// Notifies the source that the VM runs on the target, and releases the link.
     pub async fn send_resumed(&self, parts: ResumedParts) {
         let (answer, answered) = oneshot::channel();
-        // If the target has already ended, there is nothing to send.
+        // Wait for the answer, unless the migration's target task has already ended.
         if self.requests.send(Request::Resumed(parts, answer)).await.is_ok() {
             let _ = answered.await;
         }
@@ -197,7 +197,7 @@ struct Driver<V> {
     source_fingerprint: CertificateFingerprint,
     target: Target,
     rehash: Rehash,
-    /// Retained image, held until the apply thread starts and takes it.
+    /// The VM's retained memory image, held until the thread that applies pages starts and takes it.
     kept: Option<RetainedPages>,
     migration: MigrationId,
     meter: Arc<CpuMeter>,
@@ -210,7 +210,7 @@ struct Driver<V> {
     published: watch::Sender<TargetPhase>,
     link: Option<Link>,
     link_number: LinkNumber,
-    /// Set during post-copy, when the source may reconnect with a new link.
+    /// Whether the source may reconnect with a new link, as it can during post-copy.
     may_rejoin: bool,
 }
 
@@ -405,7 +405,7 @@ fn apply_jobs<V: TargetVm>(
     (events, waits): (&LinkEvents<TargetEvent>, &Arc<FaultWaits>),
 ) {
     while let Some(job) = jobs.blocking_recv() {
-        // Urgent post-copy pages overtake all queued jobs, including this one.
+        // Apply urgent post-copy pages first, even before the job that was just received.
         let passing = std::iter::from_fn(|| urgent.try_recv().ok());
         let passing = passing.map(|batch| ApplyJob::Batch { stream: URGENT_STREAM, batch });
         for job in passing.chain([job]) {
@@ -485,7 +485,7 @@ fn begin_on_demand<V: TargetVm>(
     let (events, waits) = (events.clone(), waits.clone());
     let faults = move |page| {
         waits.begin(page);
-        // If the driver has ended, the page can no longer be requested.
+        // Ignore a send error: once the migration task has ended, the faulted page can't be requested any more.
         let _ = events.blocking_send(TargetEvent::Fault { page });
     };
     vm.begin_on_demand(missing, Box::new(faults))

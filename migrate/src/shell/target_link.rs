@@ -76,7 +76,7 @@ pub(super) async fn accept(endpoint: Endpoint, accepted: mpsc::Sender<Connection
         let accepted = accepted.clone();
         tokio::spawn(async move {
             if let Some(connection) = handshake(incoming).await {
-                // The send fails if the target has ended; dropping the connection then closes it.
+                // The send fails only if the migration target has stopped; the connection is then dropped and closed.
                 let _ = accepted.send(connection).await;
             }
             drop(place);
@@ -110,7 +110,7 @@ pub(super) fn serve(connection: Connection, events: LinkEvents<TargetEvent>, bat
 }
 
 impl Link {
-    /// Returns the destination for the streams of additional connections.
+    /// Returns the handle through which the additional bulk connections deliver their batches and events.
     pub(super) fn bulk(&self, batches: Batches) -> Bulk {
         Bulk { events: self.events.clone(), batches, taken: self.taken.clone() }
     }
@@ -122,7 +122,7 @@ pub(super) struct Batches {
     pub(super) jobs: mpsc::Sender<ApplyJob>,
     /// Batches of faulted post-copy pages, which overtake the queued jobs.
     pub(super) urgent: mpsc::Sender<Pieces>,
-    /// Prefaults memory for first-round batches; `None` if the VM's memory is a retained image.
+    /// Prefaults guest memory for the first round's batches; `None` if the target reuses a retained memory image.
     pub(super) prefaulter: Option<Prefaulter>,
 }
 
@@ -131,7 +131,7 @@ pub(super) struct Batches {
 pub(super) struct Bulk {
     events: LinkEvents<TargetEvent>,
     batches: Batches,
-    /// One bit for each stream index that was opened.
+    /// Bitmask of the bulk streams that have been opened, by stream index.
     taken: Arc<AtomicU32>,
 }
 
@@ -162,7 +162,7 @@ pub(super) fn listen_bulk(
         let _ = bound.send(endpoint.local_addr().map_err(|error| error.to_string()));
         let (accepted, mut connections) = mpsc::channel(1);
         let accepting = tokio::spawn(accept(endpoint.clone(), accepted));
-        // The event queue closes when the migration ends, which also ends this wait.
+        // Wait for a connection, or for the migration to end, which closes the event queue.
         let connection = tokio::select! {
             connection = connections.recv() => connection,
             () = bulk.events.closed() => None,
@@ -172,7 +172,7 @@ pub(super) fn listen_bulk(
             let events = bulk.events.clone();
             tokio::spawn(serve_streams(connection.clone(), bulk));
             tokio::select! {
-                // Loss of the link is reported by the primary connection.
+                // Don't report a closed bulk connection: the primary connection reports the loss of the link.
                 _ = connection.closed() => {}
                 () = events.closed() => connection.close(0_u8.into(), b"ended by the target"),
             }
@@ -233,7 +233,7 @@ async fn serve_streams(connection: Connection, bulk: Bulk) {
 }
 
 enum StreamError {
-    /// The link failed; the control reader reports this.
+    /// The migration connection failed. The reader of the control stream reports that error.
     Link,
     Wire(WireError),
 }

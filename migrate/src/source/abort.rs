@@ -11,7 +11,7 @@ use super::aborting::{Aborting, Step};
 use super::{AbortCause, Source, SourceCommand, State};
 
 impl Source {
-    /// Aborts, unless the commit may be in the Raft log or the migration has already ended.
+    /// Aborts the migration, unless its commit may be in the Raft log or it has already ended.
     pub(super) fn abort_unless_proposed(&mut self, cause: AbortCause) -> Vec<SourceCommand> {
         match self.state {
             State::Proposed { .. } | State::Committed { .. } | State::Aborting(_) => Vec::new(),
@@ -30,7 +30,8 @@ impl Source {
         }
     }
 
-    /// Starts an abort. In `Proposed` only the outcome may cause this, and in later states only a reclaim.
+    /// Starts aborting the migration. Once the commit is proposed, only the pool's decision may trigger this; in later
+    /// states, only a reclaim of the VM.
     pub(super) fn abort(&mut self, cause: AbortCause) -> Vec<SourceCommand> {
         let (step, mut commands) = match &self.state {
             State::Pausing { .. } => (Step::WaitingForPause, Vec::new()),

@@ -2,7 +2,7 @@
 
 use super::types::AbortCause;
 
-/// State of an abort in progress.
+/// State of a migration abort in progress.
 #[derive(Debug)]
 pub(super) struct Aborting {
     pub(super) cause: AbortCause,

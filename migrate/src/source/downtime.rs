@@ -64,8 +64,8 @@ impl Timeline {
         self.ready = Some(now);
     }
 
-    /// Returns the downtime parts up to memory verification, or all parts if `resumed` is given. They add up to the
-    /// time between the first and the last milestone.
+    /// Returns the downtime breakdown up to memory verification, or the full breakdown if `resumed` is given. The parts
+    /// add up to the time between the first and the last switchover milestone.
     pub(super) fn parts(&self, resumed: Option<(Moment, ResumedParts)>) -> DowntimeParts {
         let pages_in = self.pages_in.unwrap_or(self.saved);
         let transferred = self.state_in.unwrap_or(pages_in).max(pages_in);

@@ -115,7 +115,8 @@ impl Source {
         }
     }
 
-    /// Handles the target's report that it runs the VM. The report may arrive before the outcome, which still decides.
+    /// Handles the target's report that it runs the VM. The report may arrive before the pool's commit decision, which
+    /// the source still waits for.
     fn on_resumed(&mut self, now: Moment, parts: ResumedParts) -> Vec<SourceCommand> {
         match &mut self.state {
             State::Proposed { stop } => {
@@ -123,7 +124,7 @@ impl Source {
                 Vec::new()
             }
             State::Committed { stop, .. } => {
-                // Keep the first report; the target repeats it after a reconnection.
+                // Keep the target's first report that the VM resumed; the target repeats it after a reconnection.
                 let resumed = *stop.resumed.get_or_insert((now, parts));
                 let stop = stop.clone();
                 self.stats.downtime = stop.timeline.parts(Some(resumed));
@@ -182,7 +183,8 @@ impl Source {
         let is_finished = stop.resumed.is_some() || !self.has_link;
         let deadline = Some(now.after(RESUMED_TIMEOUT));
         self.enter(State::Committed { stop: stop.clone(), deadline });
-        // Leave dirty tracking on: this copy of the VM never runs again, and the target needs the CPU time now.
+        // Don't spend time on stopping dirty tracking: the source VM never runs again, and the target needs the CPU
+        // now.
         if is_finished { self.finish(&stop) } else { Vec::new() }
     }
 
@@ -197,7 +199,7 @@ impl Source {
         commands
     }
 
-    /// Takes the VM back, unless the target has reported that it ran there.
+    /// Reclaims the VM for the source, unless the target has reported that the VM already ran there.
     pub(super) fn on_reclaimed(&mut self) -> Vec<SourceCommand> {
         let (mut commands, answer) = match &self.state {
             State::Ready { stop } | State::Proposed { stop } | State::Committed { stop, .. }

@@ -69,8 +69,8 @@ const DOWNTIME_DEADLINE_MIN: Duration = Duration::from_secs(2);
 /// needs; a dead target breaks the link long before.
 const DOWNTIME_DEADLINE_MIN_FORCED: Duration = STALL_TIMEOUT;
 
-/// Multiple of the predicted downtime that the deadline allows. Verifying a large guest, or a forced stop, is known to
-/// exceed the downtime limit.
+/// The downtime deadline allows this multiple of the predicted downtime. Verifying a large guest's memory, or a forced
+/// pause, is known to exceed the downtime limit.
 const EXPECTED_FACTOR: u32 = 4;
 
 /// Pre-copy counts as stalled if in this time it sends less than [`STALL_BYTES`] and processes no page, which means
@@ -84,7 +84,7 @@ const STALL_BYTES: u64 = 64 << 10;
 /// statistics.
 const RESUMED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// State of the source, with only the data that each state needs.
+/// State of the migration source. Each variant carries only the data that it needs.
 #[derive(Debug)]
 enum State {
     Connecting { deadline: Moment },
@@ -121,7 +121,7 @@ struct LastProgress {
     pages_remaining: u64,
 }
 
-/// Switchover data, kept from the moment the VM is paused.
+/// The source's state during the switchover, kept from the moment the VM is paused.
 #[derive(Debug, Clone)]
 struct Switchover {
     paused: PausedVm,
@@ -134,7 +134,7 @@ struct Switchover {
     serving: PostCopyProgress,
     /// Root hash of the source's memory, for verification.
     memory_hash: Option<MemoryHash>,
-    /// The target's report that the VM runs there, which may arrive before the outcome.
+    /// The target's report that it has resumed the VM, which may arrive before the pool's commit decision.
     resumed: Option<(Moment, ResumedParts)>,
 }
 
@@ -145,7 +145,7 @@ struct PostCopyProgress {
     missing: Option<Arc<PageBitmap>>,
     /// Missing pages that the target has listed so far after a reconnection.
     listed_missing: Option<PageBitmap>,
-    /// Pages that the target requested before the source could send again.
+    /// Faulted pages that the target requested while the source was not yet serving post-copy pages.
     requested: Vec<PageIndex>,
     is_serving: bool,
     is_complete: bool,
@@ -258,7 +258,7 @@ impl Source {
         SourceProgress { phase: self.phase(), stats: self.stats.clone() }
     }
 
-    /// Returns the externally visible phase.
+    /// Returns the migration source's phase, as reported to its callers.
     #[must_use]
     pub fn phase(&self) -> SourcePhase {
         let sequences = |stop: &Switchover| stop.paused.last_sequences.clone();

@@ -111,7 +111,7 @@ impl Source {
 
     pub(super) fn connect_again(&mut self, now: Moment) -> Vec<SourceCommand> {
         if let State::Committed { deadline, .. } = &mut self.state {
-            // This deadline is only a backstop; the connection attempt times out earlier.
+            // Set a backstop deadline for reconnecting; the connection attempt normally times out earlier.
             *deadline = Some(now.after(2 * CONNECT_TIMEOUT));
         }
         vec![SourceCommand::Connect]

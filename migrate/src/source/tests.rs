@@ -37,8 +37,8 @@ fn totals(raw: u64) -> RoundTotals {
     RoundTotals { pages: PageCounts { raw, ..PageCounts::default() }, bytes: raw * 4096 }
 }
 
-/// Returns a source whose final round starts at 30 ms: pause requested at 15 ms, stopping from 16, paused at 21, state
-/// saved at 30.
+/// Returns a migration source whose final round starts at 30 ms. Its pause is requested at 15 ms, it is stopping from
+/// 16 ms, paused at 21 ms, and has saved the VM state at 30 ms.
 fn finishing() -> Source {
     let mut source = new();
     source.handle(at(1), SourceEvent::Connected(WireVersion::NEWEST));
@@ -308,7 +308,7 @@ fn a_move_that_must_finish_gets_a_later_deadline() {
     assert_eq!(source.downtime_deadline(), DOWNTIME_DEADLINE_MIN_FORCED);
 }
 
-/// Returns a committed source whose target has not reported that it runs the VM.
+/// Returns a migration source that has seen the commit, but no report yet that the VM runs on the target.
 fn committed() -> Source {
     let mut source = ready();
     source.handle(at(50), SourceEvent::CommitProposed);

@@ -25,7 +25,7 @@ pub enum Proof {
     Skip,
 }
 
-/// Multiplier that spreads consecutive migration ids over the possible start offsets of a sample.
+/// Multiplier that spreads consecutive migration ids over the start offsets of memory verification's page sample.
 const SEED_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Proof {
@@ -70,7 +70,7 @@ pub struct SourceSettings {
 pub enum SourceEvent {
     /// The link to the target is up, with this negotiated wire version.
     Connected(WireVersion),
-    /// All bulk streams are open.
+    /// All QUIC streams for bulk page data are open.
     BulkOpened,
     /// The link to the target could not be established or has failed.
     LinkLost {
@@ -81,7 +81,7 @@ pub enum SourceEvent {
     Message(ToSource),
     /// Dirty tracking is on: every write now sets a dirty bit.
     TrackingStarted,
-    /// All batches of the round have been handed to the link.
+    /// All page batches of the current pre-copy round have been passed to the connection.
     RoundSent(RoundTotals),
     /// The dirty bitmap was fetched.
     DirtyFetched {
@@ -103,28 +103,25 @@ pub enum SourceEvent {
     MemoryHashed(MemoryProof),
     /// A page changed after it was sent without being marked dirty.
     WriteLost {
-        /// First such page that was found.
+        /// The first page found to have changed without being marked dirty.
         page: PageIndex,
     },
-    /// An operation on the VM failed. This includes pausing but not resuming.
+    /// A VM operation failed, for example pausing. A failure to resume is reported as `ResumeFailed` instead.
     VmFailed {
-        /// Description of the VM error.
+        /// Error message of the failed VM operation.
         error: String,
     },
     /// The VM is running on the source again.
     VmResumed,
     /// The VM could not be resumed on the source.
-    ResumeFailed {
-        /// Description of the resume failure.
-        error: String,
-    },
+    ResumeFailed { error: String },
     /// Dirty tracking was stopped, or stopping it failed.
     TrackingStopped,
     /// Progress counters from the I/O shell.
     Progress {
         /// Bytes sent on the network so far.
         link_bytes: u64,
-        /// Pages remaining in the current round.
+        /// Number of pages still to send in the current pre-copy round.
         pages_remaining: u64,
         /// CPU time of the migration engine on the source.
         cpu: Duration,
@@ -157,18 +154,18 @@ pub enum SourceCommand {
     },
     /// Start dirty page tracking.
     StartTracking,
-    /// Send a round; with [`RoundScope::Last`] fetch the dirty bitmap first.
+    /// Send one round of guest pages. For [`RoundScope::Last`], fetch the dirty bitmap first.
     SendRound {
-        /// Round number.
+        /// Number of the pre-copy round to send.
         round: Round,
-        /// Which pages the round covers.
+        /// The pages to send in this round.
         scope: RoundScope,
     },
     /// Fetch the dirty bitmap as the set of pages that post-copy must deliver.
     ListMissing,
     /// Send each missing post-copy page once in the background, giving priority to requested pages.
     Serve {
-        /// Round number under which the pages are sent.
+        /// Round number with which the post-copy pages are tagged.
         round: Round,
         /// Pages that the target is missing.
         missing: Arc<PageBitmap>,
@@ -190,7 +187,7 @@ pub enum SourceCommand {
     SendState,
     /// Hash the source's memory in the given verification mode.
     HashMemory(Proof),
-    /// Immediately cancel any round or hashing in progress.
+    /// Immediately cancel any pre-copy round or memory hashing in progress.
     CancelWork,
     /// Resume the VM on the source.
     Resume,
@@ -198,12 +195,12 @@ pub enum SourceCommand {
     StopTracking,
     /// Close the link to the target.
     CloseLink {
-        /// Reason sent to the target, where the operator may see it first.
+        /// Reason for closing the link. It is sent to the target, where the operator may see it first.
         why: String,
     },
-    /// Answer to [`SourceEvent::CommitProposed`].
+    /// Accepts or refuses the commit proposal announced by [`SourceEvent::CommitProposed`].
     AnswerCommitProposed(Result<(), CommitRefused>),
-    /// Answer to [`SourceEvent::Outcome`].
+    /// Accepts or rejects the migration outcome delivered by [`SourceEvent::Outcome`].
     AnswerOutcome(Result<(), OutcomeConflict>),
     /// Answer to [`SourceEvent::Cancel`].
     AnswerCancel(Result<(), CancelRefused>),
@@ -211,12 +208,12 @@ pub enum SourceCommand {
     AnswerReclaimed(Result<(), ReclaimRefused>),
 }
 
-/// Decision of the pool about a migration.
+/// Whether the pool committed or aborted a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The VM belongs to the target.
+    /// The migration was committed, and the VM now belongs to the target.
     Committed,
-    /// The VM stays with the source.
+    /// The migration was aborted, and the VM stays on the source.
     Aborted,
 }
 
@@ -234,10 +231,7 @@ pub struct ResumedParts {
 pub enum CommitRefused {
     /// The source has aborted; the VM runs there again or is about to.
     #[error("the source has aborted: {cause}; start another migration")]
-    Aborted {
-        /// Cause of the abort.
-        cause: AbortCause,
-    },
+    Aborted { cause: AbortCause },
     /// The target has not yet confirmed pages, VM state and memory verification.
     #[error("the source is still {phase}; wait until it is paused")]
     NotReady {
@@ -249,7 +243,7 @@ pub enum CommitRefused {
 /// Reasons why it is too late to cancel a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CancelRefused {
-    /// The commit may already be in the Raft log.
+    /// The migration's commit has been proposed and may already be in the Raft log.
     #[error("the commit has been proposed; only its outcome decides now")]
     CommitProposed,
     /// The migration is committed and the VM belongs to the target.
@@ -277,9 +271,9 @@ pub enum ReclaimRefused {
     "outcome {outcome:?} contradicts the source, which is {phase}; its daemon sent the steps out of order"
 )]
 pub struct OutcomeConflict {
-    /// Outcome that the pool reported.
+    /// The migration outcome that the pool reported.
     pub outcome: Outcome,
-    /// Name of the source's current phase.
+    /// Name of the migration source's current phase.
     pub phase: &'static str,
 }
 
@@ -304,19 +298,19 @@ pub enum AbortCause {
     /// The target did not complete the connection and greeting in time.
     #[error("the target did not answer within {} s", .waited.as_secs())]
     ConnectTimeout {
-        /// Timeout that expired.
+        /// Time for which the source waited for the target.
         waited: Duration,
     },
     /// The target has stopped accepting pages.
     #[error("the memory transfer has made no progress for {} s", .waited.as_secs())]
     Stalled {
-        /// Time without progress.
+        /// Time for which the memory transfer made no progress.
         waited: Duration,
     },
     /// The target reported a failure or refused the migration.
     #[error("the target failed: {reason}")]
     Target {
-        /// Reason given by the target.
+        /// The failure reason that the migration target reported.
         reason: String,
     },
     /// The target violated the protocol.
@@ -328,13 +322,13 @@ pub enum AbortCause {
     /// An operation on the source VM failed.
     #[error("{error}")]
     Vm {
-        /// Description of the VM error.
+        /// Error message of the failed VM operation.
         error: String,
     },
     /// Dirty tracking missed a write, so the target's memory would have been wrong.
     #[error("a write to page {page} left no dirty bit; the VM was not migrated")]
     WriteLost {
-        /// Page whose write was missed.
+        /// The guest page that was written without being marked dirty.
         page: PageIndex,
     },
     /// The guest dirties memory faster than the link can transfer it.
@@ -345,13 +339,13 @@ pub enum AbortCause {
     NotConverging {
         /// Predicted transfer time of the remaining dirty pages.
         predicted: Duration,
-        /// Downtime limit after all raises.
+        /// Downtime limit in force at the abort, including any increases during the migration.
         limit: Duration,
     },
-    /// The commit was not proposed in time.
+    /// The migration's commit was not proposed in time after the VM was paused.
     #[error("the commit was not proposed within {} ms of the pause", .deadline.as_millis())]
     BlackoutDeadline {
-        /// Time allowed from the pause to the proposal.
+        /// Time allowed between pausing the VM and proposing the commit.
         deadline: Duration,
     },
 }
@@ -379,7 +373,7 @@ pub enum SourcePhase {
     Committed,
     /// The migration has finished; the source's copy of the VM stays paused.
     Done {
-        /// Whether the target reported that the VM runs, which completes the statistics.
+        /// Whether the target reported that it has resumed the VM; the migration's statistics are complete only then.
         resumed: bool,
     },
     /// The migration was aborted and the VM runs on the source as before.
@@ -389,7 +383,7 @@ pub enum SourcePhase {
     },
     /// The migration was aborted, but the VM could not be resumed on the source.
     Lost {
-        /// Cause of the abort.
+        /// Reason why the migration was aborted.
         cause: AbortCause,
         /// Error from the attempt to resume the VM.
         error: String,

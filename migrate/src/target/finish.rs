@@ -50,7 +50,8 @@ impl Target {
         self.check_ready()
     }
 
-    /// Compares the memory hashes once both are available, and enters `Ready` when nothing is missing.
+    /// Compares the source's and the target's memory hashes once both are available, and enters `Ready` when everything
+    /// needed to run the VM has arrived.
     pub(super) fn check_ready(&mut self) -> Vec<TargetCommand> {
         let State::Finishing(Finishing {
             has_pages,

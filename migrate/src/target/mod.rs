@@ -63,7 +63,7 @@ struct Receiving {
     early_state: Option<Vec<u8>>,
 }
 
-/// The target has everything it needs and waits for the outcome.
+/// State of a migration target that is ready to run the VM and waits for the commit or abort.
 #[derive(Debug)]
 struct Ready {
     memory_hash: Option<MemoryHash>,
@@ -88,7 +88,7 @@ struct Filling {
     parts: ResumedParts,
 }
 
-/// The VM is paused on the source; tracks which parts of the final transfer have arrived.
+/// The target's state while the VM is paused on the source: which parts of the final transfer have arrived.
 #[derive(Debug)]
 struct Finishing {
     rest: FinalTransfer,

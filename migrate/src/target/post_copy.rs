@@ -15,8 +15,8 @@ use crate::{
 };
 use types::{MigrationId, PageIndex, VmId};
 
-/// Maximum number of faulted pages that are remembered. Each thread waits for one page and a VM has fewer threads;
-/// forgotten pages arrive in the background.
+/// Maximum number of faulted post-copy pages that the target remembers. Each thread waits for only one page, and a VM
+/// has fewer threads than this; forgotten pages arrive in the background transfer.
 const FAULTED_MAX: usize = 1024;
 
 impl Target {
@@ -84,7 +84,7 @@ impl Target {
                 filling.fill.faulted.clear();
                 match filling.fill.supply {
                     PageSupply::Flows => vec![TargetCommand::Send(ToSource::Complete)],
-                    // No page is missing, so the vCPUs can run without the link. The source is informed when it
+                    // All pages have arrived, so the vCPUs can run without the link. The source is notified when it
                     // reconnects.
                     PageSupply::Broken => vec![TargetCommand::Starve(PageSupply::Flows)],
                 }

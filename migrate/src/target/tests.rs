@@ -57,7 +57,8 @@ fn ready_needs_everything() {
     for missing in 1..6 {
         let mut target = receiving();
         for (index, event) in last_events(5).into_iter().enumerate() {
-            // State that was never received is not loaded, and incomplete memory is not hashed.
+            // Also skip dependent events: VM state that never arrived is not loaded, and incomplete memory is not
+            // hashed.
             if index != missing && !(missing == 1 && index == 2) && !(missing == 4 && index == 5) {
                 handle(&mut target, event);
             }
@@ -228,14 +229,14 @@ fn ready_on_demand() -> Target {
     target
 }
 
-/// The vCPUs run briefly before the owning process reports it. A fault in that window must be requested at once, not
-/// left to the background transfer.
+/// In post-copy, the vCPUs run briefly before the VM process reports that they do. A page fault in that window must be
+/// requested at once, not left to the background transfer.
 #[test]
 fn a_page_that_is_touched_before_the_machine_is_said_to_run_is_asked_for() {
     let need = |page| TargetCommand::Send(ToSource::Need { page });
     let mut target = ready_on_demand();
     assert_eq!(handle(&mut target, TargetEvent::Fault { page: PageIndex(9) }), [need(PageIndex(9))]);
-    // A fault that occurs while the link is down is requested on the next link.
+    // A page that faults while the link is down is requested after the source reconnects.
     let mut target = ready_on_demand();
     handle(&mut target, TargetEvent::LinkLost { error: "gone".to_owned() });
     assert!(handle(&mut target, TargetEvent::Fault { page: PageIndex(9) }).is_empty());
@@ -247,7 +248,7 @@ fn a_page_that_is_touched_before_the_machine_is_said_to_run_is_asked_for() {
     assert_eq!(listed.last(), Some(&need(PageIndex(9))));
 }
 
-/// The source may die before it acknowledges that the target has all pages.
+/// Covers a post-copy source that dies before it acknowledges that the target has all pages.
 #[test]
 fn a_machine_with_all_of_its_pages_needs_no_source() {
     let mut target = ready_on_demand();

@@ -15,7 +15,7 @@ use types::{MigrationId, PageIndex, Sequence, VmId, VolumeId};
 pub struct TargetSettings {
     /// Id of this migration attempt.
     pub migration: MigrationId,
-    /// VM to receive.
+    /// Id of the VM that the target expects to receive.
     pub vm: VmId,
     /// Size of guest memory in pages.
     pub page_count: u64,
@@ -35,7 +35,7 @@ pub enum TargetEvent {
     },
     /// Every page of a round has been written to guest memory.
     RoundApplied {
-        /// Number of the completed round.
+        /// Number of the migration round whose pages have all been applied.
         round: Round,
     },
     /// The saved VM state has arrived completely.
@@ -46,18 +46,18 @@ pub enum TargetEvent {
     MemoryHashed(MemoryProof),
     /// Post-copy is set up, so the missing pages can be installed.
     OnDemandBegun,
-    /// The VM has faulted on a missing page.
+    /// The guest has faulted on a page that post-copy has not delivered yet.
     Fault {
-        /// Page that the VM waits for.
+        /// The missing page on which the VM has faulted.
         page: PageIndex,
     },
-    /// Answer to [`TargetCommand::ListMissing`].
+    /// The post-copy pages that are still missing; the answer to [`TargetCommand::ListMissing`].
     MissingListed(PageBitmap),
     /// Every missing post-copy page has arrived.
     Filled,
     /// The source has closed the link deliberately.
     LinkClosed {
-        /// Reason given by the source.
+        /// The source's reason for closing the link.
         why: String,
     },
     /// Pages or VM state could not be applied.
@@ -93,9 +93,9 @@ pub enum TargetCommand {
     HashMemory,
     /// Start post-copy: discard the `missing` pages and accept them as copies of `round` when they arrive.
     BeginOnDemand {
-        /// Round number under which the missing pages are sent.
+        /// Round number with which the source tags the post-copy pages.
         round: Round,
-        /// Pages that are stale on the target.
+        /// Pages that are stale on the target and will arrive by post-copy.
         missing: PageBitmap,
     },
     /// Report the post-copy pages that have not arrived.
@@ -109,7 +109,7 @@ pub enum TargetCommand {
 /// Reasons why a migration fails on the target.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TargetFailure {
-    /// The link broke before the transfer was complete.
+    /// The connection to the source broke before the transfer was complete.
     #[error("the link to the source was lost: {error}")]
     Link {
         /// Description of the link failure.
@@ -118,13 +118,13 @@ pub enum TargetFailure {
     /// The source aborted the migration.
     #[error("the source aborted the migration: {why}")]
     GivenUp {
-        /// Reason given by the source.
+        /// The source's reason for aborting.
         why: String,
     },
     /// The source's `Hello` does not match what the target expects.
     #[error("the source was refused: {refusal}")]
     Refused {
-        /// Reason for the refusal.
+        /// Reason why the target refused the source.
         refusal: Refusal,
     },
     /// The source violated the protocol.
@@ -141,16 +141,13 @@ pub enum TargetFailure {
     },
     /// The VM state could not be restored.
     #[error("{error}")]
-    State {
-        /// Description of the restore failure.
-        error: String,
-    },
+    State { error: String },
     /// Memory verification failed, which means that a dirty page was missed.
     #[error("memory differs from the source's in pages {first} to {end}; the VM was not migrated")]
     MemoryDiffers {
-        /// First page of the first group that differs.
+        /// First page of the first group of pages whose hash differs from the source's.
         first: PageIndex,
-        /// End (exclusive) of the first group that differs.
+        /// End (exclusive) of the first group of pages whose hash differs from the source's.
         end: PageIndex,
     },
 }
@@ -162,7 +159,7 @@ pub enum TargetPhase {
     Listening,
     /// The target is receiving pages.
     Receiving,
-    /// The target can run the VM and waits for the outcome.
+    /// The target is ready to run the VM and waits for the migration to be committed or aborted.
     Ready {
         /// Root hash of the verified memory, if it was verified.
         memory_hash: Option<MemoryHash>,
@@ -179,10 +176,7 @@ pub enum TargetPhase {
     /// The VM runs on the target and the migration is complete.
     Resumed,
     /// The migration failed on the target.
-    Failed {
-        /// Cause of the failure.
-        failure: TargetFailure,
-    },
+    Failed { failure: TargetFailure },
     /// The owning process discarded the migration.
     Discarded,
 }

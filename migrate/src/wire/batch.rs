@@ -35,7 +35,7 @@ const KIND_DELTA: u8 = 5;
 const KIND_REFERENCE: u8 = 6;
 const KIND_KEPT: u8 = 7;
 
-/// Size of the base round field that precedes the lz4 block of a delta.
+/// Size of a delta frame's `base` round number, which precedes its lz4 block.
 const DELTA_HEAD_BYTES: usize = 4;
 
 /// Payload size of a reference frame: source page and hash.
@@ -48,29 +48,29 @@ pub struct Round(pub u32);
 /// A page frame whose payload is borrowed from its batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageFrame<'a> {
-    /// `count` pages from `first` are zero.
+    /// A run of `count` zero pages, starting at `first`.
     Zero {
-        /// Round in which the pages were sent.
+        /// Migration round in which the zero pages were sent.
         round: Round,
-        /// First page of the run.
+        /// First page of the range of zero pages.
         first: PageIndex,
         /// Number of pages, at least 1.
         count: u32,
     },
     /// A run of uncompressed pages.
     Raw {
-        /// Round in which the pages were sent.
+        /// Migration round in which the pages were sent.
         round: Round,
-        /// First page of the run.
+        /// Index of the first guest page in the frame.
         first: PageIndex,
         /// Content of 1 to [`RUN_PAGES_MAX`] whole pages.
         data: &'a [u8],
     },
     /// A run of pages compressed as one lz4 block.
     Lz4 {
-        /// Round in which the pages were sent.
+        /// Pre-copy round in which the pages were sent.
         round: Round,
-        /// First page of the run.
+        /// Index of the first guest page in the compressed run.
         first: PageIndex,
         /// Number of pages, 1 to [`RUN_PAGES_MAX`].
         count: u32,
@@ -79,38 +79,38 @@ pub enum PageFrame<'a> {
     },
     /// One page as a delta against the version that the target holds.
     Delta {
-        /// Round in which the delta was sent.
+        /// Migration round in which this delta was sent.
         round: Round,
         /// Page that the delta applies to.
         page: PageIndex,
-        /// Round of the version that the delta is based on.
+        /// Pre-copy round that sent the page content on which the delta is based.
         base: Round,
-        /// lz4-compressed XOR of the new and the base content; smaller than a page.
+        /// lz4-compressed XOR of the page's new content and its base version; smaller than a page.
         block: &'a [u8],
     },
     /// One page that duplicates a page sent earlier on the same stream.
     Reference {
-        /// Round in which the reference was sent.
+        /// Migration round in which this frame was sent.
         round: Round,
-        /// Page to be filled.
+        /// The page that receives the duplicated content.
         page: PageIndex,
-        /// Page that holds the content on the target.
+        /// The page on the target that already holds the same content.
         source: PageIndex,
         /// blake3 hash of the referenced content.
         hash: MemoryHash,
     },
     /// `count` pages from `first` are unchanged from the target's retained image.
     Kept {
-        /// Round in which the frame was sent.
+        /// Migration round in which the frame was sent.
         round: Round,
-        /// First page of the run.
+        /// First page of the range of unchanged pages.
         first: PageIndex,
-        /// Number of pages, at least 1.
+        /// Number of consecutive unchanged pages, at least 1.
         count: u32,
     },
-    /// Marks the end of a round on this stream.
+    /// Marks the end of a pre-copy round on this stream.
     RoundEnd {
-        /// Round that has ended.
+        /// Number of the pre-copy round that has ended.
         round: Round,
         /// Number of pages that this stream carried in the round.
         pages: u64,
@@ -149,7 +149,7 @@ impl Header {
     }
 }
 
-/// The parts of a frame in wire order.
+/// A page frame split into its parts, in wire order.
 struct Split<'a> {
     header: Header,
     head: [u8; REFERENCE_BYTES],
@@ -158,7 +158,7 @@ struct Split<'a> {
 }
 
 impl<'a> PageFrame<'a> {
-    /// Returns the round that the frame belongs to.
+    /// Returns the pre-copy round that the frame belongs to.
     #[must_use]
     pub fn round(&self) -> Round {
         match self {

@@ -8,19 +8,19 @@ use crate::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use types::{MigrationId, PageIndex, Sequence, VmId, VolumeId};
 
-/// When the pages that are still dirty at the pause are transferred.
+/// How a migration transfers the pages that are still dirty when the VM is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FinalTransfer {
-    /// Immediately, while the VM is paused (pure pre-copy).
+    /// The remaining dirty pages are sent at once, while the VM is paused (pure pre-copy).
     Now,
-    /// By post-copy: on faults and in the background, while the VM runs on the target.
+    /// The remaining pages are sent by post-copy, on faults and in the background, while the VM runs on the target.
     OnDemand,
 }
 
 /// Whether the target has retained memory of the VM from an earlier migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kept {
-    /// The target has no retained image.
+    /// The target has retained no memory image of the VM.
     Nothing,
     /// The target has a retained image and will send its index.
     Image,
@@ -36,12 +36,12 @@ pub struct PageWords {
     pub first_word: u64,
     /// Bitmap words, at most [`PAGE_WORDS_MAX`].
     pub words: Vec<u64>,
-    /// Whether this is the last part of the set.
+    /// Whether this is the last part of the page bitmap.
     pub is_last: bool,
 }
 
 impl PageWords {
-    /// Splits a page set into parts; there is always at least one.
+    /// Splits a page bitmap into parts that each fit one message; there is always at least one part.
     #[must_use]
     pub fn of(pages: &PageBitmap) -> Vec<Self> {
         let parts = (0..).step_by(PAGE_WORDS_MAX).zip(pages.words().chunks(PAGE_WORDS_MAX));
@@ -56,7 +56,7 @@ impl PageWords {
         messages
     }
 
-    /// Adds this part to a page set, ignoring words beyond the set's end.
+    /// Merges this message's bitmap words into `pages`, ignoring words beyond the bitmap's end.
     pub fn add_to(&self, pages: &mut PageBitmap) {
         if let Ok(first_word) = usize::try_from(self.first_word) {
             pages.merge(first_word, &self.words);
@@ -79,18 +79,18 @@ pub enum ToTarget {
         page_count: u64,
         /// Number of bulk streams that the source will open.
         streams: u8,
-        /// Number of connections that carry the streams, including this one.
+        /// Number of connections that carry the bulk streams, including the one on which this message is sent.
         connections: u8,
         /// Pages that a later [`ToTarget::Proof`] will cover; `None` if memory is not verified.
         proof: Option<Sample>,
     },
     /// The VM is paused; only `last_round` and the VM state follow.
     Stopped {
-        /// Number of the final round, which completes the memory.
+        /// Number of the final round, which sends the remaining dirty pages.
         last_round: Round,
         /// Last write sequence number that the source issued, for each volume.
         last_sequences: Vec<(VolumeId, Sequence)>,
-        /// Whether the final round is sent immediately or by post-copy.
+        /// Whether the remaining dirty pages are sent immediately or by post-copy.
         rest: FinalTransfer,
     },
     /// Hash of the source's memory, for verification.
@@ -116,11 +116,11 @@ pub enum ToSource {
         /// Whether the target has a retained image of this VM and will send its index.
         kept: Kept,
     },
-    /// Rejects `Hello`.
+    /// The target refuses the migration that the source's `Hello` offered.
     Refused(Refusal),
-    /// Every page of a round has been written to the target's memory.
+    /// Every page of a pre-copy round has been written to the target's memory.
     RoundReceived {
-        /// Number of the completed round.
+        /// Number of the completed pre-copy round.
         round: Round,
     },
     /// The target has restored the vCPU and device state.
@@ -134,7 +134,7 @@ pub enum ToSource {
     },
     /// Requests a post-copy page on which the VM has faulted.
     Need {
-        /// Page that the VM waits for.
+        /// The guest page that the faulting VM is waiting for.
         page: PageIndex,
     },
     /// Answer to `Rejoin`: pages that have not arrived.
@@ -150,7 +150,7 @@ pub enum ToSource {
         /// Total wait time in microseconds, measured from the kernel's fault report until the page is installed.
         waited_us: u64,
     },
-    /// The VM runs on the target.
+    /// Reports that the VM has resumed on the target.
     Resumed {
         /// Time taken to activate the VM's volumes, in microseconds.
         activate_us: u64,
@@ -173,7 +173,7 @@ pub enum Refusal {
     OtherMigration {
         /// Migration that the target expects.
         migration: MigrationId,
-        /// VM that the target expects.
+        /// VM that the migration target expects to receive.
         vm: VmId,
     },
     /// The target's VM has a different memory size.

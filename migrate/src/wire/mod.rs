@@ -50,9 +50,9 @@ pub const CONNECTIONS_MAX: u8 = 4;
 /// Kind of a unidirectional stream, encoded in its first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamKind {
-    /// Batches of pages.
+    /// Carries batches of guest memory pages.
     Bulk,
-    /// The saved VM state.
+    /// The stream carries the saved VM state.
     State,
     /// Post-copy pages on which the VM has faulted.
     Urgent,
@@ -91,15 +91,15 @@ pub enum WireError {
     TooLong {
         /// Name of the item that is too long.
         what: &'static str,
-        /// Announced length in bytes.
+        /// The length that the peer announced, in bytes.
         length: u64,
-        /// Maximum length in bytes.
+        /// Maximum allowed length of the oversized item, in bytes.
         limit: u64,
     },
     /// A batch ends within a frame.
     #[error("a batch ends within a frame: {needed} bytes needed, {left} left")]
     Truncated {
-        /// Bytes that the frame needs.
+        /// Number of bytes that the truncated frame needs.
         needed: usize,
         /// Bytes remaining in the batch.
         left: usize,
@@ -107,7 +107,7 @@ pub enum WireError {
     /// A frame header has an unknown kind or inconsistent fields.
     #[error("frame of kind {kind} with {count} pages and {payload} bytes is malformed")]
     Frame {
-        /// First byte of the frame.
+        /// The frame's kind, from its first byte.
         kind: u8,
         /// Page count in the frame header.
         count: u32,
@@ -117,7 +117,7 @@ pub enum WireError {
     /// A unidirectional stream starts with an unknown kind byte.
     #[error("stream of unknown kind {byte}")]
     StreamKind {
-        /// First byte of the stream.
+        /// The unknown kind byte with which the stream starts.
         byte: u8,
     },
     /// The index of the retained image is malformed or describes a different memory size.
@@ -129,7 +129,7 @@ pub enum WireError {
     /// A stream index is out of range or used twice.
     #[error("bulk stream {index} is out of range or was opened twice")]
     StreamIndex {
-        /// Index of the offending stream.
+        /// Index of the bulk stream that is out of range or duplicated.
         index: u8,
     },
 }

@@ -95,12 +95,12 @@ pub enum ScatteredFrame<'a> {
         round: Round,
         /// First page of the run.
         first: PageIndex,
-        /// Number of pages, whose size equals the total length of `pieces`.
+        /// Number of pages; their total size equals the total length of `pieces`.
         count: u64,
         /// Scattered buffers with the page contents.
         pieces: &'a [Bytes],
     },
-    /// A frame of any other kind, copied into one buffer.
+    /// Any frame other than a run of raw pages, copied into one buffer.
     Whole(PageFrame<'a>),
 }
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     proptest! {
-        /// Both readers give the same result for arbitrary bytes.
+        /// Arbitrary bytes decode the same whether they arrive in scattered chunks or in one buffer.
         #[test]
         fn any_bytes_are_read_as_in_one_piece(
             kind in 0u8..9, count in 0u32..40, length in 0u32..5000,

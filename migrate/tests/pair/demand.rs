@@ -17,7 +17,7 @@ use types::PageIndex;
 /// Number of pages that the background sender sends at a time.
 const PUSH_PAGES: usize = 4;
 
-/// Interval between background sends. It is long, so that the VM runs while most pages are missing.
+/// Interval between background page sends in post-copy. It is long, so that the VM runs while most pages are missing.
 const PUSH_INTERVAL: Duration = Duration::from_millis(2);
 
 impl World {

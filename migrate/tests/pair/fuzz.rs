@@ -88,7 +88,7 @@ fn batch(rng: &mut Random) -> Vec<u8> {
     writer.take().unwrap()[BATCH_PREFIX_BYTES..].to_vec()
 }
 
-/// The model guest panics on any access outside of its memory.
+/// Corrupt page batches must be applied or refused safely; the model guest panics on any access outside its memory.
 #[test]
 fn spoilt_batches_are_applied_or_refused() {
     let (mut applied, mut refused) = (0, 0);
@@ -245,7 +245,7 @@ fn a_peer_without_manners_breaks_neither_machine() {
     assert!(ends.iter().all(|count| *count > 100), "{ends:?}");
 }
 
-/// Executes a command of the target immediately, in place of the I/O shell.
+/// Executes a command of the target state machine synchronously, standing in for the I/O shell.
 fn obey_target(target: &mut Target, command: migrate::target::TargetCommand) {
     use migrate::target::TargetCommand as Command;
     let event = match command {

@@ -57,14 +57,15 @@ fn check(world: &World, plan: &Plan) {
             assert!(matches!(source, Some(SourcePhase::Done { .. }) | None), "{source:?}: {plan:?}");
             assert!(!world.source_vm.is_running() || source.is_none());
             match world.target_phase() {
-                // If the source is dead, the target waits for its missing pages for ever.
+                // If the source dies during post-copy, the target waits for its missing pages for ever.
                 Some(TargetPhase::Filling { supply: PageSupply::Broken }) => {
                     assert!(source.is_none() && world.target_vm.is_running(), "{plan:?}");
                     let is_starved = world.target_vm.is_starved.load(Ordering::SeqCst);
                     assert!(is_starved && world.missing_pages() > 0, "starved: {is_starved}: {plan:?}");
                 }
                 Some(phase) => {
-                    // Without a link, the target never learns that the source has seen `Complete`.
+                    // If the link is down, the target stays in `Filled`, because it never learns that the source has
+                    // seen `Complete`.
                     let is_unheard = phase == TargetPhase::Filled && !world.has_link;
                     let has_all = is_unheard || phase == TargetPhase::Resumed;
                     assert!(has_all && world.target_vm.is_running(), "{phase:?} {plan:?}");
@@ -87,7 +88,7 @@ fn check(world: &World, plan: &Plan) {
             assert!(is_waiting && !world.source_vm.is_running() && !world.target_vm.is_running(), "{plan:?}");
             assert!(matches!(world.target_phase(), Some(TargetPhase::Ready { .. }) | None), "{plan:?}");
         }
-        // The pool makes no decision only if the source has died.
+        // The migration stays undecided only if its source has died.
         None => stays(),
     }
 }
@@ -137,7 +138,8 @@ fn a_calm_run_on_demand_moves_the_machine() {
     assert_eq!(world.target_vm.starved_times.load(Ordering::SeqCst), 0);
 }
 
-/// The link breaks at each step in turn, and again a few steps later. The VM waits, and all pages arrive in the end.
+/// Cuts the link at each step of a post-copy migration, and again a few steps later. The VM must wait, and all pages
+/// must arrive in the end.
 #[test]
 fn a_link_that_breaks_twice_while_pages_come_on_demand_is_made_again() {
     let plan = Plan { fault: Fault::LinkCut, ..Plan::on_demand() };

@@ -11,7 +11,7 @@ pub enum Fault {
     LinkCut,
     /// The source process dies; the target notices.
     SourceDies,
-    /// The target process dies; the source notices.
+    /// The migration's target process dies, and the source detects it.
     TargetDies,
     /// The operator cancels the migration.
     Cancel,
@@ -30,26 +30,26 @@ pub enum MishapKind {
     Overtaken,
 }
 
-/// A fault that hits one message.
+/// A network fault injected into one migration message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mishap {
     pub kind: MishapKind,
-    /// Sequence number of the affected message, counted from 1.
+    /// Sequence number of the message that the fault hits, counted from 1.
     pub message: usize,
 }
 
-/// The pool's response to the commit proposal.
+/// The simulated pool's response to the proposal to commit the migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     Commit,
     Abort,
-    /// No answer until the run has otherwise settled; then the given outcome.
+    /// The pool doesn't answer until everything else has settled, and then commits if `at_last_committed` is set.
     Unknown {
         at_last_committed: bool,
     },
 }
 
-/// Which side learns the pool's decision first.
+/// Which side of the migration first learns whether the pool committed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstToHear {
     Source,
@@ -112,7 +112,8 @@ impl Plan {
             policy: migrate::Policy::PostCopy,
             downtime_limit: Duration::from_micros(100),
             writes_per_step: 20,
-            // The target learns the outcome first, so that the VM runs while most pages are missing.
+            // The target learns the migration's outcome first, so that it runs the VM while most pages are still
+            // missing.
             first_to_hear: FirstToHear::Target,
             ..Self::calm()
         }

@@ -43,14 +43,14 @@ impl World {
         self.later(at_source, Happening::OutcomeAtSource(outcome));
         self.later(at_target, Happening::OutcomeAtTarget(outcome));
         if self.plan.fault == Fault::LeaderDies {
-            // The daemons repeat their requests to the new leader and receive the outcome twice.
+            // The daemons repeat their requests to the new leader, and so receive the migration's outcome twice.
             let again = Duration::from_millis(50);
             self.later(at_source + again, Happening::OutcomeAtSource(outcome));
             self.later(at_target + again, Happening::OutcomeAtTarget(outcome));
         }
     }
 
-    /// Handles the pool's decision as the target's process would.
+    /// Handles the migration's commit or abort as the target VM process would.
     pub fn outcome_at_target(&mut self, outcome: Outcome) {
         let Some(phase) = self.target_phase() else { return };
         match outcome {
@@ -80,8 +80,8 @@ impl World {
         }
     }
 
-    /// Schedules a reclaim if the migration is committed but the VM never ran on the dead target, as its volumes would
-    /// show.
+    /// Schedules the VM's return to the source if the migration is committed but the VM never ran on the dead target. A
+    /// real pool would learn that from the VM's volumes.
     pub fn reclaim_soon(&mut self) {
         if self.decided == Some(Outcome::Committed) && !self.has_arrived {
             self.later(DEATH_NOTICED_AFTER, Happening::Reclaim);

@@ -47,7 +47,7 @@ pub enum Happening {
         bytes: Bytes,
     },
     StateArrives(Vec<u8>),
-    /// The source sends some more of the missing pages.
+    /// The source pushes more of the missing pages during post-copy.
     Push,
     LinkLostAtSource(u32),
     LinkLostAtTarget(u32, TargetEvent),
@@ -55,15 +55,15 @@ pub enum Happening {
     Target(TargetEvent),
     PauseEnds,
     ResumeEnds,
-    /// The source's daemon proposes the commit.
+    /// The source's daemon proposes the migration's commit to the pool.
     Propose,
-    /// The pool decides the outcome.
+    /// The pool decides the outcome of the migration.
     Decide(Outcome),
     OutcomeAtSource(Outcome),
     OutcomeAtTarget(Outcome),
-    /// The pool has found that the target died before the VM ran there.
+    /// The pool returns the VM to the source, because the target died before the VM ran there.
     Reclaim,
-    /// The link was silent for too long.
+    /// The migration link's idle timeout has expired.
     IdleTimeout(u32),
 }
 
@@ -81,16 +81,16 @@ pub struct World {
     pub plan: Plan,
     pub rng: Random,
     pub now: Moment,
-    /// Scheduled events, each with the number of the link that it belongs to, if any.
+    /// Scheduled events, each with the number of the migration connection that it belongs to, if any.
     pub agenda: Agenda<(Option<u32>, Happening)>,
     pub last_on_stream: HashMap<Stream, Moment>,
     pub steps: usize,
     pub has_link: bool,
-    /// Number of the current link.
+    /// Sequence number of the current link between source and target.
     pub link: u32,
     /// Time from which a cut link can be re-established.
     pub link_back_at: Moment,
-    /// Whether the target has noticed that its link is gone.
+    /// Whether the target has noticed that its connection to the source is gone.
     pub target_knows: bool,
     pub failed_dials: u32,
     /// Post-copy pages that remain to be sent.
@@ -111,7 +111,7 @@ pub struct World {
     /// Whether the source has promised not to resume the VM without an outcome.
     pub has_promised: bool,
     pub decided: Option<Outcome>,
-    /// Whether the Raft entry that decides the outcome is in flight.
+    /// Whether the Raft entry that commits or aborts the migration is in flight.
     pub is_deciding: bool,
     /// Time before which the pool has no leader and accepts no entry.
     pub leader_back_at: Moment,
@@ -119,7 +119,7 @@ pub struct World {
     pub has_arrived: bool,
     /// Whether the pool has returned the VM to the source.
     pub is_reclaimed: bool,
-    /// Number of messages sent so far.
+    /// Number of messages sent between source and target so far.
     pub messages: usize,
 }
 
@@ -302,7 +302,7 @@ impl World {
         self.agenda.plan(self.now.after(wait).0, (None, happening));
     }
 
-    /// Schedules an event that is dropped if the current link is gone by then.
+    /// Schedules an event that is dropped if the current migration connection is gone by then.
     pub fn transmit_at(&mut self, wait: Duration, happening: Happening) {
         self.agenda.plan(self.now.after(wait).0, (Some(self.link), happening));
     }
@@ -392,7 +392,7 @@ impl World {
         let Some(source) = &mut self.source else { return };
         let commands = source.handle(self.now, event);
         self.source_commands(commands);
-        // A source that aborts on its own tells its daemon, which has the pool abort the migration.
+        // If the source aborts on its own, model its daemon asking the pool to abort the migration.
         if matches!(self.source_phase(), Some(SourcePhase::Aborted { .. })) && self.decided.is_none() {
             self.decide(Outcome::Aborted);
         }

@@ -90,7 +90,8 @@ async fn several_connections_share_the_pages_and_end_with_the_migration() {
     let done = pair.commit(&outgoing).await;
     assert_eq!(done.phase, SourcePhase::Done { resumed: true });
     assert_eq!(pair.source.first_difference(&pair.target), None);
-    // A single connection carries at most three fifths of the data, so this total requires all of them.
+    // One connection carries at most three of the five streams, so reaching this total shows that the others are
+    // counted too.
     assert!(
         done.stats.bytes_sent > 20_000 * 4096,
         "all connections are counted: {:?}",
@@ -240,7 +241,8 @@ async fn nothing_holds_the_machines_when_it_is_over() {
             tokio::task::yield_now().await;
         }
     };
-    // Wait no longer than the idle timeout, which would hide that one side never learns of the other's end.
+    // Wait no longer than the link's idle timeout, whose expiry would hide that one side never learns that its peer has
+    // finished.
     tokio::time::timeout(Duration::from_secs(5), released).await.expect("threads and tasks end");
 }
 

@@ -58,7 +58,7 @@ async fn an_image_that_is_not_what_its_index_says_is_noticed_before_anything_mov
     let ended = source_phase(&outgoing, SourcePhase::is_final).await;
     assert!(matches!(ended.phase, SourcePhase::Aborted { .. }), "{:?}", ended.phase);
     assert!(back.source.is_running());
-    // The migration succeeds without the retained image.
+    // Retry without the corrupt retained image; the migration must then succeed.
     let pages = PAGES;
     let whole = Pair::of(back.source.clone(), Arc::new(ModelGuest::new(pages)), Rehash::Full, None);
     let outgoing = whole.start(whole.config());
@@ -72,20 +72,20 @@ async fn on_the_way_back_only_what_was_written_since_the_arrival_is_read() {
     let back = back(&pair, Rehash::Full, kept);
     *back.source.arrived_by.lock().unwrap() = Some(MigrationId(5));
     write_some(&back.source);
-    // This page is rewritten with its old content. It is sent anyway, which is faster than comparing it.
+    // Rewrite one page with its old content. It is sent anyway, which is faster than comparing it.
     back.source.fill(800, 800);
     let outgoing = back.start(back.config());
     let record = back.commit(&outgoing).await.stats;
     assert_eq!(back.source.first_difference(&back.target), None);
     assert!(record.memory_hash.is_some());
-    // Memory verification reads its sample in addition to the written pages.
+    // The source may read only the written pages, plus the sample for memory verification.
     let read = back.source.pages_read.load(Ordering::Relaxed);
     assert!(read <= WRITTEN + 1 + migrate::proof::SAMPLE_PAGES, "{read} pages were read");
     assert_eq!(record.per_round[0].pages.total(), PAGES as u64);
 }
 
-/// If the retained image stems from an earlier or unknown migration, the pages written since the last arrival say
-/// nothing about what differs.
+/// If the retained memory image stems from an earlier or unknown migration, the dirty log since the last migration
+/// can't tell which pages differ, so all pages are compared.
 #[tokio::test]
 async fn an_image_that_another_migration_has_left_is_compared_page_by_page() {
     for left_by in [None, Some(MigrationId(4))] {
@@ -103,7 +103,8 @@ async fn an_image_that_another_migration_has_left_is_compared_page_by_page() {
     }
 }
 
-/// The aborted first attempt has cleared dirty bits of pages that the guest does not write again.
+/// After an aborted migration, the next attempt must read all pages: the first one has cleared dirty bits of pages that
+/// the guest does not write again.
 #[tokio::test]
 async fn after_an_attempt_that_was_given_up_everything_is_looked_at() {
     let (pair, _, kept) = there().await;

@@ -28,9 +28,10 @@ pub struct Sabotage {
     pub fail_load: AtomicBool,
     pub fail_pause: AtomicBool,
     pub fail_on_demand: AtomicBool,
-    /// Pages written while the VM stops: the last entry by the vCPUs, the one before it by saving the state.
+    /// Pages to dirty while the VM stops. The vCPUs write the last page in the list, and saving the VM state writes the
+    /// one before it.
     pub writes_while_stopping: Mutex<Vec<usize>>,
-    /// Pages that the guest writes, one during each call from the engine.
+    /// Pages that the guest writes, one during each call from the migration engine.
     pub writes_at_calls: Mutex<Vec<usize>>,
 }
 
@@ -42,7 +43,7 @@ pub struct ModelGuest {
     /// Whether the vCPUs run. A writer thread holds the lock during each burst of writes.
     pub running: Mutex<bool>,
     pub tracking: AtomicBool,
-    /// Migration by which the guest arrived, if no dirty bit has been cleared since.
+    /// The migration that brought the guest to this host, if no dirty bit has been cleared since.
     pub arrived_by: Mutex<Option<MigrationId>>,
     /// Number of pages that the engine has read from this guest as a source.
     pub pages_read: AtomicU64,

@@ -75,8 +75,8 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 pub struct Global {
     /// Configuration file [env: POOLCTL_CONFIG] [default: ~/.config/poolctl/config.toml]
-    // `config::path` reads the variable, because clap rejects an empty value and shows the flag as required when the
-    // variable is set.
+    // `config::path` reads `POOLCTL_CONFIG` instead of clap, which would reject an empty value and show the flag as
+    // required when the variable is set.
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Output format

@@ -46,7 +46,7 @@ const TLS_NAME: &str = "poold.pool";
 /// Timeout for the TCP and TLS handshakes with one host. A busy two-core host needs much of it.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
-/// Delay after which the next host is tried in parallel.
+/// Delay after which a connection to the next host is attempted in parallel with the pending ones.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// Idle time after which an HTTP/2 keep-alive ping is sent, so that a watch notices a dead host.

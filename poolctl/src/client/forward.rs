@@ -30,7 +30,8 @@ impl Client {
         loop {
             let failure = match self.try_forward(request).await {
                 Ok((host, answer)) => {
-                    // A host comes up a second time only after all others were tried.
+                    // Fail over unless the response is final, time is up, or a host repeats, which means that all were
+                    // tried.
                     if !is_unserved(&answer) || !asked.insert(host) || start.elapsed() >= RETRY_LIMIT {
                         return Ok(answer);
                     }

@@ -76,7 +76,7 @@ pub(crate) use call;
 /// A response message of any type.
 type AnyMessage = Box<dyn Any>;
 
-/// One attempt of a call, with its types erased.
+/// Type-erased future for one attempt of a gRPC call.
 type ErasedCall<'a> = LocalBoxFuture<'a, Result<Response<AnyMessage>, Status>>;
 
 /// Starts one attempt of a call on a channel.
@@ -203,8 +203,8 @@ impl Client {
                         if old.as_ref().is_none_or(|(other_ms, _)| *other_ms < since_ms) {
                             old = Some((since_ms, said));
                         }
-                        // A host comes up a second time only after all others were tried. Keep retrying while its state
-                        // is recent, since an election may be in progress.
+                        // A host answers a second time only after all others were tried. Keep retrying while its stale
+                        // state is recent, since an election may be in progress.
                         let is_settled = !cut_off.insert(host) && age >= RETRY_LIMIT;
                         if is_settled || freshness::since_ms().is_some() {
                             return stale_answer_or(old, unanswered, no_answer());
@@ -347,7 +347,7 @@ impl Client {
         let mut state = self.state();
         state.connection = None;
         let told = match state.learner.take() {
-            // Use the learned addresses if they have already arrived.
+            // Add the host addresses that the background query has fetched from the pool, if it has already finished.
             Some(learner) if learner.is_finished() => {
                 futures::FutureExt::now_or_never(learner).and_then(Result::ok).unwrap_or_default()
             }
@@ -366,7 +366,7 @@ impl Client {
         }
     }
 
-    /// Bounds a step by `--timeout`.
+    /// Awaits `step`, and fails if the command's `--timeout` expires first.
     async fn before_deadline<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let Some((begun, limit)) = self.timeout else { return step.await };
         let expiry = std::pin::pin!(tokio::time::sleep(limit.saturating_sub(begun.elapsed())));

@@ -38,7 +38,7 @@ impl Authority {
 struct Host {
     /// Error to return for every call, or `None` to succeed.
     refusal: Option<fn() -> Status>,
-    /// Age to report in responses, if the host simulates a partition.
+    /// Age of the pool state that responses report, in milliseconds, if the host simulates a partition.
     age_ms: Option<u64>,
     /// Request ids received so far, shared by all hosts of a test.
     seen: Arc<Mutex<Vec<String>>>,
@@ -199,7 +199,7 @@ async fn dead_and_hung_hosts_are_passed_over() {
     let start = Instant::now();
     let pool = call!(client, PoolServiceClient, show, PoolShowRequest {}).await.unwrap();
     assert_eq!(pool.name, "lab");
-    // The call returns before even one connection timeout has elapsed.
+    // The client must skip the dead and the hung host without waiting for even one connection timeout.
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 }
 

@@ -147,7 +147,7 @@ impl Config {
                 return refuse("this is the configuration of a host, not of a user".to_owned())
                     .with_remedy(of_user(folder));
             }
-            // A missing field has no meaningful line: its span covers the whole file.
+            // Report no line number for a missing field, because the error's span covers the whole file.
             let span = error.span().filter(|_| !error.message().starts_with("missing field"));
             let line = span.map(|span| line_of(&text, span.start));
             let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();

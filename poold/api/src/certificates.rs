@@ -130,7 +130,7 @@ async fn learn(consensus: &Consensus, name: String, ends_ms: u64) {
 pub struct CredentialTracker {
     /// A certificate expiry is being proposed; concurrent calls skip their own proposal.
     is_busy: Arc<AtomicBool>,
-    /// The use of a session is being proposed; concurrent calls skip their own proposal.
+    /// Set while a web session's last use is being proposed to Raft; concurrent calls skip their own proposal.
     is_using: Arc<AtomicBool>,
 }
 
@@ -207,7 +207,7 @@ mod tests {
         let ca = CertificateAuthority::create("lab").unwrap();
         let mut state = PoolState::default();
         state.settings.ca_cert_pem = ca.cert_pem().to_owned();
-        // Add half a day, so that the number of days doesn't change while the test runs.
+        // Add half a day to each expiry, so that the number of remaining days doesn't change while the test runs.
         let now_ms = unix_ms();
         let ends_ms = |days: u64| now_ms + days * DAY_MS + DAY_MS / 2;
         for (name, days, end_warned_ms) in

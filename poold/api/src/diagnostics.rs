@@ -76,7 +76,7 @@ impl Reporter {
         let folder = self.sources.context.data_dir.join("vms");
         let mut processes: Vec<_> =
             fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok).collect();
-        // Sort the newest logs first, since not all may fit.
+        // Sort the newest logs first, since the size limit may cut off the others.
         processes
             .sort_by_key(|entry| std::cmp::Reverse(entry.metadata().and_then(|data| data.modified()).ok()));
         let mut bytes = 0;

@@ -200,7 +200,7 @@ impl Facts {
     pub fn guest_addresses(&self, host: HostId, vm: VmId, mac: &[u8]) -> &[String] {
         let guests = self.0.get(&host).into_iter().flat_map(|facts| &facts.guests);
         let mut nics = guests.filter(|guest| guest.vm_id == vm.0).flat_map(|guest| &guest.nics);
-        // During a migration the VM may have two processes on the host; the newer one is listed last.
+        // Take the last match: during a migration the VM may have two processes on the host, and the newer is last.
         nics.rfind(|nic| nic.mac == mac).map_or(&[], |nic| &nic.addresses)
     }
 

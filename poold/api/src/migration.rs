@@ -28,7 +28,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for the source host's progress record before responding without it.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Updates queued for a slow watcher.
+/// Maximum number of migration progress updates queued for a slow watcher.
 const QUEUED_UPDATES: usize = 4;
 
 /// gRPC service `MigrationService`.
@@ -166,7 +166,7 @@ fn predict(state: &PoolState, vm: &Vm, options: &MigrationOptions) -> Prediction
     };
     Prediction {
         total_ms: (record.total_ms * scale).max(least_ms),
-        // Downtime depends on the link and the guest's dirty rate, not on the memory size.
+        // Don't scale the downtime: it depends on the link and the guest's dirty rate, not on the memory size.
         downtime_ms: record.blackout_ms,
         bytes_sent,
     }

@@ -320,7 +320,7 @@ impl NetworkService for NetworkApi {
             Err(id) => return Ok(Response::new(network(&before, views::found(before.network(id))?))),
         };
         let set = set_command(request, found)?;
-        // If the change is invalid, as at too low a feature level, the proposal below reports that.
+        // Skip this check if the change is invalid, e.g. at too low a feature level; the proposal below reports that.
         if let Ok(after) = before.changed_network(&set)
             && after.addressing != found.addressing
         {

@@ -48,7 +48,7 @@ pub async fn from_pool(
     let to = format!("host {name}");
     let reports = answers.into_iter().flatten().flat_map(|(host, reached)| {
         let from = format!("host {host}");
-        // The joining host is listening for the probe, so a refusal must come from a firewall.
+        // Treat refused ports as blocked: the joining host is listening, so a refusal must come from a firewall.
         let tcp = reached.blocked_tcp.into_iter().chain(reached.refused_tcp).map(|it| (Protocol::Tcp, it));
         let udp = reached.blocked_udp.into_iter().chain(reached.refused_udp).map(|it| (Protocol::Udp, it));
         let sentence = |(protocol, address): (_, String)| {
@@ -100,7 +100,7 @@ pub async fn migration_obstacles(
             || "; `migration_ports` in poold.toml limits the ports".to_owned(),
             |(first, last)| format!("; migrations use the ports {first} to {last}"),
         );
-        // The target opened the port for this probe, so a refusal must come from a firewall.
+        // The target opened the port for this probe, so a refused port also means that a firewall blocks it.
         let is_open = reached.blocked_udp.is_empty() && reached.refused_udp.is_empty();
         let (from, to) = (name(source), name(target));
         let way = NetworkPath { protocol: Protocol::Udp, from: &from, to: &to, address: &address };

@@ -16,7 +16,7 @@ const FILE: &str = "moved";
 pub struct MovedHost {
     /// ID of the host.
     pub host: HostId,
-    /// The old address, which the pool state still has.
+    /// The host's old address, as still recorded in the pool state.
     pub from: String,
     /// The host's new address.
     pub to: SocketAddr,
@@ -73,7 +73,7 @@ pub fn follow(data_dir: &Path, consensus: &Consensus) {
     }
 }
 
-/// Removes the file once the pool state has all the new addresses.
+/// Removes the file of host address changes once the pool state has all the new addresses.
 pub async fn forget(context: NodeContext) {
     let noted = load(&context.data_dir);
     if noted.is_empty() || !context.caught_up().await {
@@ -85,7 +85,7 @@ pub async fn forget(context: NodeContext) {
         known = known => if known.is_err() { return },
         () = context.shutdown.cancelled() => return,
     }
-    // A leftover file is harmless.
+    // Ignore errors: a leftover file of address changes is harmless.
     let _ = fs::remove_file(context.data_dir.join(FILE));
 }
 

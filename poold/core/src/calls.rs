@@ -70,7 +70,7 @@ impl BufferedRequest {
         }
     }
 
-    /// Returns the buffered body.
+    /// Returns the request's buffered body.
     pub fn content(&self) -> &[u8] {
         &self.content
     }

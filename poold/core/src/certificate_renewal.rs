@@ -31,7 +31,7 @@ const RENEW_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Interval for checking the certificate's expiry, which no state change signals.
 const POLL_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Delay before a failed renewal or report is retried.
+/// Delay before a failed certificate renewal, or a failed report to the pool, is retried.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Polling interval for a replaced key to appear on disk; short, because the host's lease is running out meanwhile.
@@ -222,7 +222,7 @@ impl IdentityTask {
         // trusted.
         let Some(names) = state.hosts.get(&host).map(names_of_host) else { return Ok(()) };
         if let Some(next) = due(&state.settings, (host, &names), &present, crate::faults::clock::now())? {
-            // Save first, so that the presented certificate survives a crash.
+            // Save the new certificate before presenting it, so that it survives a crash.
             self.dir.save_certificates(&next.ca_pem, &next.cert_pem)?;
             self.identity.replace(next);
             tracing::info!("switched to the new host certificate");

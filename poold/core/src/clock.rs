@@ -22,11 +22,11 @@ const SLEW: u32 = 10;
 /// Maximum difference at which two clocks are considered to agree.
 pub const TOLERANCE: Duration = Duration::from_secs(5);
 
-/// How long a changed agreed time must be reported before it is accepted; a delayed message looks like a clock that is
-/// behind.
+/// Time for which the hosts must keep reporting a changed time before the pool's clock accepts it, because a delayed
+/// message looks like a clock that is behind.
 const CONFIRMATION: Duration = Duration::from_millis(1_500);
 
-/// How long an agreed time stays valid without a new report; longer than a leader election.
+/// How long the time that the hosts agree on stays valid without an update; longer than a leader election.
 const AGREEMENT_LIFE: Duration = Duration::from_secs(60);
 
 static CLOCK: Mutex<Option<PoolClock>> = Mutex::new(None);
@@ -55,7 +55,7 @@ pub fn pool_ms() -> u64 {
     milliseconds(with_clock(|clock, running, wall| clock.read(running, wall)))
 }
 
-/// Feeds the current agreed Unix time, in milliseconds, to the pool's clock.
+/// Feeds the Unix time that the hosts currently agree on, in milliseconds, to the pool's clock.
 pub fn agree(agreed_ms: u64) {
     let step = with_clock(|clock, running, wall| {
         let before = clock.read(running, wall);
@@ -116,16 +116,16 @@ impl Reading {
     }
 }
 
-/// A clock that slews towards the machine's time, and steps only to an agreed time.
+/// A clock that slews towards the machine's wall clock, and steps only to a time that the hosts agree on.
 #[derive(Debug)]
 struct PoolClock {
-    /// Monotonic time of the last reading.
+    /// Monotonic time at which the pool clock was last read.
     read_at: Duration,
-    /// The pool's time at the last reading.
+    /// The pool's time when this clock was last read.
     time: Duration,
-    /// The last accepted agreed time.
+    /// The last accepted reading of the time on which the pool's hosts agree.
     agreed: Option<Reading>,
-    /// First report of a different agreed time that is not yet confirmed.
+    /// First report of a pool time that deviates from `agreed`, held until it is confirmed.
     candidate: Option<Reading>,
 }
 
@@ -146,7 +146,8 @@ impl PoolClock {
         self.time
     }
 
-    /// Processes a report of the agreed time. The clock must have just been read at `running`.
+    /// Processes a report of the wall-clock time that the hosts agree on. The clock must have just been read at
+    /// `running`.
     fn agree(&mut self, running: Duration, time: Duration) {
         let reported = Reading { running, time };
         if self.agreed.is_some_and(|agreed| !agreed.agrees_with(reported)) {
@@ -184,14 +185,14 @@ mod tests {
         let day = 24 * 3600;
         let mut clock = PoolClock::new(s(0), s(10 * day));
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
-        // A second reading at the same instant doesn't slew any further.
+        // Reading the clock again at the same instant doesn't slew it any further.
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
         assert_eq!(clock.read(s(200), s(7 * day)), s(10 * day + 200));
-        // A small difference is slewed away completely.
+        // A small offset from the wall clock is eliminated completely by slewing.
         assert_eq!(clock.read(s(300), s(10 * day + 305)), s(10 * day + 305));
     }
 
-    /// Reads the clock, reports an agreed time, and returns the clock's resulting time.
+    /// Reads the clock, feeds it the time that the hosts agree on, and returns the clock's resulting time.
     fn told(clock: &mut PoolClock, running: u64, wall: u64, agreed: u64) -> Duration {
         clock.read(s(running), s(wall));
         clock.agree(s(running), s(agreed));
@@ -212,10 +213,10 @@ mod tests {
     fn a_change_of_the_agreed_time_needs_confirmation() {
         let mut clock = PoolClock::new(s(0), s(1_000));
         assert_eq!(told(&mut clock, 1, 1_001, 1_001), s(1_001));
-        // A stale report that was queued while the daemon was stopped is ignored.
+        // The clock must ignore a stale time report, such as one queued while the daemon was stopped.
         assert_eq!(told(&mut clock, 30, 1_030, 1_002), s(1_030));
         assert_eq!(told(&mut clock, 31, 1_031, 1_031), s(1_031));
-        // The clocks of all hosts are stepped; the change is accepted after confirmation.
+        // The clocks of all hosts jump forward; the pool's clock follows only after a second report confirms the jump.
         assert_eq!(told(&mut clock, 32, 8_032, 8_032), s(1_032));
         assert_eq!(told(&mut clock, 34, 8_034, 8_034), s(8_034));
     }

@@ -71,7 +71,7 @@ pub struct NodeContext {
 /// Error from proposing a host's report to the pool.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// The proposal was rejected or timed out.
+    /// The Raft proposal was rejected or timed out.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// The entry was committed, but this host has not applied it in time.

@@ -42,9 +42,9 @@ const TCPI_OPT_TIMESTAMPS: u8 = 1;
 /// The verdict on a path MTU measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Full-size packets arrive.
+    /// The path delivers packets of the full MTU.
     Carries,
-    /// Not even small datagrams are answered.
+    /// The peer answers no probe, not even a small datagram.
     Silent,
     /// Full-size packets are lost, but TCP has negotiated smaller ones or is not used, and QUIC discovers the limit
     /// itself.
@@ -73,7 +73,7 @@ pub fn loss(path: &PathMtu, from: &str, to: &str) -> String {
     )
 }
 
-/// Returns the remedy for the problem that [`loss`] describes.
+/// Returns the operator's remedy for the path MTU problem that [`loss`] describes.
 #[must_use]
 pub fn remedy(path: &PathMtu) -> String {
     let PathMtu { sent_bytes, carried_bytes, .. } = path;
@@ -94,7 +94,7 @@ pub async fn measure_control(address: SocketAddr) -> PathMtu {
     PathMtu { tcp_bytes: tcp_bytes.unwrap_or(0), ..path }
 }
 
-/// Measures the path to a UDP port.
+/// Measures the path MTU to a UDP port.
 pub async fn measure(address: SocketAddr) -> PathMtu {
     let path = |sent_bytes, carried_bytes| PathMtu {
         address: address.to_string(),
@@ -106,13 +106,13 @@ pub async fn measure(address: SocketAddr) -> PathMtu {
     if carries(address, full, 1).await {
         return path(full, full);
     }
-    // A router may have reported a smaller MTU by now, which the kernel then uses, so the path works.
+    // Re-read the route's MTU: a router may have reported a smaller one by now, which the kernel then uses.
     let full = route_mtu(address).await.unwrap_or(full);
     let sizes = std::iter::once(full).chain(USUAL_BYTES.into_iter().filter(|bytes| *bytes < full));
     let tried =
         sizes.map(|bytes| async move { if carries(address, bytes, TRIES).await { bytes } else { 0 } });
     let carried = futures::future::join_all(tried).await.into_iter().max().unwrap_or(0);
-    // Another router may have reported an even smaller MTU.
+    // Re-read the route's MTU, since another router may have reported an even smaller one during the probes.
     let known = route_mtu(address).await.unwrap_or(full).min(full);
     if known < full && carried > 0 && carries(address, known, 1).await {
         path(known, known)

@@ -72,7 +72,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         let mut works = self.book.lock();
-        // Remove only this entry; a newer attempt at the same task may have replaced it.
+        // Remove the task's progress entry only if a newer attempt at the task has not replaced it.
         if works.get(&self.task).is_some_and(|work| Arc::ptr_eq(work, &self.work)) {
             works.remove(&self.task);
         }

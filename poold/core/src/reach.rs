@@ -52,7 +52,7 @@ pub struct Port {
 /// The result of probing a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// The port answered.
+    /// The probed port is reachable and answered.
     Open,
     /// The probe was refused, either by a kernel with no listener on the port or by a firewall that rejects.
     Refused,
@@ -61,7 +61,7 @@ pub enum Reach {
 }
 
 impl Port {
-    /// Probes the port from this machine.
+    /// Probes whether the port is open, refused or blocked when contacted from this machine.
     pub async fn reach(self) -> Reach {
         let reached = match self.protocol {
             Protocol::Tcp => tcp(self.address).await,
@@ -82,7 +82,7 @@ pub struct NetworkPath<'a> {
     pub protocol: Protocol,
     /// The sending host, e.g. `host h1`.
     pub from: &'a str,
-    /// The receiving host, e.g. `host h2`.
+    /// Description of the receiving host for messages, e.g. `host h2`.
     pub to: &'a str,
     /// The address and port on the receiving host.
     pub address: &'a str,

@@ -26,7 +26,7 @@ pub const COOKIE: &str = "__Host-pool-session";
 /// Request header that carries the session's binding.
 pub const BINDING_HEADER: &str = "pool-session-binding";
 
-/// Validity of a failover pass; the web console gets a new one every minute.
+/// Lifetime of a failover pass in milliseconds; the web console gets a new one every minute.
 pub const PASS_MS: u64 = 3 * 60_000;
 
 fn mac(state: &PoolState, purpose: &str, session: &AccessToken, ends_ms: u64, binding: &[u8]) -> Hash {

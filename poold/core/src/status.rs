@@ -26,7 +26,7 @@ pub trait Refusal: std::fmt::Display {
     fn reason_code(&self) -> &'static str;
     /// Returns the name of the object concerned.
     fn object(&self) -> String;
-    /// Returns advice on what the operator can do.
+    /// Returns advice on how the operator can resolve the refusal.
     fn remedy(&self) -> String;
 }
 

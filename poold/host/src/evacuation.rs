@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 /// Timeout for the pool to accept the drain. After it, VMs are shut down instead of migrated.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Polling interval while the pool state does not change.
+/// Interval at which an evacuation polls while the pool state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for shut-down VMs to be placed on other hosts. The rest are recovered when this host is declared
@@ -87,7 +87,7 @@ impl Evacuation {
 
     fn report_step(&self, step: String) {
         tracing::info!("{step}");
-        // The client may be gone or slow; the message is in the log anyway.
+        // Ignore a client that is gone or slow; the progress message is in the log anyway.
         let _ = self.steps.try_send(step);
     }
 
@@ -156,8 +156,8 @@ impl Evacuation {
         });
     }
 
-    /// Waits until the VMs that may restart elsewhere are placed, which is immediate only while this host can still
-    /// report that it accepts no VMs.
+    /// Waits until the VMs that may restart on other hosts are placed there. That is immediate only while this host can
+    /// still report that it accepts no VMs.
     async fn wait_for_placement(&self) {
         let me = self.context.host;
         let waits = |state: &PoolState| {
@@ -166,7 +166,7 @@ impl Evacuation {
         };
         let mut states = self.context.consensus.watch();
         let placed = states.wait_for(|state| !waits(state));
-        // VMs not placed in time are recovered like those of any host that is down.
+        // Ignore a timeout: VMs that are not placed in time are recovered like those of any host that is down.
         let _ = tokio::time::timeout(PLACE_TIMEOUT, placed).await;
     }
 
@@ -204,8 +204,8 @@ pub async fn restore_after_boot(context: NodeContext) {
         up = up => if up.is_err() { return },
         () = context.shutdown.cancelled() => return,
     }
-    // An operator may have changed the maintenance state meanwhile. Read it only once, since the first command changes
-    // it.
+    // Check that the host is still out of service, since an operator may have changed that meanwhile. Check only once,
+    // because the first restore command changes it.
     let duty = context.consensus.local().hosts.get(&me).map(|host| host.duty);
     let is_out = duty.is_some_and(|duty| !IN_SERVICE.contains(&duty));
     let commands = before.filter(|_| is_out).map(|before| restore_commands(me, before)).unwrap_or_default();

@@ -15,7 +15,7 @@ use poold_core::polling::{self, PollTimer};
 use proto::{ByteCount, HostCpu, LaterFeatures};
 use std::{collections::BTreeMap, time::Duration};
 
-/// Polling interval for facts that an operator may change while the daemon runs.
+/// Polling interval for host properties that an operator may change while the daemon runs.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Host facts that don't change while the daemon runs.
@@ -64,7 +64,8 @@ fn at_feature_level(StaticFacts { cpus, cpu }: &StaticFacts, level: u32) -> Stat
     StaticFacts { cpus: *cpus, cpu }
 }
 
-/// Returns the command for the first fact that is outdated in the pool state.
+/// Returns a command that updates the first of this host's properties (CPUs, addresses, version) that is outdated in
+/// the pool state.
 fn next_update(
     context: &NodeContext,
     known: &Host,
@@ -78,7 +79,7 @@ fn next_update(
         return Some(Command::Host(HostCommand::SetHostCpu { host, cpu: *cpu }));
     }
     let addresses = addresses(context);
-    // Report the addresses only once every host supports them.
+    // Report this host's storage and migration addresses only once every host supports that feature.
     if known.addresses != addresses && context.consensus.local().has_feature(Feature::HostAddresses) {
         return Some(Command::Host(HostCommand::SetHostAddresses { host, addresses }));
     }
@@ -143,7 +144,8 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
         }
         if let Some(report) = next_ability_report(&context, &supervisor, found.err()) {
             match context.try_report(report).await {
-                // Poll again at once, to send the next report or to open the gate now that the pool has this one.
+                // The report was accepted. Poll again at once, to send the next one or to allow VMs to start on this
+                // host.
                 Ok(()) => ticks.hurry(),
                 Err(error) => {
                     tracing::warn!(%error, "can't report to the pool whether this host can run VMs")
@@ -153,8 +155,8 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
     }
 }
 
-/// Opens or closes the supervisor's gate and returns the next report: a problem, its resolution, or that a VM must boot
-/// elsewhere.
+/// Allows or blocks process starts in the supervisor, and returns the next command to propose: it reports this host's
+/// problem, its resolution, or that a VM must boot elsewhere.
 fn next_ability_report(
     context: &NodeContext,
     supervisor: &Supervisor,
@@ -176,10 +178,10 @@ fn next_ability_report(
         return Some(Command::Host(HostCommand::SetHostLabels { host: me, labels }));
     }
     problem?;
-    // The gate is closed, so no process can appear after this list is taken.
+    // The supervisor now refuses to start processes, so none can appear after this list is taken.
     let present = supervisor.present_keys();
     let is_gone = |vm: &&Vm| !present.iter().any(|key| key.is_of(vm.id));
-    // During a machine shutdown, VMs that must not restart elsewhere wait for this machine's next boot.
+    // While this host shuts down, relocate only VMs with automatic restart; the others wait for its next boot.
     let may_leave = |vm: &&Vm| supervisor.goes_down().is_none() || vm.ha() == HaPolicy::Restart;
     state.vms_on(me).filter(is_gone).filter(may_leave).find_map(|vm| state.relocate_stranded(vm))
 }

@@ -24,7 +24,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to keep retrying while the pool has no leader; enough for several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Delay between retries.
+/// Delay between retries while the pool has no leader.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// The role of the created user.

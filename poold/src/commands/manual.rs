@@ -27,7 +27,7 @@ The whole manual, beginning with install.md and operating.md.
 .BR poold\-vm (8)
 "#;
 
-/// Writes the pages, such as `poold-init.8`.
+/// Writes the man pages, such as `poold-init.8`, to `folder`.
 pub fn run(folder: &Path) -> Result<(), Failure> {
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();

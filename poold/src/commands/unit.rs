@@ -6,10 +6,10 @@ use poold_host::supervisor::ability::own_paths;
 use std::io::Write as _;
 use std::path::Path;
 
-/// The unit that packages install, used as the template.
+/// The packaged systemd unit, used as the template for the generated one.
 const UNIT: &str = include_str!("../../dist/poold.service");
 
-/// The default paths in the packaged unit.
+/// Default paths of the program and the data directory in the packaged systemd unit.
 const PROGRAM: &str = "/usr/bin/poold";
 const DATA: &str = "/var/lib/poold";
 
@@ -45,8 +45,8 @@ fn unit(program: &Path, data: &Path) -> Result<String, Failure> {
             format!("{key}={}{rest}\n", word(program))
         }
         Some(("ConditionPathExists", _)) => {
-            // `StateDirectory=` implies this for the default directory. Without it, a late mount makes systemd skip the
-            // daemon silently.
+            // Add `RequiresMountsFor=` for a custom data directory; `StateDirectory=` implies it for the default one.
+            // Without it, a late mount makes systemd skip the daemon silently.
             let mount =
                 if data == DATA { String::new() } else { format!("RequiresMountsFor={}\n", quoted(data)) };
             format!("{mount}ConditionPathExists={}/poold.toml\n", data.replace('%', "%%"))

@@ -31,14 +31,14 @@ use tonic::{Code, Status};
 /// elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Delay between retries.
+/// Delay between retries of a join request.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// Delay between retries of the connectivity check, in which every host of the pool probes this one.
 const PROBE_RETRY: Duration = Duration::from_secs(1);
 
-/// Size of a message that needs full packets at any usual MTU, and the timeout for its echo, which is shorter than a
-/// call's.
+/// Size of the echo message, large enough to need full packets at any usual MTU, and its timeout, which is shorter than
+/// that of a call.
 const ECHO_BYTES: usize = 20 << 10;
 const ECHO_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -63,9 +63,9 @@ pub struct JoinOptions {
 /// The result of a successful join.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The host has just joined.
+    /// The host became a member through this join.
     Now,
-    /// The host was already a member.
+    /// The host was already a member of the pool before this join.
     Before,
 }
 

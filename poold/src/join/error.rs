@@ -31,14 +31,14 @@ pub enum JoinError {
     /// The peer's certificate has expired or is not valid yet, according to this machine's clock.
     #[error("the clock of this machine or of {address} is wrong: synchronise it with NTP ({cause})")]
     Clock { address: String, cause: String },
-    /// The problems that must be fixed first. `may_pass` is set if they may only be due to daemons that are still
-    /// starting.
+    /// Problems must be fixed before this host can join. `may_pass` is set if they may only be due to daemons that are
+    /// still starting.
     #[error("this host can't join yet:\n  - {}", problems.join("\n  - "))]
     Problems { problems: Vec<String>, token_refused: bool, may_pass: bool },
     /// The pool refuses the token.
     #[error("the pool refuses this host: {message}")]
     Denied { message: String },
-    /// The pool refuses for another reason, or the call failed.
+    /// The pool refuses the join for a reason other than the token, or the call failed.
     #[error("the pool does not let this host join: {message}")]
     Refused { code: Code, message: String },
     /// Key or certificates can't be read or saved.

@@ -27,7 +27,7 @@ pub fn name_problem(what: &str, name: &str) -> Option<String> {
     if proto::limits::is_valid_name(name) {
         return None;
     }
-    // If a leading letter makes the name valid, it was refused only for looking like an id.
+    // If prefixing a letter makes the name valid, it was refused only because it looks like an ID.
     let is_id_form = proto::limits::is_valid_name(&format!("x{name}"));
     Some(if is_id_form && name.bytes().next().is_some_and(|first| first.is_ascii_alphanumeric()) {
         let example = name.replace('-', "");

@@ -9,7 +9,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// Maximum time for answering probes; normally the join ends earlier.
+/// Maximum time for which a joining host answers connectivity probes; normally the join ends earlier.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
 
 /// Answers connectivity probes at the address of a host whose daemon is not running yet, until dropped.
@@ -38,7 +38,7 @@ impl Drop for ProbeResponder {
 pub struct Obstacle {
     /// Message for the operator, with the remedy.
     pub sentence: String,
-    /// Whether the cause could be a daemon that is still starting.
+    /// Whether the problem may be transient, because a daemon may still be starting.
     pub may_pass: bool,
 }
 
@@ -72,7 +72,7 @@ async fn obstacles_to(peer: &HostAddress, is_witness: bool) -> Vec<Obstacle> {
         match reach {
             Reach::Open => None,
             Reach::Blocked => Some(Obstacle { sentence: way.blocked(), may_pass: false }),
-            // If the daemon is not running, reporting its TCP port is enough.
+            // If the peer's daemon is not running, report only its TCP port and skip its refused UDP ports.
             Reach::Refused if port.protocol == Protocol::Udp && daemon == Reach::Refused => None,
             Reach::Refused => Some(Obstacle { sentence: way.refused(daemon), may_pass: true }),
         }

@@ -96,7 +96,7 @@ async fn all_problems_are_told_at_once() {
     }
     assert!(answer.problems.len() >= 7, "{all}");
     assert!(!answer.token_refused);
-    // A client that skips the preflight is refused in the same way, and the token stays valid.
+    // A client that skips the preflight check is refused at the join itself, and the join token stays valid.
     let only_its_key_is_bad = JoinRequest {
         host_name: "h2".to_owned(),
         address: "127.0.0.1:1".to_owned(),
@@ -144,7 +144,7 @@ async fn a_join_waits_for_a_leader() {
     let token = pool.token(3600).await.encode();
     let leader = pool.leader().await;
     pool.hosts[leader].kill().await;
-    // Join right after the leader's death; the token also lists the other two hosts.
+    // Join right after the leader's death, through the other two hosts that the token lists.
     pool.join("h4", &token).await.unwrap();
 }
 
@@ -160,7 +160,7 @@ async fn an_interrupted_join_is_completed_by_running_it_again() {
     let (first, joined) = join(options()).await.unwrap();
     assert_eq!(joined, Joined::Now);
     let data_dir = pool.data_dir("h2");
-    // Simulate a join that died before each of its last steps.
+    // Simulate joins interrupted at different points by deleting the files that a join writes last.
     for lost in ["poold.toml", "identity/cert.pem", "raft"] {
         std::fs::remove_file(data_dir.join("poold.toml")).unwrap();
         let path = data_dir.join(lost);

@@ -168,7 +168,7 @@ async fn silent_strangers_lock_no_user_out_and_are_closed() {
     let mut silent = tokio::time::timeout(SOON, flood).await.expect("the port keeps accepting");
     PoolServiceClient::new(pool.admin_channel(0).await).show(PoolShowRequest {}).await.unwrap();
     before.show(PoolShowRequest {}).await.unwrap();
-    // The newest connection was not evicted. It is closed without a TLS alert.
+    // The newest silent connection was not evicted, but must be closed in time too. The server sends no TLS alert.
     let mut newest = silent.pop().unwrap();
     assert!(tokio::time::timeout(SOON, newest.read_to_end(&mut Vec::new())).await.is_ok());
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-/// Polling interval while this host is not serving, and the minimum otherwise. Watchers are notified only of changes.
+/// Health polling interval while this host is not serving, and the minimum interval while it is. Watchers are notified
+/// only of changes.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum polling interval while serving, since the machine and its timers may have been suspended.

@@ -99,7 +99,7 @@ impl AsyncRead for TrackedStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Checked on each read, so no request that arrives after the revocation is answered.
+        // Check on each read whether the connection's access was revoked, so that no later request is answered.
         if self.admission.is_cancelled() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

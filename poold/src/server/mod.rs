@@ -93,7 +93,7 @@ pub struct ServerOptions {
     pub leader: LeaderHandle,
     /// Clients for querying the agent service of each host.
     pub agents: Option<Agents>,
-    /// The services of the node.
+    /// The gRPC services that this server routes requests to.
     pub routes: Routes,
 }
 
@@ -124,7 +124,7 @@ impl RunningServer {
             task.abort();
             let _ = task.await;
         }
-        // The acceptor exits now that the server is gone, which releases the port.
+        // Wait for the acceptor task, which exits once the server is gone and so releases the port.
         let _ = self.acceptor.await;
     }
 }

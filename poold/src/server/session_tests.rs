@@ -115,7 +115,7 @@ async fn a_request_that_still_is_sent_ends_with_the_session() {
     let (state, session) = session(&pool).await;
     let cookie = cookie_of(&state, &session);
     let channel = pool.channel(0, None).await;
-    // The request's body never ends.
+    // Build an upload request whose body never ends.
     let never = std::future::pending::<Option<Result<HeaderMap, Infallible>>>();
     let piece = Body::new(Full::new(Bytes::from_static(b"begin")).with_trailers(never));
     let piece = Request::put("/upload/disk-0001?size=10&offset=0").body(piece).unwrap();

@@ -118,7 +118,7 @@ where
         let service = request.uri().path().strip_prefix('/').and_then(|path| path.split_once('/'));
         match service {
             Some((SERVICE_NAME, _)) => Either::Left(self.inner.call(request)),
-            // gRPC uses neither `GET` nor `HEAD`.
+            // Answer `GET` and `HEAD` with a web page; gRPC uses neither method.
             _ if matches!(*request.method(), Method::GET | Method::HEAD) => Either::Right(ready(Ok(page()))),
             _ => Either::Right(ready(Ok(Status::unavailable("this host is starting").into_http()))),
         }

@@ -219,7 +219,7 @@ async fn refusal(channel: Channel, token: Option<&str>, path: &str) -> Option<St
     if let Some(token) = token {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
-    // The timeout exceeds any access decision; a permitted call may block on something else.
+    // A permitted call may block, so set a timeout that is still longer than any access check takes.
     request.set_timeout(std::time::Duration::from_millis(500));
     let path = tonic::codegen::http::uri::PathAndQuery::try_from(path).unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();

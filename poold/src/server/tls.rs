@@ -122,7 +122,7 @@ struct HandshakeTask {
     web: watch::Receiver<Option<Arc<WebIdentity>>>,
     present: Arc<HostIdentity>,
     config: Arc<ServerConfig>,
-    /// Configuration for browsers, or `None` to use the pool's for all clients.
+    /// TLS configuration for browsers, or `None` to use the pool's for all clients.
     for_browsers: Option<Arc<ServerConfig>>,
     /// Cancelled to close all connections that were accepted under the current set of CAs.
     trust: CancellationToken,

@@ -23,7 +23,7 @@ async fn what_was_acknowledged_survives_the_leader() {
     let state = pool.hosts[(dead + 2) % 3].consensus().read_linearizable().await.unwrap();
     assert!(has_change(&state, 1) && has_change(&state, 2), "{:?}", state.tokens);
 
-    // The dead host returns, catches up and votes again, so another host may now fail.
+    // Restart the killed leader. Once it has caught up and votes again, the pool must survive another host's failure.
     pool.hosts[dead].start().await;
     let state = pool.hosts[dead].consensus().read_linearizable().await;
     assert!(state.is_ok_and(|state| has_change(&state, 2)));
@@ -61,7 +61,7 @@ async fn any_host_takes_a_change_and_every_host_reads_it() {
             assert!(has_change(&state, secret));
         }
     }
-    // A rejection reaches the caller as such, even when the proposal was forwarded.
+    // A rejection reaches the caller as `Rejected`, even when the proposal was forwarded to the leader.
     for host in &pool.hosts {
         let command = Command::Pool(PoolCommand::RevokeToken { token: proto::TokenId(1) });
         let error = host.consensus().propose(command, by_admin()).await.err();
@@ -150,7 +150,7 @@ async fn a_leader_that_lost_its_majority_refuses_changes_and_writes_nothing_down
     let renewed = Duration::from_millis(Timing::fast().lease_renew_ms);
     eventually("nobody follows it", async || alone.quorum_ack_age().is_none_or(|age| age > renewed)).await;
     let before = alone.local().tokens.len();
-    // The leader can't know yet whether the other hosts are down or only slow.
+    // The change must fail with `NoQuorum`, although the leader can't know yet whether the others are down or slow.
     let changed = pool.change(leader, 1).await;
     assert!(matches!(changed, Err(ProposeError::NoQuorum)), "its fate is unknown: {changed:?}");
 
@@ -194,7 +194,8 @@ async fn a_change_of_voters_that_its_leader_did_not_finish_is_finished() {
         .filter(|id| *id != pool.hosts[(leader + 1) % 3].id.0)
         .collect();
     let mut metrics = consensus.metrics();
-    // Stop in joint consensus, as if the leader had died after the first of the two membership entries.
+    // Abandon the voter change in joint consensus, as if the leader had died after the first of the two membership
+    // entries.
     tokio::select! {
         biased;
         seen = metrics.wait_for(|now| now.membership_config.membership().get_joint_config().len() == 2) => {
@@ -222,7 +223,7 @@ async fn remove(pool: &TestPool, at: usize, host: HostId) {
     };
     let removed = client.leave(request.clone()).await.unwrap().into_inner();
     assert_eq!((removed.id, removed.state.as_str()), (host.0, "removed"));
-    // A client that missed the response can repeat the request, although the name is free now.
+    // A retry of the request must succeed, although the removed host's name no longer resolves.
     assert_eq!(client.leave(request).await.unwrap().into_inner().id, host.0);
 }
 

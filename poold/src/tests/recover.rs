@@ -63,7 +63,7 @@ async fn survivors_go_on_and_the_others_are_strangers() {
     assert!(state.revision > before + JUMP);
     assert_eq!(state.members().map(|host| host.id).collect::<Vec<_>>(), survivors);
 
-    // A host of the old majority returns with its old state, and is ignored.
+    // A host that the recovery removed comes back with its old state, and must be ignored.
     pool.hosts[2].start().await;
     let index = pool.change(0, 3).await.unwrap();
     assert!(index > before + JUMP);
@@ -107,7 +107,7 @@ async fn a_recovery_is_refused_or_completed_but_never_half_done() {
 async fn a_host_that_has_forgotten_the_pool_by_mistake_has_no_say_before_it_has_learned_it_again() {
     let mut pool = TestPool::new(3).await;
     pool.hosts[2].kill().await;
-    // Only two hosts store this change, which is a quorum.
+    // Commit a change while the third host is down, so that only a quorum of two hosts stores it.
     eventually("two decide", async || pool.change(0, 1).await.is_ok()).await;
     for host in &mut pool.hosts[..2] {
         host.kill().await;
@@ -133,7 +133,7 @@ async fn a_later_recovery_begins_with_what_the_pool_did_since_the_one_before() {
         pool.hosts[0].kill().await;
         let host = place(&pool.hosts[0]);
         lead(host, &[host.host], None).await.unwrap();
-        // Repeating the command, as after an interruption, continues the same recovery.
+        // Repeating `poold recover`, as after an interruption, continues the same recovery instead of starting another.
         lead(host, &[host.host], None).await.unwrap();
         pool.hosts[0].start().await;
     }
@@ -148,7 +148,7 @@ async fn a_recovery_that_is_cut_short_anywhere_leaves_the_old_state_or_the_new_o
     pool.change(0, 1).await.unwrap();
     pool.hosts[0].kill().await;
     let host = place(&pool.hosts[0]);
-    // An interruption before the new stores are complete changes nothing.
+    // A recovery that is interrupted before its new stores are complete changes nothing.
     fs::create_dir(host.data_dir.join("recovery.new")).unwrap();
     fs::write(host.data_dir.join("recovery.new/raft"), "half").unwrap();
     complete(host.data_dir).unwrap();
@@ -159,7 +159,7 @@ async fn a_recovery_that_is_cut_short_anywhere_leaves_the_old_state_or_the_new_o
     let revision = RecoverySource::read(host, None).await.unwrap().state.revision;
     fs::remove_dir_all(host.data_dir.join("recovery.new")).unwrap();
     lead(host, &[host.host], None).await.unwrap();
-    // Simulate an interruption after that point, with one of the two stores not moved yet.
+    // Simulate an interruption after the new stores are complete, with one of the two not yet moved into place.
     let (kept, ready) = (host.data_dir.join(KEPT_DIR), host.data_dir.join("recovery"));
     fs::create_dir(&ready).unwrap();
     fs::rename(host.data_dir.join("snapshots"), ready.join("snapshots")).unwrap();
@@ -202,7 +202,7 @@ async fn a_recovery_that_is_killed_after_any_step_has_lost_nothing_and_can_be_re
     let mut pool = TestPool::new(1).await;
     pool.change(0, 1).await.unwrap();
     pool.hosts[0].kill().await;
-    // Use a pool that has run since an earlier recovery, so that the state set aside then is outdated.
+    // Recover the pool once and run it, so that the state which that recovery set aside is outdated.
     let host = place(&pool.hosts[0]);
     lead(host, &[host.host], None).await.unwrap();
     pool.hosts[0].start().await;
@@ -212,7 +212,7 @@ async fn a_recovery_that_is_killed_after_any_step_has_lost_nothing_and_can_be_re
     let log = whole.data_dir.join("raft/db");
     eventually("its log is closed", async || fs::File::open(&log).unwrap().try_lock().is_ok()).await;
 
-    // The second round follows an earlier recovery whose pool never ran.
+    // The second iteration starts from an earlier recovery after which the pool never ran.
     for recoveries_before in [0, 1] {
         let (mut steps, mut is_over) = (0, false);
         while !is_over {
@@ -231,7 +231,7 @@ async fn a_recovery_that_is_killed_after_any_step_has_lost_nothing_and_can_be_re
             assert!(recovered.revision > found.revision + JUMP && has_change(&recovered, 2), "step {steps}");
             steps += 1;
         }
-        // At least four steps move the two old stores out and the two new ones in.
+        // At least four recovery steps are needed: moving the two old Raft stores out and the two new ones in.
         assert!(steps > 2 + 4, "{steps} steps");
     }
 }
@@ -257,7 +257,7 @@ async fn a_recovery_on_a_new_machine_begins_again_from_its_backup_after_a_kill()
         |saved: &[u8]| RecoverySource::read_backup(saved, NEWEST).unwrap().plan(&[], Some(&facts)).unwrap();
     let folder = tempfile::tempdir().unwrap();
     plan(&backups[0]).prepare(folder.path(), NEWEST, NOTE).await.unwrap();
-    // The operator has found a newer backup meanwhile.
+    // Repeat the interrupted recovery from a newer backup, which the operator has found meanwhile.
     let planned = plan(&backups[1]);
     let host = planned.leader;
     planned.execute(folder.path(), NEWEST, NOTE).await.unwrap();

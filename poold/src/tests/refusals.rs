@@ -32,7 +32,7 @@ async fn what_was_refused_for_its_name_is_not_done_when_the_name_means_something
     assert_eq!(refused.code(), Code::NotFound);
     assert!(pool.hosts[0].consensus().local().requests.is_refused("r1"));
     pool.grow().await;
-    // The same request arrives late at either host, long after its client was told that there is no such host.
+    // A late duplicate of the refused request must be refused by either host, although `h2` now exists.
     for index in 0..2 {
         let mut client = HostServiceClient::new(pool.admin_channel(index).await);
         let refused = cordon(&mut client, "r1", "h2").await.unwrap_err();

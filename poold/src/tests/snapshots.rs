@@ -56,7 +56,7 @@ async fn a_transfer_that_is_cut_or_damaged_changes_nothing_and_ends_nobody() {
         let refused = raft.install_snapshot(tokio_stream::iter(messages)).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{what}: {refused:?}");
     }
-    // The sender dies in the middle of the transfer.
+    // Simulate a sender that dies in the middle of the Raft snapshot transfer.
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
     let call = tokio::spawn({
         let mut raft = raft.clone();

@@ -11,7 +11,7 @@ pub struct ContentHash(pub [u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a blake3 hash of 64 hex digits")]
 pub struct ParseContentHashError {
-    /// The rejected text.
+    /// The text that failed to parse as a hash.
     pub text: String,
 }
 

@@ -44,16 +44,16 @@ pub fn upgrade_instructions(oldest: u32) -> String {
 /// A capability that is enabled from a certain feature level on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// The baseline that every supported feature level provides.
+    /// The baseline functionality, available at every supported feature level.
     Base,
     /// Rejected request IDs are recorded. Checked only by `apply`, because a log may begin below the pool's current
     /// level.
     Refusals,
-    /// Log entries use the named encoding.
+    /// Raft log entries are encoded with field names instead of by position.
     NamedEntries,
     /// A replica is valid only in the store and log with which it joined the in-sync set.
     ProvedCopies,
-    /// Data that the first state after a pool recovery doesn't list is kept as lost-found data.
+    /// After a pool recovery, volume data that the recovered state doesn't list is kept as lost-found data.
     KeptData,
     /// New objects that would conflict with existing ones are rejected: networks with overlapping subnets, and zones
     /// that differ only in case.
@@ -63,7 +63,7 @@ pub enum Feature {
     /// Volumes, networks and groups can be changed while in use. Replicas are added one at a time so that writes
     /// continue, and the replica on the fullest disk is dropped first.
     Changes,
-    /// Settings of VMs can be changed.
+    /// The settings of an existing VM can be changed.
     VmSettings,
     /// A host can have several disks.
     Disks,
@@ -82,7 +82,7 @@ pub enum Feature {
     Templates,
     /// A cloned VM has its own machine ID.
     OwnIdentities,
-    /// Objects record their creation time.
+    /// Objects in the pool state record their creation time.
     CreationTimes,
     /// Deleted users leave no tombstone and so don't count towards the user limit.
     ForgottenUsers,
@@ -140,7 +140,7 @@ pub enum Feature {
     RecoveredOperations,
     /// Appliance imports are either complete or rejected, and a VM can have up to 16 disks.
     CompleteImports,
-    /// A resync keeps the blocks that a clone shares with its origin, and carries damaged blocks over.
+    /// A resync of a clone keeps the blocks shared with its origin, and copies unreadable blocks as damaged.
     SharingResyncs,
     /// The pool records damaged blocks, and tasks that wait name their obstacle.
     DamageReports,
@@ -150,7 +150,7 @@ pub enum Feature {
     ReusableNames,
     /// The automatic snapshots that reverts take don't count towards the snapshot limit of a VM.
     AutomaticSnapshots,
-    /// Events and errors that `apply` stores use the current wording.
+    /// The event and error texts that `apply` stores in the pool state use the revised, standard terminology.
     StandardWording,
     /// A VM can't be given the volume with its own saved memory as a disk.
     MemoryIsNoDisk,
@@ -250,7 +250,7 @@ impl PoolState {
     /// # Errors
     /// Fails if the pool's feature level is too low.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        // A pool that is being created has no feature level yet.
+        // Accept any command while the pool is being created, since it has no feature level yet.
         if !self.settings.is_initialised() {
             return Ok(());
         }

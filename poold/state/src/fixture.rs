@@ -41,7 +41,7 @@ impl Pool {
     /// Creates a pool whose hosts all support exactly the given feature level.
     pub(crate) fn at_level(count: usize, level: u32) -> Self {
         let mut pool = Self { state: PoolState::default(), now_ms: 1_000_000, kernel: ImageId(0), level };
-        // Log index 1 is Raft's own entry.
+        // Skip log index 1, which holds Raft's own initial entry.
         pool.state.note_applied(1);
         pool.accept(init_pool_at(level));
         pool.serve(FIRST_HOST, 0);
@@ -80,7 +80,7 @@ impl Pool {
         invariants::check_step(&before, &self.state)
             .unwrap_or_else(|violation| panic!("{violation} after {entry:?}"));
         if result.is_err() {
-            // Only the id of the rejected request may be recorded.
+            // A rejected entry must leave the state unchanged, except for recording its request ID.
             assert_eq!(self.state.requests.len(), before.requests.len());
             let requests = self.state.requests.clone();
             let unchanged = PoolState { revision: self.state.revision, requests, ..before };

@@ -3,7 +3,7 @@
 /// A limit, as `poold config check` shows it to operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
-    /// Name of the constant.
+    /// Name of the constant that defines the limit.
     pub name: &'static str,
     /// Value of the limit, in the unit given by its name.
     pub value: u64,
@@ -27,39 +27,40 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Hosts per pool, excluding removed hosts. Full-mesh leases and a full log on each host stay cheap up to this
-    /// size.
+    /// Maximum number of hosts per pool, excluding removed ones. Full-mesh leases and a full log on each host stay
+    /// cheap up to this size.
     pub const HOSTS_MAX: usize = 64;
-    /// Tombstones kept for removed hosts, so that a host that comes back late learns of its removal.
+    /// Maximum number of tombstones for removed hosts, from which a host that returns late learns of its removal.
     pub const REMOVED_HOSTS_MAX: usize = 256;
-    /// Join tokens per pool. Each is a secret, so the list must stay short enough for an operator to review.
+    /// Maximum number of join tokens per pool. Each is a secret, so the list must be short enough to review.
     pub const TOKENS_MAX: usize = 256;
     /// VMs per pool; each takes about 1 KiB of state.
     pub const VMS_MAX: usize = 10_000;
-    /// Volumes per pool; each takes about 400 bytes of state, including its epoch history.
+    /// Maximum number of volumes per pool; each takes about 400 bytes of state, including its epoch history.
     pub const VOLUMES_MAX: usize = 20_000;
     /// Volume snapshots per pool; each takes about 150 bytes of state.
     pub const SNAPSHOTS_MAX: usize = 50_000;
-    /// Snapshots per volume, so that a replica's snapshot list fits into one message. Below feature level 5, the
-    /// snapshots of a clone's ancestors count too, because stores of release 0.1 search all of them for a block.
+    /// Maximum number of snapshots per volume, so that a replica's snapshot list fits into one message. Below feature
+    /// level 5, the snapshots of a clone's ancestors count too, because stores of release 0.1 search all of them for a
+    /// block.
     pub const VOLUME_DEPTH_MAX: usize = 128;
-    /// Snapshots per VM: the limit per volume, less a reserve for other uses.
+    /// Maximum number of snapshots per VM: the limit per volume, less a reserve for other uses.
     pub const VM_SNAPSHOTS_MAX: usize = 120;
     /// Snapshots per disk above which the oldest automatic snapshots are deleted early. Below the alert threshold, with
     /// a margin for snapshots being deleted.
     pub const AUTOMATIC_SNAPSHOTS_DEPTH_MAX: usize = 100;
-    /// Attempts to snapshot all disks of a VM at one instant. A start or migration can spoil an attempt, but hardly
-    /// every one.
+    /// Maximum number of attempts to snapshot all disks of a VM at one instant. A VM start or migration can invalidate
+    /// one attempt, but is unlikely to invalidate all.
     pub const VM_SNAPSHOT_ATTEMPTS_MAX: u32 = 3;
     /// Retention of the automatic snapshot taken before a revert, in milliseconds: a week, enough to notice a mistake.
     pub const VM_REVERT_KEEP_MS: u64 = 7 * 24 * 3_600_000;
     /// Longest time that a VM waits for its predecessor in a group's start order, in milliseconds.
     pub const TURN_MS: u64 = 120_000;
-    /// Images per pool.
+    /// Maximum number of images per pool.
     pub const IMAGES_MAX: usize = 1_000;
     /// Tasks kept, including finished tasks; the oldest finished tasks are dropped first.
     pub const TASKS_MAX: usize = 2_000;
-    /// Migrations kept, including finished migrations; the oldest finished migrations are dropped first.
+    /// Maximum number of migration records, including finished ones; the oldest finished ones are dropped first.
     pub const MIGRATIONS_MAX: usize = 1_000;
     /// Events kept for watchers that reconnect; covers hours in a busy pool.
     pub const EVENTS_MAX: usize = 4_096;
@@ -69,25 +70,28 @@ limits! {
     pub const CLUSTERS_MAX: usize = HOSTS_MAX;
     /// Groups per pool; few enough for an operator to review.
     pub const GROUPS_MAX: usize = 1_000;
-    /// VMs or hosts per group, so that an entry that changes the group stays small.
+    /// Maximum number of VMs or hosts per group, so that a log entry that changes the group stays small.
     pub const GROUP_MEMBERS_MAX: usize = 1_000;
-    /// Templates per pool; few enough for an operator to review.
+    /// Maximum number of templates per pool; few enough for an operator to review.
     pub const TEMPLATES_MAX: usize = 256;
-    /// Versions per template: the current version and two for rollback. Each version keeps its disks.
+    /// Maximum number of versions per template: the current one and two for rollback. Each version keeps its disks.
     pub const TEMPLATE_VERSIONS_MAX: usize = 3;
     /// Largest description of a template image's source (names, URLs and checksum), in bytes.
     pub const TEMPLATE_SOURCE_BYTES_MAX: u64 = 8 << 10;
-    /// Hosts served by one copy of a template. Equals the usual replica count, so that every host is close to a copy.
+    /// Number of hosts served by one copy of a template. Equals the usual replica count, so that every host is close to
+    /// a copy.
     pub const TEMPLATE_COPY_HOSTS: usize = 3;
     /// Alerts per pool. The leader summarises alerts of one kind when there are too many to read.
     pub const ALERTS_MAX: usize = 1_000;
-    /// Users per pool; few enough for an administrator to review. Below feature level 5, deleted users count too.
+    /// Maximum number of users per pool; few enough for an administrator to review. Below feature level 5, deleted
+    /// users count too.
     pub const USERS_MAX: usize = 1_000;
     /// Access tokens per pool, over all users.
     pub const ACCESS_TOKENS_MAX: usize = 1_000;
     /// Longest lifetime of an access token, in milliseconds: a year, because a leaked token works until it expires.
     pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
-    /// Sessions per user, enough for a few browsers on a few machines. A new session beyond the limit ends the oldest.
+    /// Maximum number of login sessions per user, enough for a few browsers on a few machines. A new session beyond the
+    /// limit ends the oldest.
     pub const SESSIONS_PER_USER_MAX: usize = 20;
     /// Idle timeout of a session, in milliseconds: about one night.
     pub const SESSION_IDLE_MS: u64 = 12 * 3_600_000;
@@ -106,14 +110,15 @@ limits! {
     pub const STOP_REST_S: u32 = 45;
     /// Longest version string of a daemon, in bytes.
     pub const VERSION_BYTES_MAX: usize = 64;
-    /// Labels per host.
+    /// Maximum number of labels per host.
     pub const LABELS_MAX: usize = 32;
     /// Longest value of a label in bytes.
     pub const LABEL_VALUE_BYTES_MAX: usize = 63;
-    /// Request ids kept for idempotent retries. At 100 changes per second, a client has 40 s to retry.
+    /// Maximum number of request ids kept for idempotent retries. At 100 changes per second, a client has 40 s to
+    /// retry.
     pub const REQUESTS_MAX: usize = 4_096;
-    /// Ids of rejected requests kept, separately from accepted ones. Covers a client's retry period at 100 rejections
-    /// per second.
+    /// Number of rejected request ids kept for retries, separately from accepted ones. Covers a client's retry period
+    /// at 100 rejections per second.
     pub const REFUSALS_MAX: usize = 4_096;
 
     /// Longest request id in bytes, as the API promises.
@@ -121,8 +126,8 @@ limits! {
     /// Largest cloud-init user data, network configuration or set of SSH keys of a VM, in bytes. All three together fit
     /// into one entry.
     pub const SEED_TEXT_BYTES_MAX: u64 = 64 << 10;
-    /// Total size of the replaced SSH keys of a VM's users, in bytes. An entry that changes a VM carries its settings
-    /// twice.
+    /// Maximum total size of the replaced SSH keys of a VM's users, in bytes. It is small because a log entry that
+    /// changes a VM carries the VM's settings twice.
     pub const REPLACED_KEYS_BYTES_MAX: u64 = 32 << 10;
     /// Total size of the distinct cloud-init user data and network configurations of all VMs, in bytes; a fraction of
     /// the Raft snapshot limit.
@@ -144,27 +149,27 @@ limits! {
     /// Longest lifetime of a join token, in milliseconds: a week, because a token grants access to the pool.
     pub const TOKEN_TTL_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
-    /// vCPUs per VM.
+    /// Maximum number of vCPUs per VM.
     pub const VCPUS_MAX: u32 = 64;
     /// Smallest memory of a VM in bytes; a self-decompressing kernel needs this much.
     pub const VM_MEMORY_BYTES_MIN: u64 = 16 << 20;
     /// Largest memory of a VM in bytes: 1 TiB.
     pub const VM_MEMORY_BYTES_MAX: u64 = 1 << 40;
-    /// Disks per VM on the PCI bus; each takes one slot.
+    /// Maximum number of disks per VM on the PCI bus; each takes one slot.
     pub const VM_DISKS_MAX: usize = 16;
     /// Disks per VM on virtio-mmio, where each needs its own interrupt. Below feature level 6, this applies to all VMs.
     pub const VM_MMIO_DISKS_MAX: usize = 8;
     /// NICs per VM; each takes one slot or interrupt.
     pub const VM_NICS_MAX: usize = 8;
-    /// Networks per pool; each is a bridge on every host.
+    /// Maximum number of networks per pool; each is a bridge on every host.
     pub const NETWORKS_MAX: usize = 256;
     /// Longest name of a network interface in bytes, as in the kernel.
     pub const INTERFACE_BYTES_MAX: usize = 15;
     /// Name servers per network, so that they fit into a DHCP reply.
     pub const DNS_MAX: usize = 4;
-    /// Excluded address ranges per network. A network that needs more should use a smaller address range.
+    /// Maximum number of excluded address ranges per network. A network that needs more should use a smaller range.
     pub const EXCLUSIONS_MAX: usize = 64;
-    /// Opened addresses and ranges per NAT network; each adds a few firewall rules on every host.
+    /// Maximum number of addresses and ranges opened in a NAT network's firewall; each adds a few rules on every host.
     pub const OPEN_RANGES_MAX: usize = 32;
     /// Addresses of machines outside the pool that are remembered per network; the oldest are dropped first.
     pub const NEIGHBOURS_MAX: usize = 256;
@@ -210,15 +215,15 @@ limits! {
     pub const DISKS_PER_HOST_MAX: usize = 32;
     /// Longest path of a disk's directory in bytes.
     pub const DISK_PATH_BYTES_MAX: usize = 512;
-    /// Longest CPU summary, boot id or incarnation in bytes.
+    /// Maximum length in bytes of a host's CPU summary, boot id or store incarnation.
     pub const FACT_BYTES_MAX: usize = 256;
-    /// Replicas per volume. A volume may have one more while one of its hosts is being removed.
+    /// Maximum number of replicas per volume. A volume may have one more while one of its hosts is being removed.
     pub const REPLICAS_MAX: u32 = 5;
     /// Default number of replicas of a new volume, if the pool has enough hosts and its settings don't override it.
     pub const REPLICAS_DEFAULT: u32 = 3;
     /// Epoch history entries kept per volume. A replica that is older than the oldest entry needs a full resync.
     pub const EPOCH_HISTORY_MAX: usize = 64;
-    /// Pre-copy rounds kept in a migration's record; the earliest are dropped.
+    /// Maximum number of pre-copy rounds kept in a migration's record; the earliest are dropped.
     pub const ROUNDS_MAX: usize = 64;
 
     /// Consecutive restarts of a crashing VM before the pool gives up on it.
@@ -229,13 +234,13 @@ limits! {
     /// Concurrent outgoing migrations per host, of any cause. They share the host's link and each keeps a core busy.
     /// One at a time is fastest per VM; a second uses the time in which the first waits for Raft.
     pub const MOVES_OUT_MAX: usize = 2;
-    /// Concurrent incoming migrations per host, which share the host's link and cores.
+    /// Maximum number of concurrent incoming migrations per host, which share the host's link and cores.
     pub const MOVES_IN_MAX: usize = 2;
     /// Concurrent migrations per pool: what a switch between 64 hosts can carry on top of their disk traffic.
     pub const MOVES_OF_POOL_MAX: usize = 32;
     /// Connections per migration, as supported by the migration engine.
     pub const MIGRATION_CONNECTIONS_MAX: u8 = 4;
-    /// Queued migrations per pool: several hosts' worth of VMs. More indicate a client error.
+    /// Maximum number of queued migrations per pool: several hosts' worth of VMs. More indicate a client error.
     pub const MOVES_QUEUED_MAX: usize = 400;
     /// Longest time that a migration stays queued, in milliseconds; equal to the timeout of a drain.
     pub const MOVE_QUEUED_MS: u64 = PLANNED_WORK_MS;
@@ -260,7 +265,7 @@ limits! {
     /// Difference in memory usage between the fullest and the emptiest host, in permille, below which balancing is not
     /// worth a migration.
     pub const BALANCE_SPREAD_PERMILLE: u64 = 100;
-    /// Migrations per balancing plan.
+    /// Maximum number of migrations in one load-balancing plan.
     pub const BALANCE_MOVES_MAX: usize = 64;
 
     /// Commands proposed per planning round; the rest follow in later rounds. Recovering a host with 500 VMs takes
@@ -268,7 +273,8 @@ limits! {
     pub const PLAN_COMMANDS_MAX: usize = 64;
 }
 
-// Queued and running migrations are never dropped, and must leave space for the history of finished ones.
+// Queued and running migrations are never evicted from the pool state, so their limits must leave space for the records
+// of finished migrations.
 const _: () = assert!(2 * (MOVES_QUEUED_MAX + MOVES_OF_POOL_MAX) <= MIGRATIONS_MAX);
 const _: () = assert!(CMDLINE_BYTES_MAX + 4 * PEM_BYTES_MAX < types::limits::RAFT_ENTRY_BYTES_MAX);
 const _: () = assert!(VM_MEMORY_BYTES_MIN <= VM_MEMORY_BYTES_MAX && VOLUME_BYTES_MIN <= VOLUME_BYTES_MAX);

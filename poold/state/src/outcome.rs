@@ -1,4 +1,4 @@
-//! The result of an accepted log entry.
+//! The result of applying a Raft log entry that the state machine accepts.
 
 use serde::{Deserialize, Serialize};
 use types::{
@@ -6,24 +6,24 @@ use types::{
     VolumeId,
 };
 
-/// The result of an accepted entry, identifying the object that it created or changed.
+/// The result of an accepted log entry, identifying the object that it created or changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The entry succeeded with no object to report, or had nothing left to change.
+    /// The log entry was applied but has no object to report, or had nothing left to change.
     Done,
     /// The created join token.
     Token(TokenId),
     /// The affected host.
     Host(HostId),
-    /// The affected image.
+    /// The image that the command created or changed.
     Image(ImageId),
-    /// The affected volume.
+    /// The volume that the command affected.
     Volume(VolumeId),
     /// The new version of a volume's in-sync set.
     Isr(IsrVersion),
-    /// The affected VM.
+    /// The VM that the command created or changed.
     Vm(VmId),
-    /// The affected group.
+    /// The group that the command affected.
     Group(GroupId),
     /// The affected network.
     Network(NetworkId),
@@ -35,7 +35,7 @@ pub enum Outcome {
         /// The task that tracks the migration.
         task: TaskId,
     },
-    /// The affected cluster.
+    /// The cluster that the command created or changed.
     Cluster(ClusterId),
     /// The affected host disk.
     Disk(StoreId),

@@ -39,9 +39,9 @@ impl fmt::Display for HostState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename = "MoveDirection")]
 pub enum MigrationDirection {
-    /// The host is the source.
+    /// The host is the migration's source.
     Out,
-    /// The host is the target.
+    /// An incoming migration: this host is the target.
     In,
 }
 
@@ -59,9 +59,9 @@ impl fmt::Display for MigrationDirection {
 pub enum MigrationPhase {
     /// The migration waits until its hosts are below their concurrency limits.
     Queued,
-    /// Memory is reserved at the target and the VM is locked.
+    /// Memory is reserved on the target host, and the VM is locked for the migration.
     Intent,
-    /// The target process is listening.
+    /// The target's VM process is listening for the source's connection.
     Prepared,
     /// Pre-copy: memory is being sent while the VM runs.
     Copying,

@@ -97,7 +97,7 @@ impl PoolState {
         let name = vm.name.clone();
         match (self.vm_state(vm), &vm.problem) {
             (VmState::Suspended, _) => VmRejection::Suspended { vm: name }.into(),
-            // Older hosts can't decode the `HasFailed` rejection.
+            // Use the `HasFailed` rejection only once all hosts support it, since older ones can't decode it.
             (VmState::Failed, Some(problem)) if self.has_feature(Feature::NamedObstacles) => {
                 VmRejection::HasFailed { vm: name, problem: problem.clone() }.into()
             }

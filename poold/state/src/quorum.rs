@@ -8,7 +8,7 @@ use types::HostId;
 #[must_use]
 pub fn survives(state: &PoolState, voters: &[HostId], failing: &[HostId]) -> bool {
     let left = up(state, voters).filter(|host| !failing.contains(host)).count();
-    // A caller that passes no voters asks only about capacity.
+    // An empty `voters` skips the quorum check, for callers that ask only about capacity.
     voters.is_empty() || left > voters.len() / 2
 }
 

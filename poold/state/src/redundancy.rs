@@ -62,7 +62,7 @@ pub fn below_default(state: &PoolState) -> Option<String> {
     Some(format!("{subject} fewer replicas than the default of {}", state.default_replicas()))
 }
 
-/// Returns the message of [`below_default`] with its remedy.
+/// Returns the warning about volumes with too few replicas ([`below_default`]), with its remedy.
 #[must_use]
 pub fn warning(state: &PoolState) -> Option<String> {
     let remedy = match state.has_feature(Feature::WantedReplicas) {

@@ -12,7 +12,7 @@ pub enum Rule {
     /// A recovered pool continues with replicas that have every flushed write, and uses other replicas only if none
     /// does.
     FlushedCopiesGoFirst,
-    /// Data that the first state after a recovery does not list is left in place.
+    /// After a pool recovery, volume data that the recovered state does not list is left in place.
     UnknownDataStays,
     /// A recovery never reuses ids or epochs that an earlier recovery issued.
     RecoveriesKeepApart,
@@ -55,7 +55,7 @@ impl Rule {
         TAKEN_OUT.with(|taken_out| taken_out.get() != Some(self))
     }
 
-    /// Runs `act` with the rule disabled on this thread.
+    /// Runs `act` with this safety rule disabled on the current thread.
     #[cfg(feature = "simulation")]
     pub fn taken_out<T>(self, act: impl FnOnce() -> T) -> T {
         TAKEN_OUT.with(|taken_out| taken_out.set(Some(self)));

@@ -42,11 +42,11 @@ pub struct Timing {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("timing: {rule} does not hold ({left} and {right} ms)")]
 pub struct TimingError {
-    /// The violated relation.
+    /// The rule between two timing settings that is violated.
     pub rule: TimingRule,
-    /// Left side of the relation, in milliseconds.
+    /// Value of the left side of the violated timing rule, in milliseconds.
     pub left: u64,
-    /// Right side of the relation, in milliseconds.
+    /// Value of the right side of the violated timing rule, in milliseconds.
     pub right: u64,
 }
 
@@ -56,19 +56,19 @@ pub enum TimingRule {
     /// A VM process must have fenced itself before its VM may start elsewhere.
     #[error("lease_ttl + fence_exit <= host_lost")]
     FencedBeforeLost,
-    /// A lease must survive the loss of two renewals.
+    /// A host's lease must last long enough to survive two lost renewals.
     #[error("3 * lease_renew <= lease_ttl")]
     RenewalsFitLease,
-    /// A follower must hear its leader before it starts an election.
+    /// The election timeout must span two heartbeats, so that followers don't start elections under a healthy leader.
     #[error("2 * heartbeat <= election_min")]
     HeartbeatBeforeElection,
     /// The election timeout is drawn from a range, which must not be empty.
     #[error("election_min < election_max")]
     ElectionRange,
-    /// A host must be declared down before it is replaced as a voter.
+    /// The timeout for declaring a host down must not exceed the one for replacing it as a Raft voter.
     #[error("host_lost <= voter_replace")]
     LostBeforeReplaced,
-    /// Every interval must be positive; the right side is the smallest interval.
+    /// Every timing interval must be positive. A violation reports the smallest interval as the right-hand side.
     #[error("1 <= every interval")]
     Positive,
 }
@@ -171,7 +171,7 @@ impl Timing {
         if failures < 2 { 0 } else { self.restart_backoff_ms.saturating_mul(1 << doublings) }
     }
 
-    /// Checks the relations between the values.
+    /// Checks the relations that must hold between the timing values.
     ///
     /// # Errors
     /// Returns the first relation that does not hold.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl PoolState {
-    /// Selects the wording of the pool's feature level.
+    /// Returns the `current` message text if the pool's feature level allows it, and the `released` text otherwise.
     pub(crate) fn wording<T>(&self, released: T, current: T) -> T {
         if self.has_feature(Feature::StandardWording) { current } else { released }
     }

@@ -47,7 +47,7 @@ pub enum DesiredRunState {
     Ended(StopMode),
 }
 
-/// The two kinds of workload.
+/// What a workload runs: a VM, or a volume without a VM.
 #[derive(Debug, Clone, Copy)]
 pub enum WorkloadKind<'a> {
     Vm(&'a Vm),
@@ -64,14 +64,14 @@ pub(crate) struct Retry {
     pub(crate) not_before_ms: u64,
 }
 
-/// How many consecutive failures the pool tolerates before it gives up.
+/// How many consecutive failures of a workload's process the pool tolerates before it stops restarting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryLimit {
     /// No retry: an operator is waiting for the first start and gets the error at once.
     FirstStart,
-    /// Up to [`RESTARTS_MAX`] retries.
+    /// The workload is restarted at most [`RESTARTS_MAX`] times.
     Limited,
-    /// Unlimited retries, because the failure is not the workload's fault.
+    /// The start is retried without limit, because the workload did not cause the failure.
     Unlimited,
 }
 
@@ -168,7 +168,7 @@ impl<'a> Workload<'a> {
     /// Returns whether the state shows that a process of the current epoch has existed; that epoch must never start
     /// again.
     pub(crate) fn has_begun(&self) -> bool {
-        // A live-migrated guest arrived in a process that already existed.
+        // A live migration also proves that the process existed, since the guest arrived in it.
         self.is_reported || self.vm().is_some_and(|vm| vm.start_cause.is_live())
     }
 

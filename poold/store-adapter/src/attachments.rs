@@ -20,12 +20,12 @@ pub struct Terms {
     pub epoch: Epoch,
     /// Version of the in-sync set that the owner saw, or `None` when it records the start of an epoch.
     pub isr_version: Option<IsrVersion>,
-    /// The command to propose.
+    /// The command that the volume's owner proposes to the pool.
     pub command: Command,
 }
 
 impl Terms {
-    /// Translates an owner's proposal.
+    /// Translates a volume owner's proposal into a pool command.
     pub fn of(proposal: VolumeProposal) -> Self {
         match proposal {
             VolumeProposal::RecordStart { volume, epoch, start } => {
@@ -96,14 +96,15 @@ fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes>
     }
     let is_awaited = state.awaits_relative(clone, me);
     if clone.is_being_cloned() {
-        // In-sync members are about to be cloned in write order. Any other replica waits for that, or it would be
-        // copied as an ordinary volume.
+        // The in-sync replicas are about to perform the clone operation in write order. Any other replica must wait for
+        // that, or it would be resynced as an ordinary volume.
         return (is_awaited && clone.isr_member(me).is_none())
             .then_some(RelatedVolumes { is_awaited, ..RelatedVolumes::default() });
     }
     let origin = state.origin_of(clone).and_then(|snapshot| {
         let at = snapshot.taken_at()?;
-        // After a recovery, the oldest entry may claim sequence 1 for an epoch that is later than some of the clone's writes.
+        // Distrust the oldest epoch history entry unless it is epoch 1: after a recovery, it may claim sequence 1 for
+        // an epoch that is later than some of the clone's writes.
         let reliable =
             clone.epoch_history.iter().enumerate().filter(|(at, it)| *at > 0 || it.epoch == Epoch(1));
         let first = reliable.map(|(_, it)| it).rfind(|epoch| epoch.start_seq == Some(Sequence(1)));
@@ -123,8 +124,8 @@ fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes>
     Some(RelatedVolumes { origin, relative, is_awaited })
 }
 
-/// Returns the history that the replica in store `me` must have. An owner records its epoch's start once every in-sync
-/// member has accepted it, and a replica joins the set only after its resync.
+/// Returns whether the replica in store `me` is expected to hold data from an earlier owner. An owner records its
+/// epoch's start once every in-sync member has accepted it, and a replica joins the in-sync set only after its resync.
 fn history(volume: &Volume, me: StoreId) -> ReplicaHistory {
     if volume.chosen == Some(me) {
         let is_half_made = volume.chosen_half_made;

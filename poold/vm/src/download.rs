@@ -59,7 +59,7 @@ fn read(inside: &Inside, path: &Path) -> anyhow::Result<()> {
 
 /// Verifies an appliance and streams the disks of its VMs to the daemon, in the VMs' start order.
 fn read_appliance(inside: &Inside, path: &Path) -> anyhow::Result<()> {
-    // The messages of these errors include their causes.
+    // Drop the source chain of a `PackageError`, because its message already includes the cause.
     let flat = |error: ovf::PackageError| anyhow::anyhow!("{error}");
     let package = Package::open_archive(path).map_err(flat)?;
     let (disks, warnings) = package.open_disks(&mut |_, _| {}).map_err(flat)?;

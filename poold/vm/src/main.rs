@@ -136,7 +136,7 @@ fn shut_down_at_signal(
     Ok(async move {
         while signals.recv().await.is_some() {
             tracing::info!("received SIGTERM: shutting down the guest");
-            // The reply is not needed, because the process exits once the guest has stopped.
+            // Discard the reply to the stop request, because the process exits once the guest has stopped.
             let (reply, _) = oneshot::channel();
             if requests
                 .send(Request::Stop(StopMode::Shutdown, GuestShutdownTimeout::default(), reply))

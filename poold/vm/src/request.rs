@@ -62,7 +62,6 @@ pub enum Request {
     /// Opens a volume for snapshot reads and for operations ordered with its writes. Id 0 selects the process's only
     /// volume.
     OpenVolume(u64, Answer<VolumeHandle>),
-    /// A request that applies only to VMs.
     Vm(VmRequest),
 }
 
@@ -70,7 +69,7 @@ pub enum Request {
 pub enum VmRequest {
     /// Pauses the vCPUs on behalf of the operator.
     Pause(Reply),
-    /// Undoes `Pause`.
+    /// Resumes the vCPUs after an operator's `Pause`.
     Resume(Reply),
     /// Sends input to the serial console. The reply holds the offset of the first byte not yet accepted.
     Type(v1::MachineTypeRequest, Answer<v1::MachineTypeResponse>),
@@ -135,7 +134,7 @@ pub enum Refusal {
     /// The request needs a VM, but this is a volume process.
     #[error("this is a volume process, but the request is only valid for VMs")]
     NotForVolumes,
-    /// The process already has a different configuration.
+    /// The VM or volume process has already been configured with different settings.
     #[error("this process is already configured for {subject} at epoch {epoch}")]
     Configured { subject: Subject, epoch: u64 },
     /// A field of the request is invalid.
@@ -150,7 +149,7 @@ pub enum Refusal {
     /// The guest agent is unavailable or refuses.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// The action was tried and failed.
+    /// The requested action was attempted and failed.
     #[error("{action} failed: {cause}")]
     Failed { action: &'static str, cause: String },
 }

@@ -13,10 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use types::{ByteCount, VolumeId};
 
-/// Maximum message size in bytes.
+/// Maximum size of a message to or from the stub pool, in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// The committed state of the stub pool.
+/// A stub of the pool that holds one volume's committed state.
 pub struct Pool {
     view: Mutex<VolumeView>,
 }
@@ -79,7 +79,7 @@ pub struct RemotePool {
 
 impl Authority for RemotePool {
     fn attachment(&self, _: VolumeId, _: types::Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
-        // The single owner creates a new volume on every run.
+        // The replica is always blank, because this example's only owner creates a new volume on every run.
         let history = ReplicaHistory::Blank;
         let attachment = Attachment {
             epoch: EPOCH,

@@ -19,7 +19,7 @@ const LOCAL: u64 = 1;
 const CAPACITY_MIN: u64 = 4 << 30;
 
 /// Additional store capacity per byte of the volume, so that space never runs short. A capacity derived from the disk's
-/// size would make results depend on how full the disk is.
+/// size would make benchmark results depend on how full the disk is.
 const CAPACITY_FACTOR: u64 = 4;
 
 fn socket(dir: &Path, store: u64) -> PathBuf {

@@ -48,9 +48,9 @@ type Decode = Box<dyn Fn(&[u8])>;
 /// A fuzz target: a decoder and its corpus.
 struct Target {
     name: &'static str,
-    /// Valid inputs.
+    /// Valid inputs that the fuzzer mutates.
     corpus: Vec<Vec<u8>>,
-    /// Recomputes the checksums of a mutated input.
+    /// Recomputes the checksums of a mutated fuzz input.
     fix_checksums: fn(&mut [u8]),
     decode: Decode,
 }

@@ -138,7 +138,7 @@ pub struct Record {
     pub layer: TreeId,
     /// Epoch of the write, as issued by the volume's owner.
     pub epoch: Epoch,
-    /// Sequence number of the write.
+    /// Sequence number of the write that this record stores.
     pub sequence: Sequence,
     /// Index of the first block that the record affects.
     pub first: BlockIndex,
@@ -174,7 +174,7 @@ pub struct BatchHeader {
 /// The reason why bytes can't be decoded as a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// The magic number is missing.
+    /// The bytes do not start with a batch's magic number.
     #[error("no batch begins here")]
     NoBatch,
     /// The header does not match its hash.
@@ -188,7 +188,7 @@ pub enum FormatError {
 /// An encoded header, padded to whole blocks, with its hash.
 pub struct EncodedHeader {
     pub bytes: Vec<u8>,
-    /// The hash that the next batch refers to.
+    /// Hash of this header, which the next batch in the log refers to.
     pub hash: [u8; 32],
 }
 

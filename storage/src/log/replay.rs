@@ -34,7 +34,7 @@ pub struct Replay {
 /// A decoded batch and its position in a segment.
 pub struct Batch {
     pub header: BatchHeader,
-    /// The hash that the next batch refers to.
+    /// Hash of this batch, which the next batch in the log refers to.
     pub hash: [u8; 32],
     /// Byte offset of the batch's data in the segment.
     pub data: u64,
@@ -46,7 +46,7 @@ pub struct Batch {
 pub enum ReplayItem {
     /// The next record in log order.
     Record(ReplayedRecord),
-    /// Durable batches are missing here, so their records are unknown.
+    /// A gap in the log: batches that were durable are missing, so their records are unknown.
     Gap,
 }
 
@@ -73,7 +73,7 @@ pub fn replay(disk: &dyn Disk, from: LogEnd, mut take: impl FnMut(ReplayItem)) -
         let mut offset = begin;
         while let Some(found) = next_batch(disk, segment, offset, is_last) {
             let chained = found.header.lsn == end.lsn + 1 && found.header.previous == end.previous;
-            // After corruption, a later segment starts a new hash chain.
+            // After corruption, the first batch of a later segment may start a new hash chain.
             let begins = offset == 0 && found.header.lsn > end.lsn;
             if !chained && !begins {
                 break;
@@ -119,14 +119,14 @@ fn next_batch(disk: &dyn Disk, segment: SegmentId, offset: u64, may_be_torn: boo
     if let Ok(Ok(found)) = read_batch(disk, segment, offset, may_be_torn) {
         return Some(found);
     }
-    // Fall back to the header alone: if the batch was once durable, only some of its blocks are corrupt, and reads will
-    // detect that.
+    // Retry, checking only the batch's header: if the batch was once durable, only some of its blocks are corrupt, and
+    // reads will detect that.
     let found = read_batch(disk, segment, offset, false).ok()?.ok()?;
     last_lsn_if_durable(disk, segment, found.end, found.header.lsn).map(|_| found)
 }
 
-/// Scans the intact headers from `offset` on. If one of them shows that batch `lsn` was durable, returns the highest
-/// LSN found.
+/// Scans the intact batch headers from `offset` on. If one shows that batch `lsn` was durable, returns the highest LSN
+/// found.
 fn last_lsn_if_durable(disk: &dyn Disk, segment: SegmentId, offset: u64, lsn: u64) -> Option<u64> {
     let mut bytes = vec![0; BLOCK_BYTES];
     let (mut was_durable, mut last) = (false, 0);

@@ -14,7 +14,7 @@ use std::io;
 /// Size of one read-ahead request.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// After a batch of at least this size, the next header is read on its own, without read-ahead.
+/// Size of a log batch from which the next batch's header is read on its own, without read-ahead.
 const LARGE_BYTES: u64 = 256 << 10;
 
 /// A read-ahead buffer over a segment that is no longer being written.
@@ -26,12 +26,12 @@ pub struct Window {
     piece: BytesMut,
     /// End of a range in which read-ahead failed; below this offset only the requested bytes are read.
     damaged_to: u64,
-    /// Start and end offsets of the previous batch, if it was large.
+    /// Start and end offsets of the previously read log batch, if it was large.
     large: Option<[u64; 2]>,
 }
 
 impl Window {
-    /// Creates an empty window on `segment`.
+    /// Creates an empty read window on `segment`.
     #[must_use]
     pub fn new(segment: SegmentId) -> Self {
         Self { segment, from: 0, piece: BytesMut::new(), damaged_to: 0, large: None }

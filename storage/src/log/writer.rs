@@ -48,7 +48,7 @@ pub enum Survives {
 /// The admission class of a batch, which determines how much of a nearly full disk it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteClass {
-    /// Guest data.
+    /// Data that guests write.
     Data,
     /// Discards and writes of zeros, which dirty map pages and may free space.
     Discard,
@@ -62,7 +62,7 @@ pub enum WriteClass {
 /// The position and hash-chain state at the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The last segment, if there is any.
+    /// The log's last segment, if it has any.
     pub segment: Option<SegmentId>,
     /// Offset of the first free byte in the last segment.
     pub offset: u64,
@@ -320,7 +320,7 @@ mod tests {
         disk.write(lost.segment, header, &[0; BLOCK_BYTES]).unwrap();
         let (mut log, found) = open(&disk);
         assert_eq!(found, [1]);
-        // Sync as the first run did, so that the next batch is identical byte for byte.
+        // Sync as before the simulated power loss, so that the next batch is identical to the lost one byte for byte.
         log.sync().unwrap();
         log.append(zero(2), &[], WriteClass::Unrestricted, Survives::Process).unwrap();
         assert_eq!(open(&disk).1, [1, 2]);

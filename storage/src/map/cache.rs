@@ -47,14 +47,14 @@ pub struct MissingPage {
 /// A map page is unavailable. If it is unreadable or corrupt, the blocks below it must be resynced.
 #[derive(Debug, thiserror::Error)]
 pub enum MapError {
-    /// The page can't be read from the disk.
+    /// The map page can't be read from the disk.
     #[error("page {level}/{index} of map {tree} can't be read: {source}", tree = key.tree.0, level = key.level, index = key.index)]
     Io {
         key: PageKey,
         #[source]
         source: io::Error,
     },
-    /// The page is corrupt or stale.
+    /// A page of the block map is corrupt or stale.
     #[error("page {level}/{index} of map {tree}: {source}", tree = key.tree.0, level = key.level, index = key.index)]
     Page {
         key: PageKey,
@@ -67,7 +67,7 @@ pub enum MapError {
 }
 
 impl MapError {
-    /// Returns the key of the affected page.
+    /// Returns the key of the map page that the error concerns.
     #[must_use]
     pub fn key(&self) -> PageKey {
         match self {
@@ -107,7 +107,7 @@ pub struct Maps {
     pub(super) dirty: BTreeSet<(u8, PageKey)>,
     live: LiveCounts,
     live_total: u64,
-    /// The part of the live counts that consists of merged-map pages.
+    /// The part of the `live` counts that is due to pages of merged maps.
     live_merged: LiveCounts,
     /// Number of data blocks in each tree.
     held: BTreeMap<TreeId, u64>,
@@ -181,7 +181,7 @@ impl Maps {
             return;
         }
         let count = self.held.entry(tree).or_default();
-        // An unreadable page can leave the count too high, but never too low.
+        // An unreadable map page can leave the tree's block count too high, but never too low.
         *count = (*count + new).saturating_sub(old);
     }
 
@@ -279,7 +279,8 @@ impl Maps {
     pub(super) fn is_absent(&mut self, mut key: PageKey) -> bool {
         while let Some((above, slot)) = key.parent() {
             if let Some(page) = self.cached(above) {
-                // A child without an address doesn't exist: if it had never been written, it would be cached.
+                // An uncached child without a log address doesn't exist, because a page stays cached until it is first
+                // written.
                 return page.child(slot).place.is_none();
             }
             key = above;
@@ -301,7 +302,7 @@ impl Maps {
         if !self.pages.contains_key(&key) {
             self.insert(key, Page::empty(key.level));
         }
-        // A new page has no address in the log, so mark it dirty to prevent its eviction.
+        // A new map page has no address in the log yet, so mark it dirty to prevent its eviction.
         self.mark_dirty(key);
         Ok(())
     }
@@ -310,7 +311,7 @@ impl Maps {
         self.pages.insert(key, Slot { page, dirty: false, is_copied: false, used: true });
         self.clock.push_back(key);
         if self.clock.len() > 2 * self.pages.len() + CLOCK_SLACK {
-            // Rebuild the clock queue to remove the keys of dropped pages.
+            // Rebuild the CLOCK eviction queue to remove the keys of pages that are no longer cached.
             self.clock = self.pages.keys().copied().collect();
         }
     }
@@ -424,7 +425,8 @@ impl Maps {
     }
 
     pub(super) fn release_blocks(&mut self, segment: SegmentId, blocks: u64) {
-        // A removed segment has no count. A tree with a corrupt page can leave a count too high, but never too low.
+        // A removed segment has no live block count. A map with a corrupt page can leave a count too high, but never
+        // too low, so the subtraction is safe.
         let Some(count) = self.live.get_mut(&segment) else { return };
         *count -= blocks;
         self.live_total -= blocks;

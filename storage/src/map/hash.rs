@@ -4,7 +4,8 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// Multiplier of the final mixing step. Without it, one random factor in a hundred made half of all pages collide.
+/// Multiplier of the hash's final mixing step. Without that step, one random hash key in a hundred made half of all map
+/// pages collide.
 const LAST_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Builds hashers that share the same random keys.

@@ -12,12 +12,12 @@ use types::BlockIndex;
 /// several slices.
 pub const SLICE_LEAVES: usize = if cfg!(test) { 3 } else { 128 };
 
-/// One slice of a list of blocks.
+/// A partial result of a block map scan, with the position at which the scan continues.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListSlice {
-    /// The matching blocks in ascending order.
+    /// The blocks of this slice, in ascending order.
     pub blocks: Vec<BlockIndex>,
-    /// The first block not yet examined, or `None` if the list is complete.
+    /// The block at which to continue the listing, or `None` if the list is complete.
     pub next: Option<BlockIndex>,
 }
 

@@ -15,22 +15,22 @@ use types::{BlockIndex, Epoch, Sequence};
 /// Tree ids of merged maps. Layers named by log records count up from 1; unnamed layers have ids above this range.
 const MERGED: Range<u64> = 1 << 62..1 << 63;
 
-/// Number of merged-map ids reserved for one run of the store, more than it can use.
+/// Number of merged-map ids reserved each time the store is opened, more than it can use before it is closed.
 const PER_RUN: u64 = 1 << 20;
 
 /// Maximum number of layers ever added to one merged map: their marks have 16 bits and are never reused.
 pub const MARKS_MAX: u16 = 60_000;
 
-/// Number of marks stored per block, for the topmost layers that contain it. Keeping several lets clones of older
-/// snapshots find versions below the latest ones.
+/// Number of layer IDs (marks) stored per block, for the topmost layers that contain it. Keeping several lets clones of
+/// older snapshots find versions below the latest ones.
 const MARKS: usize = 7;
 
-/// Overflow marker: more layers may contain the block than have their marks stored.
+/// Overflow marker: the block may be in more layers than its entry has marks for.
 const MORE: u16 = u16::MAX;
 
 impl TreeId {
-    /// Returns the id just before this run's range of merged-map ids. `lsn` is the log's last batch at startup, which
-    /// differs between runs because every run writes.
+    /// Returns the id just before the range of merged-map ids that the store uses until it restarts. `lsn` is the log's
+    /// last batch at startup, which differs at each start because the store always writes.
     #[must_use]
     pub fn before_merged(lsn: u64) -> Self {
         Self(MERGED.start + lsn % ((MERGED.end - MERGED.start) / PER_RUN) * PER_RUN)
@@ -50,12 +50,12 @@ struct Marks([u16; MARKS + 1]);
 /// The result of looking up a block in a merged map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergedLookup {
-    /// The layer with this mark is the first from the starting layer down that contains the block. The content is
+    /// The block is in the layer with this mark, the topmost such layer at or below the starting layer. The content is
     /// included if no higher layer contains the block.
     InLayer(u16, Option<Content>),
     /// No layer at or below the starting layer contains the block.
     Nowhere,
-    /// The block was overwritten in too many higher layers for the merged map to tell.
+    /// The merged map can't locate the block, because too many higher layers have overwritten it.
     Unknown,
 }
 
@@ -74,8 +74,8 @@ impl Marks {
         BlockVersion { epoch: Epoch(half(&self.0[..4])), sequence: Sequence(half(&self.0[4..])) }
     }
 
-    /// Adds `mark` as the new topmost layer that contains the block. `is_part` tells whether a mark's layer still
-    /// belongs to the map.
+    /// Adds `mark` as the new topmost layer that contains the block. `is_part` returns whether a mark's layer still
+    /// belongs to the merged map.
     fn note(self, mark: u16, is_part: impl Fn(u16) -> bool) -> Self {
         let has_more = self.0[MARKS] == MORE;
         let others =
@@ -103,15 +103,15 @@ impl Marks {
 /// A range of a layer's leaves to be added to a merged map.
 #[derive(Debug, Clone, Copy)]
 pub struct LeavesToIndex {
-    /// The layer being added.
+    /// The layer whose leaves are added to the merged map.
     pub layer: TreeId,
-    /// The merged map that receives the layer.
+    /// The merged map to which the layer is added.
     pub merged: TreeId,
-    /// The layer's mark in the merged map, higher than all other marks.
+    /// The number that identifies the layer in the merged map; higher than those of all other layers.
     pub mark: u16,
-    /// The block at which to continue.
+    /// The block at which indexing of the layer continues.
     pub from: u64,
-    /// Number of leaves to process in this step.
+    /// Number of map leaves to index in one step.
     pub leaves: usize,
 }
 
@@ -206,7 +206,7 @@ mod tests {
         let many = all(&[1, 3, 4, 5, 6, 7, 8, 9, 10]);
         assert_eq!([10, 4].map(|mark| from(many, mark)), [10, 4].map(Ok));
         assert_eq!(from(many, 3), Err(MergedLookup::Unknown));
-        // Layers 7 to 10 have left the merged map, and layer 11 is added.
+        // Remove layers 7 to 10 from the merged map, then add layer 11.
         let is_part = |mark: u16| !(7..=10).contains(&mark);
         assert_eq!(many.from(10, is_part), Ok((4, 6)));
         let later = many.note(11, is_part);

@@ -25,7 +25,7 @@ pub const LEAF_BLOCKS: u64 = 128;
 /// Number of children of an inner node.
 pub const NODE_CHILDREN: u64 = 256;
 
-/// Level of a root page; enough for 2^39 blocks.
+/// Tree level of a block map's root page; enough to address 2^39 blocks.
 pub const ROOT_LEVEL: u8 = 4;
 
 /// Magic number of a map page; the last byte is the format version. In version 2, pages belong to a tree instead of a
@@ -75,7 +75,7 @@ pub enum Content {
     Data { place: BlockAddress, checksum: u64 },
     /// A tombstone: the block reads as zeros.
     Zero,
-    /// The content was invalidated and must be copied from another replica.
+    /// The block's content was invalidated and must be copied from another replica.
     Void,
 }
 
@@ -118,7 +118,7 @@ impl PageKey {
         (self.level < ROOT_LEVEL).then_some((above, slot))
     }
 
-    /// Returns the key of the child in `slot`.
+    /// Returns the key of this map page's child page in `slot`.
     #[must_use]
     pub fn child(self, slot: usize) -> Self {
         Self { level: self.level - 1, index: self.index * NODE_CHILDREN + slot as u64, ..self }
@@ -140,7 +140,7 @@ impl PageKey {
 /// An inner node's reference to a child page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Child {
-    /// Address at which the child was last written; `None` if it exists only in memory or not at all.
+    /// Log address at which the child page was last written; `None` if it exists only in memory or not at all.
     pub place: Option<BlockAddress>,
     /// The newest sequence number in the child's subtree; 0 if the subtree is empty.
     pub newest: Sequence,
@@ -149,10 +149,10 @@ pub struct Child {
 /// The reason why bytes are not the expected map page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PageError {
-    /// The magic number or the checksum is wrong.
+    /// The map page's magic number or checksum is wrong.
     #[error("the page does not match its checksum")]
     Damaged,
-    /// The page is intact, but has another key or is a stale version.
+    /// The map page's checksum is valid, but it is not the expected page or is a stale version.
     #[error("another page is in its place")]
     OutOfPlace,
 }
@@ -209,7 +209,7 @@ impl Page {
         if found == (key.level, key.tree.0, key.index) { Ok(page) } else { Err(PageError::OutOfPlace) }
     }
 
-    /// Returns the page's bytes. The header may be outdated, because only copies are [sealed](seal).
+    /// Returns the page's bytes. The header may be outdated, because only copies of the page are [sealed](seal).
     #[must_use]
     pub fn bytes(&self) -> &[u8; PAGE_BYTES] {
         &self.bytes

@@ -197,7 +197,7 @@ fn a_page_that_changes_while_it_is_written_stays_dirty() {
     };
     write(&mut maps, 0, 1);
     write(&mut maps, 128, 2);
-    // Writeback proceeds from the leaves up; a change to a descendant must count as a change to the copied page.
+    // Writeback proceeds from the leaves up, so a page must stay dirty if a descendant changes during its write.
     for round in 0..12 {
         let mut leaving = PageWriteback::up_to(usize::MAX);
         while maps.copy_dirty(&mut leaving, 1) {}
@@ -364,7 +364,7 @@ fn content_moves_only_where_it_is_what_was_meant() {
 
 #[test]
 fn a_leaf_in_memory_says_alone_that_nothing_moves_in_it() {
-    // The cache holds one page, which after a lookup is the block's leaf.
+    // Use a one-page cache, so that after a lookup only the block's leaf page is in memory.
     let (mut maps, disk) = (fresh(1), Disk::default());
     put(&mut maps, &disk, 3, version(1, 1), Some(1));
     disk.checkpoint(&mut maps);

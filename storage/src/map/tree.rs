@@ -10,16 +10,16 @@ use types::{BlockIndex, Sequence};
 /// Bitmaps of the slots of a leaf that are in use.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Occupancy {
-    /// Slots with any entry.
+    /// Bitmap of the leaf slots that hold any entry.
     pub entries: u128,
-    /// Slots with a tombstone.
+    /// Bitmap of the leaf's slots that hold a tombstone.
     pub tombstones: u128,
 }
 
 const _: () = assert!(LEAF_BLOCKS == u128::BITS as u64);
 
 impl Maps {
-    /// Returns the slots in use in a leaf; all are free if the leaf doesn't exist.
+    /// Returns the occupied entries of a block map leaf; all are free if the leaf doesn't exist.
     ///
     /// # Errors
     /// Fails if a map page is unavailable.
@@ -124,8 +124,8 @@ impl Maps {
     ) -> Result<bool, MapError> {
         let leaf = PageKey::leaf_of(tree, block.0);
         let slot = slot_of(block.0);
-        // Fast path: most layers have another version of the block or none, which can be seen without loading the
-        // ancestors.
+        // Fast path: in most layers the block is absent or has another version, which the cache can show without
+        // loading the leaf's ancestor pages.
         let may_be_there = match self.cached(leaf) {
             Some(page) => page.entry(slot).is_some_and(|entry| is_same(&entry)),
             None => !self.is_absent(leaf),
@@ -174,7 +174,8 @@ impl Maps {
     }
 }
 
-/// The numbers of blocks that a run has added and replaced, grouped by segment; consecutive blocks usually share one.
+/// Per-segment counts of the blocks that one update of consecutive blocks has added and replaced. Such blocks usually
+/// share a segment.
 #[derive(Debug, Default)]
 struct RunDelta {
     put: u64,

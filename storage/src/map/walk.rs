@@ -113,8 +113,8 @@ impl Maps {
         after: Sequence,
     ) -> Result<bool, MapError> {
         self.change_after(reader, tree, after, |entry| {
-            // Keep the entry as void: the version that it replaced may be gone, and only another replica has the right
-            // content.
+            // Mark the entry as void instead of removing it: the version that it replaced may be gone, and only another
+            // replica has the right content.
             Rule::VoidIsRemembered.holds().then_some(Entry { content: Content::Void, ..entry })
         })
     }
@@ -133,7 +133,8 @@ impl Maps {
         self.change_after(reader, tree, after, without_void).map(drop)
     }
 
-    /// Applies `change` to each entry written after `after`. Returns whether any visited entry is void afterwards.
+    /// Applies `change` to each map entry written after sequence `after`. Returns whether any visited entry is then
+    /// void.
     fn change_after(
         &mut self,
         reader: &dyn PageReader,
@@ -165,8 +166,8 @@ impl Maps {
     /// page is skipped; the blocks below it stay counted until their segments are garbage-collected.
     pub fn release_some(&mut self, reader: &dyn PageReader, tree: TreeId, leaves: usize) -> bool {
         for _ in 0..leaves {
-            // Load leaves only if the tree owns data blocks. Tombstones have none, and a merged map only refers to
-            // those of its layers.
+            // Load the map's leaves only if the tree owns data blocks to release. Tombstones have none, and a merged
+            // map only refers to those of its layers.
             let (leaves, slots) =
                 if self.held(tree) > 0 { (LeafAccess::Load, LEAF_BLOCKS) } else { (LeafAccess::Name, 0) };
             match self.next_leaf_below(reader, PageKey::root(tree), 0, Sequence(0), leaves) {
@@ -257,7 +258,8 @@ impl Maps {
         let mut is_empty = true;
         for slot in (0..LEAF_BLOCKS).map(at) {
             let Some(old) = self.page(below).entry(slot) else { continue };
-            // A void entry doesn't shadow anything until its block has been copied.
+            // Keep the lower entry if the upper one is absent or void: a void entry shadows nothing until a resync
+            // copies its block.
             if self.page(above).entry(slot).is_none_or(|entry| entry.content == Content::Void) {
                 is_empty = false;
                 continue;
@@ -295,7 +297,7 @@ impl Maps {
         }
     }
 
-    /// Removes a tree of which only the root is left, apart from the remains of unreadable pages.
+    /// Removes a map tree that has been released down to its root, apart from the remains of unreadable pages.
     fn drop_root(&mut self, tree: TreeId) -> bool {
         self.drop_tree(tree);
         self.forget_held(tree);

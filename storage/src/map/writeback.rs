@@ -56,7 +56,7 @@ impl PageWriteback {
         self.pages.is_empty()
     }
 
-    /// Returns the keys of the copied pages.
+    /// Returns the keys of the map pages that were copied for writeback.
     pub fn keys(&self) -> impl Iterator<Item = PageKey> {
         self.pages.iter().map(|(key, _)| *key)
     }
@@ -80,7 +80,7 @@ impl Maps {
         let Some((lowest, _)) = self.dirty.first().copied() else { return false };
         let last = leaving.pages.last().map(|(key, _)| (key.level, *key));
         if last.is_some_and(|(level, _)| level != lowest) {
-            // A page on a lower level has become dirty and must be written before more pages of this level.
+            // End the batch if a page on a lower level has become dirty, since children are written first.
             return false;
         }
         let count = count.min(leaving.max - leaving.len());
@@ -100,8 +100,8 @@ impl Maps {
         keys.len() == count && leaving.len() < leaving.max
     }
 
-    /// Records that the copies in `part` were written to the given addresses and will be durable with the next sync.
-    /// Pages that haven't changed since they were copied become clean.
+    /// Records that the map pages in the range `part` of a writeback were written to the given addresses and will be
+    /// durable with the next sync. Pages that haven't changed since they were copied become clean.
     pub fn mark_written(
         &mut self,
         leaving: &PageWriteback,

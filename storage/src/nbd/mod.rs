@@ -45,9 +45,9 @@ pub trait Export: Send + Sync + 'static {
 /// Whether a write of zeros may deallocate its range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Zeroing {
-    /// The range may become a hole.
+    /// The zeroed range may be deallocated.
     MayFree,
-    /// The range stays allocated, so that later writes to it have space.
+    /// The zeroed range stays allocated, so that later writes to it can't run out of space.
     KeepSpace,
 }
 

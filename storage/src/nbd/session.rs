@@ -37,8 +37,8 @@ type Replies = mpsc::Sender<Reply>;
 struct Reply {
     head: Bytes,
     data: Bytes,
-    /// The request's share of the data window, held until the reply is sent. Applies backpressure to a client that
-    /// doesn't read.
+    /// The request's share of the connection's limit on in-flight data, held until the reply is sent. Applies
+    /// backpressure to a client that doesn't read.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -154,7 +154,7 @@ impl Session {
 struct Work {
     request: Request,
     data: Bytes,
-    /// The request's share of the data window, held until the reply is sent.
+    /// The request's share of the connection's limit on in-flight data, held until the reply is sent.
     permit: Option<OwnedSemaphorePermit>,
 }
 

@@ -151,7 +151,7 @@ pub enum ReplyStyle {
     /// Simple replies: a header followed by the data.
     #[default]
     Simple,
-    /// Structured replies, which consist of chunks.
+    /// NBD structured replies, which consist of chunks.
     Structured,
 }
 

@@ -53,12 +53,12 @@ pub enum ReplicaRoute {
 /// Determines the write sequence at which a new epoch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActivationStart {
-    /// The last write is unknown; start after the longest tail among the in-sync replicas.
+    /// The previous owner's last write is unknown, so start after the newest write of any in-sync replica.
     Recover,
     /// Start after `last`, the final write of the previous owner, which handed the volume over.
     Handover { last: Sequence },
-    /// Take the volume back after this owner handed it over at `last`. Allowed only if epoch `never`, to which it was
-    /// handed over, was never active and never will be.
+    /// Take the volume back after this owner handed it over at sequence `last`. Allowed only if the handover's target
+    /// epoch, `never`, was never active and never will be.
     Reclaim { last: Sequence, never: Epoch },
 }
 
@@ -124,7 +124,7 @@ pub struct ResyncStatus {
     pub store: StoreId,
     /// Number of blocks copied to the replica so far.
     pub copied: u64,
-    /// Number of blocks known to remain.
+    /// Number of blocks that are known to still need copying.
     pub left: u64,
     /// Whether `left` is the full count. False until all blocks are listed, and while further snapshots remain to be
     /// copied.

@@ -4,7 +4,7 @@ use crate::replica::OpError;
 use std::fmt;
 use types::StoreId;
 
-/// The faults of a volume.
+/// A volume's unreadable blocks and stalled resyncs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeFaults {
     /// Blocks that no in-sync replica can read.
@@ -20,7 +20,7 @@ pub struct UnreadableBlocks {
     pub count: u64,
     /// Number of unreadable blocks in snapshots, counted once per snapshot in which they were found.
     pub in_snapshots: u64,
-    /// Whether the tracking limit was exceeded, which makes the counts lower bounds.
+    /// Whether more blocks were unreadable than can be tracked, which makes the counts lower bounds.
     pub is_partial: bool,
     /// Byte offsets of the first few unreadable blocks of the live volume, in ascending order.
     pub offsets: Vec<u64>,

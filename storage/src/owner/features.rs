@@ -12,7 +12,6 @@ use types::{BlockIndex, SnapshotId, StoreId, VolumeId};
 /// A page of disjoint byte ranges in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranges {
-    /// The byte ranges of this page.
     pub ranges: Vec<Range<u64>>,
     /// Byte offset at which the next page starts; `None` on the last page.
     pub next: Option<u64>,
@@ -36,7 +35,7 @@ pub struct ScrubProgress {
 pub struct ScrubOptions {
     /// Restricts the scrub to this store's replica; `None` scrubs all in-sync replicas.
     pub store: Option<StoreId>,
-    /// Delay after every 256 blocks.
+    /// Pause after every 256 scrubbed blocks, which limits the scrub's rate.
     pub pace: Duration,
 }
 
@@ -194,12 +193,14 @@ impl VolumeHandle {
     async fn repair(&self, store: StoreId, view: View, damaged: Vec<BlockIndex>, total: &mut ScrubProgress) {
         for first in damaged {
             total.damaged += 1;
-            // A replica may learn of a resize before its owner, so the block can lie beyond the known size.
+            // A replica may learn of a resize before the owner does, so the block can lie beyond the size that the
+            // owner knows.
             let len = BLOCK.min(self.size_bytes().saturating_sub(first.0.saturating_mul(BLOCK)));
             let len = usize::try_from(len).expect("a block is small");
             let Ok(data) = self.read_view(view, first.0 * BLOCK, len).await else {
                 if view != View::Live {
-                    // The live volume may share the block; a failed read adds it to the list of unreadable blocks.
+                    // The live volume may share the snapshot's damaged block. Read it there too, so that a failure
+                    // lists it as unreadable.
                     let _ = self.read_view(View::Live, first.0 * BLOCK, len).await;
                 }
                 continue;

@@ -40,7 +40,8 @@ pub fn operate(lineage: &mut Lineage, op: &VolumeOp, at: Tail) -> Result<OpOutco
         }
         VolumeOp::DeleteSnapshot { snapshot } => {
             if find(lineage, snapshot).is_none() {
-                // The snapshot was already deleted, by an operation that may not be durable yet.
+                // The snapshot is already deleted, but perhaps not durably, so return the position of the latest
+                // operation.
                 let sequence = Sequence(at.sequence.0.saturating_sub(1));
                 return Ok(OpOutcome::AlreadyApplied { at: Tail { sequence, ..at } });
             }
@@ -90,14 +91,14 @@ fn remove_snapshot(lineage: &mut Lineage, snapshot: SnapshotId) {
 /// One pass of a resync, which rebuilds one snapshot or the live volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResyncPass {
-    /// The snapshot or live view that the pass rebuilds.
+    /// The snapshot or live view that this resync pass rebuilds.
     pub view: View,
-    /// The parent snapshot of that view.
+    /// The parent snapshot of the view that this resync pass rebuilds.
     pub since: Option<SnapshotId>,
-    /// If set, the replica restarts the view from its parent, with the writes after this sequence. `None` if the
-    /// replica holds an earlier state of the view.
+    /// If set, the replica rebuilds the snapshot or live view from its parent, with the writes after this sequence
+    /// number. `None` if the replica holds an earlier state of that view.
     pub rebase: Option<Sequence>,
-    /// Only blocks written after this sequence are copied.
+    /// The resync pass copies only blocks written after this sequence number.
     pub after: Sequence,
     /// Position at which the snapshot was taken; `None` for the live view.
     pub tail: Option<Tail>,
@@ -108,7 +109,7 @@ pub struct ResyncPass {
 pub struct Plan {
     /// Snapshots that only this replica has, and that must be deleted.
     pub forget: VecDeque<SnapshotId>,
-    /// The passes to run after the deletions, oldest snapshot first.
+    /// The resync passes to run once the snapshots in `forget` are deleted, oldest snapshot first.
     pub passes: VecDeque<ResyncPass>,
 }
 
@@ -129,7 +130,7 @@ pub fn plan(cut: Tail, have: &Lineage, want: &Lineage) -> Plan {
         here = (None, Sequence(0));
     }
     let mut after = cut.sequence;
-    // Live data that started after the cut is void, regardless of its parent snapshot.
+    // The replica's live data is invalid if it began after `cut`, regardless of its parent snapshot.
     let mut is_void = here.1 > cut.sequence;
     let mut legs = VecDeque::new();
     let mut go = |view, base: (Option<SnapshotId>, Sequence), tail: Option<Tail>| {
@@ -194,7 +195,7 @@ mod tests {
         let expected = [(View::Snapshot(SnapshotId(1)), None, 50), (View::Live, None, 60)];
         assert_eq!(legs(50, &have, &want), expected);
         assert_eq!(legs(70, &want, &want), [(View::Live, None, 70)], "it has it");
-        // Only this replica has deleted the snapshot.
+        // A replica that has deleted a snapshot which the source still has must copy that snapshot again.
         let expected = [(View::Snapshot(SnapshotId(1)), Some(0), 0), (View::Live, None, 60)];
         assert_eq!(legs(70, &have, &want), expected);
     }
@@ -213,7 +214,7 @@ mod tests {
         let have = lineage(&[(10, snapshot(1))]);
         let want = lineage(&[(10, snapshot(1)), (60, VolumeOp::Revert { snapshot: SnapshotId(1) })]);
         assert_eq!(legs(50, &have, &want), [(View::Live, Some(60), 0)]);
-        // Only this replica has applied the revert.
+        // Reverse case: only the replica being resynced has applied the revert.
         assert_eq!(legs(50, &want, &have), [(View::Live, Some(10), 0)]);
     }
 

@@ -30,20 +30,20 @@ const SEND_BUFFER_BYTES: usize = 2 << 20;
 /// An event that a link reports to the volume task.
 #[derive(Debug)]
 pub struct LinkEvent {
-    /// The store of the replica.
+    /// The store at the other end of the link.
     pub store: StoreId,
-    /// The connection that the event belongs to.
+    /// Generation of the replica connection that produced the event.
     pub generation: Generation,
     /// The kind of event, with its data.
     pub kind: LinkEventKind,
 }
 
-/// The kind of a link event.
+/// An event on the connection between a volume's owner and a replica.
 #[derive(Debug)]
 pub enum LinkEventKind {
     /// The link has connected and completed the greeting. Dropping `frames` closes the connection.
     Up { incarnation: Incarnation, frames: FrameSender },
-    /// The connection was lost.
+    /// The connection to the replica was lost.
     Down,
     /// Frames received from the replica, in order.
     Frames(Vec<Frame<Response>>),
@@ -137,7 +137,8 @@ impl LinkTask {
         let generation = Generation(self.generations.fetch_add(1, Ordering::Relaxed));
         let frames = FrameSender(frames);
         self.report(generation, LinkEventKind::Up { incarnation, frames }).await;
-        // The replica's version 6 offer precedes the attach response, and thus every request that depends on it.
+        // A replica announces wire version 6 before its attach response, so this flag is set before any request that
+        // needs it.
         let has_version_6 = AtomicBool::new(false);
         let result = tokio::select! {
             result = self.send_all(write, outbox, generation, &has_version_6) => result,
@@ -181,7 +182,8 @@ impl LinkTask {
             for (request, data) in frames.drain(..) {
                 match request.needs_version_6().filter(|_| !has_version_6.load(Ordering::Relaxed)) {
                     None => write.push(&request, &data),
-                    // Refuse the request locally: an older replica would close the connection on it.
+                    // Refuse the request locally: a replica with an older protocol version would close the connection
+                    // on receiving it.
                     Some(id) => {
                         let header = Response::Answer { id, answer: Answer::needs_upgrade() };
                         let refusal = vec![Frame { header, data: Bytes::new() }];

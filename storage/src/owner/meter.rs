@@ -32,13 +32,12 @@ pub struct IoCounts {
 /// I/O statistics of a volume since it was opened.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IoStats {
-    /// Counters for reads.
+    /// Counters for the volume's read requests.
     pub reads: IoCounts,
-    /// Counters for writes.
     pub writes: IoCounts,
     /// Counters for discards and writes of zeros.
     pub discards: IoCounts,
-    /// Counters for flushes.
+    /// I/O counters for flush requests.
     pub flushes: IoCounts,
 }
 

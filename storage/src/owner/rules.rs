@@ -32,16 +32,16 @@ pub struct Candidate {
     pub tail: Tail,
 }
 
-/// The plan for bringing all in-sync members to the same tail under a new owner.
+/// A new owner's plan for bringing all in-sync replicas up to the same last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// The longest tail among the attached members.
     pub longest: Tail,
-    /// The member that holds the longest tail.
+    /// The in-sync replica with the most writes, from which the others catch up.
     pub source: StoreId,
-    /// Members with a shorter tail, each with that tail.
+    /// The in-sync members whose tail is shorter than `longest`, each with its own tail.
     pub behind: Vec<(StoreId, Tail)>,
-    /// Members that have not attached with the expected incarnation.
+    /// In-sync members that have not attached with the expected store incarnation.
     pub missing: Vec<IsrMember>,
 }
 
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_later_epoch_that_started_before_the_next_one_decides() {
-        // All members lost power in epoch 2, and lost the last writes of epoch 1.
+        // In this history, all in-sync replicas lost power in epoch 2, and with it the last writes of epoch 1.
         let history = [start(1, Some(1)), start(2, Some(101)), start(3, Some(91))];
         assert_eq!(common_prefix(tail(1, 100), &history), Some(tail(1, 90)));
     }

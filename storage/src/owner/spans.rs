@@ -20,14 +20,14 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The blocks that a write touches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// The range of all touched blocks.
+    /// The range of all blocks that the write touches, fully or partially.
     pub blocks: Range<u64>,
     /// The first and last block, each only if the write covers it partially. A single block is listed once.
     pub partial: [Option<u64>; 2],
 }
 
 impl Span {
-    /// Returns the span of a non-empty byte range.
+    /// Returns the span of blocks that a non-empty byte range touches.
     pub fn of_bytes(bytes: &Range<u64>) -> Self {
         let blocks = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
         let first = (!bytes.start.is_multiple_of(BLOCK)).then_some(blocks.start);
@@ -63,7 +63,7 @@ struct State {
     /// Active and waiting writes, in arrival order.
     writes: BTreeMap<u64, LockRequest>,
     next: u64,
-    /// Number of writes with a partial block. While it is zero, no write has to wait.
+    /// Number of active or waiting writes that cover only part of a block. While it is zero, no write has to wait.
     partial_writes: usize,
 }
 
@@ -72,7 +72,7 @@ struct LockRequest {
     span: Span,
     /// Number of earlier conflicting writes that this write waits for.
     before: usize,
-    /// Wakes the write when no conflicting write is left.
+    /// Channel that wakes the waiting write once no conflicting write is left.
     go: Option<oneshot::Sender<()>>,
 }
 
@@ -81,7 +81,7 @@ impl Spans {
     pub async fn hold(self: &Arc<Self>, span: Span) -> SpanGuard {
         let (held, go) = self.ask(span);
         if let Some(go) = go {
-            // This can't fail: the sender is kept until it has sent the wakeup.
+            // Waiting can't fail: the sender is kept until it has sent the wakeup.
             let _ = go.await;
         }
         held
@@ -113,7 +113,7 @@ impl Spans {
             if write.before == 0
                 && let Some(go) = write.go.take()
             {
-                // A cancelled waiter releases its own entry, so a failed send is harmless.
+                // Ignore a failed send: a write that was cancelled while waiting releases its own span.
                 let _ = go.send(());
             }
         }

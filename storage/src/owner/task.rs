@@ -82,7 +82,7 @@ pub enum Message {
     },
 }
 
-/// The waiter for the reply to a command.
+/// The channel on which a caller awaits the result of its volume command.
 enum Waiter {
     Activate(Answer<Sequence, ActivateError>),
     Read(Answer<Bytes, VolumeError>),
@@ -176,7 +176,7 @@ impl VolumeTask {
                         return self.command(Command::Close, None);
                     }
                     if let ControlFlow::Break(closed) = self.take_messages(messages.drain(..)) {
-                        // The handle may have stopped waiting for the confirmation.
+                        // Ignore a send error: the handle may have stopped waiting for the close to be confirmed.
                         let _ = closed.send(());
                         return;
                     }
@@ -200,7 +200,7 @@ impl VolumeTask {
                 return ControlFlow::Break(closed);
             }
             if let Message::Unreadable { answer } = message {
-                // The caller may have stopped waiting.
+                // Ignore a failed send: the caller may have stopped waiting for the answer.
                 let _ = answer.send(Ok(self.owner.unreadable_blocks()));
                 continue;
             }

@@ -120,7 +120,7 @@ pub struct LoadedCheckpoint {
     pub end: LogEnd,
     /// Number of the next segment to be created, at the time of the checkpoint.
     pub next_segment: u64,
-    /// The catalog as of that log position.
+    /// The store's catalog as of the log position `end`.
     pub catalog: Catalog,
 }
 

@@ -93,8 +93,8 @@ impl<T> Engine<T> {
             let pages = reader.pages();
             replay(&*disk, from, |replayed| match replayed {
                 ReplayItem::Record(replayed) => {
-                    // The volume's resync may have begun inside the gap and irreversibly changed the earlier state, so
-                    // its earlier position can't be trusted.
+                    // A resync record after a gap in the log means that the resync may have begun inside the gap and
+                    // irreversibly changed the volume, so its position before the gap can't be trusted.
                     if let Some(known) = suspects.as_mut().filter(|_| replayed.record.kind.is_of_resync()) {
                         known.remove(&replayed.record.volume);
                     }
@@ -121,7 +121,8 @@ impl<T> Engine<T> {
                 }
             }
         }
-        // Do this after loading the promises, because all records of some volumes may have been in the gap.
+        // Distrust the replicas that a log gap may affect only after loading the promised epochs, which also reveal
+        // volumes whose records were all in the gap.
         must_save |= suspects.is_some();
         if let Some(suspects) = suspects {
             reader.change(|catalog| catalog.distrust(&suspects));
@@ -152,7 +153,7 @@ impl<T> Engine<T> {
         Ok(engine)
     }
 
-    /// Returns the handle for reading concurrently with the engine.
+    /// Returns the handle through which other threads read the store while the engine runs.
     #[must_use]
     pub fn reader(&self) -> &Reader {
         &self.reader
@@ -213,7 +214,7 @@ impl<T> Engine<T> {
             return Ok(());
         }
         if self.is_full() && matches!(kind, OpKind::Copy { .. } | OpKind::CopyDamaged { .. }) {
-            // Refuse resync data: the remaining space is for the guests' writes in flight.
+            // On a full disk, refuse resync data: the remaining space is reserved for the guests' writes in flight.
             tell(waiter, OpCompletion::Done(Err(OpError::NoSpace)));
             return Ok(());
         }
@@ -257,7 +258,7 @@ impl<T> Engine<T> {
             OpKind::Op { tail, op } => {
                 let sync = self.gathered.sync;
                 self.gathered.record(volume, tail, RecordKind::Op(op), fresh());
-                // Sync immediately: the owner waits for the operation to be durable but sends no flush.
+                // Sync immediately: the owner waits for the volume operation to be durable but sends no flush.
                 self.gathered.sync = sync || Rule::SnapshotIsDurable.holds();
                 self.gathered.marks.push((volume, waiter));
             }
@@ -350,7 +351,8 @@ impl<T> Engine<T> {
             && self.reader.look(|catalog| !catalog.volumes.contains_key(&volume))
             && Rule::LostIsNotEmpty.holds();
         if is_lost {
-            // Record the loss before the promise: a promise alone would make the volume look empty and never written.
+            // Record the replica's loss before promising the epoch: a promise alone would make the volume look empty
+            // and never written.
             match self.record_loss(volume) {
                 Err(LogError::NoSpace) => return Ok(Err(OpError::NoSpace)),
                 written => written?,
@@ -380,7 +382,7 @@ impl<T> Engine<T> {
     /// volume. The new position is at or after every block that the replica holds, because a resync from it copies only
     /// the writes up to its position.
     fn force_complete(&mut self, volume: VolumeId) -> Result<(), LogError> {
-        // This scan stalls all guests of the host.
+        // Scan the replica's block map for its newest block. The scan stalls all guests of the host.
         let found =
             self.reader.describe(volume).and_then(|copy| Ok((copy, self.reader.newest_block(volume)?)));
         let (copy, newest) = match found {
@@ -393,7 +395,7 @@ impl<T> Engine<T> {
         };
         tracing::warn!(%volume, "an operator has chosen an incomplete replica; it now counts as complete");
         let Tail { epoch, sequence } = self.replica(volume).last_write();
-        // A revert may have reset the content at a later sequence than the last write.
+        // Also consider the sequence at which the top layer began: a revert may be later than the last write.
         let lineage = self.reader.lineage(volume);
         let (layer, first, count, sequence) =
             (TreeId(0), BlockIndex(0), 0, sequence.max(newest).max(lineage.begun));
@@ -405,8 +407,8 @@ impl<T> Engine<T> {
         let records: Vec<Record> = partial.chain([RecordKind::Complete]).map(record).collect();
         let written = self.append(records.clone(), &[], WriteClass::Unrestricted, Survives::Power)?;
         self.index(records, written.data);
-        // For a replica that was invalidated the record alone is not enough. The next start will begin at a checkpoint
-        // after the corruption.
+        // Also accept the replica in the catalog, because the log record alone doesn't restore an invalidated replica.
+        // The next start begins at a checkpoint after the corruption.
         self.reader.change(|catalog| catalog.volume(volume).replica.accept());
         Ok(())
     }
@@ -442,7 +444,7 @@ impl<T> Engine<T> {
         self.commit(tell)?;
         let is_gone = self.reader.look(|catalog| !catalog.volumes.contains_key(&volume));
         if is_gone && let Err(error) = self.promises.remove(volume) {
-            // The leftover file is found and removed at the next start.
+            // Only warn: the leftover promise file is found and removed when the store next starts.
             tracing::warn!(%error, %volume, "the promise file of a deleted volume can't be removed");
         }
         Ok(())
@@ -547,10 +549,10 @@ impl<T> Engine<T> {
 /// The reason why a store can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log can't be read.
+    /// The block store's log can't be read.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The files with the promised epochs can't be read.
+    /// The files that record each volume's promised epoch can't be read.
     #[error("the promised epochs can't be read: {0}")]
     Promises(#[source] std::io::Error),
     /// The checkpoint can't be read.

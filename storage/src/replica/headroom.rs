@@ -25,14 +25,15 @@ use types::limits::BLOCK_BYTES;
 /// Headroom in segments below which garbage is collected at once.
 const SHORT_SEGMENTS: u64 = 4;
 
-/// Headroom in half segments below which the disk is full. The half takes the writes in flight, so that three segments stay free:
-/// two for the disk's reserve, and one for a Raft log on the same file system.
+/// Headroom, in half segments, below which the disk counts as full. Half a segment absorbs the writes in flight, so
+/// that three segments stay free: two for the disk's reserve, and one for a Raft log on the same file system.
 const FULL_HALF_SEGMENTS: u64 = 7;
 
-/// Minimum slack above each floor, in blocks: the map pages that one write of zeros can dirty, plus their headers.
+/// Minimum slack above each free-space threshold, in blocks: the map pages that one write of zeros can dirty, plus
+/// their headers.
 const SLACK_BLOCKS_MIN: u64 = 48;
 
-/// A store with fewer segments has no garbage to collect, and its disk holds no segments in reserve.
+/// Minimum number of segments at which a store has garbage to collect and its disk holds segments in reserve.
 const SEGMENTS_WITH_RESERVE: usize = 3;
 
 impl<T> Engine<T> {
@@ -120,7 +121,8 @@ impl<T> Engine<T> {
     /// dirties.
     pub(super) fn gc_budget(&self) -> u64 {
         let (usable, segment) = (self.headroom().saturating_sub(self.slack()), self.segment_blocks());
-        // A collection that writes more than it frees must leave enough space for one that frees more than it writes.
+        // Garbage collection that writes more than it frees must leave enough space for a later run that frees more
+        // than it writes.
         usable.min(segment).max(usable.saturating_sub(segment))
     }
 
@@ -128,7 +130,7 @@ impl<T> Engine<T> {
     pub(super) fn must_wait(&self, work: LayerWork) -> bool {
         match work {
             LayerWork::Release(_) | LayerWork::ReleaseMerged(_) => false,
-            // These operations free space as discards do, and yield to a garbage collection in progress.
+            // Merging and comparing layers free space as discards do, but yield to a garbage collection in progress.
             LayerWork::Merge { .. } | LayerWork::Compare { .. } => {
                 let floor = if self.is_collecting() { 2 * self.segment_blocks() } else { 0 };
                 self.headroom() < floor.max(self.floor(WriteClass::Discard))
@@ -137,7 +139,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether the disk has space for all dirty pages. A checkpoint that fails halfway would take the space for recording a deletion.
+    /// Returns whether the disk has space to checkpoint all dirty pages. A checkpoint that fails halfway would use up
+    /// the space needed to record a deletion.
     pub(super) fn checkpoint_fits(&self) -> bool {
         let missing = self.checkpoint_blocks().saturating_sub(self.log.blocks_left());
         missing == 0

@@ -31,14 +31,14 @@ const LOOKUP_BLOCKS: usize = 512;
 /// Upper bound on the block index of any volume (64 TiB).
 const BLOCKS_MAX: u64 = 1 << 34;
 
-/// The completeness of a replica.
+/// Whether a replica is complete, partly resynced or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     /// The replica is complete up to its last write.
     Whole,
     /// A resync was interrupted, so some blocks are newer than others.
     Partial,
-    /// Part of the log that held the replica is lost.
+    /// The replica has lost data, because part of the store's log is lost.
     Damaged,
 }
 
@@ -63,7 +63,7 @@ pub struct StoredReplica {
     pub end_bytes: u64,
 }
 
-/// A replica's position and completeness.
+/// A replica's last write position, promised epoch and completeness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
     /// Position of the replica's last write.
@@ -105,7 +105,7 @@ impl Reader {
         Ok(Some(StoredReplica { missing_bytes, ..copy }))
     }
 
-    /// Like `inventory`, but skips the slow count of missing blocks.
+    /// Describes a volume's replica like `inventory`, but skips the slow count of missing blocks.
     pub(super) fn describe(&self, id: VolumeId) -> io::Result<Option<StoredReplica>> {
         let end = self.end_of(id).map_err(io::Error::other)?;
         Ok(self.look(|catalog| {
@@ -117,7 +117,7 @@ impl Reader {
             if condition != Condition::Whole {
                 lineage.snapshots.retain(|snapshot| snapshot.tail.sequence <= whole_to.sequence);
             }
-            // An attach alone leaves only a promised epoch, which doesn't count as a replica.
+            // A volume that was only attached has a promised epoch but no data, so it doesn't count as a replica.
             let is_begun = condition != Condition::Whole || last.sequence == Sequence(0);
             if is_begun && end == 0 && lineage.snapshots.is_empty() {
                 return None;
@@ -278,7 +278,7 @@ fn some_void(
     Ok((count, next))
 }
 
-/// Accumulates the block versions of one piece for its fingerprint.
+/// Accumulates the block versions of one range of a replica, to compute that range's fingerprint.
 #[derive(Default)]
 struct Piece {
     at: u64,

@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 pub enum Precision {
     /// Returns the entry from the layer's own map.
     Exact,
-    /// May return a stale address from a merged map, which the checksum reveals on reading.
+    /// May return a stale address from a merged map; the checksum detects this when the block is read.
     Quick,
-    /// Like `Quick`, and the block's version is not needed.
+    /// Like `Quick`, for callers that need only the block's content and not its version.
     Content,
 }
 
@@ -31,30 +31,31 @@ pub enum Precision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingLayer {
     pub layer: TreeId,
-    /// The layer's mark in the merged map.
+    /// The number that identifies the layer in the merged map.
     pub mark: u16,
-    /// The first block that has not been indexed yet.
+    /// The first block of the layer that has not been added to the merged map yet.
     pub from: u64,
 }
 
 /// The layers that one merged map covers.
 #[derive(Debug, Default)]
 pub struct MergedMap {
-    /// The covered layers with their marks, lowest first. A layer that has absorbed another has the marks of both.
+    /// The layers that the merged map covers, lowest first, each with the number (mark) that identifies it there. A
+    /// layer that has absorbed another has the marks of both.
     pub layers: Vec<(TreeId, u16)>,
-    /// The last mark that was assigned.
+    /// The last mark (a layer's tag within this map) that was assigned.
     last: u16,
     pub adding: Option<PendingLayer>,
 }
 
 impl MergedMap {
-    /// Returns the layer with `mark`, if it still belongs to the map.
+    /// Returns the layer that `mark` identifies, if that layer is still part of this merged map.
     pub fn layer(&self, mark: u16) -> Option<TreeId> {
         let at = self.layers.binary_search_by_key(&mark, |(_, mark)| *mark).ok()?;
         Some(self.layers[at].0)
     }
 
-    /// Resumes adding `layer`, or starts with a new mark.
+    /// Resumes adding `layer` to the merged map, or starts adding it under a new mark (its number within the map).
     pub fn begin_adding(&mut self, layer: TreeId) -> PendingLayer {
         match self.adding.filter(|adding| adding.layer == layer) {
             Some(adding) => adding,
@@ -65,7 +66,7 @@ impl MergedMap {
         }
     }
 
-    /// Whether a mark is left for one more layer.
+    /// Whether an unused mark value remains, so that one more layer can be merged into the map.
     pub fn has_free_mark(&self) -> bool {
         self.last < MARKS_MAX
     }
@@ -82,12 +83,12 @@ pub struct MergedMaps {
     /// For each layer, the merged maps that it belongs to and its highest mark in each.
     of_layer: HashMap<TreeId, Vec<(TreeId, u16)>, QuickHash>,
     last: u64,
-    /// Layers that can't be added because of a corrupt map page. The corruption is reported when a read hits it.
+    /// Layers that a corrupt map page keeps out of the merged maps. The corruption is reported when a read hits it.
     pub damaged: BTreeSet<TreeId>,
 }
 
 impl MergedMaps {
-    /// Resets to no merged maps; new ids start after `last`.
+    /// Discards all merged maps. The ids of new merged maps start after `last`.
     pub fn begin(&mut self, last: TreeId) {
         *self = Self { last: last.0, ..Self::default() };
     }
@@ -103,7 +104,7 @@ impl MergedMaps {
         self.maps.entry(map).or_default()
     }
 
-    /// Returns the merged map that reaches furthest down from `layer`, and the layer's mark in it.
+    /// Returns the merged map that contains `layer` and the most layers below it, and the layer's mark in that map.
     pub fn of(&self, layer: TreeId) -> Option<(TreeId, u16)> {
         match &self.of_layer.get(&layer)?[..] {
             [only] => Some(*only),
@@ -131,7 +132,7 @@ impl MergedMaps {
         }
     }
 
-    /// Transfers the marks of `layer` to its parent `into` after their merge has finished.
+    /// Replaces `layer` with its parent `into` in all merged maps, after the two layers have been merged.
     pub fn merged(&mut self, layer: TreeId, into: TreeId) {
         for (map, mark) in self.of_layer.remove(&layer).unwrap_or_default() {
             let layers = &mut self.maps.get_mut(&map).expect("a layer is part of maps that there are").layers;
@@ -157,7 +158,7 @@ impl MergedMaps {
         }
     }
 
-    /// Abandons adding a layer, because the part indexed so far may become incomplete.
+    /// Stops adding a layer to the merged maps, because the part indexed so far may become incomplete.
     fn stop_adding(&mut self, layer: TreeId) {
         let is_it = |merged: &&mut MergedMap| merged.adding.is_some_and(|adding| adding.layer == layer);
         self.maps.values_mut().filter(is_it).for_each(|merged| merged.adding = None);

@@ -19,16 +19,16 @@ const LAYERS_MIN: usize = if cfg!(test) { 2 } else { 4 };
 /// Beyond this, one map is built for the whole chain.
 const MAPS_MAX: usize = if cfg!(test) { 2 } else { 3 };
 
-/// The next layer to add, and the existing merged map that it extends, if any.
+/// The next layer to add to a merged map, and the existing map that it extends, if any.
 type Next = (TreeId, Option<TreeId>);
 
 /// The next step of a block lookup through a chain of layers.
 pub enum Search {
-    /// Check this layer.
+    /// Look for the block in the given layer.
     At(TreeId),
-    /// A merged map reports that this layer contains the block, and gives its content if known.
+    /// A merged map reports that `layer` contains the block; `content` is the block's content, if known.
     Indexed { layer: TreeId, map: TreeId, content: Option<Content> },
-    /// Continue with the parent of this layer.
+    /// Continue the block lookup in the parent of the given layer.
     Below(TreeId),
 }
 
@@ -42,7 +42,8 @@ impl Catalog {
         block: BlockIndex,
         precision: Precision,
     ) -> Result<Option<(Layer, Entry)>, MapError> {
-        // `unknown` is a merged map that can't locate the block; its layers are checked one by one.
+        // `unknown` names a merged map that can't locate the block, so that the layers it covers are searched one by
+        // one.
         let (mut next, mut unknown, mut passed) = (Some(top), None, 0);
         while let Some(tree) = next {
             self.layers.check_depth(passed);
@@ -82,8 +83,8 @@ impl Catalog {
         Ok(None)
     }
 
-    /// Returns the next step of a lookup that has reached `layer`, ignoring the merged map `unknown`. A corrupt merged
-    /// map is dropped, so the only possible error is a cache miss.
+    /// Returns the next step of a block lookup that has reached `layer`, without using the merged map given in
+    /// `unknown`. A corrupt merged map is dropped, so the only possible error is a cache miss.
     pub(super) fn search(
         &mut self,
         pages: &dyn PageReader,
@@ -181,7 +182,7 @@ impl Catalog {
         done
     }
 
-    /// Adds some leaves of a layer to a merged map, and returns whether work on that layer has ended.
+    /// Adds up to `leaves` leaf pages of a layer to a merged map. Returns whether the layer is finished or has failed.
     pub fn add_to_merged(
         &mut self,
         pages: &dyn PageReader,

@@ -26,7 +26,7 @@ pub struct Watermark {
 pub enum Refused {
     /// The owner is fenced: a newer epoch has been promised.
     Fenced { promised: Epoch },
-    /// The write stream is broken, and the owner must attach again.
+    /// The owner's stream of writes to this replica was interrupted, so the owner must attach again.
     Broken,
 }
 
@@ -59,10 +59,10 @@ pub enum OpError {
     /// The owner is fenced or superseded, or its writes are out of order.
     #[error(transparent)]
     Refused(#[from] WriteRefused),
-    /// The disk is full.
+    /// The block store's disk is full.
     #[error("the disk is full")]
     NoSpace,
-    /// The store has failed.
+    /// The block store has failed.
     #[error("the store has failed: {cause}")]
     Failed { cause: String },
     /// The new replica of a linked clone is waiting for its origin and accepts no owner yet.
@@ -87,7 +87,7 @@ pub struct Op<T> {
     /// The session of the attachment that issued the operation.
     pub session: Session,
     pub kind: OpKind,
-    /// The waiter that receives the completion.
+    /// Identifies the caller to notify when the operation completes.
     pub waiter: T,
 }
 
@@ -96,7 +96,7 @@ pub struct Op<T> {
 pub enum OpKind {
     /// The next ordered write, at position `tail`. Without content it writes zeros. Completes with `Mark`.
     Write { tail: Tail, first: BlockIndex, count: u32, content: Option<HashedBlocks> },
-    /// The next ordered operation that is not a write. Completes with `Mark` once it is durable.
+    /// A snapshot, revert or clone operation, ordered with the writes. Completes with `Mark` once it is durable.
     Op { tail: Tail, op: VolumeOp },
     /// Makes all earlier writes durable. Completes with `Mark`.
     Flush,
@@ -115,7 +115,7 @@ pub enum OpKind {
     Freeze { snapshot: SnapshotId, tail: Tail },
     /// Removes a snapshot that the other replicas don't have. Completes with `Done`.
     Forget { snapshot: SnapshotId },
-    /// Sets the position after which live writes continue. Completes with `Done`.
+    /// Sets the position after which the replica accepts live writes during a resync. Completes with `Done`.
     Begin { last: Tail },
     /// Marks the replica as complete up to `tail`. Completes with `Done` once that is durable.
     Complete { tail: Tail },
@@ -130,7 +130,7 @@ pub struct CopiedRun {
     pub content: Option<HashedBlocks>,
 }
 
-/// The completion that an operation's waiter receives.
+/// The result of a store operation, as delivered to its waiter.
 #[derive(Debug)]
 pub enum OpCompletion {
     /// The replica's written and durable positions.
@@ -142,17 +142,17 @@ pub enum OpCompletion {
 /// The replica's reply to a successful attach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
-    /// The session that the owner must pass with its operations.
+    /// The session identifier that the volume's owner must pass with each operation.
     pub session: Session,
     /// The position up to which the replica is complete.
     pub tail: Tail,
-    /// A resync is unfinished.
+    /// Whether a resync of the replica has started but not completed.
     pub incomplete: bool,
     /// The disk is too full for new writes.
     pub full: bool,
-    /// The highest epoch that was promised before this attach.
+    /// The highest epoch that the replica had promised before this attachment.
     pub before: Epoch,
-    /// The replica's snapshots.
+    /// The replica's snapshot lineage at the time of the attach.
     pub lineage: Lineage,
 }
 

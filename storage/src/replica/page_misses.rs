@@ -43,8 +43,8 @@ impl Reader {
                     let bytes: Option<Box<[u8; PAGE_BYTES]>> =
                         read.ok().and_then(|read| Box::<[u8]>::from(&read[..]).try_into().ok());
                     let has_come = reader.cache_page(page, bytes);
-                    // Take the waiters only after caching the page: a lookup that registers later missed the page
-                    // earlier, and finds it on its retry.
+                    // Cache the page before taking its waiters, so that a lookup that registers too late finds the page
+                    // on its retry.
                     reader.page_waiters().end(page.place).into_iter().for_each(|waiter| waiter(has_come));
                 };
                 self.disk().read_async(segment, offset.into(), PAGE_BYTES, Box::new(take_in));
@@ -86,7 +86,7 @@ impl Reader {
     pub(super) fn prepare(&self, records: &[Record]) {
         for _ in 0..ROUNDS_MAX {
             let missing = self.change(|catalog| catalog.missed_by(records));
-            // An unreadable page is reported later, when the record is applied.
+            // Just stop if a map page is unreadable: the error is reported later, when the record is applied.
             if missing.is_empty() || !self.fetch(&missing) {
                 return;
             }

@@ -45,7 +45,7 @@ impl PageLatch {
         Arc::new(Self { left, have_come, then: Mutex::new(Some(then)) })
     }
 
-    /// Counts one finished read; `has_come` tells whether it succeeded.
+    /// Counts one finished map page read, and calls the waiter after the last. `has_come` is whether it succeeded.
     pub fn count(&self, has_come: bool) {
         self.have_come.fetch_and(has_come, Ordering::AcqRel);
         if self.left.fetch_sub(1, Ordering::AcqRel) > 1 {

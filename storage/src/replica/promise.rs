@@ -27,7 +27,7 @@ fn parse(volume: VolumeId, content: &[u8]) -> Option<Epoch> {
 }
 
 impl Promises {
-    /// Stores promises in the directory `files`.
+    /// Creates a store for promised epochs in the directory `files`.
     pub fn new(files: impl SmallFiles) -> Self {
         Self { files: Box::new(files) }
     }
@@ -46,7 +46,7 @@ impl Promises {
         Ok(promises)
     }
 
-    /// Makes a promise durable.
+    /// Durably records the epoch that the replica has promised for a volume.
     ///
     /// # Errors
     /// Fails on an I/O error; the promise must then not be acknowledged.
@@ -59,7 +59,7 @@ impl Promises {
         self.files.replace(&name, &temporary, content.as_bytes())
     }
 
-    /// Removes the promise of a deleted volume, whose id is never reused.
+    /// Removes the epoch promise file of a deleted volume, whose id is never reused.
     ///
     /// # Errors
     /// Fails on an I/O error.

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence};
 
-/// The effect of a recent operation.
+/// The content of a volume's recent write or other operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WritePayload {
     /// A write of data, with the location of its first block and the checksums of all blocks.
@@ -29,12 +29,12 @@ pub enum WritePayload {
 pub struct RecentWrite {
     /// The operation's position in the write stream.
     pub tail: Tail,
-    /// The first block written.
+    /// Index of the first block that the operation wrote.
     pub first: BlockIndex,
     /// Number of blocks written.
     pub count: u32,
     pub payload: WritePayload,
-    /// The segment that holds the record.
+    /// The log segment that holds this write's record.
     pub segment: SegmentId,
 }
 
@@ -46,7 +46,7 @@ impl RecentWrite {
         }
     }
 
-    /// Returns the number of log blocks that the operation keeps alive, at least one.
+    /// Returns the number of log blocks that this write keeps from garbage collection, at least one.
     fn blocks(&self) -> u64 {
         self.data_blocks().max(1) as u64
     }
@@ -76,12 +76,12 @@ impl RecentWrites {
         }
     }
 
-    /// Iterates over the operations, oldest first.
+    /// Iterates over the recent writes and operations, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &RecentWrite> {
         self.writes.iter()
     }
 
-    /// Whether the operation at `tail` is a recent one whose record is in `segment`.
+    /// Whether the operation at `tail` is among the recent writes and has its log record in `segment`.
     #[must_use]
     pub fn is_in(&self, tail: Tail, segment: SegmentId) -> bool {
         self.position(tail).is_some_and(|at| self.writes[at].segment == segment)

@@ -47,9 +47,9 @@ pub enum Pressure {
     Warn,
     /// The disk accepts no replicas of new volumes.
     NoNewVolumes,
-    /// Writes are throttled.
+    /// The disk is nearly full, so writes are throttled.
     Throttled,
-    /// Writes with data are refused.
+    /// The disk is full: writes that carry data are refused.
     Full,
 }
 
@@ -85,7 +85,7 @@ impl Pressure {
 pub struct SpaceWatch {
     pressure: Pressure,
     percent: u64,
-    /// Bytes that were free when the disk was last measured.
+    /// Free space on the disk at the last poll, in bytes.
     free: u64,
     full: bool,
     until_look: u32,
@@ -111,14 +111,14 @@ impl SpaceWatch {
         self.percent
     }
 
-    /// Returns the free bytes at the last measurement.
+    /// Returns the disk's free space in bytes at the last poll.
     pub fn free(&self) -> u64 {
         self.free
     }
 
     /// Updates only the number of free bytes, not the pressure level.
     pub fn measure(&mut self, disk: &dyn Disk) {
-        // Ignore an error here; the next poll logs it.
+        // Keep the old value if the disk usage can't be read; the next poll logs the error.
         self.free = disk.usage().map_or(self.free, DiskUsage::free);
     }
 

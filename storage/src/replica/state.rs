@@ -35,7 +35,8 @@ pub struct Replica {
     incomplete_after: Option<Tail>,
     /// The replica was invalidated and serves nothing until an owner attaches again.
     broken: bool,
-    /// The data after this position is lost; only a resync that starts at or before it repairs the replica.
+    /// The position after which the replica's data is lost; only a resync that starts at or before it repairs the
+    /// replica.
     lost_after: Option<Tail>,
 }
 
@@ -69,13 +70,13 @@ impl Replica {
         self.incomplete_after.unwrap_or(self.tail)
     }
 
-    /// Returns the position of the last ordered write, even if earlier data is missing.
+    /// Returns the position of the last write in the volume's write order, even if the replica lacks earlier data.
     #[must_use]
     pub fn last_write(&self) -> Tail {
         self.tail
     }
 
-    /// Whether a resync is unfinished.
+    /// Returns whether a resync of this replica has started but not completed.
     #[must_use]
     pub fn is_incomplete(&self) -> bool {
         self.incomplete_after.is_some()
@@ -147,13 +148,13 @@ impl Replica {
 
     /// Starts a resync by voiding all writes after `cut`.
     pub fn truncate(&mut self, cut: Tail) {
-        // A resync replayed from the log didn't know of a loss found during replay, so a cut after the loss doesn't
-        // clear it.
+        // Keep a recorded data loss if the cut lies after it: a resync replayed from the log predates any loss found
+        // during that replay.
         self.lost_after = self.lost_after.filter(|lost| cut > *lost);
         self.reached(cut);
     }
 
-    /// Continues live writes after `last`, while the resync copies the writes up to it.
+    /// Makes the replica accept live writes after position `last`, while the resync copies the writes up to it.
     pub fn begin(&mut self, last: Tail) {
         self.tail = last;
     }
@@ -165,8 +166,8 @@ impl Replica {
         self.incomplete_after = Some(self.lost_after.map_or(tail, |lost| tail.min(lost)));
     }
 
-    /// Invalidates all data after `cut` and ends the current session. Further writes would leave a gap until a resync
-    /// sets a new position.
+    /// Invalidates the replica's data after `cut` and ends the owner's session, because further writes would leave a
+    /// gap until a resync sets a new position.
     pub fn invalidate(&mut self, cut: Tail) {
         let cut = self.tail().min(cut);
         self.sessions += 1;
@@ -287,7 +288,7 @@ mod tests {
         let (mut replica, _) = attached(1);
         replica.wrote(tail(1, 9));
         replica.invalidate(tail(1, 4));
-        // Replay an older resync from the log, which started after the loss.
+        // Replay an older resync from the log. It starts beyond the point of the loss, so the replica stays incomplete.
         replica.truncate(tail(1, 7));
         replica.reached(tail(1, 8));
         replica.complete(tail(1, 9));

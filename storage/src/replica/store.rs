@@ -38,7 +38,7 @@ pub enum StoreError {
     /// A file of the store can't be opened or read.
     #[error("block store {}: {cause}", dir.display())]
     Open { dir: PathBuf, cause: String },
-    /// A write or sync failed; nothing is acknowledged any more.
+    /// A write or sync failed, so the store acknowledges no further writes.
     #[error("the block store has failed: {cause}")]
     Failed { cause: String },
     /// The server's address can't be bound, or its certificate can't be created.
@@ -75,7 +75,7 @@ enum Message {
         volume: VolumeId,
         done: Done<()>,
     },
-    /// Wakes the thread because background work is due or the engine has failed.
+    /// Wakes the store's thread because background work is due or the engine has failed.
     Wake,
     Close,
 }
@@ -151,13 +151,13 @@ impl Store {
         let op = |kind| Op { volume, session, kind, waiter: OpWaiter::Sink(sink.clone()) };
         match self.worker.write_inline(kinds.into_iter().map(op).collect()) {
             InlineWrite::Written { call: false } => {}
-            // If the queue is full, the thread is running anyway and needs no wakeup.
+            // Wake the store's thread. If its queue is full, the thread is running anyway and needs no wakeup.
             InlineWrite::Written { call: true } => drop(self.messages.try_send(Message::Wake)),
             InlineWrite::Declined(ops) => self.send(Message::Ops(ops)).await,
         }
     }
 
-    /// Submits an operation that has its own result. Operations are executed in submission order.
+    /// Submits a replica operation and returns a handle to await its result. Operations run in submission order.
     pub async fn begin(&self, volume: VolumeId, session: Session, kind: OpKind) -> PendingOp {
         let (done, answer) = oneshot::channel();
         let op = Op { volume, session, kind, waiter: OpWaiter::Done(done) };
@@ -285,7 +285,7 @@ fn work(
                     engine.gather(op, tell)?;
                 }
             }
-            // The caller may have dropped its receiver.
+            // Ignore a failed send of the attach result: the caller may have dropped its receiver.
             Message::Attach { volume, epoch, history, done } => {
                 drop(done.send(engine.attach(volume, epoch, history, tell)?));
             }
@@ -307,7 +307,7 @@ fn work(
     engine.upkeep(share)?;
     let pause = engine.pause(written);
     if !pause.is_zero() {
-        // Throttle on a nearly full disk, so that garbage collection keeps up with the writes.
+        // Throttle writes on a nearly full disk, so that garbage collection keeps up with them.
         std::thread::sleep(pause);
     }
     Ok(Next::GoOn)

@@ -38,7 +38,7 @@ const DEAD_SEGMENTS_MIN: usize = 4;
 /// At most `1 / DEAD_SHARE_DIVISOR` of all segments may be dead and waiting for a checkpoint; more would waste space.
 const DEAD_SHARE_DIVISOR: usize = 4;
 
-/// Number of leaves of layer work that each commit does, plus one for each block that it writes.
+/// Number of block map leaves that background layer work processes per commit, plus one per block written.
 const LEAVES_MIN: usize = 8;
 
 impl<T> Engine<T> {
@@ -53,7 +53,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Does one step of layer work, first prefetching its map pages without the catalog lock.
+    /// Does one step of background layer maintenance, first prefetching its map pages without the catalog lock.
     fn tidy_layers(&mut self, leaves: usize) {
         let ahead = self.reader.change(|catalog| {
             catalog.replan();
@@ -63,7 +63,7 @@ impl<T> Engine<T> {
             && !self.must_wait(work)
         {
             let is_release = matches!(work, LayerWork::Release(_) | LayerWork::ReleaseMerged(_));
-            // A map without data blocks is released without reading its leaves.
+            // Skip the prefetch when releasing a map without data blocks, because its leaves are not read.
             if !is_release || self.reader.look(|catalog| catalog.maps.held(tree)) > 0 {
                 self.reader.prefetch_leaves(tree, from, leaves, &beside);
             }
@@ -76,7 +76,8 @@ impl<T> Engine<T> {
     fn advance_checkpoint(&mut self, should_scan: bool) -> Result<(), LogError> {
         let (pages, work) = self.reader.look(|catalog| (catalog.maps.dirty_pages(), catalog.work));
         if matches!(work, Some(LayerWork::Release(_))) && self.headroom() == 0 && self.dead_segments() == 0 {
-            // A checkpoint would free nothing yet, and would spend the last space on pages of the layer being released.
+            // Skip the checkpoint: it would free nothing yet, and would spend the last free space on map pages of the
+            // layer being released.
             self.writeback_steps_left = None;
             return Ok(());
         }
@@ -92,7 +93,7 @@ impl<T> Engine<T> {
         self.writeback_steps_left = Some(steps - 1);
         for _ in 0..STEP_PAGES / CHECKPOINT_PAGES_MAX {
             match self.write_some_pages() {
-                // The final step of the checkpoint reports the lack of space.
+                // Ignore a full disk here; the final step of the checkpoint reports it.
                 Err(LogError::NoSpace) => return Ok(()),
                 result => result?,
             };
@@ -133,7 +134,7 @@ impl<T> Engine<T> {
         self.reader.look(|catalog| self.dead_before(catalog, current).len())
     }
 
-    /// Returns the number of dead segments from which a checkpoint is worth its cost.
+    /// Returns the minimum number of dead segments that makes a checkpoint worth its cost.
     fn enough_dead(&self) -> usize {
         let most = usize::try_from(CHECKPOINT_SEGMENTS).expect("a few");
         (self.segments.len() / DEAD_SHARE_DIVISOR).clamp(DEAD_SEGMENTS_MIN, most)
@@ -158,14 +159,14 @@ impl<T> Engine<T> {
         self.admission.lacks_checkpoint = false;
         self.sync()?;
         let (end, next_segment) = (self.log.end(), self.log.next_segment());
-        // Determine the dead segments together with the saved state: a reader may release more before the checkpoint is
-        // durable.
+        // Find the dead segments under the same lock that encodes the checkpoint: a reader may release more before the
+        // checkpoint is durable.
         let (checkpoint, dead) = self.reader.look(|catalog| {
             let dead = end.segment.map(|segment| self.dead_before(catalog, segment));
             (EncodedCheckpoint::of(end, next_segment, catalog), dead)
         });
         if let Err(error) = self.with_reserve(|| self.checkpoints.save(&checkpoint)) {
-            // The previous checkpoint remains valid, and all segments that it needs still exist.
+            // This is not fatal: the previous checkpoint remains valid, and all segments that it needs still exist.
             tracing::warn!(%error, "the checkpoint can't be saved");
             return Ok(());
         }
@@ -188,9 +189,9 @@ impl<T> Engine<T> {
     /// hashed and written.
     fn write_some_pages(&mut self) -> Result<bool, LogError> {
         let reader = self.reader.clone();
-        // A batch and its header must fit into one segment.
+        // Limit a batch to half a segment, because the batch and its header must fit into one segment.
         let most = self.segment_blocks() / 2;
-        // Fill the current segment first, since there may be no space for another.
+        // Limit the batch to what fits in the current segment, since there may be no space for another segment.
         let fitting = self.log.blocks_left().saturating_sub(PAGES_HEADER_BLOCKS);
         let mut leaving = PageWriteback::up_to(if fitting > 0 { fitting.min(most) } else { most } as usize);
         while reader.change_after_yield(|catalog| catalog.maps.copy_dirty(&mut leaving, PAGES_PER_LOCK)) {}
@@ -204,7 +205,7 @@ impl<T> Engine<T> {
             let part = from..leaving.len().min(from + PAGES_PER_LOCK);
             reader.change_after_yield(|catalog| catalog.maps.mark_written(&leaving, part, place));
         }
-        // Return the buffer to the pool.
+        // Return the write-back buffer to the buffer pool for reuse.
         drop(freeze_buffer(leaving.into_data()));
         Ok(true)
     }
@@ -233,7 +234,7 @@ impl<T> Engine<T> {
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
         let live = self.reader.look(|catalog| catalog.maps.live_total() + catalog.recent_segments.total());
         let stuck = self.gc.stuck.len() as u64;
-        // Twice the live data, plus the segments awaiting a checkpoint, plus those that can't be collected.
+        // Allow twice the live data, plus the segments that await a checkpoint or can't be garbage-collected.
         usize::try_from(2 * live / blocks + 2 * CHECKPOINT_SEGMENTS + stuck).expect("a few")
     }
 
@@ -257,11 +258,11 @@ impl<T> Engine<T> {
     }
 }
 
-/// The leaves to prefetch for the next step of layer work.
+/// The map leaves to prefetch for the next step of background work on layers, such as a merge.
 struct PrefetchPlan {
     tree: TreeId,
     from: u64,
-    /// Other trees whose corresponding leaves are needed too.
+    /// Other block maps whose leaves for the same block range must be prefetched too.
     beside: Vec<TreeId>,
 }
 
@@ -273,7 +274,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the leaves that the next step of layer work needs, or `None` if no work is pending.
+    /// Returns the map leaves needed by the next step of background work on layers, or `None` if no work is pending.
     fn prefetch_plan(&self) -> Option<PrefetchPlan> {
         let (tree, from, beside) = match self.work? {
             LayerWork::Release(tree) | LayerWork::ReleaseMerged(tree) => (tree, 0, Vec::new()),
@@ -291,9 +292,9 @@ impl Catalog {
         Some(PrefetchPlan { tree, from, beside })
     }
 
-    /// Does one step of the pending layer work, covering up to `leaves` leaves.
+    /// Performs one step of the pending background work on layers, such as a merge, covering up to `leaves` map leaves.
     fn tidy_layers(&mut self, pages: &dyn PageReader, leaves: usize) {
-        // A reader may have invalidated a replica since the work was planned.
+        // Replan first: a reader may have invalidated a replica since the layer work was planned.
         self.replan();
         let done = match self.work {
             None => return,

@@ -11,7 +11,7 @@ const SCAN_INTERVAL_COMMITS: u32 = 64;
 pub(super) struct UpkeepBudget {
     /// Number of blocks in the batch that was just committed.
     pub blocks: usize,
-    /// The store is idle: no request is waiting.
+    /// Whether the store is idle, i.e. no request is waiting.
     pub is_idle: bool,
 }
 
@@ -22,7 +22,7 @@ impl Default for UpkeepBudget {
 }
 
 impl UpkeepBudget {
-    /// Adds the budget of another commit to this one.
+    /// Adds another commit's budget for background work to this one.
     pub(super) fn add(&mut self, other: Self) {
         self.blocks += other.blocks;
         self.is_idle &= other.is_idle;
@@ -34,7 +34,7 @@ impl UpkeepBudget {
 pub(super) struct ScanSchedule {
     at: Option<SegmentId>,
     commits: u32,
-    /// Number of consecutive idle scans since the last write.
+    /// Number of consecutive segment scans that the idle store has run since the last write.
     pub(super) idle: u32,
 }
 
@@ -53,40 +53,41 @@ impl ScanSchedule {
 /// The progress of garbage collection.
 #[derive(Debug, Default)]
 pub(super) struct GcState {
-    /// The next record of the victim segment to process.
+    /// Position of the next record to process in the segment that is being collected.
     pub(super) cursor: Option<Cursor>,
     /// Read-ahead buffer over the victim segment.
     pub(super) window: Option<Window>,
-    /// Victim blocks to examine, as a percentage of the blocks written, for garbage collection to keep up.
+    /// Garbage collection pace needed to keep up: blocks to examine, as a percentage of the blocks written.
     pub(super) pace: u64,
     /// Segments that are fully processed and will be removed after the next checkpoint.
     pub(super) cleaned: BTreeSet<SegmentId>,
     /// Segments that couldn't be collected, each with its live count at that time.
     pub(super) stuck: BTreeMap<SegmentId, u64>,
-    /// The last search for a victim found one, so the next search need not wait for a scan.
+    /// Whether the last search found a segment to collect, so that the next search need not wait for a scan.
     pub(super) found_victim: bool,
     /// The segment that was being written when relocation ran out of space.
     pub(super) no_space_at: Option<SegmentId>,
-    /// The current series of victims while the disk is short of space.
+    /// The series of segments that garbage collection is reclaiming while the disk is short of space.
     pub(super) series: Option<VictimSeries>,
 }
 
-/// Number of victims after which the log must have shrunk for garbage collection to continue.
+/// Number of collected segments after which the log must have shrunk for garbage collection to continue.
 const SERIES_VICTIMS: u32 = 8;
 
-/// A series of consecutive victims. Collecting a segment rewrites map pages and so creates garbage elsewhere, which
-/// could go on forever.
+/// Progress of garbage collection over a series of consecutive victim segments. Collecting a segment rewrites map pages
+/// and so creates garbage elsewhere, which could go on forever.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct VictimSeries {
-    /// Number of live data and recent-write blocks when the series began.
+    /// Number of live data and recent-write blocks when this series of garbage collections began.
     data_blocks: u64,
-    /// Length of the log in blocks when the series began.
+    /// Length of the log in blocks when this series of garbage collections began.
     log_blocks: u64,
     victims: u32,
 }
 
 impl GcState {
-    /// Counts a victim. Returns `false` if the recent victims have freed no space and no data was deleted since.
+    /// Counts a segment chosen for garbage collection. Returns `false` if the recently collected segments have freed no
+    /// space and no data was deleted since.
     pub(super) fn is_worthwhile(&mut self, data_blocks: u64, log_blocks: u64) -> bool {
         let fresh = VictimSeries { data_blocks, log_blocks, victims: 0 };
         let series = self.series.get_or_insert(fresh);

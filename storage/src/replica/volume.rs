@@ -12,7 +12,7 @@ use types::{Sequence, SnapshotId};
 pub struct Snapshot {
     /// Position of the operation that created the snapshot, which holds all writes up to it.
     pub tail: Tail,
-    /// The snapshot's topmost layer.
+    /// The topmost block map layer of the snapshot.
     pub tree: TreeId,
 }
 
@@ -21,7 +21,7 @@ pub struct Snapshot {
 pub struct Volume {
     /// The replica's promised epoch, session and position.
     pub replica: Replica,
-    /// The writable top layer.
+    /// The volume's top layer, which receives its writes.
     pub top: TreeId,
     pub snapshots: BTreeMap<SnapshotId, Snapshot>,
     /// Position at which the volume was cloned. Inherited blocks count as written then.

@@ -24,7 +24,7 @@ const CONCURRENT_MAX: usize = 32;
 /// A response that is queued for sending.
 enum Outgoing {
     Response(Response, Bytes),
-    /// Blocks whose checksums are verified just before they are sent.
+    /// A read response whose block checksums are verified just before it is sent.
     Blocks(RequestId, BlocksRead),
 }
 
@@ -81,7 +81,7 @@ impl Connection {
         let (answers, outbox) = mpsc::channel(ANSWERS_MAX);
         let writer = send_all(FrameWriter::new(write), outbox, self.marks.subscribe());
         let mut read = FrameReader::new(read);
-        // Stop the writer when the request stream ends, because a disconnected owner reads no responses.
+        // Stop sending responses when the request stream ends, because a disconnected owner reads none.
         let ended = tokio::select! {
             ended = self.converse(&mut read, &answers) => ended,
             ended = writer => ended,
@@ -239,7 +239,7 @@ impl Connection {
         let answers = answers.clone();
         self.shared.spawn(self.end.clone(), async move {
             let (answer, data) = work.await;
-            // The owner may have disconnected.
+            // Ignore a send error: the owner may have disconnected.
             let _ = send(&answers, Response::Answer { id, answer }, data).await;
             drop(permit);
         });

@@ -49,7 +49,7 @@ use types::{ByteCount, CertificateFingerprint, Incarnation, StoreId, VolumeId};
 /// Location, identity and limits of a replica server.
 #[derive(Debug, Clone)]
 pub struct ReplicaOptions {
-    /// Directory of the store.
+    /// Directory of the block store.
     pub dir: PathBuf,
     /// Id of the store in the pool.
     pub store: StoreId,

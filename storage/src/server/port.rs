@@ -29,7 +29,7 @@ pub struct ReplicaPort {
     stores: Arc<Stores>,
 }
 
-/// A store that is served on the port.
+/// A block store that the replica port serves, with its TLS name and certificate.
 #[derive(Clone)]
 struct ServedStore {
     /// TLS server name by which clients select the store.
@@ -107,7 +107,7 @@ impl ReplicaPort {
         };
         let store = ServedStore::new(server).map_err(failed)?;
         let mut stores = self.stores.0.write().unwrap_or_else(PoisonError::into_inner);
-        // Drop stores that have shut down, except the first store, which ends last.
+        // Drop stores that have shut down, except the host's first store, which is the last to shut down.
         let (mut at, name) = (0, store.name.clone());
         stores.retain(|known| {
             at += 1;
@@ -144,7 +144,7 @@ impl ReplicaPort {
             first.spawn(first.shutdown.clone(), async move {
                 let Ok(connection) = incoming.await else { return counts.count_refusal() };
                 let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-                // The store may have shut down since it presented its certificate.
+                // The lookup can fail, because the store may have shut down since the TLS handshake.
                 let Some(store) = stores.find(data.and_then(|data| data.server_name).as_deref()) else {
                     return;
                 };

@@ -18,7 +18,7 @@ pub(super) struct ServerThread {
 }
 
 impl ServerThread {
-    /// Spawns the thread with a single-threaded runtime.
+    /// Spawns the replica server's thread, with a single-threaded async runtime.
     pub(super) fn start(shutdown: CancellationToken, tasks: TaskTracker) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();

@@ -29,7 +29,7 @@ pub struct Owner {
     pub blocks: u64,
 }
 
-/// The work that a validated request asks for.
+/// The work that a replica server performs for a validated request from an owner.
 #[derive(Debug)]
 pub enum Work {
     /// An operation that runs in stream order and is acknowledged by the watermark.
@@ -38,9 +38,9 @@ pub enum Work {
     Op { id: RequestId, kind: OpKind },
     /// A block read, which may run in any order.
     ReadBlocks { id: RequestId, view: View, blocks: Range<BlockIndex>, detail: ReadMode },
-    /// Any other read request, which may run in any order.
+    /// A read-only query other than a block read. It may run in any order.
     Read { id: RequestId, reading: ReadQuery },
-    /// A proposal to forward to the pool, in any order.
+    /// A proposal to forward to the pool; it needs no ordering with other requests.
     Propose { id: RequestId, proposal: VolumeProposal },
 }
 
@@ -56,7 +56,7 @@ pub enum ReadQuery {
     Changed { view: View, since: Option<SnapshotId>, after: Sequence, upto: Sequence, from: BlockIndex },
     /// Lists the blocks that a truncation has voided.
     Voided { from: BlockIndex },
-    /// Reads the write that follows sequence `after`.
+    /// Reads the replica's next write after sequence number `after`.
     NextWrite { after: Sequence },
     /// Reads the version and checksum of a block.
     Inspect { view: View, block: BlockIndex },
@@ -207,8 +207,8 @@ impl Owner {
             | Request::Verify { .. }
             | Request::CopyDamaged { .. }
             | Request::Begin { .. } => {
-                // Always reload for these: they are rare, and either cover the whole volume or depend on the pool's
-                // feature level.
+                // Always reload the volume's size for these requests: they are rare, and either cover the whole volume
+                // or depend on the pool's feature level.
                 return false;
             }
             _ => return true,

@@ -45,7 +45,7 @@ struct State {
     capacity: Option<u64>,
     /// Whether creating a segment fails for lack of space.
     is_full: bool,
-    /// Whether existing segments also lack their reserved space, so that writes fail after a few pages.
+    /// Whether even existing segments lack their preallocated space, so that writes fail after a few pages.
     is_overcommitted: bool,
     /// Number of page writes attempted while the disk is overcommitted.
     pages_asked: u64,
@@ -233,7 +233,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts one modification towards the power failure, and fails if the power is gone.
+    /// Counts down one disk modification towards the simulated power failure, and fails once the power is off.
     fn step(&mut self) -> io::Result<()> {
         match &mut self.fuse {
             None => Ok(()),
@@ -400,8 +400,8 @@ impl Disk for SimDisk {
         })
     }
 
-    /// Reports a usage high enough to trigger frequent garbage collection, unless the disk is roomy or has a set
-    /// capacity.
+    /// Returns the simulated usage. Unless `is_roomy` or a capacity is set, it is high enough to trigger frequent
+    /// garbage collection.
     fn usage(&self) -> io::Result<DiskUsage> {
         if let (used, Some(capacity)) = self.with(|state| (state.segments.len() as u64, state.capacity)) {
             let bytes = self.segment_bytes();

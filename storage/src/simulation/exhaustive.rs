@@ -14,10 +14,10 @@ use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 const VOLUME: VolumeId = VolumeId(7);
 const EPOCH: Epoch = Epoch(1);
 
-/// Number of blocks checked; each write touches two of them.
+/// Number of volume blocks that the test checks; each write touches two of them.
 const BLOCKS: usize = 4;
 
-/// Maximum number of operations in a sequence.
+/// Maximum length of the operation sequences that the exhaustive test enumerates.
 const LENGTH: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ struct State {
 struct Run {
     engine: Engine<()>,
     session: Session,
-    /// Expected state after each sequence number, starting at 0.
+    /// Expected state of the volume after each write, indexed by sequence number from 0.
     states: Vec<State>,
     durable: Sequence,
 }
@@ -64,12 +64,12 @@ impl Run {
         Self { engine, session, states: vec![State::default()], durable: Sequence(0) }
     }
 
-    /// Runs one operation. Returns `false` if the power has failed.
+    /// Runs one store operation. Returns `false` if the simulated power failure interrupted it.
     fn step(&mut self, kind: Kind) -> bool {
         let mut state = self.states.last().cloned().unwrap_or_default();
         let number = self.states.len() as u64;
         let tail = Tail { epoch: EPOCH, sequence: Sequence(number) };
-        // Consecutive writes overlap.
+        // Advance by one block per step, so that consecutive two-block writes overlap.
         let first = (number as usize - 1) % (BLOCKS - 1);
         let mut ops = Vec::new();
         match kind {
@@ -107,7 +107,7 @@ impl Run {
                 return false;
             }
         }
-        // Commit a write and its flush as one batch.
+        // Commit the gathered operations, so that a write and its flush form one batch.
         let mut durable = self.durable;
         let done = self.engine.commit(&mut |(), completion| durable = durable.max(durable_of(&completion)));
         self.durable = durable;
@@ -163,7 +163,7 @@ fn check(disk: &SimDisk, states: &[State], durable: Sequence) -> Result<(), Stri
     Ok(())
 }
 
-/// Runs a sequence once per disk step, with a power loss at that step. Returns the number of steps.
+/// Runs a sequence of operations repeatedly, cutting the power at each disk step in turn. Returns the number of steps.
 fn run_all_crashes(kinds: &[Kind]) -> u64 {
     let mut steps = 0;
     loop {

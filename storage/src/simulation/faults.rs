@@ -225,7 +225,7 @@ impl World {
             process.paused_until = until;
         }
         self.after(pause, move |world| world.unpause(id));
-        // The pool sometimes replaces the paused owner.
+        // Sometimes start a new owner while the old one is paused, as the pool would.
         if self.random.percent(60) {
             self.new_owner();
         }

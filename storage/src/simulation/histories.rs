@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 pub const NO_END: &str = "it has no end";
 
 thread_local! {
-    /// Deadline of the history that runs on this thread.
+    /// Deadline of the simulation run on this thread.
     static END: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -34,7 +34,7 @@ pub fn with_time_limit(time: Duration, play: impl FnOnce() -> Result<(), String>
     result
 }
 
-/// Aborts the history on this thread if its deadline has passed. Every loop of a history must reach this check.
+/// Aborts this thread's simulation run if its deadline has passed. Every loop of a run must reach this check.
 pub fn check_time() {
     // Don't abort during unwinding: destructors may still use the simulated disk.
     if END.get().is_some_and(|end| Instant::now() >= end) && !std::thread::panicking() {

@@ -24,7 +24,7 @@ const OPS_AT_A_TIME: u64 = 8;
 /// Percentage of engine batches before which a host under memory pressure drops its map cache.
 const DROP_CACHE_PERCENT: u64 = 2;
 
-/// The waiter for the completion of a store operation.
+/// Identifies the connection and kind of response to send when a store operation completes.
 #[derive(Debug, Clone, Copy)]
 pub struct Waiter {
     conn: ConnId,
@@ -115,8 +115,8 @@ impl World {
             Ok(engine) => {
                 let is_damaged = engine.reader().position(VOLUME).0.is_damaged();
                 store.engine = Some(engine);
-                // A clean restart must lose nothing. Check it here, because other replicas would hide the loss until
-                // all of them had it.
+                // Check that a clean restart lost no data. Later, healthy replicas would hide such a loss until it hit
+                // all of them.
                 if std::mem::take(&mut store.was_whole) && is_damaged {
                     let what = format!("at {:?}: {id} has lost something by a restart", self.now);
                     self.violation = Some(what);
@@ -148,7 +148,7 @@ impl World {
         self.trace(|| format!("{id} stops"));
         let Some(store) = self.stores.get_mut(&id) else { return };
         if let Some(engine) = store.engine.take() {
-            // Skip the restart check after the fault phase, when disks are damaged on purpose.
+            // Skip the damage check at restart once the fault phase is over, because disks are then damaged on purpose.
             store.was_whole = !self.is_calm && !engine.reader().position(VOLUME).0.is_damaged();
         }
         store.jobs.clear();
@@ -225,7 +225,7 @@ impl World {
     }
 
     fn attach(&mut self, conn: ConnId, store: StoreId, id: RequestId, epoch: Epoch) {
-        // The host's view of the pool state may be stale.
+        // Simulate a host whose view of the pool state lags by up to 3 s.
         let lag = if self.is_calm { Duration::ZERO } else { self.random.millis(0, 3_000) };
         let answer = match self.pool.attachment(store, epoch, self.now.saturating_sub(lag)) {
             Ok(attachment) => {
@@ -290,7 +290,7 @@ impl World {
                 }
             }
         }
-        // Some reads may have completed while the engine was writing.
+        // Process the asynchronous reads that completed while the engine was writing.
         self.advance_reads(id);
     }
 

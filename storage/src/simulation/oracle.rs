@@ -30,7 +30,7 @@ pub struct IssuedWrite {
     pub op: Option<VolumeOp>,
 }
 
-/// The version and content of each block.
+/// The expected version and content of each block of a volume or snapshot.
 pub type Blocks = Vec<(Version, Content)>;
 
 /// Expected contents of the volume and its snapshots at one point of the timeline.
@@ -38,16 +38,16 @@ pub type Blocks = Vec<(Version, Content)>;
 pub struct Line {
     pub blocks: Blocks,
     pub snapshots: BTreeMap<SnapshotId, Blocks>,
-    /// Version of the last revert. Older versions are valid only if the revert restored them.
+    /// Version of the last revert. Older block versions are valid only if the revert restored them.
     reverted: Version,
 }
 
 /// Selects which discards update a block's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tombstones {
-    /// Every discard, as on a replica that is being resynced.
+    /// Every discard updates the version, as on a replica that is being resynced.
     All,
-    /// Only discards of blocks with data. Every replica must have recorded that discard or a later one.
+    /// Only discards of blocks that held data count. Every replica must have recorded such a discard or a later one.
     Needed,
 }
 
@@ -66,11 +66,11 @@ pub struct Oracle {
     issued: BTreeMap<Version, IssuedWrite>,
     /// First sequence of each epoch.
     starts: BTreeMap<Epoch, Sequence>,
-    /// The oldest version that the next read of each block may return.
+    /// For each block, the oldest version that a read may still return.
     floors: Vec<Version>,
-    /// Version of the last acknowledged revert on the timeline.
+    /// Version of the volume's last acknowledged revert.
     reverted: Version,
-    /// Owners up to this epoch may have acknowledged writes that a power loss destroyed.
+    /// Highest epoch whose owner may have acknowledged writes that a power loss destroyed.
     power_lost: Option<Epoch>,
 }
 
@@ -109,7 +109,8 @@ impl Oracle {
         if write.op.is_some() {
             // Snapshot and revert operations are durable once acknowledged.
             write.flushed = true;
-            // A superseded owner may acknowledge the operation long after a newer owner has written past it.
+            // A superseded owner may acknowledge a snapshot or revert long after a newer owner acknowledged later
+            // writes.
             let is_later =
                 |(other, write): (&Version, &IssuedWrite)| write.acknowledged && self.is_on_line(*other);
             let later = (std::ops::Bound::Excluded(version), std::ops::Bound::Unbounded);
@@ -119,7 +120,7 @@ impl Oracle {
             return self.reset_floors(version.1.next());
         }
         if version < self.reverted {
-            // The acknowledgement is late, and a newer owner's revert has already undone the write.
+            // Ignore a late acknowledgement of a write that a newer owner's revert has already undone.
             return Ok(());
         }
         for block in write.first.0..write.first.0 + u64::from(write.count) {
@@ -172,7 +173,7 @@ impl Oracle {
         self.reset_floors(start)
     }
 
-    /// Resets the minimum versions for reads to the timeline's state below sequence `below`.
+    /// Resets the oldest version that a read of each block may return to the state just before sequence `below`.
     fn reset_floors(&mut self, below: Sequence) -> Result<(), Violation> {
         let line = self.line(below)?;
         self.floors = line.blocks.iter().map(|(version, _)| *version).collect();

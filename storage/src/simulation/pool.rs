@@ -68,8 +68,8 @@ impl Pool {
         !self.isr.iter().any(|member| self.is_current(member))
     }
 
-    /// Starts the next epoch for a new owner; `start` is its first sequence in a handover. Returns whether all members
-    /// had lost power and were readmitted.
+    /// Starts the next epoch for a new owner; `start` is its first sequence number in a handover. Returns whether all
+    /// in-sync replicas had lost power and were readmitted.
     pub fn raise(&mut self, now: Duration, start: Option<Sequence>) -> bool {
         let readmitted = self.has_lost_all();
         if readmitted {
@@ -120,7 +120,7 @@ impl Pool {
         })
     }
 
-    /// Applies a proposal.
+    /// Applies an owner's proposal to start an epoch or change the in-sync set, and returns the volume's new state.
     pub fn propose(&mut self, proposal: &VolumeProposal) -> Result<VolumeView, ProposalError> {
         let refused = |cause: &str| Err(ProposalError::Refused { cause: cause.to_owned() });
         match proposal {

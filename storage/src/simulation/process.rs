@@ -44,7 +44,7 @@ pub enum Pending {
         store: StoreId,
         view: View,
     },
-    /// A read of intact data, for repairing a damaged block on a replica.
+    /// A read of a block's intact data, with which its damaged copy on a replica is then repaired.
     ReadForRepair {
         store: StoreId,
         first: BlockIndex,
@@ -84,7 +84,7 @@ pub struct Process {
     last_issued: Sequence,
     /// Last write of the previous owner, if the volume was handed over to this process.
     handed: Option<Sequence>,
-    /// Snapshots that this process's guest has taken.
+    /// Snapshots taken by the simulated guest of this owner process.
     pub snapshots: Vec<SnapshotId>,
 }
 
@@ -352,8 +352,8 @@ impl World {
             return self.stats.add("activation failed");
         }
         self.stats.add("activated");
-        // Report a handover's start only after activation: an unused start is void, and the previous owner's writes
-        // then remain.
+        // After a handover, tell the oracle the epoch's start sequence only once the owner is active: if activation
+        // fails, that start is void and the previous owner's writes remain.
         if let Some(last) = process.handed {
             let started = self.oracle.started(process.epoch, last.next());
             self.check(started);
@@ -361,7 +361,7 @@ impl World {
         let Some(process) = self.processes.get_mut(&id) else { return };
         process.role = Role::Running;
         process.last_issued = process.owner.status().issued;
-        // Read the whole volume before writing anything.
+        // The newly activated owner reads the whole volume before its guest writes anything.
         for first in (0..BLOCKS).step_by(8) {
             self.read(id, BlockIndex(first), 8);
         }

@@ -7,9 +7,9 @@ use crate::wire::{RequestId, Response};
 /// Selects how a completed operation is reported to the owner.
 #[derive(Debug, Clone, Copy)]
 pub enum ResponseKind {
-    /// Report through the connection's watermark.
+    /// Report completion by advancing the connection's write watermark.
     Mark,
-    /// Report through an answer to the request with this id.
+    /// Report completion in the response to the request with this ID.
     Answer(RequestId),
 }
 

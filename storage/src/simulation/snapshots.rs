@@ -87,7 +87,7 @@ impl World {
             return;
         };
         let is_idle = process.pending.is_empty();
-        // Ask the oracle for the snapshots, since earlier owners may have taken some.
+        // Get the volume's snapshots from the test oracle, since earlier owners may have taken some.
         let Ok(line) = self.oracle.whole_line(Tombstones::All) else { return };
         let known: Vec<SnapshotId> = line.snapshots.keys().copied().collect();
         if known.is_empty() {

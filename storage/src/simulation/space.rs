@@ -38,7 +38,7 @@ const IDLE_COMMITS_MAX: usize = 5_000;
 
 const SEEDS: u64 = 8;
 
-/// Maps each block with data to the number of its write.
+/// Maps the index of each block that holds data to the number of the write that last changed it.
 type Blocks = BTreeMap<u64, u64>;
 
 #[derive(Default)]
@@ -233,7 +233,8 @@ impl Run {
             75..79 => self.delete(id),
             79..87 => self.restart(),
             87..90 => {
-                // Settle first, because the reserve is complete only when the store is idle.
+                // Finish background work before shrinking the disk, because only an idle store has its full segment
+                // reserve.
                 self.settle();
                 let left = (self.segments() + RESERVE_SEGMENTS).max(6);
                 self.disk.set_capacity(left.min(self.capacity));

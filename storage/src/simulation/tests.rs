@@ -72,10 +72,11 @@ fn a_volume_keeps_its_promises_under_faults() {
 /// Number of seeds for showing that a rule is needed; ten times what the hardest rule takes.
 const SEEDS_PER_RULE: u64 = 5_000;
 
-/// Rules whose need is shown by other tests. `CheckpointHasRoom` is covered by the simulation of small disks.
-/// `LostBatchesStayLost` needs a batch rewritten in place of a lost one, directly before another old batch.
+/// Safety rules whose necessity is shown by other tests. `CheckpointHasRoom` is covered by the simulation of small
+/// disks. `LostBatchesStayLost` needs a batch rewritten in place of a lost one, directly before another old batch.
 /// `PageIsTheLatest` needs an old map page misdirected onto its latest version, but only checkpoints write map pages,
-/// and a run has few. The last two mask each other and are covered by the multi-volume simulation.
+/// and a run has few. `MemberKeepsItsLog` and `LostIsNotEmpty` mask each other and are covered by the multi-volume
+/// simulation.
 const SHOWN_ELSEWHERE: [Rule; 5] = [
     Rule::CheckpointHasRoom,
     Rule::LostBatchesStayLost,
@@ -86,7 +87,7 @@ const SHOWN_ELSEWHERE: [Rule; 5] = [
 
 #[test]
 fn without_any_of_these_rules_a_promise_is_broken() {
-    // The clone rules can't be shown here, because this simulation has only one volume.
+    // Skip the safety rules for clones, which this single-volume simulation can't exercise.
     let is_shown_elsewhere = |rule: &Rule| SHOWN_ELSEWHERE.contains(rule) || Rule::OF_CLONES.contains(rule);
     for rule in Rule::ALL.into_iter().filter(|rule| !is_shown_elsewhere(rule)) {
         match run_all(0..SEEDS_PER_RULE, Some(rule)) {

@@ -47,7 +47,7 @@ pub struct Conn {
     pub server_open: bool,
     /// Whether the connection is cut. Frames already in flight may still arrive.
     severed: bool,
-    /// Time until which frames to the replica are delayed.
+    /// Time until which frames from the owner to the replica are held back.
     held_until: Duration,
     last_to_server: Duration,
     last_to_client: Duration,
@@ -279,7 +279,7 @@ impl World {
                 self.random.millis(100, 2_000)
             }
         });
-        // Delay some frames until long after the owner has reconnected.
+        // Sometimes hold back the cut connection's in-flight frames until long after the owner has reconnected.
         let held = if !self.is_calm && self.random.percent(40) {
             self.random.millis(200, 2_000)
         } else {

@@ -111,7 +111,7 @@ fn changed(web: &System<'_>) -> Result<Value> {
 
 fn suspended(web: &System<'_>) -> Result<Value> {
     let pool = web.pool;
-    // The boot ID and `/run/mark` exist only in memory, so a reboot would lose them.
+    // Compare the boot ID and `/run/mark` to detect a reboot: both exist only in memory.
     let mark = "cat /proc/sys/kernel/random/boot_id /run/mark";
     web.run("echo here | sudo tee /run/mark")?;
     let (before, from) = (web.run(mark)?, pool.vm_host("web")?);

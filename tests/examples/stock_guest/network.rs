@@ -80,7 +80,7 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Checks that the stream makes progress and that all numbers have arrived in order.
+    /// Checks that the stream between the guests makes progress and that its numbered lines have all arrived in order.
     pub fn check(&mut self, to: &mut Guest<'_>) -> Result<()> {
         let (before, name) = (self.received, to.name);
         let more = wait_until(PATIENCE, "the stream between the guests gets on", || {
@@ -88,14 +88,14 @@ impl Stream {
             Ok((lines > before + 4).then_some(lines))
         });
         self.received = more.with_context(|| to.tail())?;
-        // The last line may be incomplete.
+        // Compare all received lines but the last, which may be incomplete.
         let whole = self.received - 1;
         to.run(&format!("seq 1 {whole} > /run/wanted; head -n {whole} /run/got | cmp - /run/wanted"))
             .with_context(|| format!("what came to {name} is not what was sent"))?;
         Ok(())
     }
 
-    /// Returns how many numbers had arrived at the last check.
+    /// Returns how many of the stream's numbered lines had been received at the last check.
     pub fn received(&self) -> u64 {
         self.received
     }

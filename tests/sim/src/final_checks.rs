@@ -159,7 +159,7 @@ impl World {
     /// Finds a snapshot that the pool has lost, doesn't list, or lists although the stores lack it.
     fn wrong_snapshots(&self) -> Option<String> {
         if self.damaged_store.is_some() {
-            // A damaged log may have lost a snapshot before its volume moved to a sound disk.
+            // Skip the check: a damaged log may have lost a snapshot before its volume was moved to a healthy disk.
             return None;
         }
         self.sound_volumes().find_map(|volume| {

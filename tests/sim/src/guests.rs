@@ -59,7 +59,7 @@ impl World {
         if self.state.volumes.get(&id).is_some_and(|it| it.service.as_ref().is_none_or(|it| it.nbd.is_none()))
         {
             let serve = VolumeCommand::ServeVolume { volume: id, host: *host, listen };
-            // A rejection with a reason is acceptable here: all possible reasons are removed at the end of the history.
+            // Tolerate a rejection: its cause is removed at the end of the simulation run.
             if self.apply("user-ann", serve.into()).is_err() {
                 return Ok(false);
             }
@@ -67,7 +67,8 @@ impl World {
         if self.wait_for_volume(id, is_open) {
             return Ok(true);
         }
-        // The client may give up before the pool has declared an absent host down, and can name it as the cause.
+        // The client may time out before the pool has declared an absent host down, so wait until the pool can name a
+        // cause.
         let has_cause = |world: &Self| {
             world.state.volumes.get(&id).is_none_or(|volume| world.state.why_unavailable(volume).is_some())
         };
@@ -120,7 +121,7 @@ impl World {
         runs: impl Iterator<Item = Range<u64>>,
         zero: bool,
     ) -> Result<(), String> {
-        // A revert that is waiting for an unreachable process will discard any data that this process still writes.
+        // Skip the write if a revert is pending: it waits for this unreachable process and will discard its writes.
         let rewriting = self.state.volumes.get(&id).and_then(|volume| volume.rewriting.as_ref());
         let is_taken_back =
             rewriting.is_some_and(|rewriting| matches!(rewriting.work, VolumeWork::Revert { .. }));
@@ -198,7 +199,7 @@ impl World {
                     let wrong = format!("holds {found} in block {at}, it was written with {wanted:?}");
                     return Err(format!("{id} {view:?} {wrong}; {}", self.describe(id)));
                 }
-                // The observed value is now the only valid content of the block.
+                // Once a block has been read, the value found is the only one that later reads may return.
                 *wanted = vec![found];
             }
         }
@@ -244,9 +245,9 @@ impl World {
         self.check_replica_contents_at(id, |_| true)
     }
 
-    /// Verifies the replicas of every volume whose in-sync set has changed, whether or not it is open. A replica on the
-    /// damaged disk is skipped until its volume is next opened, because data loss shows only then; clones created on
-    /// that disk after the damage are not exempt.
+    /// Verifies the replicas of every volume, open or not, whose in-sync set has changed. Replicas on a deliberately
+    /// damaged store are skipped until their volume is next opened, because data loss shows only then. Clones created
+    /// on that store after the damage are verified.
     pub(crate) fn check_changed_isrs(&mut self) -> Result<(), String> {
         let has_changed =
             |volume: &&Volume| self.checked_isr_versions.get(&volume.id) != Some(&volume.isr_version);
@@ -322,7 +323,8 @@ impl World {
                     // its source.
                     let place = (tail.epoch, tail.sequence, number, at, found);
                     let (other, version) = *versions.entry(place).or_insert((store, block.version));
-                    // A replica that shares its origin's blocks may not know in which epoch the clone was made.
+                    // Tolerate differing versions of a clone's inherited blocks: a replica that shares its origin's
+                    // blocks may not know in which epoch the clone was made.
                     let is_inherited = version.sequence.0 == 1 && block.version.sequence.0 == 1;
                     if found != 0 && version != block.version && !(is_inherited && volume.origin.is_some()) {
                         let (what, here) = (what(), block.version);

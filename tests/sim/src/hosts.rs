@@ -19,7 +19,7 @@ use types::{ByteCount, HostId, Incarnation, StoreId, VolumeId};
 /// Interval between a host's passes over its stores while the pool state is unchanged.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval between a host's passes over its stores after the pool state has changed.
+/// Interval at which a simulated host polls its stores after the pool state has changed.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl World {
@@ -41,7 +41,7 @@ impl World {
         self.hosts.get_mut(&host)?.slots.get_mut(&store)
     }
 
-    /// Returns the incarnation of the store that is currently in a slot.
+    /// Returns a store's current incarnation: its host's boot count and the log id of the drive now in its disk slot.
     pub(crate) fn incarnation_of(&self, store: StoreId) -> Incarnation {
         let boot = self.hosts.get(&self.home(store)).map_or(0, |host| host.boot);
         let log = self.slot(store).map_or(0, |slot| slot.drive.log);
@@ -163,7 +163,7 @@ impl World {
         for store in known {
             let log = self.fresh();
             let Some(host) = self.hosts.get_mut(&id) else { return };
-            // Create a slot for a disk that an operator has just added.
+            // Give the store a blank simulated disk if an operator has just added it.
             host.slots.entry(store).or_insert_with(|| Slot {
                 drive: Drive::blank(log, Some(store)),
                 engine: None,

@@ -89,8 +89,8 @@ pub fn run(seed: u64, steps: &[Step]) -> Result<(), String> {
 /// Timeout after which a history counts as non-terminating. Most histories take a fraction of a second.
 const ENDLESS: Duration = Duration::from_secs(10);
 
-/// Time in which a history that timed out without a rule must finish with the rule enabled; otherwise it is merely
-/// slow.
+/// If a simulation run times out with a safety rule disabled, it must finish within this time with the rule enabled;
+/// otherwise it counts as merely slow.
 const SHORT: Duration = Duration::from_secs(2);
 
 /// Runs a history with `rule` disabled, and reports a failure only if the history passes with the rule enabled.
@@ -121,7 +121,7 @@ impl SearchState {
                 return;
             }
             let play = || run(seed, &steps_of(seed));
-            // No timeout with all rules enabled: every history terminates, and any of them can be slow on a busy
+            // Use no timeout if all safety rules are enabled: every history terminates, and any can be slow on a busy
             // machine.
             if let Err(error) = without.map_or_else(play, |rule| compare(rule, play)) {
                 self.note(seed, error);
@@ -167,9 +167,9 @@ pub fn search(first: u64, seeds: u64, time: Duration, without: Option<Rule>) -> 
 /// Result of a seed search.
 #[derive(Debug)]
 pub struct Search {
-    /// Number of histories started.
+    /// Number of simulation runs (histories) that the search started.
     pub histories: u64,
-    /// Duration of the search.
+    /// Elapsed time of the seed search.
     pub took: Duration,
     /// Seed and error message of a failed history, if any.
     pub found: Option<(u64, String)>,
@@ -189,9 +189,8 @@ pub fn explain(seed: u64, error: &str) -> Finding {
 /// A failing history, with the steps that reproduce it.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// Seed of the failing history.
+    /// Random seed of the failing simulation run.
     pub seed: u64,
-    /// Error message of the failure.
     pub error: String,
     /// Steps that reproduce the failure.
     pub steps: Vec<Step>,

@@ -191,7 +191,8 @@ impl World {
                     self.snapshot_disks(host, key, snapshot);
                 }
             }
-            // The simulation never pauses a VM, and volumes without a VM have their own processes.
+            // Ignore these actions: the simulation never pauses a VM, and volumes without a VM have their own
+            // processes.
             HostAction::Pause { .. }
             | HostAction::Resume { .. }
             | HostAction::Work { .. }

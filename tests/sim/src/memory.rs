@@ -17,7 +17,7 @@ const WORDS: u64 = PAGE_BYTES as u64 / 8;
 
 struct Content {
     bytes: Vec<u8>,
-    /// Pages that contain data.
+    /// Guest pages that contain data.
     resident: PageBitmap,
     dirty: PageBitmap,
     /// Pages that have not yet arrived during post-copy.

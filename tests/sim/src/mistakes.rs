@@ -29,10 +29,10 @@ use storage::simulation::owner::{CommandId, Input};
 use storage::simulation::random::Random;
 use types::{ByteCount, HostId, SnapshotId, StoreId, VolumeId};
 
-/// Time for the pool to detect a fault, and for a wrong placement decision to show.
+/// Time to wait for the pool to detect a fault, and for a wrong placement decision to become visible.
 const MOMENT: Duration = Duration::from_secs(3);
 
-/// Maximum number of client steps between two mistakes.
+/// Maximum number of client workload steps between two simulated operator mistakes.
 const LOAD_MAX: u64 = 5;
 
 /// Clock errors in seconds, as caused by a dead battery, a mistyped year or a wrong time zone.
@@ -59,7 +59,7 @@ pub enum Mistake {
     OldBackup,
     /// The pool is recovered although nothing was lost; the recovery is interrupted and then repeated twice.
     RecoveredTwice,
-    /// A recovery names a host that never existed.
+    /// A pool recovery is started with the name of a host that never existed.
     RecoveryWithWrongName,
     /// A recovery is started with only a removed host, or no host, as the survivor.
     RecoveryFromWrongHost,
@@ -233,7 +233,7 @@ impl World {
                 let (now_ms, seed) = (self.now_ms(), self.seed());
                 let recovery =
                     Recovery { survivors: &hosts, now_ms, seed, newest: None, newcomer: None, stores: &[] };
-                // The first recovery is interrupted before it writes anything.
+                // Simulate a recovery that is interrupted before it writes anything, by discarding its result.
                 recover(&self.state, &recovery).map_err(|error| error.to_string())?;
                 self.recover_pool(Source::Newest)?;
                 self.recover_pool(Source::Newest)
@@ -464,7 +464,8 @@ impl World {
             self.end_processes_at(host);
             let end = ServiceEnd::Died { problem: "its process died".to_owned() };
             let report = VolumeCommand::VolumeServiceEnded { volume, epoch, end };
-            // The report is rejected if the volume process was already due to end.
+            // Ignore a rejection of the `VolumeServiceEnded` report: the volume process may already have been due to
+            // end.
             let _ = self.apply_with_skew(offset_ms, &host.to_string(), report.into());
         }
         for command in plan(&self.state, &LeaderView::at(self.now_ms().saturating_add_signed(offset_ms))) {
@@ -541,7 +542,7 @@ impl World {
         for _ in 0..self.random.below(3) {
             self.tick();
         }
-        // The request is rejected while a snapshot is in progress; the volume then stays open.
+        // Ignore a rejection: while a snapshot is in progress, the volume can't be closed and stays open.
         let _ = self.apply("user-ann", VolumeCommand::StopServingVolume { volume }.into());
     }
 

@@ -43,9 +43,9 @@ impl World {
         });
     }
 
-    /// Relaxes the expected contents before a disk with operator-chosen replicas is unplugged, if a recovered pool has
-    /// no report from it yet. When the recovered state predates the choice, it is consistent with the remaining disks,
-    /// so the later writes can't be detected.
+    /// Allows stale contents for volumes whose operator-chosen replica is on a disk that is unplugged before it has
+    /// reported to a recovered pool. A recovered state that predates the choice is consistent with the remaining disks,
+    /// so the loss of later writes can't be detected.
     fn take_choices_back(&mut self, store: StoreId) {
         let log = self.slot(store).map(|slot| slot.drive.log);
         let is_unheard = self.state.wants_report(store, &self.incarnation_of(store));
@@ -74,7 +74,7 @@ impl World {
         });
     }
 
-    /// Copies the disk of a store or, if a copy exists, plugs that outdated copy in and keeps the original aside.
+    /// Clones a store's disk. If a clone already exists, swaps that stale clone in and sets the original disk aside.
     pub(crate) fn copy_or_put_back(&mut self, store: StoreId) {
         let host = self.home(store);
         let Some(copy) = self.stash.copies.remove(&store) else {
@@ -131,7 +131,7 @@ impl World {
             return Ok(());
         }
         let (now_ms, seed) = (self.now_ms(), self.seed());
-        // The recovery may run on a host that knows nothing newer than the backup.
+        // Simulate at random a recovering host that knows no pool state newer than the backup.
         let known = (from == Source::Newest || self.random.percent(50)).then_some(&newest);
         let stores = if from == Source::Backup { self.inventories(survivors[0]) } else { Vec::new() };
         let recovery =
@@ -147,7 +147,7 @@ impl World {
             self.end_processes_at(*host);
         }
         self.state = recovered;
-        // The recovered state doesn't know about operations that were in progress.
+        // Forget the operations that were in progress, because the recovered state doesn't contain them.
         self.pending_reverts.clear();
         self.backup_in = None;
         self.clear_migrations();
@@ -159,7 +159,7 @@ impl World {
         }
         let gone: Vec<VolumeId> =
             self.guests.keys().copied().filter(|id| !self.state.volumes.contains(id)).collect();
-        // The recovery has warned the operator that these volumes may be stale.
+        // Accept stale data in the volumes for which the pool recovery has warned the operator about it.
         for volume in self.state.volumes.values().filter(|it| losses.stale_volumes.contains(&it.name)) {
             if let Some(guest) = self.guests.get_mut(&volume.id) {
                 guest.allow_stale();
@@ -202,7 +202,7 @@ impl World {
         if !is_lost(self) {
             return;
         }
-        // Close the volume first: clients that wait for it can't make progress.
+        // Stop serving the volume first, because clients that wait for a lost volume can't make progress.
         self.ask_pool(VolumeCommand::StopServingVolume { volume: id });
         self.wait(Duration::from_secs(1));
         let Some(volume) = self.state.volumes.get(&id).filter(|_| is_lost(self)) else { return };
@@ -240,8 +240,8 @@ impl World {
         guest.snapshots.retain(|snapshot, _| self.state.snapshots.contains(snapshot));
     }
 
-    /// Relaxes the expected contents when the pool stops waiting for a store's inventory. The store may hold replicas
-    /// newer than the recovered state knows, and those are lost even if it returns.
+    /// Relaxes the volumes' expected contents when a recovered pool stops waiting for a store's replica inventory. The
+    /// store may hold newer replicas than the recovered state knows, and those are lost even if it returns.
     pub(crate) fn note_given_up(&mut self, store: StoreId) {
         let is_named =
             |volume: &Volume| volume.replicas.contains(&store) || volume.unclaimed_at.contains(&store);

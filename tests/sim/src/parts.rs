@@ -37,8 +37,8 @@ impl Guest {
         Self { live: vec![vec![0]; BLOCKS as usize], snapshots: BTreeMap::new() }
     }
 
-    /// Accepts any content from now on, because the volume continues from replicas that may lack the latest writes and
-    /// snapshots.
+    /// Makes the checker accept any disk content, because the volume was recovered from replicas that may lack the
+    /// latest writes and snapshots.
     pub fn allow_stale(&mut self) {
         self.live.iter_mut().for_each(Vec::clear);
         self.snapshots.clear();
@@ -50,7 +50,7 @@ impl Guest {
     }
 }
 
-/// How a daemon ends.
+/// The way in which a simulated daemon terminates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The daemon shuts down cleanly and closes its stores.
@@ -63,7 +63,7 @@ pub enum End {
 #[derive(Clone)]
 pub struct Drive {
     pub disk: SimDisk,
-    /// Id of the log on this disk.
+    /// Id of the block store's log on this disk.
     pub log: u64,
     pub claims: Claims,
     /// The store that the disk was formatted for; `None` for the first disk of a host, which has no label.
@@ -73,8 +73,8 @@ pub struct Drive {
 }
 
 impl Drive {
-    /// Creates an empty disk. Every second disk is large, because garbage collection dominates the run time of long
-    /// histories and need not be exercised equally on all replicas.
+    /// Creates an empty disk. Every second disk has ample free space, because garbage collection dominates the run time
+    /// of long histories and need not be exercised equally on all replicas.
     pub fn blank(log: u64, label: Option<StoreId>) -> Self {
         let disk = SimDisk::with_deferred_reads(log);
         let disk = if log.is_multiple_of(2) { disk } else { disk.roomy() };
@@ -82,7 +82,7 @@ impl Drive {
     }
 }
 
-/// The disk slot of a store, with the disk that is currently in it.
+/// A store's simulated drive bay: the installed disk and the store opened on it.
 pub struct Slot {
     pub drive: Drive,
     /// The open store; `None` if the daemon is down or the disk is unusable.
@@ -98,7 +98,7 @@ pub struct Host {
     /// The lease that limits how long the host's VMs may run.
     pub lease: HostLease,
     pub slots: BTreeMap<StoreId, Slot>,
-    /// Number of times each log was opened on this host, as recorded in its data directory.
+    /// Open count of each block store on this host by log id, as recorded in the host's data directory.
     pub openings: BTreeMap<u64, u64>,
     /// State revision and time of the host's last pass over its stores.
     pub last_poll: (u64, Duration),
@@ -124,14 +124,14 @@ impl Host {
     }
 }
 
-/// Disks and backups that operators have put aside, and facts that the checks need to remember about volumes.
+/// Disks and backups that simulated operators have set aside, and per-volume facts for the invariant checks.
 #[derive(Default)]
 pub struct Stash {
     /// Unplugged disks, keyed by the slot that they belong in.
     pub drives: BTreeMap<StoreId, Drive>,
-    /// Disks that belong in no slot, such as temporary replacements.
+    /// Disks that belong in no host's disk slot, such as temporary replacements.
     pub aside: Vec<Drive>,
-    /// Outdated copies of disks.
+    /// Outdated copies of hosts' disks, by store.
     pub copies: BTreeMap<StoreId, Drive>,
     /// A backup of the pool's state.
     pub backup: Option<PoolState>,
@@ -157,12 +157,12 @@ impl Stash {
         }
     }
 
-    /// Stores a disk that will not be plugged in again.
+    /// Sets aside a disk that will not be plugged in again.
     pub fn put_aside(&mut self, drive: Drive) {
         self.aside.push(drive);
     }
 
-    /// Returns whether any disk that was put aside holds data of a volume.
+    /// Returns whether any permanently unplugged disk holds data of the volume.
     pub fn hold(&self, volume: VolumeId) -> bool {
         self.aside.iter().any(|drive| {
             let disk = drive.disk.fork();
@@ -191,7 +191,7 @@ pub struct Process {
 
 /// A VM revert that may or may not have completed.
 pub struct PendingRevert {
-    /// For each disk not read since the revert: its previous contents and the snapshot's contents.
+    /// For each disk that has not been read since the revert: its contents before the revert and in the snapshot.
     pub disks: BTreeMap<VolumeId, (Vec<Block>, Vec<Block>)>,
     /// A disk that has been read since the revert, and whether it was reverted.
     pub seen: Option<(VolumeId, bool)>,
@@ -215,8 +215,8 @@ pub struct Conn {
 /// The state from which a pool is recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// The newest pool state.
+    /// Recover from the newest pool state.
     Newest,
-    /// A backup; the host that runs the recovery may also know the newest state.
+    /// A backup of the pool state; the host that runs the recovery may also have the newest state.
     Backup,
 }

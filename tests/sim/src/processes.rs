@@ -51,7 +51,8 @@ fn op_of(work: VolumeWork) -> VolumeOp {
 }
 
 impl World {
-    /// Delivers queued inputs to owners until the queue is empty or the message budget before a fault is used up.
+    /// Delivers queued inputs to the volume owners until the queue is empty or `messages_left` reaches zero, which is
+    /// when a planned fault is due.
     pub(crate) fn run(&mut self) {
         let mut inputs = 0;
         while self.messages_left != Some(0)

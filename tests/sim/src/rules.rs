@@ -3,9 +3,9 @@
 /// A safety rule of the block store or of the pool state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// A block store rule that protects volumes sharing stores and layers, or that lets a resync finish.
+    /// A safety rule of the block store, which protects volumes that share stores and layers or lets a resync finish.
     Store(storage::safety::Rule),
-    /// A rule of the pool state machine.
+    /// A safety rule of the pool state machine.
     Pool(pool_state::safety::Rule),
 }
 
@@ -19,7 +19,7 @@ impl Rule {
         of_stores.chain(pool_state::safety::Rule::ALL.into_iter().map(Self::Pool))
     }
 
-    /// Runs `act` on the current thread with the rule disabled.
+    /// Runs `act` on the current thread with this safety rule disabled.
     pub fn taken_out<T>(self, act: impl FnOnce() -> T) -> T {
         match self {
             Self::Store(rule) => rule.taken_out(act),

@@ -14,7 +14,7 @@ use pool_state::{
 use std::time::Duration;
 use types::{Subject, VmId};
 
-/// How long a VM runs before the next one starts.
+/// Start delay of the group: seconds that a VM runs before the next VM starts.
 const DELAY_S: u32 = 5;
 
 /// Minimum time in milliseconds that a stopping VM waits for the next VM in its group to stop.

@@ -1,4 +1,4 @@
-//! The steps that make up a history, and their execution.
+//! The steps that make up a simulation run, and their execution.
 
 use crate::parts::{BLOCKS, Block, End, Guest, Source};
 use crate::vm::Victim;
@@ -376,7 +376,8 @@ impl World {
             return;
         }
         self.stop(home, End::Killed);
-        // Replicas that have lost power or are resyncing from this disk may have less data than it had.
+        // Allow stale reads of volumes with no current in-sync replica on another disk: replicas that have lost power
+        // or are still resyncing may have less data than the damaged one had.
         let is_elsewhere = |volume: &Volume| {
             volume.isr.iter().any(|member| {
                 member.store != store && self.incarnation_of(member.store) == member.incarnation
@@ -435,11 +436,13 @@ impl World {
                     self.ask_pool(VolumeCommand::TakeSnapshot { volume: id, name })
                 {
                     let snapshot = SnapshotId(task.0);
-                    // Record the contents only on timely success: a delayed snapshot would include later writes.
+                    // Record the snapshot's expected contents only if it completes in time: a delayed one would include
+                    // later writes.
                     if self.wait_for_work(id)
                         && let Some(guest) = self.guests.get_mut(&id)
                     {
-                        // Opening the volume for the snapshot may have revealed that its contents are unknown.
+                        // Opening the volume for the snapshot may have marked blocks as unknown in the model; do so in
+                        // the snapshot too.
                         let known =
                             |(then, now): (Block, &Block)| if now.is_empty() { Block::new() } else { then };
                         guest
@@ -465,7 +468,8 @@ impl World {
                     let is_done = self.wait_for_work(id);
                     if let Some(guest) = self.guests.get_mut(&id) {
                         for (live, old) in guest.live.iter_mut().zip(content) {
-                            // An unfinished revert may complete at any time, so both contents are valid.
+                            // An unfinished revert may complete at any time, so accept both the current and the
+                            // snapshot's content.
                             if is_done || old.is_empty() {
                                 *live = old;
                             } else if !live.is_empty() {

@@ -78,7 +78,7 @@ impl World {
         volume.is_some_and(|volume| volume.service.as_ref().is_some_and(|it| it.serves_at(volume.epoch)))
     }
 
-    /// Fails the imports on a host that its daemon doesn't know, as after a restart.
+    /// Marks a host's imports as failed if its daemon no longer knows them, as after a restart.
     pub(crate) fn end_forgotten_imports(&mut self, host: HostId) {
         let Some(known) = self.hosts.get(&host).map(|host| &host.imports) else { return };
         for action in reconcile_transfer_sessions(&self.state, host, known) {

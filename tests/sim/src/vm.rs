@@ -52,7 +52,7 @@ pub struct Outgoing {
     pub sent: TargetContents,
     /// Post-copy pages that have not been sent yet.
     pub unsent: PageBitmap,
-    /// The round that post-copy pages belong to.
+    /// The final migration round, to which post-copy pages belong.
     pub last_round: Round,
     /// Minimum number of pages that the guest dirties in each round.
     pub writes_min: u64,
@@ -161,7 +161,7 @@ pub struct Machine {
     pub held: Option<MigrationPause>,
     /// Disk snapshots that the process is taking at one instant, with their command ids.
     pub snapshot_commands: BTreeMap<SnapshotId, CommandId>,
-    /// Time at which the VM's lease expires.
+    /// Time at which the VM's lease expires, in nanoseconds.
     pub deadline_ns: u64,
 }
 
@@ -284,9 +284,9 @@ pub struct Link {
     pub is_up: bool,
     /// Arrival time of the last message on each stream, which later messages on that stream must not overtake.
     pub arrivals: BTreeMap<Stream, Duration>,
-    /// The guest's memory on the source.
+    /// The guest's memory on the migration source.
     pub memory: Arc<Memory>,
-    /// The scheduled event that tells the target that the connection is lost.
+    /// The scheduled event that notifies the target of the lost connection.
     pub notice: Option<Ticket>,
 }
 
@@ -314,7 +314,7 @@ pub enum Victim {
     Link,
     /// The source host loses power.
     Source,
-    /// The target host loses power.
+    /// The migration's target host loses power.
     Target,
     /// The target process dies after the commit, before the guest resumes.
     Arrival,

@@ -28,7 +28,7 @@ pub fn make_space(disk: &SimDisk) {
     disk.set_capacity(SEGMENTS_AMPLE);
 }
 
-/// Flips a bit in every page of a disk that holds these bytes.
+/// Flips a bit in every disk block whose content equals `bytes`.
 fn corrupt(disk: &SimDisk, bytes: &[u8]) -> std::io::Result<()> {
     let mut page = vec![0; BLOCK_BYTES];
     for segment in disk.list()? {

@@ -88,7 +88,7 @@ pub struct World {
     pub(crate) backup_in: Option<u64>,
     /// Version of each volume's in-sync set when its replicas were last verified.
     pub(crate) checked_isr_versions: BTreeMap<VolumeId, IsrVersion>,
-    /// Volumes with a replica on the damaged disk that have not been opened since the damage.
+    /// Volumes that have a replica on a disk that the simulation damaged, and have not been opened since.
     pub(crate) doubted: BTreeSet<VolumeId>,
     pub(crate) pending_reverts: Vec<PendingRevert>,
     /// Number of completed VM reverts.
@@ -173,7 +173,7 @@ impl World {
         };
         world.volumes_max = *world.random.pick(&VOLUMES_MAX);
         world.leases.handle(0, LeaseEvent::BecameLeader);
-        // Raft uses log index 1 for its own entry.
+        // Skip log index 1, which Raft uses for an internal entry.
         world.state.note_applied(1);
         let init = InitPool {
             pool_id: "5ca1ab1e".into(),
@@ -330,8 +330,8 @@ impl World {
     /// Returns whether a volume currently can't be opened or written.
     pub(crate) fn is_stuck(&self, id: VolumeId) -> bool {
         self.state.volumes.get(&id).is_some_and(|volume| {
-            // A shortage of replicas blocks only writes. The pool reports why a volume can't be opened once the absent
-            // hosts are declared down.
+            // Too few replicas block only writes. `why_unavailable` covers opening, once the absent hosts are declared
+            // down.
             let is_begun = volume.epoch_history.last().is_some_and(|epoch| epoch.start_seq.is_some());
             let there = self.state.serving_members(volume).count();
             is_begun && there < volume.min_isr() || self.state.why_unavailable(volume).is_some()

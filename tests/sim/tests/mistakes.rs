@@ -11,7 +11,7 @@ use storage::simulation::histories::env_number;
 /// Number of histories in a normal test run.
 const HISTORIES: u64 = 2;
 
-/// Number of histories in the long run. Each makes every mistake once, for a total of more than a thousand.
+/// Number of histories in the long test run. Each makes every operator mistake once, over a thousand in total.
 const ALL_HISTORIES: u64 = 64;
 
 /// Runs histories on all CPUs and returns how often the pool recovered from each kind of mistake.

@@ -13,7 +13,7 @@ const HISTORIES: u64 = 50;
 /// Time limit for a search to find the failure that a disabled rule prevents.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// First seeds of the searches with a disabled rule.
+/// Starting seeds of the searches for the failure that a disabled safety rule prevents.
 const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 fn without() -> Option<Rule> {
@@ -61,7 +61,8 @@ fn a_volume_waits_for_a_host_that_is_not_back_after_a_blackout_and_says_so() {
     }
 }
 
-/// The client stops waiting after a few seconds, before the pool has declared the absent host down.
+/// Covers a client that stops waiting for its volume after a few seconds, before the pool has declared an absent host
+/// down.
 #[test]
 fn a_volume_that_is_reopened_after_two_power_cuts_names_the_absent_host() {
     assert_eq!(search(2620, 1, Duration::MAX, None).found, None);
@@ -122,7 +123,7 @@ fn an_idle_volume_gets_a_replica_back_that_it_gave_up() {
     assert_eq!(run(7, &[Step::Create { replicas: 3 }, FILL, fewer, WAIT, more]), Ok(()));
 }
 
-/// The recovered pool knows neither the epoch in which the clone was created nor the epoch of its first writes.
+/// A pool recovered from a backup knows neither the epoch in which a clone was created nor that of its first writes.
 #[test]
 fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     let (snapshot, close) = (Step::Snapshot { volume: 0 }, Step::Close { volume: 0 });
@@ -131,7 +132,7 @@ fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     let work = [Step::Backup, FILL, close, write, Step::Recover { from: Source::Backup }, WAIT];
     let [fewer, more] = [1, 3].map(|replicas| Step::SetReplicas { volume: 0, replicas });
     let steps = [&origin[..], &work, &[fewer, WAIT, WAIT, more, WAIT]].concat();
-    // Half of the recoveries know the newest state, and with it all epochs.
+    // Try several seeds, because half of the recoveries know the newest pool state and so forget no epoch.
     for seed in 0..6 {
         assert_eq!(run(seed, &steps), Ok(()), "seed {seed}");
     }
@@ -160,8 +161,8 @@ fn new_replicas_of_a_linked_clone_and_discarded_volumes_take_no_space() {
     assert_eq!(Rule::Store(StoreRule::ResyncKeepsSharing).taken_out(play), (0, 3));
 }
 
-/// For each disabled rule, a search from any starting seed finds a failure. `SIM_WITHOUT` restricts the test to one
-/// rule.
+/// Checks that the simulation finds a failure when any one safety rule is disabled, from every starting seed.
+/// `SIM_WITHOUT` restricts the test to one rule.
 #[test]
 #[ignore = "long: `cargo xtask test --long` runs it"]
 fn each_rule_of_the_pool_is_needed() {

@@ -100,8 +100,8 @@ fn a_vm_boots_anew_when_the_host_dies_that_still_has_some_of_its_memory() {
     world.finish().expect("everything is there");
 }
 
-/// The pool must not wait for the migration phase to time out: the VM has reached the target, and the rest of its
-/// memory is lost.
+/// If the source dies after the VM has reached the target, the rest of its memory is lost, so the pool must reboot it
+/// without waiting for the migration phase to time out.
 #[test]
 fn a_vm_is_back_in_seconds_when_its_source_dies_before_the_pool_knows_that_it_came() {
     let mut world = play(&BEGINNING);

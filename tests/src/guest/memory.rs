@@ -39,7 +39,7 @@ impl GuestMemory {
         self.progress - PROGRESS
     }
 
-    /// Returns the number of pages that the guest has walked since boot, on any host.
+    /// Returns the number of pages that the guest's memory workload has visited since boot, across migrations.
     ///
     /// # Errors
     /// Fails if the process has exited.
@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn the_count_is_found_by_its_mark() {
         let mut memory = vec![0_u64; usize::try_from(PROGRESS).unwrap() / 8 + 1024];
-        // The mapping may start before the vector, so write the magic number at the address that the search will check.
+        // The mapping may start before the `memory` buffer, so write the magic number at the address that the search
+        // will check.
         let maps = fs::read_to_string("/proc/self/maps").unwrap();
         let own = memory.as_ptr_range();
         let inside = |at: &u64| (own.start as u64..own.end as u64 - 16).contains(at);

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 const PAGE: u64 = 4096;
-/// Bytes of a page that follow the guest's own word.
+/// Bytes of noise per page: all but the first 8-byte word, which the probe guest uses.
 const NOISE_BYTES: usize = 4088;
 
 /// Start of the guest's working set, upper bound of low memory, and the reserve that the guest leaves unused at the end
@@ -118,7 +118,7 @@ fn parts(maps: &str, start: u64) -> Vec<Part> {
     });
     let mappings: Vec<_> = mappings.collect();
     let Some((.., file)) = mappings.iter().find(|(range, ..)| range.contains(&start)) else { return vec![] };
-    // The process may map the same part of the file more than once.
+    // Index the memory file's mappings by file offset, since the process may map the same part more than once.
     let own = mappings.iter().filter(|(.., of)| of == file);
     let own: BTreeMap<u64, Range<u64>> = own.map(|(range, offset, _)| (*offset, range.clone())).collect();
     let end = own.iter().map(|(offset, range)| offset + range.end - range.start).max().unwrap_or(0);

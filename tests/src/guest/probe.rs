@@ -10,14 +10,14 @@ pub enum Line {
     Boot {
         /// Newest write counter found on the disk.
         disk_counter: u64,
-        /// Number of blocks that passed verification.
+        /// Number of disk blocks that passed verification at boot.
         verified: u64,
         /// Number of blocks that failed verification.
         errors: u64,
     },
     /// The disk has acknowledged the guest's writes up to a counter value.
     Disk {
-        /// Newest acknowledged write counter.
+        /// Counter value of the guest's newest acknowledged disk write.
         acked: u64,
     },
     /// The guest has obtained this address by DHCP.
@@ -26,7 +26,7 @@ pub enum Line {
     Net {
         /// Datagrams sent to the peer.
         sent: u64,
-        /// Echoes received from the peer.
+        /// Echo replies received from the peer.
         echoed: u64,
         /// Echo requests that the guest has answered.
         answered: u64,

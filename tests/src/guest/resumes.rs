@@ -19,7 +19,7 @@ const REST_MIB: u64 = 32;
 /// Maximum size in MiB of the volume used to measure reference throughput.
 const REFERENCE_MIB_MAX: u64 = 1024;
 
-/// Timeout for one step. If the hosts share a slow disk, 8 GiB take minutes.
+/// Timeout for one step of the suspend and resume measurement. If the hosts share a slow disk, 8 GiB take minutes.
 const PATIENCE: Duration = Duration::from_secs(1800);
 
 /// Durations of a suspend and resume measurement, in seconds.
@@ -29,13 +29,13 @@ pub struct Resume {
     pub suspend: f64,
     /// Time from `vm resume` until the guest walks its first page.
     pub first: f64,
-    /// Time from the first page until the guest has walked all of its memory.
+    /// Time from the resumed guest's first page access until it has accessed all of its memory.
     pub walk: f64,
-    /// Duration of a second walk with all pages resident, which is the guest's own baseline.
+    /// Duration of the guest's second pass over its memory, with all pages resident, as a baseline.
     pub walk_again: f64,
-    /// Time to write the same amount of data to a volume.
+    /// Time to write as much data as the guest's incompressible memory to a volume, for reference.
     pub write: f64,
-    /// Time to read the same amount of data from a volume.
+    /// Baseline: time to read the guest's amount of data from a volume, extrapolated from a sample.
     pub read: f64,
 }
 

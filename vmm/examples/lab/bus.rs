@@ -208,7 +208,7 @@ fn pulled_disk(guest: &mut Guest) -> Result<()> {
     guest.command(&format!("(sh -c '{read}' < /dev/null &)"))?;
     wait(guest, "a request", |_| slow.has_requests())?;
     guest.machine.force_unplug(DevicePosition::Disk(1))?;
-    // A real volume also fails its in-flight requests when it is closed.
+    // Fail the pending read, as a real volume does when it is closed.
     slow.fail();
     guest.machine.resend_hotplug_events();
     guest.expect("READ ENDED")?;

@@ -150,8 +150,7 @@ impl Guest {
                 }
                 self.machine.clear_dirty(PageIndex(start), words)?;
                 let end = PageIndex((start + CHUNK_PAGES as u64).min(from.page_count()));
-                // Pages that the guest has freed since an earlier round are still resident on the target, but not on
-                // the source.
+                // Zero the pages that the guest has freed since they were copied: they are resident only on the target.
                 for range in to.resident(PageIndex(start)..end)? {
                     for run in runs_of(words, range.start.0 - start..range.end.0 - start) {
                         zero_holes(from, to, start + run.start..start + run.end)?;

@@ -125,7 +125,7 @@ fn online_resize(guest: &mut Guest, disk: &FileDisk) -> Result<()> {
     disk.grow(GROWN_MIB)?;
     guest.machine.refresh_disk_sizes();
     let sectors = GROWN_MIB * 2048;
-    // The driver updates the size asynchronously, through an interrupt and a work queue.
+    // Wait for the guest's driver, which updates the disk size asynchronously through an interrupt and a work queue.
     guest.command(&format!("until [ $(cat /sys/block/vdc/size) = {sectors} ]; do usleep 10000; done"))?;
     let last = GROWN_MIB - 1;
     guest.command(&random_file("/tmp/grown", 1))?;

@@ -15,7 +15,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Creates an empty overlay over `below`.
+    /// Creates an empty in-memory write overlay on the block backend `below`.
     pub fn new(below: Arc<dyn BlockBackend>) -> Arc<Self> {
         Arc::new(Self { below, written: Mutex::default() })
     }

@@ -94,7 +94,7 @@ pub(crate) fn enter(
     sregs.cr0 = CR0_PE | CR0_ET;
     sregs.cr4 = 0;
     sregs.efer = 0;
-    // Bit 1 of the flags is always set.
+    // Bit 1 of RFLAGS is reserved and must be set.
     let mut regs = kvm_regs { rflags: 2, ..Default::default() };
     match entry {
         Entry::Pvh { address } => {

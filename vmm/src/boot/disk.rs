@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Timeout of one write, equal to the read timeout in `bootdisk`.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
 
-/// A guest disk that is read before the guest starts.
+/// Adapts a guest's block backend so that the boot loader can read it before the guest starts.
 pub struct GuestDisk(pub Arc<dyn BlockBackend>);
 
 impl Disk for GuestDisk {

@@ -36,9 +36,9 @@ pub struct BootConfig {
 /// Supported kernel image formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KernelKind {
-    /// ELF with a PVH note.
+    /// An ELF kernel with a note that gives its PVH boot entry point.
     PvhElf,
-    /// Linux' compressed image.
+    /// Compressed Linux kernel image (bzImage).
     BzImage,
 }
 
@@ -110,7 +110,7 @@ fn load_opened(
     let kind = kernel_kind(&mut file).map_err(read)?;
     let kind = kind.ok_or_else(|| BootError::NotAKernel { path: path.to_owned() })?;
     match Processor::of_file(&file).map_err(read)? {
-        // Any other corruption is reported when the kernel is loaded.
+        // An unknown architecture means a corrupt kernel, which the loader reports below.
         Processor::X86_64 | Processor::Unknown => {}
         Processor::X86 | Processor::Other(_) => return Err(BootError::Processor { path: path.to_owned() }),
     }
@@ -150,7 +150,7 @@ fn load_opened(
 /// kernel is loaded at 1 MiB, but first relocates itself to `pref_address`, or to the next aligned address if that is
 /// higher.
 fn bzimage_end(file: &File) -> io::Result<u64> {
-    /// Offsets of these fields in the boot protocol header.
+    /// Offsets of the relocation and size fields in the Linux boot protocol header.
     const KERNEL_ALIGNMENT: usize = 0x230;
     const RELOCATABLE_KERNEL: usize = 0x234;
     const PREF_ADDRESS: usize = 0x258;

@@ -100,7 +100,7 @@ pub(super) fn tables() -> Vec<u8> {
     let interrupt = Interrupt::new(true, true, false, false, PLUG_IRQ);
     let resources = Name::new("_CRS".into(), &ResourceTemplate::new(vec![&interrupt]));
     let (changed, asked) = (notify_slots("CHNG", DEVICE_CHECK), notify_slots("ASKD", EJECT));
-    // The `changed` code runs first and leaves the mask of changed slots in `Local0`.
+    // In `_EVT`, the AML in `changed` runs first and leaves the mask of changed slots in `Local0`.
     let (any, root) = (Local(0), Path::new("\\_SB_.PCI0"));
     let look = Notify::new(&root, &BUS_CHECK);
     let look = If::new(&any, vec![&look]);

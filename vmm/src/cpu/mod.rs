@@ -45,7 +45,7 @@ const LEAF_AMD_SVM: u32 = 0x8000_000a;
 /// Returns whether a CPUID leaf is exposed to guests: identity, features, caches, topology and KVM's own leaves.
 fn is_exposed(entry: &kvm_cpuid_entry2) -> bool {
     match entry.function {
-        // Subleaves above 1 exist only with newer kernels.
+        // Expose only subleaves 0 and 1, because only newer host kernels report higher ones.
         LEAF_MORE_FEATURES => entry.index <= 1,
         LEAF_VENDOR..=0x2 | LEAF_INTEL_CACHES | LEAF_POWER | LEAF_STATE => true,
         0x4000_0000..=0x4000_0001 | LEAF_EXTENDED..=LEAF_AMD_SIZES => true,
@@ -90,7 +90,7 @@ const STATE_WORD: usize = 7;
 const KERNEL_STATE_WORD: usize = 1;
 const LEGACY_STATE_BYTES: u32 = 576;
 
-/// Level types of the topology leaf.
+/// Level types (thread and core) in the CPUID topology leaf.
 const LEVEL_THREAD: u32 = 1 << 8;
 const LEVEL_CORE: u32 = 2 << 8;
 
@@ -153,7 +153,7 @@ pub(crate) fn host_arch_capabilities(kvm: &Kvm, host: &CpuId) -> u64 {
     let Ok(mut msrs) = Msrs::from_entries(&[wanted]) else { return 0 };
     match kvm.get_msrs(&mut msrs) {
         Ok(1) => msrs.as_slice()[0].data & ARCH_CAPABILITIES_KNOWN,
-        // Kernels before 4.17 can't read this MSR without a vCPU.
+        // Report no capabilities: kernels before 4.17 can't read the `ARCH_CAPABILITIES` MSR without a vCPU.
         Ok(_) | Err(_) => 0,
     }
 }
@@ -448,7 +448,7 @@ mod tests {
         let (more, further) = (found(&guest, 7, 0).unwrap(), found(&guest, 7, 1).unwrap());
         assert_eq!((more.ecx & SHADOW_STACKS, more.edx & (EDX_IBT | EDX_ARCH_CAPABILITIES)), (0, 0));
         assert_eq!(further.edx, 0);
-        // Later features in the CPUID of a guest booted by 0.1 are compared too, once the hosts report them.
+        // For a guest booted by release 0.1, the later-added CPU feature words are checked too, once hosts report them.
         let mut old = cpuid_of(&host, Topology { vcpus: 2, ..one }, 0, &all).as_slice().to_vec();
         assert_eq!(missing_features(&old, &released), Vec::<String>::new(), "such a host does not say");
         let mut less = all;

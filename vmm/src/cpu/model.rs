@@ -102,7 +102,8 @@ impl CpuModel {
     ) -> Result<Self, MachineError> {
         let here = host_features(&host, topology.has_deadline_timer, arch_capabilities);
         if wanted.is_unknown() {
-            // Omit the later feature words: the caller may not know them, and other hosts may lack them.
+            // Default to this host's features without the later-added feature words, which the caller may not know and
+            // other hosts may lack.
             wanted =
                 CpuFeatures { later: LaterFeatures::default(), mitigations: Mitigations::default(), ..here };
         }

@@ -56,7 +56,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A KVM virtual machine. Dropping it terminates its vCPU threads.
 pub struct Machine {
-    // Declared first, so that the threads are joined before the resources that they use are dropped.
+    // The vCPUs are declared first, so that their threads are joined before the resources that they use are dropped.
     vcpus: Vec<Vcpu>,
     _workers: Vec<Worker>,
     bus: Arc<Bus>,
@@ -193,7 +193,7 @@ impl Machine {
         for note in &found.notes {
             tracing::info!(note, "booting from disk");
         }
-        // Setting the notes can't fail, because a machine boots only once.
+        // Ignore the result: the boot notes can't be set already, because a machine boots only once.
         let _ = self.boot_notes.set(std::mem::take(&mut found.notes));
         let writes = std::mem::take(&mut found.writes);
         let entry = boot::load_disk(&self.memory, found)?;
@@ -460,7 +460,7 @@ impl Machine {
     /// # Errors
     /// KVM fails to update the memory slots.
     pub fn start_dirty_log(&self) -> Result<(), MachineError> {
-        // Restart logging: it is already on after an incoming migration, and KVM would then not set all bits.
+        // Restart dirty logging: an incoming migration leaves it on, and KVM would then not set all dirty bits.
         self.stop_dirty_log()?;
         for (region, _) in self.memory.regions() {
             region.get_mmap().bitmap().reset();

@@ -71,7 +71,7 @@ pub struct Memory {
     /// Cached byte range of the file that is known to hold data. `SEEK_HOLE` scans page by page, so repeating it for
     /// every chunk of a large range would dominate the time of a migration.
     known_data: Mutex<Range<u64>>,
-    /// While any clone of this `Arc` exists, no pages are returned to the host.
+    /// While any clone of this `Arc` exists, no unused guest pages are returned to the host.
     holds: Arc<()>,
 }
 
@@ -210,7 +210,7 @@ impl Memory {
         part_bytes(self.size.0 - self.boot.0)
     }
 
-    /// Returns the region index of the first hot-plug part.
+    /// Returns the index of the first memory region that belongs to hot-plug memory.
     pub(crate) fn first_part(&self) -> usize {
         layout(self.boot, self.boot).len()
     }

@@ -29,9 +29,9 @@ pub struct Identity {
 /// The configuration space of one PCI function.
 pub struct ConfigSpace {
     bytes: [u8; CONFIG_BYTES],
-    /// Mask of the bits that the guest may write.
+    /// Mask of the configuration space bits that the guest may write.
     writable: [u8; CONFIG_BYTES],
-    /// Offset of the next capability to add; `link` is the offset of the pointer that will refer to it.
+    /// Config space offset for the next capability; `link` is the offset of the pointer that will refer to it.
     next: u8,
     link: usize,
 }
@@ -81,7 +81,7 @@ impl ConfigSpace {
         self.writable[at..at + mask.len()].copy_from_slice(mask);
     }
 
-    /// Sets bytes regardless of the write mask.
+    /// Writes bytes into the PCI configuration space, including bits that the guest can't write.
     pub fn put(&mut self, at: usize, bytes: &[u8]) {
         self.bytes[at..at + bytes.len()].copy_from_slice(bytes);
     }

@@ -65,7 +65,7 @@ impl Table {
         if usize::from(vector) < self.entries.len() { vector } else { NO_VECTOR }
     }
 
-    /// Sends the pending messages that are not masked.
+    /// Sends the pending MSI-X interrupts that are not masked.
     fn flush(&mut self, sink: &dyn MessageSink) {
         if self.control & (CONTROL_ENABLED | CONTROL_MASKED) != CONTROL_ENABLED {
             return;

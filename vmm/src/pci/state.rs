@@ -24,7 +24,7 @@ pub struct PciState {
     pub(crate) leaving: u32,
     #[serde(deserialize_with = "at_most::<FUNCTIONS_MAX, _, _>")]
     pub(crate) functions: Vec<FunctionState>,
-    /// Force-removed disks that still fail their drivers' requests.
+    /// Force-removed disks that are kept so that their guest drivers' requests complete with errors.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",

@@ -211,7 +211,7 @@ mod tests {
         let plain = kvm_clock_data { clock: 7, ..Default::default() };
         assert_eq!(state.to_set(1_050, 0), plain);
         assert_eq!(state.to_set(1_001 + CLOCK_LEAP_NS_MAX, KVM_CLOCK_REALTIME), plain);
-        // KVM itself ignores a saved time that is in the future.
+        // A saved wall-clock time that is in the future is passed on unchanged, because KVM itself ignores it.
         assert_eq!(state.to_set(10, KVM_CLOCK_REALTIME).realtime, 1_000);
         let old = ClockState::of(&kvm_clock_data { flags: 0, ..read });
         assert_eq!(old.to_set(1_050, KVM_CLOCK_REALTIME), plain);

@@ -36,7 +36,7 @@ struct Read {
 
 /// Appends the state to `bytes` in the version 4 format.
 pub fn write(state: &MachineState, bytes: Vec<u8>) -> Result<Vec<u8>, StateError> {
-    // `heard` is dropped: an older release relearns the guest's addresses from its next packets.
+    // Version 4 omits the learned guest addresses (`heard`): an older release relearns them from the next packets.
     let MachineState {
         machine_version,
         vcpus,

@@ -36,7 +36,7 @@ impl BusyRings {
         self.rings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the queues, making the worker yield. The worker is woken to continue afterwards.
+    /// Locks the virtqueues, preempting the worker thread, which is woken to continue afterwards.
     fn lock_preempting(&self) -> MutexGuard<'_, Rings> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let rings = self.lock();
@@ -94,7 +94,7 @@ impl BusyRings {
         self.is_broken.store(false, Ordering::SeqCst);
     }
 
-    /// Nothing more until the guest resets the device; it is told.
+    /// Marks the device as broken and notifies the guest. No request is processed until the guest resets the device.
     pub fn set_broken(&self, interrupt: &Interrupt) {
         let mut rings = self.lock_preempting();
         rings.set_broken(interrupt);
@@ -147,7 +147,8 @@ mod tests {
         let answers = std::thread::scope(|scope| {
             scope.spawn(|| {
                 rings.work::<1>(("test", &interrupt), |_| {
-                    // Only the first signal matters, so ignore a full channel.
+                    // Tell the test that the worker has begun. Only the first message matters, so ignore a full
+                    // channel.
                     let _ = begin.try_send(());
                     Ok(!has_ended.load(Ordering::SeqCst))
                 });

@@ -152,7 +152,7 @@ impl Cause {
 
 /// Delivers interrupts as MSI-X messages, with one vector per cause.
 pub trait Messages: Send + Sync {
-    /// Sends the message for a cause, or leaves it pending while the guest has masked it.
+    /// Sends the MSI-X message for an interrupt cause, or leaves it pending while the guest has masked its vector.
     fn send(&self, cause: Cause);
 }
 
@@ -165,7 +165,7 @@ pub struct Interrupt {
 
 #[derive(Clone)]
 enum Wire {
-    /// A single interrupt line for all causes.
+    /// One interrupt line that all of the device's queues and its configuration changes share.
     Line(Arc<EventFd>),
     Messages(Arc<dyn Messages>),
 }
@@ -186,7 +186,7 @@ impl Interrupt {
         &self.status
     }
 
-    /// Records a cause and interrupts the guest.
+    /// Sets the cause's bit in the interrupt status register and interrupts the guest.
     pub fn raise(&self, cause: Cause) {
         self.status.fetch_or(cause.bit(), Ordering::SeqCst);
         match &self.wire {

@@ -61,7 +61,7 @@ const ANSWER_BYTES: usize = 10;
 
 /// Maps parts of the hot-plug region into the guest.
 pub trait PartMapper: Send + Sync {
-    /// Maps or unmaps one part. Idempotent.
+    /// Maps or unmaps one part of the memory hot-plug region. Idempotent.
     ///
     /// # Errors
     /// KVM fails to update the memory slot.
@@ -71,7 +71,7 @@ pub trait PartMapper: Send + Sync {
 }
 
 struct Blocks {
-    /// Bitmap of the plugged blocks.
+    /// Bitmap of the memory blocks that are plugged into the guest.
     plugged: Vec<u8>,
 }
 
@@ -109,8 +109,8 @@ pub struct MemoryHotplugDevice {
     memory: Arc<Memory>,
     slots: Arc<dyn PartMapper>,
     interrupt: Interrupt,
-    /// Whether the device is running. Until then, memory may arrive for blocks whose state isn't restored yet. Reliable
-    /// only under the `blocks` lock.
+    /// Whether the device is running. Before it is, a migration may deliver memory for blocks whose plug state isn't
+    /// restored yet. Reliable only under the `blocks` lock.
     is_running: AtomicBool,
 }
 
@@ -147,7 +147,7 @@ impl MemoryHotplugDevice {
         }
     }
 
-    /// Sets the requested size, rounded down to whole blocks and capped at the hot-plug region.
+    /// Sets how much memory the guest is asked to plug, rounded down to whole blocks and capped at the hot-plug region.
     pub fn set_requested_size(&self, size: ByteCount) {
         let room = self.memory.hotplug_region();
         let wanted = size.0.min(room.end - room.start) / BLOCK_BYTES * BLOCK_BYTES;
@@ -226,7 +226,7 @@ impl MemoryHotplugDevice {
         let count = (self.memory.size().0 - boot) / BLOCK_BYTES;
         let page = |block: u64| PageIndex((boot + block * BLOCK_BYTES) / PAGE);
         for first in (0..count).step_by(RECLAIM_BATCH_BLOCKS as usize) {
-            // `drain` takes this lock, so it waits for the current batch.
+            // Hold the block lock for the whole batch. `drain` takes it too, and so waits until the batch is done.
             let blocks = self.blocks();
             if !self.is_running.load(Ordering::SeqCst) || self.slots.is_migrating() || self.memory.is_held() {
                 return Ok(());
@@ -268,7 +268,7 @@ impl MemoryHotplugDevice {
             STATE => {
                 let blocks = self.blocks();
                 let plugged = range.clone().filter(|block| blocks.has(*block)).count() as u64;
-                // State values: 0 is plugged, 1 is unplugged, 2 is mixed.
+                // virtio-mem encodes the range's state as 0 for plugged, 1 for unplugged and 2 for mixed.
                 let state = if plugged == range.end - range.start { 0 } else { 2 - u16::from(plugged == 0) };
                 Ok(Some((ACK, state)))
             }
@@ -441,7 +441,7 @@ mod tests {
         }
     }
 
-    /// Creates a device with 64 MiB of boot memory and two hot-plug parts.
+    /// Creates a memory hot-plug device with 64 MiB of boot memory and a hot-plug region of two parts.
     fn device() -> (MemoryHotplugDevice, Arc<Shown>) {
         device_of(64 * MIB, 320 * MIB)
     }

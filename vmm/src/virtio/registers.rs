@@ -30,7 +30,7 @@ pub enum RestoreError {
     /// The saved state has a different number of queues.
     #[error("the device has {here} queues here and {there} at the source")]
     OtherQueues { here: usize, there: usize },
-    /// The saved state belongs to a different device.
+    /// The saved state belongs to a different virtio device.
     #[error("{cause}")]
     OtherDevice { cause: String },
 }
@@ -45,9 +45,9 @@ pub enum Half {
 /// A virtio register that both transports have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Register {
-    /// Selects which half of the device features is read.
+    /// Selects which 32-bit half of the device's feature bits the guest reads.
     FeaturesSelect,
-    /// The selected half of the device features (read-only).
+    /// The 32 device feature bits that `FeaturesSelect` selects (read-only).
     Features,
     /// Selects which half of the driver features is written.
     DriverSelect,
@@ -55,7 +55,7 @@ pub enum Register {
     Status,
     /// The configuration generation counter (read-only).
     Generation,
-    /// Selects the queue to which the following registers refer.
+    /// Selects the virtqueue that the other queue registers refer to.
     QueueSelect,
     /// Maximum size of the selected queue (read-only), or 0 if the queue doesn't exist.
     QueueSizeMax,
@@ -262,7 +262,7 @@ impl DeviceRegisters {
         }
         registers.status = value & !VIRTIO_CONFIG_S_NEEDS_RESET;
         if registers.driver_features & !self.device.features() != 0 {
-            // The driver accepted features that weren't offered, so clear `FEATURES_OK`.
+            // Clear `FEATURES_OK`, because the driver accepted features that the device didn't offer.
             registers.status &= !VIRTIO_CONFIG_S_FEATURES_OK;
         }
         let running = VIRTIO_CONFIG_S_FEATURES_OK | VIRTIO_CONFIG_S_DRIVER_OK;

@@ -131,7 +131,7 @@ impl VirtioDevice for ReportingDevice {
     }
 
     fn drain(&self, _: Instant) -> bool {
-        // `quiesce` already waited for the current report, so nothing is in flight.
+        // `quiesce` already waited for the current free page report, so nothing is in flight.
         true
     }
 
@@ -198,7 +198,8 @@ mod tests {
         let descriptor = [bytes.to_le_bytes(), (bytes | 2 << 32).to_le_bytes()].concat();
         ram.write_slice(&descriptor, GuestAddress(DESCRIPTORS)).unwrap();
         ram.write_obj(1_u16, GuestAddress(AVAILABLE + 2)).unwrap();
-        // While the queues are contended, the device starts no report, and leaves an aborted report on the queue.
+        // While its queues are contended, the device starts no free page report, and leaves an aborted one on the
+        // queue.
         device.rings.while_contended(|| device.process());
         let mut queue = queue_of(&device, queue);
         assert_eq!(device.rings.while_contended(|| device.take_one(0, &mut queue)), Ok(true));

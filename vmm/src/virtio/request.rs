@@ -50,10 +50,10 @@ pub enum TransferKind {
 /// The reason why a block request can't be executed.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// The chain has a loop, an invalid address or no status byte, so the device can't even report an error.
+    /// The descriptor chain has a loop, an invalid address or no status byte, so the device can't even report an error.
     #[error("malformed descriptor chain: {cause}")]
     Malformed { cause: String },
-    /// The request is invalid, and the guest gets an I/O error.
+    /// The block request is invalid, so the guest gets an I/O error.
     #[error(transparent)]
     Invalid(#[from] BlockError),
 }
@@ -62,7 +62,7 @@ pub enum RequestError {
 pub struct Request {
     /// The requested operation, or the error to report if it is invalid.
     pub operation: Result<Operation, BlockError>,
-    /// The request's descriptor chain.
+    /// The virtqueue descriptor chain that holds the request's buffers.
     pub chain: Chain,
 }
 

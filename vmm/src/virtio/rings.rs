@@ -46,7 +46,7 @@ impl Rings {
         self.set_broken(interrupt);
     }
 
-    /// Nothing more until the guest resets the device; it is told.
+    /// Stops processing the queues until the guest resets the device, and notifies the guest.
     pub fn set_broken(&mut self, interrupt: &Interrupt) {
         self.broken = true;
         interrupt.raise(Cause::Config);
@@ -66,8 +66,8 @@ pub fn put_back(queue: &mut Queue, ram: &GuestRam, heads: Vec<u16>) -> Result<()
     Ok(())
 }
 
-/// Returns the next chain. If there is none, re-enables notifications, which a guest with event indices suppresses
-/// while the device is busy.
+/// Returns the virtqueue's next descriptor chain. If there is none, re-enables notifications, which a guest with event
+/// indices suppresses while the device is busy.
 pub fn next_chain(
     queue: &mut Queue,
     ram: &Arc<GuestRam>,

@@ -16,7 +16,7 @@ pub struct SeedState {
     pub capacity_bytes: u64,
     /// The non-zero extents of the disk.
     pub extents: Vec<SeedExtent>,
-    /// Byte offset of the settings. Only a program that reads the settings accesses this offset.
+    /// Byte offset of the cloud-init settings on the seed disk. Only a program that reads them accesses this offset.
     pub settings_offset: u64,
     /// Number of times that the guest has read the settings since boot.
     pub reads: u64,
@@ -73,7 +73,7 @@ impl SeedDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns how often the guest has read its settings.
+    /// Returns how many times the guest has read its settings from the cloud-init seed disk.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }
@@ -83,7 +83,7 @@ impl SeedDisk {
         self.state().clone()
     }
 
-    /// Replaces the locally generated content with the source host's.
+    /// Replaces the seed disk's locally generated content with that from the migration source.
     pub fn restore(&self, state: &SeedState) {
         self.state().clone_from(state);
     }
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(read(&disk, 0, 2), [0; 2]);
     }
 
-    /// Other releases depend on these field names.
+    /// The seed disk's serialized field names must not change, because other releases depend on them.
     #[test]
     fn it_moves_under_the_promised_names() {
         let state = SeedState::new(4096, 2048, [(2048, b"web".to_vec())]);
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(text, promised);
     }
 
-    /// The state comes from another host and is untrusted.
+    /// A seed disk's saved state comes from another host and is untrusted, so no value may cause a panic.
     #[test]
     fn no_state_makes_it_panic() {
         let extent = |offset| SeedExtent { offset, data: Bytes::from_static(b"data") };

@@ -34,7 +34,7 @@ pub struct QueueFields {
 }
 
 impl MmioState {
-    /// Returns the device-specific part of the state.
+    /// Returns the device-specific part of the saved virtio state.
     pub(crate) fn device(&self) -> &DeviceState {
         &self.device
     }
@@ -65,7 +65,7 @@ pub enum DeviceState {
 pub struct PluggedState {
     /// Requested amount of hot-plugged memory.
     pub wanted_bytes: u64,
-    /// Bitmap of the plugged blocks.
+    /// Bitmap of the memory blocks that are plugged into the guest.
     pub plugged: Bytes,
 }
 
@@ -100,10 +100,10 @@ pub struct PortState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PortMessage {
-    /// Announces that the port exists.
+    /// Tells the guest that the virtio-console port exists.
     Add,
-    /// Gives the port's name.
+    /// Tells the guest the port's name.
     Name,
-    /// Reports that the host end is open.
+    /// Reports to the guest that the host end of the port is open.
     Open,
 }

@@ -20,18 +20,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Maximum size of one discard or unmapping write-zeroes chunk, so that none occupies the store for long.
 pub const CLEAR_BYTES_MAX: u64 = 128 << 20;
 
-/// The device on whose behalf a transfer runs.
+/// The virtio device on whose behalf a block request is transferred in chunks.
 pub trait Requester: Clone + Send + Sync + 'static {
     /// Handle of a request that was taken from a queue and awaits completion.
     type Ticket: Send + Sync;
-    /// Permit for one in-flight chunk beyond a request's first, released on drop.
+    /// Permit to have one more chunk of a request in flight besides its first; released on drop.
     type Spare: Send;
 
     /// Returns the backend that receives the chunks.
     fn backend(&self) -> &dyn BlockBackend;
     /// Returns the maximum chunk size, a positive multiple of the sector size.
     fn transfer_bytes_max(&self) -> u64;
-    /// Acquires a permit for an additional chunk, if one is free.
+    /// Acquires a permit to put one more chunk of a request in flight, if one is free.
     fn spare(&self) -> Option<Self::Spare>;
     /// Returns whether the guest still expects this request's completion, i.e. hasn't reset the device.
     fn awaits(&self, ticket: &Self::Ticket) -> bool;
@@ -64,7 +64,7 @@ struct Progress {
 }
 
 impl<D: Requester> Transfer<D> {
-    /// Starts a transfer, which completes the guest's request when it has finished.
+    /// Starts the chunked I/O for a guest's block request, and completes the request when all chunks are done.
     pub fn begin(device: D, ticket: D::Ticket, work: TransferKind, range: Range<u64>) {
         let piece_bytes_max = match work {
             TransferKind::Read | TransferKind::Write | TransferKind::Zero => device.transfer_bytes_max(),

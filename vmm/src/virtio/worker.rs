@@ -46,7 +46,7 @@ impl Worker {
     }
 }
 
-/// Waits for a kick, input or the timeout. Returns `false` if `poll` fails.
+/// Waits for a queue notification (`kick`), readable input or the timeout. Returns `false` if `poll` fails.
 fn wait_for_work(kick: &EventFd, input: Option<RawFd>, longest: Option<Duration>) -> bool {
     let readable = |fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
     let mut fds = vec![readable(kick.as_raw_fd())];

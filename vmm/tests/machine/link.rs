@@ -16,7 +16,7 @@ use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Page of the only receive buffer, which the test leaves missing.
+/// Guest page of the NIC's only receive buffer; the test leaves it missing, so that receiving a frame faults.
 const BUFFER: PageIndex = PageIndex(0x200);
 
 #[test]
@@ -26,7 +26,7 @@ fn a_cable_comes_out_while_a_frame_waits_for_memory() {
     assert!(Command::new("ip").args(["addr", "add", "10.0.0.1/24", "dev", "t0"]).status().unwrap().success());
     let (tell, touched) = channel();
     let sink = Box::new(move |page| {
-        // The receiver may already be dropped.
+        // Ignore a failed send: the test may already have dropped the receiver.
         let _ = tell.send(page);
     });
     let demand = DemandPaging::begin(memory.clone(), &[BUFFER..PageIndex(BUFFER.0 + 1)], sink).unwrap();

@@ -113,7 +113,7 @@ fn a_vcpu_that_rests_uses_little_time_and_stops_at_once() {
     let (used, begun) = (cpu(), Instant::now());
     wait("a tenth of a second", || begun.elapsed() > Duration::from_millis(100), String::new);
     assert!(cpu() - used < Duration::from_millis(20), "{:?} of 100 ms", cpu() - used);
-    // A pause doesn't wait for the throttle period, and cancels it.
+    // Check that pausing does not wait for the vCPU throttle period to end, and that it cancels the throttling.
     rig.machine.pause().unwrap();
     rig.machine.resume();
     rig.wait_beats(1);
@@ -125,7 +125,7 @@ fn no_vcpu_runs_past_the_lease() {
     let rig = Rig::with_probe(64 * MIB, "wss=1M", vec![]);
     rig.lease.store(0, Ordering::SeqCst);
     rig.machine.resume();
-    // Any guest execution would change memory, because the boot code writes its page tables first.
+    // Detect guest execution by hashing memory: the boot code would first write its page tables.
     let before = hashes(&rig);
     std::thread::park_timeout(Duration::from_millis(200));
     assert!(before == hashes(&rig), "the guest ran without a lease");
@@ -162,7 +162,7 @@ fn a_machine_goes_on_in_another_one_with_its_memory_and_state() {
     let disk = RamDisk::new(8 << 20);
     let mut rig = Rig::with_probe(96 * MIB, "wss=8M disk=1", vec![disk.clone()]);
     rig.machine.resume();
-    // Alternate the state versions, as migrations do during a rolling upgrade.
+    // Alternate between versions of the saved state's format, as migrations do during a rolling upgrade.
     for version in [StateVersion::V5, StateVersion::V4, StateVersion::V5] {
         rig.wait_beats(2);
         rig.machine.pause().unwrap();
@@ -217,7 +217,7 @@ fn a_dirty_bit_stays_until_it_is_cleared_whoever_wrote() {
     let word_start = PageIndex(page / 64 * 64);
     rig.machine.clear_dirty(word_start, &[u64::MAX]).unwrap();
     assert!(!fetch(page));
-    // Write as a device does: through the mapping, unseen by KVM.
+    // Write to guest memory as a device does: through the host mapping, unseen by KVM's dirty log.
     let write = || {
         let address = vm_memory::GuestAddress(page * BLOCK_BYTES as u64 + 100);
         vm_memory::Bytes::write_obj(rig.machine.memory().ram(), 1_u64, address).unwrap();
@@ -236,7 +236,7 @@ fn a_dirty_bit_stays_until_it_is_cleared_whoever_wrote() {
     assert!(fetch(page));
 }
 
-/// After an incoming migration, a return migration sends only the pages in this log.
+/// A clean dirty log lists only pages written since its start, which are all that a return migration sends.
 #[test]
 fn a_clean_log_has_only_what_was_written_since() {
     let rig = Rig::with_probe(64 * MIB, "wss=8M disk=0", vec![]);
@@ -255,7 +255,7 @@ fn a_clean_log_has_only_what_was_written_since() {
     rig.machine.pause().unwrap();
     let all = u32::try_from(rig.machine.memory().page_count()).unwrap();
     assert!((1..all / 2).contains(&dirty()), "{} of {all}", dirty());
-    // A restarted log must mark all pages, so that a full copy misses no earlier content.
+    // Restarting the dirty log must mark all pages dirty, so that a full memory copy misses no earlier content.
     rig.machine.start_dirty_log().unwrap();
     assert_eq!(dirty(), all);
     rig.machine.stop_dirty_log().unwrap();
@@ -319,7 +319,7 @@ fn the_dirty_log_misses_no_write_of_guest_or_device() {
             dirty.len()
         );
         assert!(dirty.len() < before.len() / 2, "the log says that everything is dirty");
-        // The next round fetches these bits again, because none were cleared.
+        // The dirty bits are not cleared, so the next iteration fetches them again.
     }
     rig.machine.stop_dirty_log().unwrap();
 }

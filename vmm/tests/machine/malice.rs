@@ -136,7 +136,7 @@ proptest! {
             for (at, descriptor) in (0_u64..).zip(&descriptors) {
                 ram.write_slice(&descriptor.bytes(), GuestAddress(DESCRIPTORS + at * 16)).unwrap();
             }
-            // Put a request header of this type at every page where a chain may start.
+            // Write a block request header of type `kind` to every page where a descriptor chain may start.
             for page in 0x10..0x300 {
                 ram.write_obj(kind, GuestAddress(page << 12)).unwrap();
                 ram.write_obj(sector, GuestAddress((page << 12) + 8)).unwrap();
@@ -241,7 +241,7 @@ fn no_queue_and_no_register_harms_a_card() {
             }
             ram.write_obj(index, GuestAddress(AVAILABLE + queue * NEXT_QUEUE + 2)).unwrap();
         }
-        // Accept only offered features; otherwise the NIC would never be activated.
+        // Negotiate only features that the device offers; otherwise the NIC would never be activated.
         set_up_queues(&device, features & offered, 2);
         let began = Instant::now();
         for queue in [1, 0] {
@@ -273,7 +273,7 @@ fn corrupted(bytes: &[u8], seed: u64) -> Vec<u8> {
         usize::try_from(u64::from_le_bytes(word)).unwrap()
     };
     let mut bytes = bytes.to_vec();
-    // Headers matter most: half of the changes are near the start.
+    // Put half of the mutations in the first KiB, because the headers there matter most to the parser.
     for _ in 0..next() % 4 + 1 {
         let range = if next().is_multiple_of(2) { bytes.len() } else { bytes.len().min(1024) };
         let at = next() % range;

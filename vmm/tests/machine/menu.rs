@@ -9,7 +9,7 @@ use vmm::GuestExit;
 
 const MIB: u64 = 1 << 20;
 
-/// GRUB menu whose entries pass different turn counts, which the probe guest's output reveals.
+/// GRUB menu whose entries differ in the `turns` argument, so the probe guest's output shows which one booted.
 const MENU: &str = r#"load_env
 if [ "${next_entry}" ]; then
   set default="${next_entry}"; set next_entry=; save_env next_entry

@@ -13,7 +13,7 @@ use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 /// Number of queues of the port: a data pair and a control pair.
 const QUEUES: u64 = 4;
 
-/// Upper bound on the bytes that a port buffers in either direction.
+/// Upper bound on the bytes that the guest agent port buffers in either direction.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
 proptest! {

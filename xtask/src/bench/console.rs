@@ -42,7 +42,7 @@ pub struct Options {
 
 /// Runs the web console benchmark and prints a table of results.
 pub fn run(options: &Options) -> Result<()> {
-    // None of the VMs is started, so no KVM is needed.
+    // Don't require KVM, because this benchmark starts none of its VMs.
     machine::prepare_build_and_run()?;
     web::prepare()?;
     let profile = if options.dev { Profile::Dev } else { Profile::Release };

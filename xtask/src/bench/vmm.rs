@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 /// Number of boots with each VMM; the two alternate.
 const BOOTS: usize = 9;
 
-/// Timeout for a guest to make progress.
+/// Timeout for each wait on a benchmark guest.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Start of the probe guest's first console line.

@@ -60,7 +60,10 @@ pub fn run() -> Result<()> {
     let (person, login) = make_vm(&pool, &image)?;
     migrate_vm(&pool, &person, &login)?;
     drop(pool);
-    println!("\nThe demo took {:.0} s. Its processes and files have been removed.", start.elapsed().as_secs_f64());
+    println!(
+        "\nThe demo took {:.0} s. Its processes and files have been removed.",
+        start.elapsed().as_secs_f64()
+    );
     Ok(())
 }
 

@@ -59,7 +59,10 @@ pub fn run() -> Result<()> {
         dir.display()
     );
     print_table(&migration, &recovery)?;
-    println!("\nThe demo took {:.0} s. Its processes and files have been removed.", start.elapsed().as_secs_f64());
+    println!(
+        "\nThe demo took {:.0} s. Its processes and files have been removed.",
+        start.elapsed().as_secs_f64()
+    );
     Ok(())
 }
 

@@ -34,7 +34,7 @@ impl CacheEntry {
             fs::create_dir_all(&unfinished)?;
             fill(&unfinished)?;
             self.remove_others(cache)?;
-            // Rename last, so that an interrupted run leaves no incomplete entry.
+            // Rename the directory last, so that an interrupted build leaves no incomplete cache entry.
             fs::rename(&unfinished, &made)?;
         }
         Ok(made)

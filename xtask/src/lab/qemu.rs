@@ -104,7 +104,7 @@ impl LabMachine<'_> {
         File::create(&reports).with_context(|| format!("create {}", reports.display()))?;
         let log = File::create(&console).with_context(|| format!("create {}", console.display()))?;
         let mut command = self.command(scenarios, &reports, log)?;
-        // So far the log holds only qemu's command line, which is kept for debugging and not shown.
+        // Skip what the log holds so far: qemu's command line, which is kept only for debugging.
         let mut shown = fs::metadata(&console)?.len().try_into()?;
         let child = command.spawn().context("start qemu-system-x86_64")?;
         let mut running = Running(child);
@@ -137,7 +137,7 @@ impl LabMachine<'_> {
             if Instant::now() >= deadline {
                 return Ok(Ending::Hung { scenario: now.map(|scenario| scenario.name) });
             }
-            // A failed write is harmless, because the next poll sends another kick.
+            // Unstall the lab machine with a `KICK`. A failed write is harmless, because the next poll sends another.
             drop(keyboard.write(KICK));
             std::thread::park_timeout(POLL);
         }

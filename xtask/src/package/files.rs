@@ -38,7 +38,7 @@ pub const PACKAGES: [Package; 2] = [
             ("poold/dist/poold.service", UNIT),
             ("poold/dist/poold-vm.8", "usr/share/man/man8/poold-vm.8"),
             ("poold/dist/poold.toml.example", "usr/share/doc/poold/examples/poold.toml"),
-            // Include the whole manual, because it is needed most when the network is down.
+            // Ship the whole manual in the package, because it is needed most when the network is down.
             ("README.md", "usr/share/doc/poold/README.md"),
             ("CHANGELOG.md", "usr/share/doc/poold/CHANGELOG.md"),
             ("SECURITY.md", "usr/share/doc/poold/SECURITY.md"),
@@ -48,7 +48,8 @@ pub const PACKAGES: [Package; 2] = [
         ],
         completions: &[],
         debian: "poold/dist/debian",
-        // nftables is for NAT networks, gpgv verifies distributors' images, and poolctl is the command line.
+        // nftables is needed for NAT networks, gpgv verifies distributors' images, and poolctl is the command-line
+        // client.
         recommends: "nftables, gpgv, poolctl",
         suggests: "",
         summary: "daemon for a pool of virtual machines",

@@ -96,7 +96,7 @@ fn date() -> Result<String> {
         return Ok(given);
     }
     let mut git = Command::new("git");
-    // The checkout may be owned by a user other than the one who builds the packages.
+    // Mark the checkout as a safe git directory, since another user than the package builder may own it.
     let safe = format!("safe.directory={}", workspace_dir().display());
     git.args(["-c", &safe, "log", "-1", "--format=%ct"]).current_dir(workspace_dir());
     let date = output(&mut git).context("find the time of the commit; without git, set SOURCE_DATE_EPOCH")?;

@@ -10,14 +10,14 @@ use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::Path;
 
-/// The features that add a switch.
+/// The cargo features that compile in a switch for disabling safety rules.
 const FEATURES: [&str; 2] = ["simulation", "sabotage"];
 
-/// Traces of the switches in an unstripped program: the symbol of a thread-local, and the name of an
-/// environment variable.
+/// Strings that reveal a switch for disabling safety rules in an unstripped program: the symbol of a thread-local, and
+/// the name of an environment variable.
 const MARKERS: [&str; 2] = ["TAKEN_OUT", "POOL_SABOTAGE"];
 
-/// Fails if a program that is about to be packaged contains a switch.
+/// Fails if a program that is about to be packaged contains a switch that disables safety rules.
 pub fn check_release(programs: &Path) -> Result<()> {
     check_features()?;
     for name in PACKAGES.iter().flat_map(|package| package.programs) {
@@ -27,8 +27,8 @@ pub fn check_release(programs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The part of the check that needs no release build. The daemon under test does contain a switch, which shows that the
-/// markers are current.
+/// Runs the part of the safety switch check that needs no release build. The daemon under test must contain the switch
+/// that disables safety rules, which shows that `MARKERS` is up to date.
 pub fn check_without_release(programs_under_test: &Path) -> Result<()> {
     check_features()?;
     let daemon = programs_under_test.join("poold");
@@ -45,7 +45,8 @@ fn check_features() -> Result<()> {
     Ok(())
 }
 
-/// The lines `FEATURE,FEATURE PACKAGE` that have one of [`FEATURES`].
+/// Returns the lines of the dependency tree, each of the form `FEATURE,FEATURE PACKAGE`, that enable one of
+/// [`FEATURES`].
 fn with_switch(tree: &str) -> Vec<&str> {
     let has_feature = |line: &&str| {
         line.split_once(' ').is_some_and(|(features, _)| features.split(',').any(|it| FEATURES.contains(&it)))

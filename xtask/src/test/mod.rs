@@ -34,8 +34,9 @@ const CAMPAIGN: [&str; 4] = ["--seed", "20261125", "--minutes", "3"];
 /// The end-to-end test binaries, which run real daemons.
 const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
 
-/// The steps that build what other steps run.
+/// Names of the build steps that other test steps depend on.
 const PROGRAMS: &[&str] = &["build"];
+/// The steps that build all test executables.
 const TESTS: &[&str] = &["build", "lints"];
 
 /// All steps, in the order in which they start.
@@ -152,14 +153,15 @@ fn long_tests() -> Result<()> {
     suites::ignored("sim", lab::processors::TEST)
 }
 
-/// The search has a time limit, so it is optimised for speed, including the state machine.
+/// Runs the long simulations. Their search for failures has a time limit, so they are built optimised, including
+/// `pool-state`.
 fn long_simulations() -> Result<()> {
     let mut test = Profile::Release.cargo("test");
     test.args(["--config", "profile.release.package.pool-state.opt-level=3"]);
     build::run(test.args(["-p", "sim", "--", "--ignored", "--nocapture"]))
 }
 
-/// Prepares the machine and runs the steps that the options choose.
+/// Prepares this machine for testing and runs the test steps that the options select.
 pub fn run(options: &Options) -> Result<()> {
     let chosen = plan::choose(STEPS, options)?;
     let records = Records::open(has_kvm())?;

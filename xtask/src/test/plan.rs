@@ -23,7 +23,7 @@ pub struct Options {
     pub resume: bool,
 }
 
-/// The step with this name.
+/// Looks up a test step by name.
 pub fn find<'a>(steps: &'a [Step], name: &str) -> Result<&'a Step> {
     steps.iter().find(|step| step.name == name).with_context(|| {
         let names: Vec<_> = steps.iter().map(|step| step.name).collect();
@@ -31,7 +31,7 @@ pub fn find<'a>(steps: &'a [Step], name: &str) -> Result<&'a Step> {
     })
 }
 
-/// The steps that the options ask for, in the order of `steps`.
+/// Returns the test steps that the options select, in the order of `steps`.
 pub fn choose<'a>(steps: &'a [Step], options: &Options) -> Result<Vec<&'a Step>> {
     if !options.only.is_empty() {
         let named = options.only.iter().map(|name| find(steps, name)).collect::<Result<Vec<_>>>()?;
@@ -45,7 +45,8 @@ pub fn choose<'a>(steps: &'a [Step], options: &Options) -> Result<Vec<&'a Step>>
     Ok(rest.filter(|step| !step.is_long || first.is_long || options.long).collect())
 }
 
-/// The steps to run: the chosen ones that this machine can run and that are not done, and the builds that those need.
+/// Returns the steps to run: the chosen ones that this machine can run and that are not done yet, plus the builds that
+/// they need.
 pub fn plan<'a>(
     steps: &'a [Step],
     chosen: &[&Step],

@@ -10,24 +10,24 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The directory of results and logs.
+/// Returns the directory in which test runs store their results and logs.
 pub fn directory() -> PathBuf {
     target_root().join("check")
 }
 
-/// The result of a step.
+/// The result and duration of one step of `cargo xtask test`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
     pub passed: bool,
     pub wall_seconds: f64,
-    /// User and system time of the step and of the processes that it waited for.
+    /// User and system CPU time of the test step, including the child processes that it waited for.
     pub cpu_seconds: f64,
 }
 
 /// The commit and machine configuration that a step has tested.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Subject {
-    /// None outside a git repository.
+    /// Hash of the tested commit; `None` outside a git repository.
     commit: Option<String>,
     is_clean: bool,
     has_kvm: bool,
@@ -57,7 +57,7 @@ struct Record {
     outcome: Outcome,
 }
 
-/// The recorded results, as seen from the working tree at the start of this run.
+/// The store of recorded test results, read relative to the working tree as it was at the start of this run.
 #[derive(Debug)]
 pub struct Records {
     directory: PathBuf,
@@ -71,13 +71,14 @@ impl Records {
         Ok(Self { directory, subject: Subject::current(has_kvm) })
     }
 
-    /// The commit under test, for messages.
+    /// Returns the abbreviated Git commit under test, for messages.
     pub fn commit(&self) -> String {
         let commit = self.subject.commit.as_deref().unwrap_or("unknown");
         format!("{commit:.8}{}", if self.subject.is_clean { "" } else { " with uncommitted changes" })
     }
 
-    /// The recorded result of a step, if it counts for this run.
+    /// Returns a test step's recorded result, if it is for the same commit and KVM availability and the work tree is
+    /// clean.
     pub fn get(&self, step: &str) -> Option<Outcome> {
         let record: Record = serde_json::from_slice(&fs::read(self.path(step)).ok()?).ok()?;
         (self.subject.is_clean && record.subject == self.subject).then_some(record.outcome)

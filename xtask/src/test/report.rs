@@ -14,8 +14,8 @@ pub fn list(steps: &[&Step], records: &Records) {
     }
 }
 
-/// The rows of the summary. If any long step is chosen, all of them are shown, so that a run in pieces ends with a
-/// complete table.
+/// Returns the test steps that the summary lists. If any long step is chosen, all long steps are listed, so that a run
+/// split into several invocations ends with a complete table.
 pub fn shown<'a>(steps: &'a [Step], chosen: &[&Step], planned: &[&Step]) -> Vec<&'a Step> {
     let is_long = chosen.iter().any(|step| step.is_long);
     steps.iter().filter(|step| step.is_in(chosen) || step.is_in(planned) || is_long && step.is_long).collect()
@@ -57,7 +57,7 @@ fn verdict(outcome: Outcome) -> &'static str {
     if outcome.passed { "passed" } else { "FAILED" }
 }
 
-/// The slowest tests among lines of `SECONDS NAME`.
+/// Parses lines of the form `SECONDS NAME` and returns the slowest tests, slowest first.
 fn slowest(times: &str) -> Vec<(f64, &str)> {
     let lines = times.lines().filter_map(|line| line.split_once(' '));
     let mut tests: Vec<(f64, _)> =

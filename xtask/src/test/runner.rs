@@ -1,4 +1,5 @@
-//! Runs each step in a process of its own, which gives it the check's build settings, a priority, and a CPU time.
+//! Runs each step of `cargo xtask test` in its own process, so that it has the build settings, its own priority and a
+//! measurable CPU time.
 //!
 //! Foreground steps run one after the other, and so do background steps. A failure ends the run, unless the step is a
 //! long one.
@@ -20,7 +21,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Instant;
 
-/// The hidden command that runs one step.
+/// Name of the hidden xtask subcommand that runs one test step.
 pub const STEP_COMMAND: &str = "test-step";
 
 /// The build settings, as lines of `NAME=VALUE`.
@@ -30,19 +31,19 @@ const SETTINGS: &str = include_str!("../../../.ci/env");
 const NICE_IDLE: i8 = 19;
 const NICE_NORMAL: i8 = 0;
 
-/// The results of a run.
+/// The results of a test run.
 #[derive(Debug)]
 pub struct Run {
-    /// The steps that have ended, in that order.
+    /// Name and outcome of each finished step, in order of completion.
     pub outcomes: Vec<(&'static str, Outcome)>,
     pub wall_seconds: f64,
-    /// The duration of single tests, as lines of `SECONDS NAME`.
+    /// The duration of each test, as lines of `SECONDS NAME`.
     pub test_times: String,
 }
 
 /// Runs the steps and records their results.
 pub fn run(steps: &[&'static Step], records: &Records) -> Result<Run> {
-    // Looked up once: the build may replace the file.
+    // Look up this executable's path only once, because a build step may replace the file.
     let program = std::env::current_exe().context("find the running program")?;
     let times = tempfile::NamedTempFile::new().context("create a file for the times of tests")?;
     let command = |step: &Step| {
@@ -69,7 +70,7 @@ pub fn exit_with_parent() {
     });
 }
 
-/// The background step that is running. Dropping this cancels it.
+/// The test step that is running in the background. Dropping this cancels it.
 struct Background {
     step: &'static Step,
     pid: u32,
@@ -92,7 +93,7 @@ struct Runner<'a> {
     logs: PathBuf,
     is_foreground_busy: bool,
     background: Option<Background>,
-    /// Background steps that wait for the running one.
+    /// Background test steps that wait for the running background step to end.
     queued: VecDeque<&'static Step>,
     /// Background steps whose output is printed when no foreground step is printing.
     unprinted: Vec<&'static Step>,
@@ -124,13 +125,14 @@ impl<'a> Runner<'a> {
             } else if self.background.take().is_some() {
                 self.unprinted.push(step);
             } else {
-                // It was cancelled, which is no result.
+                // This background step was cancelled, so record no outcome for it.
                 continue;
             }
             record(step.name, outcome)?;
             outcomes.push((step.name, outcome));
             if !outcome.passed && !step.is_long {
-                // A running foreground step is left to end, so that it cleans up.
+                // After a failure, cancel all other steps, but let a running foreground step finish so that it cleans
+                // up.
                 waiting.clear();
                 self.queued.clear();
                 self.background = None;
@@ -138,7 +140,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Starts the steps whose turn it is.
+    /// Starts the waiting test steps that are ready to run.
     fn start_ready(&mut self, waiting: &mut VecDeque<&'static Step>) -> Result<()> {
         if !self.is_foreground_busy {
             self.print_logs()?;
@@ -235,12 +237,12 @@ fn wait(pid: u32, start: Instant) -> io::Result<Outcome> {
 mod tests {
     use super::*;
 
-    /// A step whose description is a shell script.
+    /// Creates a test step whose description holds the shell script to run.
     const fn script(name: &'static str, script: &'static str) -> Step {
         Step::new(name, script, || Ok(()))
     }
 
-    /// The steps that have ended, sorted by name; a failed one has a `!`.
+    /// Runs `steps` and returns the sorted names of those that finished; `!` marks a failed step.
     fn results(steps: &'static [Step]) -> String {
         let dir = tempfile::tempdir().unwrap();
         let command = |step: &Step| {

@@ -1,24 +1,24 @@
-//! The description of one step of the check.
+//! The description of one step of the repository's `cargo xtask` test run.
 
 use anyhow::Result;
 
-/// A step of the check.
+/// One step of the repository's `cargo xtask` test run.
 #[derive(Debug)]
 pub struct Step {
-    /// Its name on the command line.
+    /// The step's name on the command line.
     pub name: &'static str,
     pub about: &'static str,
     pub run: fn() -> Result<()>,
-    /// The steps that build what it runs, including indirect ones. They always run before it, so it never tests a stale
-    /// program.
+    /// The steps that build the programs that this step runs, including indirect ones. They always run first, so that a
+    /// stale program is never tested.
     pub needs: &'static [&'static str],
-    /// It belongs to `--long`, and the run continues if it fails.
+    /// Whether the step belongs to `--long`. The run continues if such a step fails.
     pub is_long: bool,
-    /// It runs at idle priority beside the following steps, so it must have no real-time deadline.
+    /// Whether the step runs at idle priority beside the following steps; if so, it must have no real-time deadline.
     pub is_background: bool,
-    /// It starts only when all background steps have ended.
+    /// Whether the step starts only after all background steps have ended.
     pub is_exclusive: bool,
-    /// It is skipped on a machine without KVM.
+    /// Whether the test step is skipped on a machine without KVM.
     pub needs_kvm: bool,
 }
 
@@ -48,7 +48,7 @@ impl Step {
         Self { needs_kvm: true, ..self }
     }
 
-    /// Whether it is one of these steps.
+    /// Returns whether `steps` contains a step with this step's name.
     pub fn is_in(&self, steps: &[&Self]) -> bool {
         steps.iter().any(|step| step.name == self.name)
     }

@@ -43,7 +43,7 @@ struct Suite {
     /// The name of an integration test; none for the unit tests of a library or program.
     integration: Option<String>,
     executable: PathBuf,
-    /// The directory of the package, in which cargo would run it.
+    /// The package's directory, which cargo would use as the test's working directory.
     directory: PathBuf,
 }
 
@@ -52,7 +52,8 @@ impl Suite {
     fn from_message(message: &Value) -> Option<Self> {
         let executable = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
         let directory = Path::new(message["manifest_path"].as_str()?).parent()?;
-        // The id ends with `#NAME@VERSION`, or with `/NAME#VERSION` if the directory has the package's name.
+        // Cargo's package id ends with `#NAME@VERSION`, or with `/NAME#VERSION` if the directory has the package's
+        // name.
         let (path, rest) = message["package_id"].as_str()?.rsplit_once('#')?;
         let package = rest.split_once('@').map(|(name, _)| name).or(path.rsplit('/').next())?;
         let target = &message["target"];
@@ -79,10 +80,10 @@ impl Suite {
         command
     }
 
-    /// A job that runs the tests and prints the time of each.
+    /// Returns a job that runs the suite's tests and prints the duration of each.
     fn job(&self, arguments: &[&str]) -> Job {
         let mut command = self.command();
-        // The option is unstable in the test harness; `rust-toolchain.toml` pins the version.
+        // `--report-time` is an unstable option of the test harness; `rust-toolchain.toml` pins the version.
         command.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "1").args(arguments);
         let name = self.integration.iter().fold(self.package.clone(), |name, test| format!("{name}/{test}"));
         Job { name, command }
@@ -185,7 +186,7 @@ fn show(suite: &str, output: &str) {
         }
     }
     if let Some(path) = std::env::var_os(TIMES_VARIABLE) {
-        // The times are only informative.
+        // Ignore errors: the recorded test times are only informational.
         drop(File::options().append(true).open(path).and_then(|mut file| file.write_all(times.as_bytes())));
     }
 }

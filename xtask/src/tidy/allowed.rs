@@ -15,7 +15,7 @@ impl<'a> Allowlist<'a> {
         Self { list, entries: lines.map(|line| (line, false)).collect() }
     }
 
-    /// Returns whether the violation `entry` is allowed, and marks the entry as used.
+    /// Returns whether the allowlist contains the violation `entry`, and marks that line as used.
     pub fn allows(&mut self, entry: &str) -> bool {
         self.entries.get_mut(entry).map(|needed| *needed = true).is_some()
     }

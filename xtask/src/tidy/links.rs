@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn code_names_pages_that_exist() {
-        // Build the path from pieces, because this file is checked too.
+        // Assemble the documentation path from pieces, because the link checker scans this source file too.
         let docs = |rest: &str| ["do", "cs/", rest].concat();
         let named = |line: &str| pages_named(line).map(ToOwned::to_owned).collect::<Vec<_>>();
         let line =

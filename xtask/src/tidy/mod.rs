@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// Maximum number of lines in a source file, so that a reader can keep it in mind.
 const FILE_LINES_MAX: usize = 600;
 
-/// Source files side by side in one folder, not counting its `mod.rs`, `lib.rs` or `main.rs`.
+/// Maximum number of source files in one directory, not counting its `mod.rs`, `lib.rs` or `main.rs`.
 const FOLDER_FILES_MAX: usize = 30;
 
 /// Maximum number of lines in ARCHITECTURE.md.
@@ -34,7 +34,8 @@ const BANNED: [(&str, &str, &str); 6] = [
     ("dbg", "!(", "left over from debugging"),
 ];
 
-/// A line that contains this text is exempt from `BANNED`; it marks an ignored test that the long check runs.
+/// Marker that exempts a line from the `BANNED` patterns: it identifies an ignored test that the long test run
+/// executes.
 const RUNS_AT_LENGTH: &str = "`cargo xtask test --long`";
 
 /// Sources of the VM process, and the only part of them that may name the crate `vmm`.

@@ -30,7 +30,7 @@ pub fn require() -> Result<()> {
 pub fn prepare(web: &Path) -> Result<()> {
     require()?;
     let wanted = versions(&web.join("package-lock.json"))?;
-    // npm writes this file after each installation.
+    // Read the installed versions from the hidden lock file that npm writes after each installation.
     let there = versions(&web.join("node_modules/.package-lock.json")).unwrap_or_default();
     if wanted.iter().all(|(name, version)| there.get(name) == Some(version)) {
         return Ok(());

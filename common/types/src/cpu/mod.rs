@@ -165,11 +165,11 @@ const NAMES: [(usize, u32, &str); 54] = [
 /// A set of CPU features: the words in the order of [`WORDS`], and the physical address width.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct CpuFeatures {
-    /// The feature words, in the order of [`WORDS`].
+    /// The CPU feature words, in the order of [`WORDS`].
     pub words: [u32; CPU_WORDS],
     /// Physical address width in bits.
     pub address_bits: u8,
-    /// Features that release 0.1 does not know.
+    /// CPU features that were added after poold 0.1.
     #[serde(default, skip_serializing_if = "LaterFeatures::is_none")]
     pub later: LaterFeatures,
     /// Speculation controls, added with feature level 6.
@@ -180,7 +180,7 @@ pub struct CpuFeatures {
 /// Additional speculation controls, and bits for vulnerabilities that a CPU lacks. All zero means none or unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Mitigations {
-    /// The feature words, in the order of [`MITIGATION_WORDS`].
+    /// The CPU feature bits of the mitigations, as 32-bit words in the order of [`MITIGATION_WORDS`].
     pub words: [u32; MITIGATION_WORDS_COUNT],
 }
 
@@ -192,7 +192,7 @@ impl Mitigations {
         if words.is_empty() { Some(Self::default()) } else { Some(Self { words: words.try_into().ok()? }) }
     }
 
-    /// Returns the words for an API message; empty if there are no mitigations.
+    /// Returns the mitigation bits as 32-bit words for an API message; empty if there are no mitigations.
     #[must_use]
     pub fn to_words(&self) -> Vec<u32> {
         if self.is_none() { Vec::new() } else { self.words.to_vec() }
@@ -259,7 +259,7 @@ impl CpuFeatures {
         Some(Self { words, address_bits, ..Self::default() })
     }
 
-    /// Returns the subset of the features that hosts report below feature level 6.
+    /// Returns these CPU features without the mitigation bits, as hosts report them below feature level 6.
     #[must_use]
     pub fn without_mitigations(&self) -> Self {
         let arch_capabilities = self.later.arch_capabilities & !ARCH_CAPABILITIES_RSBA;
@@ -326,8 +326,8 @@ pub struct HostCpu {
     pub tsc_khz: u32,
     /// Whether the host supports TSC scaling, so that guests may have another frequency.
     pub scales_tsc: bool,
-    /// The version that release 0.1 compares before a migration; constant on all hosts since. Not a
-    /// [`MachineVersion`](crate::MachineVersion).
+    /// Legacy version number that release 0.1 compares before a migration; later releases all report the same value.
+    /// Not a [`MachineVersion`](crate::MachineVersion).
     pub machine_version: u32,
 }
 
@@ -349,7 +349,7 @@ impl HostCpu {
 /// A named selection of the CPU features that a guest sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum CpuProfile {
-    /// The features common to all hosts of the cluster when the guest boots.
+    /// The CPU features that all hosts of the cluster have in common when the guest boots.
     #[default]
     HostCommon,
     /// x86-64-v2 (SSE4.2, POPCNT, CMPXCHG16B), supported by CPUs since 2009.

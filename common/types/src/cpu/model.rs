@@ -11,7 +11,7 @@ use super::{
     MITIGATION_WORDS_COUNT, MITIGATIONS_KNOWN, SHADOW_STACKS, bits,
 };
 
-/// Number of all feature words: [`WORDS`](super::WORDS), the later ones, and those of mitigations.
+/// Total number of CPU feature words: [`WORDS`](super::WORDS), the words added later, and the mitigation words.
 const COUNT: usize = CPU_WORDS + LATER_WORDS_COUNT + MITIGATION_WORDS_COUNT;
 
 const ECX_1: usize = 0;
@@ -130,7 +130,7 @@ const DEPENDENCIES: &[(Flags, &[Flags])] = &[
     (flags(ECX_7, [8]), &[SSE2]),
     // x2APIC and the deadline timer need the APIC.
     (flags(ECX_1, [21, 24]), &[flags(EDX_1, [9])]),
-    // A feature and its XSAVE components exist together or not at all.
+    // A CPU feature and its XSAVE state components require each other.
     (XSAVE, &[FXSR]),
     (XSAVE, &[flags(USER_STATE, [0, 1])]),
     (Flags { word: USER_STATE, mask: u32::MAX }, &[XSAVE]),
@@ -147,7 +147,7 @@ const DEPENDENCIES: &[(Flags, &[Flags])] = &[
     (SHSTK, &[CET_STATE]),
     (IBT, &[CET_STATE]),
     (CET_STATE, &[SHSTK, IBT]),
-    // XSAVES writes the compacted format of XSAVEC.
+    // XSAVES needs XSAVEC, whose compacted format it writes.
     (XSAVES, &[flags(XSAVE_FORMS, [1])]),
     // FMA, F16C, VAES, VPCLMULQDQ, XOP and FMA4 need AVX.
     (flags(ECX_1, [12, 29]), &[AVX]),
@@ -172,9 +172,9 @@ const DEPENDENCIES: &[(Flags, &[Flags])] = &[
     // FSRM, FZRM, FSRS and FSRC need ERMS. With FSRM alone, `memmove` of Linux 6.1 loses its length check.
     (flags(EDX_7, [4]), &[ERMS]),
     (flags(EAX_7_1, [10, 11, 12]), &[ERMS]),
-    // TSXLDTRK needs RTM.
+    // The CPU feature TSXLDTRK (TSX load address tracking) requires RTM.
     (flags(EDX_7, [16]), &[flags(EBX_7, [11])]),
-    // The additional bits of IA32_SPEC_CTRL need that register.
+    // The additional control bits of IA32_SPEC_CTRL require the feature that provides this MSR.
     (flags(EDX_7_2, [0, 1, 2, 3, 4]), &[SPEC_CTRL]),
     // Automatic IBRS needs IBRS; SBPB, IBPB_BRTYPE and IBPB_RET need IBPB; "always on" needs STIBP.
     (flags(EAX_AMD_2, [8]), &[flags(EBX_SIZES, [14])]),
@@ -218,7 +218,7 @@ impl CpuFeatures {
         for flags in AMX {
             words[flags.word] &= !flags.mask;
         }
-        // The loop terminates because every pass but the last clears a bit.
+        // Remove features until nothing changes. This terminates because every pass but the last clears a bit.
         loop {
             let before = words;
             for (flags, alternatives) in DEPENDENCIES {

@@ -69,7 +69,7 @@ impl fmt::Display for ProcessKey {
     }
 }
 
-/// The error for a text that is not the name of a process directory.
+/// Error for a string that is not a valid name of a process directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not of the form vm-NUMBER-eNUMBER or vol-NUMBER-eNUMBER")]
 pub struct ParseKeyError(String);
@@ -83,7 +83,7 @@ impl FromStr for ProcessKey {
         let vm = subject.parse().map(Subject::Vm).ok();
         let subject = vm.or_else(|| subject.parse().map(Subject::Volume).ok()).ok_or_else(error)?;
         let key = Self { subject, epoch: Epoch(epoch.parse().map_err(|_| error())?) };
-        // Leading zeros and signs would give one process two names.
+        // Accept only the canonical spelling: leading zeros and signs would give one process two names.
         if key.to_string() == text { Ok(key) } else { Err(error()) }
     }
 }

@@ -3,7 +3,7 @@
 words! {
     /// Progress of a memory save or restore, as reported in `StoredMemoryStatus.phase`.
     MemoryPhase {
-        /// The memory is being written while the guest runs.
+        /// Guest memory is being saved to the volume while the guest runs.
         Saving = "saving",
         /// The memory and the disks are durable. The guest stays paused until the pool commits or abandons the save.
         Saved = "saved",
@@ -13,9 +13,9 @@ words! {
         Loading = "loading",
         /// The machine is restored, and stays paused until the pool marks the saved memory as used.
         Loaded = "loaded",
-        /// The guest runs, and pages that it has not touched yet are still in the volume.
+        /// The guest runs, and pages that it has not touched yet are still in the saved memory volume.
         Filling = "filling",
-        /// All pages are loaded, and the volume is no longer needed.
+        /// All guest pages are loaded, and the memory volume is no longer needed.
         Complete = "complete",
         /// Pages can't be read from the volume, so the guest can't continue.
         Lost = "lost",

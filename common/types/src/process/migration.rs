@@ -9,13 +9,13 @@ words! {
         Paused = "paused",
         /// The commit is being proposed, so the source may no longer resume the guest on its own.
         CommitProposed = "commit-proposed",
-        /// The migration is committed.
+        /// The pool has committed the migration, so the VM belongs to the target.
         Committed = "committed",
         /// The guest runs on the target, and the migration record is final.
         Done = "done",
         /// The source aborted the migration, and the guest keeps running there.
         Aborted = "aborted",
-        /// The source aborted the migration, and the guest does not resume.
+        /// The source aborted the migration but does not resume the guest.
         Lost = "lost",
     }
 }
@@ -27,7 +27,7 @@ words! {
         Listening = "listening",
         /// The target is receiving memory.
         Receiving = "receiving",
-        /// The target has everything that it needs to run the guest.
+        /// The migration target has received all the state that it needs to run the guest.
         Ready = "ready",
         /// The target is activating the volumes.
         Activating = "activating",
@@ -37,7 +37,7 @@ words! {
         Starved = "starved",
         /// The guest runs on the target with all of its memory.
         Resumed = "resumed",
-        /// The target has failed and can't continue.
+        /// The migration has failed on the target and can't continue.
         Failed = "failed",
     }
 }
@@ -49,9 +49,9 @@ pub const MEMORY_DIFFERS: &str = "memory differs from the source's";
 /// A process's role in a migration, with its phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MigrationPart {
-    /// The process sends the guest.
+    /// The process is the migration's source.
     Source(SourcePhase),
-    /// The process receives the guest.
+    /// The process is the migration's target, which receives the guest.
     Target(TargetPhase),
 }
 
@@ -66,7 +66,7 @@ impl MigrationPart {
         }
     }
 
-    /// Returns the strings for the role and the phase.
+    /// Returns the migration role (`source` or `target`) and the phase as strings.
     #[must_use]
     pub const fn words(self) -> (&'static str, &'static str) {
         match self {
@@ -91,7 +91,7 @@ impl MigrationPart {
                 TargetPhase::Listening | TargetPhase::Receiving | TargetPhase::Unknown => 0,
                 TargetPhase::Ready => 1,
                 TargetPhase::Activating => 2,
-                // `Filling` and `Starved` alternate, so they share a rank.
+                // A post-copy target can alternate between `Filling` and `Starved`, so these phases share a rank.
                 TargetPhase::Filling | TargetPhase::Starved => 3,
                 TargetPhase::Resumed | TargetPhase::Failed => 4,
             },

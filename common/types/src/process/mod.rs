@@ -70,13 +70,13 @@ pub use migration::{MEMORY_DIFFERS, MigrationPart, SourcePhase, TargetPhase};
 pub enum ProcessPhase {
     /// The process has not been configured yet.
     Empty,
-    /// The process is configured but has opened nothing.
+    /// The process is configured but has not opened its volumes yet.
     Configured,
     /// The process is activating its volumes, and then boots the VM or starts serving the volume.
     Starting,
     /// The process is receiving a migration.
     Incoming,
-    /// The guest runs or the volume is served, unless the process is paused or fenced.
+    /// The process is running its guest or serving its volume, unless it is paused or fenced.
     Live,
     /// The guest has exited.
     Stopped,
@@ -152,7 +152,7 @@ words! {
         Starting = "starting",
         /// The process is the target of a migration.
         Incoming = "incoming",
-        /// The guest runs, or the volume is served.
+        /// The process is running its guest or serving its volume.
         Running = "running",
         /// The vCPUs are paused, by an operator or for a migration.
         Paused = "paused",
@@ -183,7 +183,7 @@ pub enum GuestExit {
 }
 
 impl GuestExit {
-    /// Returns the value's string in `pool.v1`.
+    /// Returns the string that represents this guest exit in the `pool.v1` API.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {

@@ -36,7 +36,7 @@ fn a_process_that_was_told_to_stop_never_runs_again() {
     assert_eq!(reached, [Ending, Ended]);
 }
 
-/// Running processes report these strings, and later daemons must still understand them.
+/// The state and phase names must not change: running processes report them, and newer daemons must parse them.
 #[test]
 fn the_released_words_stay() {
     let words = |all: &[ProcessState]| all.iter().map(|it| it.word()).collect::<Vec<_>>();

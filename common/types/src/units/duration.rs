@@ -7,9 +7,9 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a duration; write {}", .meant.as_deref().unwrap_or("a number with a unit, such as 30ms, 10s, 5m or 3h"))]
 pub struct ParseDurationError {
-    /// The rejected text.
+    /// The text that failed to parse as a duration.
     pub text: String,
-    /// The suggested correction, if any.
+    /// The duration that the operator probably meant, as a suggested spelling, if any.
     pub meant: Option<String>,
 }
 

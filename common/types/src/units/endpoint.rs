@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 /// The port used when an address names none.
 pub const PORT_DEFAULT: u16 = 7443;
 
-/// The error for a text that is not a host address.
+/// The error for a string that is not a valid host address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not the address of a host; write IP:PORT, such as 192.0.2.1:7443 or [2001:db8::1]:7443")]
 pub struct ParseEndpointError {
-    /// The rejected text.
+    /// The input that could not be parsed.
     pub text: String,
 }
 

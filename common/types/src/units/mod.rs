@@ -24,7 +24,7 @@ pub struct ByteCount(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a size; write {}", .meant.as_deref().unwrap_or("a number with a unit, such as 512MiB or 10GiB"))]
 pub struct ParseByteCountError {
-    /// The rejected text.
+    /// The input that could not be parsed as a size.
     pub text: String,
     /// The suggested correction, if any.
     pub meant: Option<String>,

@@ -5,19 +5,18 @@ use crate::limits::{NAME_BYTES_MAX, is_valid_name};
 /// The reason why a text is not a valid name for a new object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The name is empty.
     #[error("a name is needed")]
     Empty,
     /// The name is longer than a DNS label.
     #[error("a name has at most {NAME_BYTES_MAX} characters, not {characters}")]
     TooLong {
-        /// Number of characters in the name.
+        /// Number of characters in the rejected name.
         characters: usize,
     },
     /// The name contains a forbidden character.
     #[error("a name has no {}", shown(*.character))]
     Character {
-        /// The first forbidden character.
+        /// The first forbidden character in the name.
         character: char,
     },
     /// The name starts or ends with a dot, dash or underscore.

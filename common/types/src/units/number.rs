@@ -2,15 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-/// The error for a text that is not a whole number within the range.
+/// Error for input that is not a whole number within the allowed range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {}{}", wanted(.range), .meant.as_ref().map(|meant| format!("; write {meant}")).unwrap_or_default())]
 pub struct ParseNumberError {
-    /// The rejected text.
     pub text: String,
-    /// The allowed range.
+    /// The range that the number must be in.
     pub range: RangeInclusive<u64>,
-    /// The suggested correction, if any.
+    /// The number that the user probably meant, if one can be suggested.
     pub meant: Option<String>,
 }
 

@@ -31,7 +31,7 @@ use system::OpenFileSystem;
 /// The reason why a volume can't be opened as a file system.
 #[derive(Debug)]
 pub enum OpenError {
-    /// The disk itself failed, so the search can't continue.
+    /// The underlying disk failed, so the search for a bootable file system can't continue.
     Disk(DiskBootError),
     /// The volume doesn't hold this type of file system.
     WrongType,
@@ -48,7 +48,7 @@ impl OpenError {
 impl From<DiskBootError> for OpenError {
     fn from(error: DiskBootError) -> Self {
         match error {
-            // A pointer outside the volume means that only this file system is damaged, not the disk.
+            // An out-of-bounds read means that only this file system is damaged, not the disk.
             DiskBootError::OutOfBounds { .. } => Self::other(&format!("damaged: {error}")),
             error => Self::Disk(error),
         }
@@ -121,7 +121,7 @@ pub struct SkippedVolume {
     pub place: String,
     pub purpose: Purpose,
     pub contents: Contents,
-    /// The reason why the volume is unreadable, unless its type of content explains it.
+    /// The reason why the volume is unreadable; `None` if `contents` already explains it.
     pub cause: Option<String>,
 }
 

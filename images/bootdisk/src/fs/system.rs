@@ -57,7 +57,7 @@ impl<R: Reader> OpenFileSystem<R> {
         path: &str,
         question: impl FnOnce(&mut R) -> Result<T, Fault>,
     ) -> Result<Option<T>, DiskBootError> {
-        // The reader never writes, so a panic can at worst leave a cache inconsistent.
+        // Unwinding is safe: the file system reader never writes, so a panic can at worst leave a cache inconsistent.
         let answer = catch_unwind(AssertUnwindSafe(|| question(&mut self.reader.borrow_mut())));
         if let Some(error) = self.window.take_failure() {
             return Err(error);
@@ -215,9 +215,9 @@ impl<R: Reader> FileSystem for OpenFileSystem<R> {
         }
     }
 
-    /// The libraries don't expose a file's disk offset. This records every offset at which the content was read, then
-    /// simulates a change at each. The right offset is the one that changes the file; a stale copy of the content
-    /// doesn't.
+    /// Finds a file's disk offset, which the file system libraries don't expose. Records every offset at which the
+    /// file's content was read, then simulates a write at each: only the right offset changes the file, while a stale
+    /// copy of the content doesn't.
     fn overwrite_offset(&self, path: &str) -> Result<Option<u64>, DiskBootError> {
         if !R::IS_WRITTEN_IN_PLACE {
             return Ok(None);
@@ -236,7 +236,7 @@ impl<R: Reader> FileSystem for OpenFileSystem<R> {
             Ok((read, window.seen()))
         };
         let (_, mut seen) = read_again(None)?;
-        // The file's data is read last, so try the latest offsets first.
+        // The file's data is read after its metadata, so try the most recently read disk offsets first.
         seen.reverse();
         seen.truncate(CANDIDATES_MAX);
         for place in seen {

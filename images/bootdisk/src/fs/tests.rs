@@ -131,7 +131,7 @@ fn btrfs_checksum(block: &mut [u8]) {
     block[..4].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Reads everything that a boot would read, and more. Returns whether all reads succeeded.
+/// Reads the directories and files that booting reads, and some others. Returns whether all reads succeeded.
 fn visit(system: &dyn FileSystem) -> bool {
     let mut is_right = true;
     let root = system.default_subvolume().unwrap_or_default();

@@ -11,7 +11,7 @@ use super::shell::Shell;
 use super::syntax::{Lines, Statement, is_hex_escape, is_name, literal, one_per_line};
 use crate::PathKind;
 
-/// Commands that don't affect the boot choice and always succeed.
+/// GRUB commands that don't affect the choice of boot entry and always succeed.
 const WITHOUT_EFFECT: &[&str] = &[
     "acpi",
     "all_functional_test",
@@ -159,12 +159,12 @@ impl Shell<'_> {
             "probe" => self.probe(arguments),
             "regexp" => self.regexp(arguments)?,
             "blscfg" => self.blscfg(arguments)?,
-            // The VM has no graphics adapter that could match a hardware blocklist.
+            // `hwmatch` never matches, because the VM has no graphics adapter that could be on a hardware blocklist.
             "hwmatch" => {
                 self.set("match", "0");
                 Status::TRUE
             }
-            // No key or button is ever pressed, and encrypted volumes are never unlocked.
+            // These commands always fail: no key or button is ever pressed, and encrypted volumes are never unlocked.
             "false" | "keystatus" | "cmostest" | "cryptomount" => Status::FALSE,
             name if WITHOUT_EFFECT.contains(&name) => Status::TRUE,
             name if OTHER_LOADERS.contains(&name) => Status::FALSE,

@@ -9,7 +9,7 @@ pub const ENTRIES_MAX: usize = 4096;
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub title: String,
-    /// The value of `--id`, or else the title.
+    /// The value of the menu entry's `--id` option, or else its title.
     pub id: String,
     /// Positional parameters (`$1`, …) of the entry's commands. The first is the title.
     pub arguments: Vec<String>,

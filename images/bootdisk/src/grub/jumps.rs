@@ -16,7 +16,7 @@ pub struct Jumps {
     loops: u32,
     /// Number of enclosing loops that a pending `break` or `continue` still has to exit.
     left: u32,
-    /// Whether the outermost exited loop proceeds with its next iteration (`continue`).
+    /// Whether the pending jump is a `continue`, so that the outermost exited loop proceeds with its next iteration.
     continues: bool,
     /// Whether a `return` is pending, i.e. no function has ended since it ran.
     pub returns: bool,

@@ -55,7 +55,7 @@ impl Shell<'_> {
         self.budget.command(&entry.arguments)?;
         self.loaded = None;
         let outer = ["chosen", "default"].map(|name| (name, self.value_of(name)));
-        // `chosen` holds the IDs of the enclosing submenus and of this entry, separated by `>`.
+        // Set GRUB's `chosen` variable to the IDs of the enclosing submenus and of this entry, separated by `>`.
         let id = entry.id.replace('>', ">>");
         let chosen = if self.has("chosen") { format!("{}>{id}", self.get("chosen")) } else { id };
         let default = split_default(self.get("default")).1.map(str::to_owned);

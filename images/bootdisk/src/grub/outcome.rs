@@ -5,7 +5,7 @@ use crate::DiskBootError;
 /// The reason why the GRUB interpreter stops.
 #[derive(Debug)]
 pub enum Halt {
-    /// The loaded kernel is to be booted.
+    /// The script has loaded a kernel and boots it.
     Boot,
     /// The script ran `exit`, `halt` or `reboot`.
     Exit,
@@ -30,9 +30,9 @@ impl Status {
     pub const FALSE: Self = Self(1);
     /// An argument that must be a number is not numeric.
     pub const NO_NUMBER: Self = Self(10);
-    /// A numeric argument is too large.
+    /// GRUB's exit status for a numeric argument that is too large.
     pub const OUT_OF_RANGE: Self = Self(11);
-    /// The command is not valid in this context.
+    /// The GRUB command is not valid at this place in the script.
     pub const MISPLACED: Self = Self(17);
     /// Invalid arguments, and any other failure. GRUB has more error codes, but no menu tests for them.
     pub const ERROR: Self = Self(18);

@@ -45,7 +45,8 @@ impl<'a> FileSystems<'a> {
         let (device, path) = split_device(path, root);
         let Some(system) = self.device(device).filter(|_| path.starts_with('/')) else { return Ok(None) };
         let default = &self.subvolumes[system];
-        // GRUB uses only one of the two bases, but the choice is built into its binary and is in no file, so try both.
+        // GRUB resolves paths from either the default subvolume or the file system's root. The choice is built into its
+        // binary and is in no file, so try both.
         let bases = match (subvolume.named.as_str(), subvolume.is_relative) {
             ("", true) => [default.as_str(), ""],
             ("", false) => ["", default.as_str()],

@@ -13,7 +13,7 @@ const SEARCH: [OptionSpec; 14] = [
     ("no-floppy", 'n', OptionArity::Nothing),
     ("efidisk-only", 'e', OptionArity::Nothing),
     ("cryptodisk-only", 'c', OptionArity::Nothing),
-    // This option exists only in Fedora's GRUB.
+    // `--root-dev-only` exists only in Fedora's GRUB.
     ("root-dev-only", 'r', OptionArity::Nothing),
     ("hint", 'h', OptionArity::Value),
     ("hint-ieee1275", NO_LETTER, OptionArity::Value),

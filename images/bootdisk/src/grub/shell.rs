@@ -29,7 +29,7 @@ pub struct Shell<'a> {
     /// Stack of variable scopes, innermost last. Each submenu and `configfile` gets a new scope.
     scopes: Vec<Scope>,
     functions: BTreeMap<String, Block>,
-    /// Call stack: the names of the running functions.
+    /// Call stack: the names of the GRUB script functions being executed.
     calls: Vec<String>,
     /// Positional parameters of the running function or menu entry; `None` outside both.
     pub parameters: Option<Vec<String>>,
@@ -147,8 +147,8 @@ impl<'a> Shell<'a> {
         scope.retain(|_, variable| variable.is_exported);
         self.budget.text(scope.iter().map(|(name, variable)| name.len() + variable.value.len()).sum())?;
         self.scopes.push(scope);
-        // Count the scope as a nesting level: a submenu opens after the commands that defined it have returned, so
-        // their depth doesn't include it.
+        // Count the scope towards the nesting limit. A submenu opens only after the commands that defined it have
+        // returned, so it would not be counted otherwise.
         let result = self.nested(run);
         self.scopes.pop();
         result

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-/// A sequence of commands.
+/// A sequence of statements in a GRUB script.
 pub type Block = Rc<[Statement]>;
 
 /// The body of a menu entry, grouped by line because GRUB runs it line by line.

@@ -96,7 +96,7 @@ mod tests {
     use crate::testing::{FILES, Image, Root, gpt};
     use crate::{DiskWrite, find};
 
-    /// Byte offset of sector 512 of the first partition.
+    /// Byte offset of the GRUB environment block in the image: sector 512 of the first partition.
     const PLACE: usize = (1 << 20) + 512 * 512;
 
     const MENU: &str = "load_env\n\

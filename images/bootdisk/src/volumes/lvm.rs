@@ -120,7 +120,8 @@ pub fn logical(physical: &[PhysicalVolume], all: &mut Volumes) {
             continue;
         };
         match groups.iter_mut().find(|(_, known)| known.text("id") == group.text("id")) {
-            // Prefer the newer metadata, including its name: the group may have been renamed.
+            // Keep the volume group metadata with the higher `seqno`, including its name: the group may have been
+            // renamed.
             Some(known) if known.1.number("seqno") < group.number("seqno") => *known = (name, group),
             Some(_) => {}
             None => groups.push((name, group)),
@@ -235,7 +236,7 @@ fn disk_offset(
     let Some(found) = physical.iter().find(|volume| volume.uuid == uuid) else {
         return Err("part of it is on another disk".to_owned());
     };
-    // The physical volume was missing for a while and lacks the writes of that time. LVM doesn't use it either.
+    // Refuse a physical volume flagged `MISSING`, as LVM does: it lacks the writes made while it was absent.
     if has(section.list("flags"), "MISSING") {
         let place = &found.window.volume.name;
         return Err(format!(

@@ -52,7 +52,7 @@ impl Volume {
     /// Creates the volume for a partition of the disk with zero-based index `disk`.
     fn of(partition: Partition, disk: usize) -> Self {
         let Partition { number, start, bytes, scheme, .. } = partition;
-        // One drive letter suffices, because a VM has only a few disks.
+        // A single letter in `/dev/vdX` suffices, because a VM has only a few disks.
         let letter = u8::try_from(disk).map_or('z', |disk| char::from(b'a' + disk.min(25)));
         let table = match scheme {
             Scheme::None => None,
@@ -66,7 +66,7 @@ impl Volume {
                 _ => format!("{} of disk {}", partition.name(), disk + 1),
             },
             device: table.map_or_else(|| format!("/dev/vd{letter}"), |_| format!("/dev/vd{letter}{number}")),
-            // The second name, without the table type, is used by GRUB Legacy and some menus.
+            // GRUB Legacy and some menus omit the partition table type, so also accept the form `hd0,1`.
             grub: table.map_or_else(
                 || vec![format!("hd{disk}")],
                 |table| vec![format!("hd{disk},{table}{number}"), format!("hd{disk},{number}")],
@@ -119,7 +119,7 @@ pub struct VolumeReader {
 /// File content to search for in all data read, to find its disk offset.
 struct ContentWatch {
     wanted: Vec<u8>,
-    /// Disk offset at which a match has its first byte altered in the returned data.
+    /// If set, reads return the matching content at this disk offset with its first byte altered, to simulate a write.
     changed: Option<u64>,
     seen: RefCell<Vec<u64>>,
 }
@@ -145,7 +145,7 @@ impl VolumeReader {
         Self { watch: Some(Rc::new(watch)), ..self.clone() }
     }
 
-    /// Takes the disk offsets at which the watched content was read.
+    /// Returns and clears the list of disk offsets at which the watched content was read.
     pub fn seen(&self) -> Vec<u64> {
         self.watch.as_ref().map_or_else(Vec::new, |watch| watch.seen.take())
     }
@@ -239,7 +239,7 @@ pub fn volumes(disk: &Rc<RefCell<DiskReader>>) -> Result<Volumes, DiskBootError>
     let disks = disk.borrow().per_disk();
     for (number, (first, mut alone)) in disks.into_iter().enumerate() {
         let found = match partitions(&mut alone) {
-            // Skip the disk: raw data on a data disk may look like a damaged partition table.
+            // Skip a data disk whose partition table is invalid: raw data may look like a damaged table.
             Err(DiskBootError::Partitions { .. } | DiskBootError::OutOfBounds { .. }) if number > 0 => {
                 continue;
             }

@@ -68,7 +68,7 @@ fn parse_v1(volume: &Volume, superblock: &[u8; 1024]) -> Member {
     let (offset, sectors) = (u64_at(superblock, 128), u64_at(superblock, 80));
     let member = usize::try_from(u32_at(superblock, 160)).unwrap_or(usize::MAX);
     let role = member.checked_mul(2).and_then(|at| superblock.get(256..)?.get(at..at.checked_add(2)?));
-    // A member whose role is beyond the bytes read is assumed to be active.
+    // Assume that the RAID member is active if its entry in the role table lies beyond the bytes read.
     let role = role.map_or(0, |role| u16::from_le_bytes([role[0], role[1]]));
     if role >= ROLE_JOURNAL {
         return refused("it is a spare or faulty member of a RAID array");
@@ -81,7 +81,7 @@ fn parse_v1(volume: &Volume, superblock: &[u8; 1024]) -> Member {
     }
     let name: String =
         superblock[32..64].iter().take_while(|byte| **byte != 0).map(|byte| char::from(*byte)).collect();
-    // The array name has the form `host:name`.
+    // Strip the host from the RAID array's name, which has the form `host:name`.
     let name = name.rsplit(':').next().unwrap_or_default().to_owned();
     let uuid: String = superblock[16..32].iter().map(|byte| format!("{byte:02x}")).collect();
     let is_number = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
@@ -96,7 +96,7 @@ fn parse_v0_90(volume: &Volume, superblock: &[u8; 4096]) -> Member {
     if level != MIRROR {
         return refused_level(level);
     }
-    // Check the state in this member's descriptor, the last in the superblock. Bit 2 means that it is in sync.
+    // Check the state in this RAID member's own descriptor, the last in the superblock. Bit 2 means that it is in sync.
     if field(992 + 4) & 4 == 0 {
         return refused("it is a spare or faulty member of a RAID array");
     }

@@ -137,7 +137,7 @@ fn linear_and_striped_logical_volumes_are_read() {
     );
     assert_eq!(found.len(), 2);
     assert_eq!(others, Vec::<String>::new());
-    // Without the second partition, the striped volume is incomplete.
+    // Delete the second partition, which leaves the striped logical volume incomplete.
     let table = group.image.path().to_str().unwrap();
     run(&["sfdisk", "-q", "--delete", table, "2"]);
     let (found, others) = systems(group.image.path());

@@ -21,7 +21,7 @@ pub struct Inside(Arc<Mutex<UnixStream>>);
 /// The job of a download process: the source from which it produces disks.
 #[derive(Debug)]
 pub enum Order {
-    /// Download the image of a system, unless its published checksum equals the given one.
+    /// Download an operating system's image, unless its published checksum equals the given one.
     Fetch(Box<System>, Option<Checksum>),
     /// Read the named image file in the process's directory.
     Read(String),

@@ -16,13 +16,13 @@ use url::Url;
 pub enum Event {
     /// Download progress: `have` bytes out of `of`.
     Reached { have: u64, of: Option<u64> },
-    /// The image is complete; the contents of its disk follow.
+    /// The image download is complete; the process sends the disk's contents next.
     Whole { bytes: u64, proof: Proof, checksum: String },
     /// The image's published checksum equals the known one.
     Unchanged,
     /// The job has failed and produces no disk.
     Failed { problem: String },
-    /// The appliance is complete, and disks of these sizes follow.
+    /// The appliance has been downloaded completely; its disks follow, with the sizes in `disk_bytes`.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
 }
 
@@ -30,9 +30,9 @@ pub enum Event {
 pub enum Work<'a> {
     /// Download the image of a system, unless its published checksum is `known`.
     Fetch { system: &'a System, known: Option<&'a str>, dial: &'a dyn Dial },
-    /// Read an image file in the process's directory. The process gets no connection.
+    /// Read an image file from the download process's directory. The process gets no network connection.
     Read { file: &'a str },
-    /// Read an appliance archive in the process's directory. The process gets no connection.
+    /// Read an appliance archive in the sandboxed process's directory. The process gets no network connection.
     ReadAppliance { file: &'a str },
 }
 

@@ -19,7 +19,8 @@ pub const PIECE_BYTES_MAX: usize = 1 << 20;
 /// A request or report from the download process to the daemon.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ProcessRequest {
-    /// Requests the job: a system to download with its known checksum, or a file to read.
+    /// Asks the daemon for this process's job: an operating system image to download, with its known checksum, or a
+    /// file to read.
     System,
     /// Requests an open connection for downloading `url` from byte `from`.
     Dial { url: Url, from: u64 },
@@ -31,9 +32,9 @@ pub enum ProcessRequest {
     Whole { bytes: u64, proof: Proof, checksum: String },
     /// Reports that the published checksum equals the known one, so nothing is downloaded.
     Unchanged,
-    /// Reports that the job has failed.
+    /// Reports that the download or image processing has failed.
     Failed { problem: String },
-    /// The appliance is complete, and disks of these sizes follow.
+    /// Reports that the appliance is complete, and announces the sizes of the disks that follow.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
 }
 
@@ -42,7 +43,7 @@ pub enum ProcessRequest {
 pub enum DaemonReply {
     Done,
     System(Box<System>, Option<String>),
-    /// The connection is open; its file descriptor is attached to this message.
+    /// The requested connection is open; its file descriptor is attached to this message.
     Connected {
         is_requested: bool,
     },
@@ -56,11 +57,11 @@ pub enum DaemonReply {
     NotProved {
         problem: String,
     },
-    /// The job is to read an uploaded image in the process's directory.
+    /// Tells the sandboxed process to read an uploaded image from its directory.
     Uploaded {
         file: String,
     },
-    /// The job is to read an uploaded appliance archive in the process's directory.
+    /// Tells the download process to read an uploaded appliance archive from its directory.
     UploadedAppliance {
         file: String,
     },
@@ -73,7 +74,7 @@ pub fn send(socket: &UnixStream, message: &impl Serialize, file: Option<Borrowed
     let files: Vec<RawFd> = file.iter().map(|file| file.as_raw_fd()).collect();
     let rights = [ControlMessage::ScmRights(&files)];
     let rights = if files.is_empty() { &[][..] } else { &rights[..] };
-    // The four-byte length prefix is never sent partially.
+    // Send the descriptor with the length prefix, whose four bytes are never sent partially.
     sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&len)], rights, MsgFlags::MSG_NOSIGNAL, None)?;
     (&*socket).write_all(&bytes)
 }

@@ -14,7 +14,7 @@ pub const LEN_V3: usize = 104;
 pub struct Extension<'a> {
     pub kind: u64,
     pub data: &'a [u8],
-    /// Offset of the extension in the first cluster.
+    /// Offset of the header extension in the qcow2 file's first cluster.
     pub at: usize,
 }
 

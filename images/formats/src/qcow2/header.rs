@@ -46,7 +46,7 @@ pub struct Header {
     pub has_subclusters: bool,
     /// Backing file, which supplies the unallocated clusters.
     pub backing: Option<Backing>,
-    /// Mark written by `volume export`, if present.
+    /// Metadata that `volume export` adds to the qcow2 header, if present.
     pub mark: Option<Mark>,
 }
 

@@ -13,7 +13,7 @@ use super::extensions::{extensions, first_cluster};
 use crate::bytes::big;
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
-/// Type of the header extension: `pool`. Readers skip types that they don't know.
+/// Type code of poold's qcow2 header extension, `pool` in ASCII. Readers skip types that they don't know.
 pub(super) const MARK_TYPE: u64 = 0x706f_6f6c;
 
 /// 128-bit identifier of an export, a snapshot or disk content. All zeros means unknown.
@@ -34,11 +34,11 @@ pub struct Mark {
     pub own: Identity,
     /// Identity of the base export.
     pub base: Identity,
-    /// Hash of a sample of the base's content.
+    /// Hash of a sample of the base export's content.
     pub base_sample: Identity,
     /// Identity of the exported snapshot. Older exports record none.
     pub snapshot: Identity,
-    /// A hash of the whole base, if the export compared it with its snapshot. Release 0.2 writes none.
+    /// Hash of the whole base image, if the export compared that image with its snapshot. Release 0.2 writes none.
     pub base_digest: Identity,
 }
 
@@ -50,7 +50,8 @@ impl Mark {
         Some(Self { own: field(0)?, base: field(16)?, base_sample: field(32)?, snapshot, base_digest })
     }
 
-    /// Returns whether this export was written on top of the given base, by the base's mark or else its content sample.
+    /// Returns whether this incremental export was written on top of `base`. Compares export identities if both are
+    /// known, and content samples otherwise.
     pub fn matches_base<E>(
         &self,
         base: Option<&Self>,
@@ -62,7 +63,7 @@ impl Mark {
         }
     }
 
-    /// Inserts the mark before the end-of-extensions marker of a file that has no mark yet.
+    /// Inserts this header extension before the end-of-extensions marker of a qcow2 file that doesn't have it yet.
     ///
     /// # Errors
     /// Fails on an I/O error or if the header cluster is full, which can't happen for files written by this crate.

@@ -64,7 +64,7 @@ pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
             headers.push(header);
         }
     }
-    // The valid header with the higher sequence number is current.
+    // Of the image's two headers, use the valid one with the higher sequence number.
     let header = headers.into_iter().max_by_key(|header| little(header, 8, 8));
     let header = header.ok_or_else(|| damaged("none of its headers has a valid checksum"))?;
     let file = log::replay(file, &header)?;

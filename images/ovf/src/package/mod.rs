@@ -123,7 +123,8 @@ impl Package {
         let mut verified = BTreeSet::new();
         for (algorithm, name, expected) in manifest.lines().filter_map(checksum) {
             let parts = self.listed(name)?;
-            // Skip absent files, which belong to no disk, and repeated lines, which would read a disk again.
+            // Skip manifest lines for absent files, which belong to no disk, and duplicate lines, which would hash a
+            // disk again.
             let names: Vec<String> = parts.iter().map(|part| part.name.clone()).collect();
             if parts.is_empty() || !verified.insert((names, expected.clone())) {
                 continue;
@@ -145,7 +146,8 @@ impl Package {
         for name in FileLocation::spellings(name) {
             match place.find(&name) {
                 Ok(Some(member)) => return Ok(vec![member]),
-                // The name may be a path on the exporting machine. The disk then counts as unchecked.
+                // Ignore a name outside the package, which may be a path on the exporting machine. Its disk counts as
+                // unchecked.
                 Ok(None) | Err(PackageError::Outside(_)) => {}
                 Err(error) => return Err(error),
             }

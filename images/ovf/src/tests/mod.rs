@@ -158,13 +158,13 @@ fn what_is_written_reads_the_same() {
                 .filter_map(|it| it.text())
                 .collect()
         };
-        // Debian's cloud kernels have drivers for these devices.
+        // Check that the descriptor names only devices for which Debian's cloud kernels have drivers.
         assert_eq!(all("ResourceSubType"), ["PIIX4", scsi, nic, nic, nic]);
         assert_eq!(
             (all("Parent"), &all("AddressOnParent")[..3]),
             (vec!["3", "3", "4"], &["0", "1", "0"][..])
         );
-        // Proxmox reads only capacity units of this form.
+        // Capacity units must be written as `byte * 2^N`, the only form that Proxmox reads.
         assert_eq!(text.matches("capacityAllocationUnits=\"byte * 2^").count(), 3);
     }
 }

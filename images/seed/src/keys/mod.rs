@@ -99,13 +99,13 @@ pub enum KeyError {
         "line {line} has a key of type {kind}, which no guest accepts: make one with `ssh-keygen -t ed25519`"
     )]
     Kind { line: usize, kind: String },
-    /// A key is truncated or corrupted.
+    /// An SSH key is truncated or corrupted.
     #[error("the key in line {line} is truncated or damaged: copy it again as a single line")]
     Damaged { line: usize },
     /// A key has an option that sshd does not know.
     #[error("line {line} has `{option}` before the key, which is not an sshd option: remove it")]
     Option { line: usize, option: String },
-    /// The keys exceed [`KEYS_BYTES_MAX`].
+    /// The total size of the SSH keys exceeds [`KEYS_BYTES_MAX`].
     #[error("the keys take {bytes} bytes, but the limit per VM is {KEYS_BYTES_MAX}: remove some keys")]
     TooMany { bytes: usize },
 }

@@ -21,7 +21,7 @@ pub fn nics() -> Vec<Nic> {
     MACS.map(|mac| Nic { mac: MacAddress(mac), addresses: Addresses::Dhcp }).to_vec()
 }
 
-/// Returns a seed with every setting except a custom network configuration.
+/// Returns a cloud-init seed with every setting except a custom network configuration.
 pub fn seed() -> Seed {
     Seed {
         instance_id: "012".to_owned(),

@@ -177,7 +177,7 @@ async fn ca(command: CaCommand, session: &mut Session) -> Result<(), Failure> {
 /// Writes the pool's state to a new file that only its owner can read, because it contains the CA's private key.
 async fn backup(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let object = file.display().to_string();
-    // The sink leaves no partial backup file if a later step fails.
+    // `Sink` ensures that no partial backup file remains if a later step fails.
     let mut out = Sink::create(file)?;
     let mut stream = call!(session.client, PoolServiceClient, backup, BackupRequest {}).await?;
     let mut count = 0;

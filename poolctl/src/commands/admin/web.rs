@@ -230,7 +230,7 @@ struct ProxyAuth {
 #[derive(Debug, PartialEq, Eq)]
 enum Admission {
     Allow,
-    /// The request has the valid key, so the browser receives the cookie and the secret.
+    /// The request has the valid single-use key from the URL, so the browser receives its cookie and secret.
     Welcome {
         cookie: String,
         secret: String,

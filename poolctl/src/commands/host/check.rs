@@ -30,7 +30,7 @@ use tonic::{Code, Status, Streaming};
 /// Timeout for starting a check. It is long because the request may include a kernel.
 const BEGIN_LIMIT: Duration = Duration::from_secs(30);
 
-/// The statuses of findings, in the order of the summary.
+/// The statuses that a host check's findings can have, in the order in which the summary lists them.
 const STATUSES: [&str; 4] = [FAILED, "warning", "skipped", "passed"];
 const FAILED: &str = "failed";
 
@@ -131,7 +131,7 @@ async fn begin(client: &Client, request: CheckHostRequest) -> Result<Streaming<H
         let request = request.clone();
         async move {
             CheckServiceClient::new(channel).run(request).await.map_err(|status| match status.code() {
-                // During an upgrade, another host may support the call, so fail over.
+                // This host is too old for the call. During an upgrade another host may support it, so fail over.
                 Code::Unimplemented => {
                     met_old_host.store(true, Ordering::Relaxed);
                     Status::unavailable(status.message())

@@ -344,7 +344,7 @@ fn lookalike_zone_warning(host: &Host, hosts: &[Host]) -> Option<String> {
         .iter()
         .filter_map(|other| Some((other, other.labels.get(ZONE)?)))
         .find(|(_, zone)| *zone != own && name::normalised(zone) == name::normalised(own))?;
-    // Assume that the name without quotes or non-ASCII letters is the intended one.
+    // Assume that the zone name without quotes or non-ASCII letters is the intended one.
     let (wrong, right) = if name::check(own).is_ok() { (other, own) } else { (host, zone) };
     Some(format!(
         "warning: zone `{own}` of host {} looks like zone `{zone}` of host {}, but is a different zone, so the pool may place replicas \

@@ -103,7 +103,7 @@ async fn audit(from_revision: u64, session: &mut Session) -> Result<(), Failure>
 /// must be filtered out.
 struct Cursor {
     revision: Cell<u64>,
-    /// First unseen ordinal within `revision`.
+    /// Ordinal of the first event of `revision` that has not been seen yet.
     ordinal: Cell<u32>,
 }
 
@@ -176,7 +176,7 @@ mod tests {
         assert!(!cursor.is_news(&event(4, 9)));
         assert!(cursor.is_news(&event(5, 0)));
         assert!(cursor.is_news(&event(7, 0)));
-        // The connection breaks between two events of one revision.
+        // Resume after a disconnect between two events of one revision: only the unseen events count as new.
         assert_eq!(cursor.revision.get(), 7);
         assert!(!cursor.is_news(&event(7, 0)));
         assert!(cursor.is_news(&event(7, 1)));

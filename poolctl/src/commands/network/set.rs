@@ -20,7 +20,7 @@ const NONE: &str = "none";
 /// Arguments of `poolctl net set`. Omitted settings stay unchanged.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
-// The default usage lists all options of the group, as if each were required.
+// Override clap's usage line, which would list all options of the `change` group as if each were required.
 #[command(override_usage = "poolctl net set [OPTIONS] <NETWORK>")]
 pub struct SetArguments {
     /// Full name or ID of the network

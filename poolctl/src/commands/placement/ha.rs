@@ -86,7 +86,7 @@ async fn ha_plan(fail: u32, session: &mut Session) -> Result<(), Failure> {
     if unplaced.is_empty() {
         return Ok(());
     }
-    // Hosts of older versions give no reasons.
+    // `reasons` may be empty, because hosts of older versions don't say why a VM can't be placed.
     let why = unplaced.iter().zip(reasons).next();
     let why = why.map(|(vm, reason)| format!("; vm {vm}: {reason}")).unwrap_or_default();
     let cause = format!("{} of {} VMs could not restart{why}", unplaced.len(), view.plan.vms);

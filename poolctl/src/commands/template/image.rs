@@ -128,7 +128,8 @@ fn chunks(
         let (upload, trouble) = (Arc::clone(&upload), Arc::clone(&trouble));
         async move {
             let mut data = vec![0; CHUNK_BYTES];
-            // All attempts share one file offset, and an abandoned attempt may still be reading.
+            // Read at an explicit offset: all upload attempts share one file offset, and an abandoned one may still be
+            // reading.
             let read = file
                 .and_then(|file| file.read_at(&mut data, sent).map(|len| data.truncate(len)).map(|()| file));
             let file = match read {

@@ -66,7 +66,7 @@ pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -
              `poolctl vm set {clone} --network-config FILE|dhcp` before you start it"
         ));
     }
-    // The pool does not see keys that were removed inside the guest.
+    // The pool can't see which SSH keys were removed inside the guest, so the clone may get them back.
     let may_be_stale = origin.seed == "read" && !seed.ssh_keys.is_empty() && seed.keys_replaced_revision == 0;
     if may_be_stale && change.ssh_keys.is_empty() {
         warnings.push(format!(
@@ -96,7 +96,7 @@ pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
         Some(seed) if seed.network_changed => (adds || removes || changes_mac || is_given).then(|| {
             format!("note: from the next boot, cloud-init rewrites the network configuration in {name} at every boot")
         }),
-        // The first boot configures all NICs.
+        // A VM that has never booted needs no warning: its first boot configures all NICs.
         _ if vm.epoch == 0 => None,
         _ => ((adds && removes) || changes_mac).then(|| {
             format!(

@@ -270,7 +270,7 @@ impl Write for HashingWriter {
 /// Writer of an .ova archive.
 struct Archive {
     file: NewFile,
-    /// Offset at which the next member starts.
+    /// Offset at which the next file in the archive starts.
     at: u64,
     /// Offset, reserved length and content of the manifest.
     manifest_at: u64,
@@ -281,7 +281,7 @@ struct Archive {
 fn line(name: &str, digest: &Digest) -> String {
     let mut line = format!("SHA256({name})= ");
     for byte in digest.as_ref() {
-        // Writing to a string does not fail.
+        // Ignore the result, since writing to a `String` can't fail.
         let _ = write!(line, "{byte:02x}");
     }
     line + "\n"
@@ -331,7 +331,7 @@ impl Archive {
                     bar.sent(piece.offset);
                 }
                 Some(Received::End) => break,
-                // The task that receives the pieces reports the underlying cause.
+                // The stream ended early; the task that receives the volume's data reports the underlying cause.
                 None => return Err(io::Error::other("the transfer of the volume ended early").into()),
             }
         }

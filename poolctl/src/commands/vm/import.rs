@@ -95,7 +95,7 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
         let vm = vm.unwrap_or_default();
         warn_of_macs(&vm, &machine.macs);
         if let Some(boot) = boot.filter(|boot| !boot.boots) {
-            // Only the first disk was inspected, and /boot may be on another disk.
+            // Qualify the warning: only the first disk was inspected, and /boot may be on another disk.
             let alone = if machine.disks.len() > 1 { " from its first disk alone" } else { "" };
             warning(&format!("vm {} can't boot{alone}: {}; {}", vm.name, boot.found, boot.remedy));
         }
@@ -117,7 +117,7 @@ fn request_of(machine: &PlannedVm) -> CreateVmRequest {
         memory_bytes,
         nets: networks,
         macs,
-        // Use a PCI bus, as other hypervisors do.
+        // Give the imported VM a PCI bus, as it had on its original hypervisor.
         spec: Some(v1::VmSpec { bus: Some("pci".to_owned()), ..v1::VmSpec::default() }),
         ..Default::default()
     }

@@ -436,7 +436,7 @@ impl Object for v1::Vm {
 
 /// Warns about each requested MAC address that the VM did not get.
 fn warn_of_macs(vm: &v1::Vm, wanted: &[String]) {
-    // A NIC added to a running VM appears in its spec before it is hot-plugged.
+    // Prefer the spec's NICs, since a NIC added to a running VM appears there before it is hot-plugged.
     let nics = vm.spec.as_ref().map_or(&vm.nics, |spec| &spec.nics);
     let is_kept = |mac: &String| nics.iter().any(|nic| nic.mac.eq_ignore_ascii_case(mac));
     for mac in wanted.iter().filter(|mac| !mac.is_empty() && !is_kept(mac)) {

@@ -26,7 +26,7 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// Converts the `--async` flag.
+    /// Returns the wait mode that the `--async` flag selects.
     pub fn unless(detach: bool) -> Self {
         if detach { Self::Task } else { Self::End }
     }
@@ -37,7 +37,7 @@ impl Wait {
 pub enum StartOrder {
     /// Start or stop immediately, ignoring the start order.
     Ignore,
-    /// Wait for the VMs that the group starts or stops earlier.
+    /// Follow the start order: wait for the VMs that the group starts or stops first.
     Follow,
 }
 
@@ -136,7 +136,7 @@ pub async fn stop(
 ) -> Result<(), Failure> {
     let in_turn = turn == StartOrder::Follow;
     let begin = async |session: &mut Session, vm: String| {
-        // In an ordered stop, each VM uses its own shutdown timeout.
+        // In an ordered stop, pass 0 so that each VM uses its own shutdown timeout.
         let guest_timeout_s = if in_turn { 0 } else { guest_timeout_s(session.client.limit()) };
         let request = StopVmRequest { meta: new_meta(), vm: vm.clone(), force, guest_timeout_s, in_turn };
         let answer = call!(session.client, VmServiceClient, stop, request).await;

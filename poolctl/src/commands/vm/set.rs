@@ -179,7 +179,7 @@ fn is_hotplug_pending(vm: &v1::Vm) -> bool {
     let is_possible = |spec: &v1::VmSpec| {
         spec.memory_max_bytes >= spec.memory_bytes && spec.memory_bytes >= Some(vm.boot_memory_bytes)
     };
-    // A change of the maximum memory itself takes effect only at the next boot.
+    // A pending change of the maximum memory needs a reboot, so it does not count as a hot-plug.
     let can_follow = vm.spec.as_ref().is_some_and(is_possible) && !is_pending("memory_max_bytes");
     let is_coming = is_pending("disks") || is_pending("nics") || (can_follow && is_pending("memory_bytes"));
     vm.state == "running" && has_bus && is_coming && !is_pending("bus")
@@ -198,7 +198,7 @@ async fn wait_for_hotplug(session: &mut Session, mut vm: v1::Vm) -> Result<v1::V
 
 /// Formats the settings that take effect at the next boot, with their new values.
 pub fn pending(vm: &v1::Vm) -> String {
-    // Look the values up by JSON key, so that new settings need no code here.
+    // Look up the settings' new values by JSON key, so that future settings need no code here.
     let wanted = serde_json::to_value(&vm.spec).unwrap_or_default();
     let settings = vm.pending.iter().map(|key| {
         if key == "seed" {

@@ -19,10 +19,10 @@ use proto::{
     },
 };
 
-/// Content of a VM snapshot.
+/// Selects what a VM snapshot captures: only the disks, or also the memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotContent {
-    /// The disks, with the guest's file systems frozen if possible.
+    /// Snapshot only the disks, with the guest's file systems frozen if possible.
     Disks,
     DisksUnfrozen,
     WithMemory,
@@ -50,7 +50,7 @@ pub async fn create(
     wait::task(&session.client, TaskId(id), &format!("vm {vm}"), "creating the snapshot").await?;
     let request = ListVmSnapshotsRequest { vm, ..Default::default() };
     let all = call!(session.client, VmServiceClient, list_snapshots, request).await?;
-    // The snapshot may already have been deleted.
+    // The new snapshot may already have been deleted; then report only its id and name.
     let taken = all.snapshots.into_iter().find(|snapshot| snapshot.id == id);
     let snapshot = taken.unwrap_or_else(|| v1::VmSnapshot { id, name, ..Default::default() });
     if !snapshot.not_frozen.is_empty() {

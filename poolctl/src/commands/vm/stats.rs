@@ -168,7 +168,7 @@ fn counter_delta(first: u64, last: u64) -> f64 {
 }
 
 impl VmStatsView {
-    /// Builds the view from the last sample, with rates since the first.
+    /// Builds the view from the sample `last`, with rates computed over the time since the sample `first`.
     #[must_use]
     pub fn new(first: &v1::VmStats, last: v1::VmStats) -> Self {
         // Timestamps are comparable only within one host and epoch.

@@ -60,7 +60,7 @@ pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
     if error.is_format_error() {
         cause += "; to import its bytes unchanged, add --format raw";
     }
-    // It is a usage error only if the arguments contradict the file or request a format that can't be written.
+    // Report a usage error only if the arguments contradict the file or request a format that can't be written.
     let exit = match error {
         ImageError::NotQcow2
         | ImageError::OtherSnapshot
@@ -190,7 +190,7 @@ where
         }
         _ => failure,
     });
-    // Dropping the queue stops the reader thread, so the following wait is short.
+    // Dropping the upload stream stops the image reader thread, so waiting for that thread is brief.
     drop(stream);
     sent.await.map_err(|panic| Failure::local("reading the image", panic))??;
     imported
@@ -212,7 +212,7 @@ fn send_disks(
     parts: &mpsc::Sender<ImportVolumePart>,
 ) -> Result<(), Failure> {
     let send = |part| parts.blocking_send(ImportVolumePart { part: Some(part) });
-    // A closed receiver means that the pool has already responded, so stop without an error.
+    // A send fails only if the pool has already responded; then stop sending without an error.
     let mut is_taken = send(import_volume_part::Part::Header(header)).is_ok();
     for DiskFile { path, source } in disks {
         if let Some(source) = source.filter(|_| is_taken) {
@@ -257,7 +257,7 @@ pub struct ExportSelection {
     pub snapshot: String,
     /// Older snapshot for an incremental export; empty for a full export.
     pub since: String,
-    /// Existing export of the older snapshot.
+    /// File with an earlier export of the snapshot `since`, used as the backing file.
     pub backing: Option<PathBuf>,
     /// Whether to write zeros for blocks that no replica can read.
     pub skip_damaged: bool,
@@ -278,7 +278,7 @@ pub async fn export(
         let cause = "a raw file can't be based on another file; omit --format";
         return Err(Failure::new(Exit::Usage, "BAD_FORMAT", format!("file {}", path.display()), cause));
     }
-    // Create the file first, so that the pool does not open the volume in vain.
+    // Create the output file first, so that a bad path fails before the pool opens the volume.
     let is_output = path == Path::new(input::STANDARD);
     let destination = if is_output {
         Destination::output(format, backing.is_some())?
@@ -287,7 +287,8 @@ pub async fn export(
             Some(format) => format.into(),
             None => format_by_name(path, (&volume, &snapshot, &since))?,
         };
-        // A file with skipped blocks differs from its snapshot, so it must not claim to hold it.
+        // Don't label the file with the snapshot's identity if damaged blocks are skipped, since its content then
+        // differs.
         let shown = if skip_damaged { "" } else { &snapshot };
         let known =
             [identity_of(session, &volume, shown).await?, identity_of(session, &volume, &since).await?];
@@ -314,7 +315,7 @@ pub async fn export(
 pub struct Download<T> {
     pub volume: String,
     pub size: u64,
-    /// Result of the local `write` function.
+    /// Result of writing the downloaded data locally.
     pub written: Result<T, ImageError>,
     /// Number of damaged blocks that were sent as zeros.
     pub skipped: u64,
@@ -412,7 +413,7 @@ async fn begin(
     draft.map(|draft| draft.with_snapshot(snapshot)).map_err(|error| file_failure(path, &error))
 }
 
-/// Compares a base that has no mark with the pieces of its snapshot; blocks the calling thread.
+/// Compares a base image that lacks the `pool` header extension with its snapshot's content; blocks the calling thread.
 fn compare(base: Base, size: u64, mut pieces: Pieces) -> Result<Base, ImageError> {
     let (mut comparison, bar) = (Comparison::new(base), Upload::checked(size));
     loop {
@@ -425,7 +426,7 @@ fn compare(base: Base, size: u64, mut pieces: Pieces) -> Result<Base, ImageError
                 bar.sent(piece.offset);
             }
             Some(Received::End) => return comparison.finish(),
-            // `download` reports the cause instead.
+            // The stream ended early. Return a generic error, since `download` reports the real cause.
             None => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
         }
     }
@@ -445,7 +446,7 @@ async fn identity_of(session: &mut Session, volume: &str, snapshot: &str) -> Res
 /// Chooses the export format from the file name. For a format that can't be written, the error includes the commands
 /// that produce it.
 fn format_by_name(path: &Path, (volume, snapshot, since): (&str, &str, &str)) -> Result<Format, Failure> {
-    // Check this first, because the suggested commands would overwrite an existing file.
+    // Reject an existing file before checking the format, because the suggested commands would overwrite it.
     let free = if path.symlink_metadata().is_ok() { Err(ImageError::Exists) } else { Ok(()) };
     free.and_then(|()| format_of(path)).map_err(|error| {
         let failure = file_failure(path, &error);
@@ -463,7 +464,7 @@ fn format_by_name(path: &Path, (volume, snapshot, since): (&str, &str, &str)) ->
 pub enum Received {
     /// Data at a disk offset. Gaps between pieces are zeros.
     Piece(VolumePiece),
-    /// The volume is complete.
+    /// The whole volume has been received.
     End,
 }
 
@@ -488,7 +489,7 @@ fn write_image(destination: Destination, size: u64, mut pieces: Pieces) -> Resul
                 bar.sent(piece.offset);
             }
             Some(Received::End) => return target.finish(),
-            // `download` reports the cause.
+            // The download ended early; `download` reports the cause.
             None => return Ok(()),
         }
     }
@@ -507,7 +508,7 @@ mod tests {
         );
         assert_eq!(remedy("a.img.gz", ("d", "", "")), "poolctl volume export d a.img && gzip a.img");
         assert_eq!(remedy("a.vmdk", ("d", "tue", "mon")), "choose a name that ends in .qcow2");
-        // An existing file is rejected first, so that the suggested commands can't overwrite it.
+        // An existing output file is rejected before its format is, so that the suggested commands can't overwrite it.
         let taken = tempfile::Builder::new().suffix(".vmdk").tempfile().unwrap();
         assert_eq!(format_by_name(taken.path(), ("d", "", "")).unwrap_err().cause, "the file already exists");
     }

@@ -373,7 +373,7 @@ async fn make_clone(session: &mut Session, request: CloneVolumeRequest, detach: 
     }
     wait::task(&session.client, TaskId(task.id), &object, "cloning").await?;
     let volume = call!(session.client, VolumeServiceClient, show, VolumeRef { r#ref: name }).await?;
-    // Prefer `origin`, which includes the snapshot's volume. A full clone has no origin.
+    // Name the source by the volume's `origin`, which includes the snapshot's volume. A full clone has no origin.
     let origin = if volume.origin.is_empty() { snapshot } else { volume.origin.clone() };
     session.output.changed(&volume, &format!("{object} created from {origin}"))?;
     redundancy::warn_of_new(&volume);
@@ -498,7 +498,7 @@ mod tests {
     fn a_snapshot_to_export_may_be_named_with_its_volume() {
         let name = |text: &str| name_in("data", Some(text.to_owned()));
         assert_eq!([name("monday"), name("data@monday")], ["monday", "monday"]);
-        // Another volume's prefix is kept, so that the pool rejects the name.
+        // A snapshot name keeps its `VOLUME@` prefix if that names another volume, so that the pool rejects it.
         assert_eq!((name("other@monday"), name_in("data", None)), ("other@monday".into(), String::new()));
     }
 }

@@ -10,20 +10,21 @@ use std::ops::Range;
 /// The skipped blocks of one volume. Each range is printed when it is complete, so memory stays bounded.
 #[derive(Debug, Default)]
 pub struct Skipped {
-    /// The range that the next piece may extend.
+    /// The last skipped range, not yet printed because the next piece of the volume may extend it.
     open: Option<Range<u64>>,
     blocks: u64,
 }
 
 impl Skipped {
-    /// Records a piece of `volume`. Pieces must arrive in ascending order.
+    /// Records the skipped blocks in an exported piece of `volume`. Pieces must arrive in ascending order.
     pub fn note(&mut self, volume: &str, piece: &VolumePiece) {
         if let Some(range) = self.add(piece) {
             warning(&line(volume, &range));
         }
     }
 
-    /// Adds a piece and returns the damaged range that it completes, if any.
+    /// Records a piece of the volume's content, and returns the range of damaged bytes that the piece terminates, if
+    /// any.
     fn add(&mut self, piece: &VolumePiece) -> Option<Range<u64>> {
         if !piece.damaged {
             return self.open.take();

@@ -16,7 +16,7 @@ pub(super) const CALLS: &[&str] = &[
     "/pool.v1.UserService/SetRole",
     // `ChangeGuest` sets passwords and SSH keys in guests.
     "/pool.v1.VmService/ChangeGuest",
-    // NBD has no authentication.
+    // An NBD export grants access too, because NBD has no authentication.
     "/pool.v1.VolumeService/ServeNbd",
 ];
 

@@ -79,7 +79,7 @@ const PUBLIC: &[(&str, Methods)] = &[
     ("pool.v1.AlertService", &[("List", VIEW)]),
     ("pool.v1.LiveService", &[("Watch", VIEW)]),
     ("pool.v1.FiguresService", &[("History", VIEW)]),
-    // A user who is logging in has no credentials yet.
+    // The login methods are open, because their caller is not authenticated yet.
     (
         "pool.v1.SessionService",
         &[("Login", OPEN), ("Continue", OPEN), ("Logout", VIEW), ("List", VIEW), ("End", VIEW)],
@@ -168,7 +168,7 @@ const PUBLIC: &[(&str, Methods)] = &[
             ("CloneSnapshot", OPERATE),
             ("Scrub", OPERATE),
             ("Import", OPERATE),
-            // An export reveals the whole content of the volume.
+            // `Export` needs more than view access, because it reveals the whole content of the volume.
             ("Export", OPERATE),
             ("Explain", VIEW),
         ],
@@ -181,7 +181,7 @@ const PUBLIC: &[(&str, Methods)] = &[
         "pool.v1.TemplateService",
         &[
             ("Import", OPERATE),
-            // These calls make the host connect to an address that the user chooses.
+            // Admin only: the next three calls make the host connect to an address that the user chooses.
             ("Fetch", ADMIN),
             ("Update", ADMIN),
             ("Set", ADMIN),
@@ -211,7 +211,7 @@ const PUBLIC: &[(&str, Methods)] = &[
     ),
     ("pool.v1.TaskService", &[("List", VIEW), ("Show", VIEW), ("Cancel", OPERATE), ("Watch", VIEW)]),
     ("pool.v1.EventService", &[("Watch", VIEW), ("List", VIEW), ("Audit", ADMIN)]),
-    // A guest's console output may contain secrets.
+    // Even reading a console requires `OPERATE`, because a guest's output may contain secrets.
     (
         "pool.v1.ConsoleService",
         &[("Log", OPERATE), ("Previous", OPERATE), ("Follow", OPERATE), ("Type", OPERATE)],
@@ -242,7 +242,7 @@ const PUBLIC: &[(&str, Methods)] = &[
             ("Use", ADMIN),
         ],
     ),
-    // Support reports contain the logs, which reveal all activity in the pool.
+    // Support reports require `ADMIN`, because their logs reveal all activity in the pool.
     ("pool.v1.SupportService", &[("Reports", ADMIN)]),
     ("pool.v1.CheckService", &[("Run", ADMIN)]),
     (
@@ -329,7 +329,7 @@ pub fn permits(access: Access, caller: Caller) -> bool {
 const DATA_CALLS: &[&str] = &[
     "/pool.v1.CheckService/Run",
     "/pool.v1.ImageService/Import",
-    // Creating a template inspects the VM's disk.
+    // Creating a template is a data call, because the serving host inspects the VM's disk.
     "/pool.v1.TemplateService/Create",
     "/pool.v1.TemplateService/Fetch",
     "/pool.v1.TemplateService/Import",
@@ -418,7 +418,8 @@ fn check<A>(
         if caller == Caller::Host { Authenticated::Host } else { Authenticated::User(object.clone()) };
     request.extensions_mut().insert(holder);
     match caller {
-        // Hosts are not re-authorized: all other hosts refuse a removed host anyway, and Raft traffic is heavy.
+        // Don't recheck a host's access during its streams: other hosts refuse a removed host anyway, and Raft traffic
+        // is heavy.
         Caller::Host => Ok(None),
         _ => Ok(StreamCredential::of(request.extensions()).map(|admitted| AuthorizedCall {
             credential: admitted,
@@ -581,7 +582,7 @@ where
         let Some(reader) = reader else { return Either::Left(self.inner.call(request)) };
         let consensus = self.consensus.clone();
         let look = move || reader.check(&consensus.local(), pool_ms());
-        // Guard the request body too: an import sends no response until its upload has ended.
+        // Check for revoked access on the request body too: an import sends no response until its upload has ended.
         let answer = self.inner.call(request.map(|body| revocation::request(body, look.clone())));
         Either::Right(Box::pin(async move { Ok(answer.await?.map(|body| revocation::answer(body, look))) }))
     }

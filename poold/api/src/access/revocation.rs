@@ -22,12 +22,12 @@ enum Termination {
     Error,
 }
 
-/// Wraps a response body so that it ends, with the error in its trailers, once `look` fails.
+/// Wraps a response body so that it ends, with the error in its trailers, once the access check `look` fails.
 pub fn answer(body: Body, look: impl FnMut() -> Result<(), Status> + Send + 'static) -> Body {
     revocable(body, look, Termination::Trailers)
 }
 
-/// Wraps a request body so that the service reads an error once `look` fails.
+/// Wraps a request body so that the service reads an error once the access check `look` fails.
 pub fn request(body: Body, look: impl FnMut() -> Result<(), Status> + Send + 'static) -> Body {
     revocable(body, look, Termination::Error)
 }
@@ -49,7 +49,7 @@ struct RevocableBody {
     look: Box<dyn FnMut() -> Result<(), Status> + Send>,
     due: Pin<Box<Sleep>>,
     farewell: Termination,
-    /// The revocation has been reported, and the body yields no more frames.
+    /// Whether the revocation of access has been reported, after which the body yields no more frames.
     is_over: bool,
 }
 
@@ -97,7 +97,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use tonic::Code;
 
-    /// Returns a body that stalls after one frame, a flag, and a check that fails once the flag is cleared.
+    /// Returns a body that stalls after one frame, an "allowed" flag, and an access check that fails once the flag is
+    /// cleared.
     fn silent() -> (Body, Arc<AtomicBool>, impl FnMut() -> Result<(), Status> + Send + 'static) {
         let frames = [Ok::<_, Status>(Frame::data(Bytes::from_static(b"piece")))];
         let frames = futures::StreamExt::chain(futures::stream::iter(frames), futures::stream::pending());

@@ -109,7 +109,7 @@ mod tests {
         let free = begun.await.unwrap();
         caller.abort();
         assert!(caller.await.unwrap_err().is_cancelled());
-        // Other tests take permits too, so check only that this task's permit is never free.
+        // Other tests take password hashing permits too, so check only that this task keeps holding its own.
         assert!(free < 2 && HASHING.available_permits() < 2);
         drop(end);
     }

@@ -235,7 +235,8 @@ impl PoolService for PoolApi {
         let principal = require_user(&request)?;
         let meta = request.into_inner().meta;
         let state = self.read().await?;
-        // Don't propose a retry again: the new CA is generated here, so the command would differ from the first.
+        // Don't propose a retried request again: the new CA is generated here, so the command would differ from the
+        // first.
         if views::answered(&state, meta.as_ref()).is_some() {
             return Ok(Response::new(self.pool(&state)));
         }

@@ -13,14 +13,14 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Default length of the sliding window in which attempts are counted.
+/// Default length of the rate limiter's sliding window.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of tracked keys. Beyond it the least recently active key is evicted, so attackers can't exhaust
 /// memory.
 const KEYS_MAX: usize = 1_000;
 
-/// Wrong passwords or codes allowed per minute: enough for typing errors, far too few for guessing.
+/// Maximum wrong passwords or TOTP codes per minute: enough for typing errors, far too few for guessing.
 pub const WRONG_MAX: usize = 5;
 
 /// A sliding-window rate limiter that counts recent attempts per key.
@@ -73,7 +73,7 @@ impl<K: Hash + Eq + Clone> Attempts<K> {
         first.map_or(Duration::ZERO, |first| self.time.saturating_sub(now.duration_since(*first)))
     }
 
-    /// Removes the key's last attempt from the count, because it succeeded.
+    /// Removes the last attempt of `who` from the rate limit's count, because it succeeded.
     pub fn was_right(&self, who: &K) {
         if let Some(times) = self.of.lock().unwrap_or_else(PoisonError::into_inner).get_mut(who) {
             times.pop();

@@ -118,7 +118,7 @@ impl CodeLimiter {
         Self { minute: Attempts::new(WRONG_MAX), hour: Attempts::within(CODES_PER_HOUR_MAX, HOUR) }
     }
 
-    /// Counts an attempt, or fails with the time that the user must wait.
+    /// Counts a user's login code attempt against the rate limits, or fails with the time that the user must wait.
     fn count(&self, name: &str, now: Instant) -> Result<(), Status> {
         let who = name.to_owned();
         if !self.minute.may_try(&who, now) {
@@ -256,8 +256,8 @@ impl SessionService for SessionApi {
             session_of_pass(&state, &request.get_ref().pass, now_ms).ok_or_else(access::session_ended)?;
         let headers = request.metadata().clone().into_headers();
         let is_known = session_in(&headers, &state, now_ms).is_some_and(|known| known.id == session.id);
-        // An attacker can send a link with a pass, so switch the browser to another session only after the user
-        // confirms.
+        // An attacker can send a link that carries a session pass, so switch the browser to another session only after
+        // the user confirms.
         if is_known {
             return with_cookie(&state, session, &headers);
         }

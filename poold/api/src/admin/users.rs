@@ -129,7 +129,7 @@ impl UserService for UserApi {
             let name = name.chars().take(NAME_BYTES_MAX + 1).collect();
             return views::found(Err(Rejection::BadName { name }));
         }
-        // Sign first, so that an invalid key creates no user.
+        // Sign the certificate first, so that an invalid public key creates no user.
         let pem = sign(&state, &name, &public_key)?;
         let key_hash = *blake3::hash(&public_key).as_bytes();
         let command =

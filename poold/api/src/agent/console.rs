@@ -135,7 +135,7 @@ pub async fn change_guest(
 ) -> Result<(), Status> {
     let changed = machine_of(supervisor, vm)?.change_guest(request).await;
     changed.map(drop).map_err(|error| match error {
-        // The cause already names the remedy, so pass it on unchanged.
+        // A refusal's message already tells the operator what to do, so pass it on unchanged.
         MachineError::Refused { cause, .. } => Status::failed_precondition(cause),
         error @ MachineError::TooOld { .. } => Status::failed_precondition(error.to_string()),
         error => Status::unavailable(error.to_string()),
@@ -154,14 +154,14 @@ pub fn process_of(supervisor: &Supervisor, vm: VmId) -> Result<ProcessView, Stat
     let is_incoming = |process: &ProcessView| {
         process.status.as_ref().is_some_and(|status| status.state == ProcessState::Incoming)
     };
-    // Processes are ordered by epoch. A migration target is chosen only if the VM has no other process.
+    // Pick the process with the highest epoch, but a migration target only if the VM has no other process.
     let chosen = processes.iter().rev().find(|process| !is_incoming(process)).or(processes.last());
     chosen.cloned().ok_or_else(|| Status::failed_precondition(format!("{vm} has no process on this host")))
 }
 
 fn machine_of(supervisor: &Supervisor, vm: VmId) -> Result<Machine, Status> {
     let process = process_of(supervisor, vm)?;
-    // The process may exit between the two lookups.
+    // The process may have exited since `process_of` found it.
     supervisor
         .machine(process.key)
         .ok_or_else(|| Status::failed_precondition(format!("{} has just exited", process.key)))

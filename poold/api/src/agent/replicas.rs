@@ -31,7 +31,7 @@ fn describe(server: &ReplicaServer, request: &AgentCopyRequest) -> io::Result<Ag
     let volume = VolumeId(request.volume_id);
     let incarnation = server.incarnation().0;
     let Some(copy) = server.describe_replica(volume)? else {
-        // Even without data, the store may have accepted an owner's epoch.
+        // Report the promised epoch too: a store may have accepted an owner's epoch without holding any data.
         let promised = server.reach(volume).map_or(0, |reach| reach.promised.0);
         return Ok(AgentCopy { state: "none".to_owned(), incarnation, promised, ..AgentCopy::default() });
     };

@@ -124,7 +124,7 @@ impl DiskService for DiskApi {
         let counts = state.replica_counts();
         let mut stores: Vec<_> =
             state.stores().filter(|store| host.is_none_or(|host| store.host.id == host)).collect();
-        // Group the disks by host, as their names do.
+        // Sort the disks by host, which is also the first part of their names.
         stores.sort_by_key(|store| (store.host.id, store.id()));
         let disks = stores.into_iter().map(|store| {
             let replicas = counts.get(&store.id()).copied().unwrap_or(0);
@@ -195,13 +195,13 @@ impl DiskService for DiskApi {
         let folder = AgentDiskRequest { path: disk.path.clone(), store_id: disk.id.0, allow_volatile };
         let prepared = self.agents.prepare_disk(disk.host, folder).await;
         prepared.map_err(|status| refusal(&store.host.name, status))?;
-        // The disk's host retries opening the store every few seconds.
+        // Wait until the disk's host has opened the new store; it retries every few seconds.
         let (id, old) = (disk.id, disk.incarnation.clone());
         let mut states = self.context.consensus.watch();
         let is_replaced = |state: &Arc<PoolState>| {
             state.disks.get(&id).is_none_or(|disk| disk.problem.is_none() && disk.incarnation != old)
         };
-        // On timeout, return the disk in its current state.
+        // Ignore a timeout: the response then describes the disk in its current state.
         let _ = tokio::time::timeout(2 * SERVES_TIMEOUT, states.wait_for(is_replaced)).await;
         let state = self.context.consensus.local();
         Ok(Response::new(self.describe(&state, id).await?))

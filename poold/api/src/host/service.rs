@@ -179,7 +179,7 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
             skew_ms / 1000
         ));
     }
-    // A feature level that is too low is already covered by `join_problems`.
+    // Check only for a feature level that is too high; `join_problems` already reports one that is too low.
     let level = state.settings.feature_level;
     if request.feature_level > level + features::SKEW_MAX {
         problems.push(format!(
@@ -204,7 +204,7 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     match request.address.parse::<SocketAddr>() {
         Err(_) => problems.push(format!("`{}` is not an address of the form IP:PORT", request.address)),
-        // Joining hosts of older versions don't check for a loopback address themselves.
+        // Check for a loopback address here too, because joining hosts of older versions don't check it themselves.
         Ok(address) => {
             let lonely = loopback_problem(address, state.members().map(|host| host.address.as_str()));
             let is_new = |problem: &String| problems.iter().all(|other| !other.starts_with(problem.as_str()));
@@ -221,7 +221,7 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
 /// Refuses a drain immediately if some VMs could not leave the host, instead of waiting for them. A drain that has
 /// already begun is left to its task.
 fn check_drain(state: &PoolState, host: &str, meta: Option<&v1::RequestMeta>) -> Result<(), Status> {
-    // An unknown host is reported by the caller's own lookup.
+    // Accept an unknown host here; the caller's own lookup reports it.
     let Ok(host) = state.resolve_host(host) else { return Ok(()) };
     let has_begun =
         matches!(host.duty, HostMaintenance::Draining { .. }) || views::answered(state, meta).is_some();
@@ -512,7 +512,7 @@ impl HostService for HostApi {
         self.consensus.fresh().await;
         let views = self.views.clone();
         let lists = WatchStream::new(self.consensus.watch()).map(move |state| views.list(&state));
-        // Send a list only if a host has changed, ignoring lease ages.
+        // Send the host list only if a host has changed in something other than its lease age.
         let mut last = None;
         let changes = lists.filter(move |list| {
             let ageless = |host: &v1::Host| v1::Host { lease_age_ms: 0, ..host.clone() };

@@ -28,16 +28,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Minimum interval between two rebuilds of the rows.
+/// Minimum interval between two rebuilds of the live view's rows.
 const ROWS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between rounds of host queries. Migration progress is queried in every round.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Host metrics are queried once in this many rounds; hosts sample them every 5 s.
+/// Host metrics are queried once in this many polling rounds; hosts sample them every 5 s.
 const METRICS_ROUNDS: u32 = 5;
 
-/// Volume and guest facts are queried once in this many rounds: while data is being copied, and otherwise.
+/// Number of polling rounds between queries of volume and guest facts, while data is being copied and when idle.
 const FACTS_ROUNDS_BUSY: u32 = 2;
 const FACTS_ROUNDS_IDLE: u32 = 10;
 
@@ -48,7 +48,7 @@ const ENDED_MS: u64 = 10 * 60_000;
 /// changes the row.
 const USED_BITS: u32 = 10;
 
-/// The latest results of polling the hosts.
+/// The latest facts, metrics and migration progress polled from the hosts.
 #[derive(Debug, Default)]
 struct PolledData {
     facts: Arc<Facts>,
@@ -74,7 +74,7 @@ struct Shared {
 }
 
 impl Board {
-    /// Creates an idle board without watchers.
+    /// Creates the source of live updates, initially idle and without watchers.
     #[must_use]
     pub fn new(context: NodeContext, agents: Agents, leader: LeaderHandle) -> Self {
         let hosts = HostViews::new(context.consensus.clone(), leader);
@@ -86,7 +86,7 @@ impl Board {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Option<Arc<Rows>>> {
         let mut rows = self.shared.rows.subscribe();
-        // A new subscriber must also receive the rows that already exist.
+        // Mark the current rows as changed, so that a new subscriber receives them too.
         rows.mark_changed();
         let mut is_at_work = self.shared.is_running.lock().unwrap_or_else(PoisonError::into_inner);
         if !std::mem::replace(&mut *is_at_work, true) {
@@ -105,7 +105,7 @@ impl Board {
 }
 
 impl Shared {
-    /// Rebuilds the rows on every change, until no watcher is left.
+    /// Rebuilds the live view's rows whenever the pool state or polled data changes, until no watcher is left.
     async fn build_rows(&self, mut known: watch::Receiver<Arc<PolledData>>) {
         let mut states = self.context.consensus.watch();
         let mut last: Option<Arc<Rows>> = None;
@@ -116,7 +116,7 @@ impl Shared {
             self.rows.send_replace(Some(rows));
             tokio::time::sleep(ROWS_INTERVAL).await;
             {
-                // Check under the lock, so that a new watcher can't subscribe between the check and the exit.
+                // Check for watchers under the lock, so that none can subscribe between the check and the task's exit.
                 let mut is_at_work = self.is_running.lock().unwrap_or_else(PoisonError::into_inner);
                 if self.rows.receiver_count() == 0 {
                     *is_at_work = false;

@@ -49,10 +49,10 @@ struct Watcher {
     context: NodeContext,
     caller: Option<StreamCredential>,
     rows: watch::Receiver<Option<Arc<Rows>>>,
-    /// The rows that the client already has.
+    /// The rows of the live view that were last sent to the client.
     sent: Option<Arc<Rows>>,
     queue: VecDeque<LiveUpdate>,
-    /// Time at which the client gets its next failover pass.
+    /// Time at which the browser gets its next failover token, with which it can continue its session on another host.
     pass_due: Instant,
     /// The stream has ended with an error and yields nothing more.
     is_over: bool,

@@ -16,10 +16,10 @@ const ROWS_MAX: usize = 2_000;
 /// Number of recent events sent at the start of a stream.
 const EVENTS_FIRST: usize = 50;
 
-/// A snapshot of everything that the live view shows.
+/// A point-in-time copy of all rows that the live view shows.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// The pool state from which the rows were built.
+    /// The pool state from which this snapshot of the live view was built.
     pub state: Arc<PoolState>,
     /// Names of the hosts that don't answer; filled only while this host has no quorum.
     pub missing_hosts: Vec<String>,
@@ -149,7 +149,7 @@ mod tests {
         let same = rows(vec![vm(1, "running"), vm(2, "running")], Some(&first));
         assert_eq!(updates(&same, Some(&first)), []);
         let next = rows(vec![vm(1, "paused"), vm(3, "starting")], Some(&same));
-        // A client that missed the intermediate rows gets the same update.
+        // A client gets the same update whether or not it saw the intermediate, unchanged rows.
         for before in [&first, &same] {
             let told = updates(&next, Some(before));
             assert_eq!(told[0].vms.iter().map(|vm| vm.id).collect::<Vec<_>>(), [1, 3]);

@@ -30,7 +30,7 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for sampling the volume processes' counts of refused NBD connections, which are lost when a process exits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay after `accept` fails.
+/// Delay before retrying after `accept` fails.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Serves `/metrics` and `/healthz` until the daemon shuts down.
@@ -66,7 +66,7 @@ pub async fn serve(listener: TcpListener, sources: Sources, shutdown: Cancellati
 }
 
 fn lock(refusals: &Mutex<Refusals>) -> MutexGuard<'_, Refusals> {
-    // Poisoning is harmless: the counters remain valid after a panic.
+    // Ignore lock poisoning: the refusal counters remain valid after a panic.
     refusals.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -24,7 +24,7 @@ pub struct Sources {
     pub context: NodeContext,
     /// The supervisor of this host's VM processes.
     pub supervisor: Supervisor,
-    /// Source of this host's volume facts.
+    /// Source of the volume details that only this host knows.
     pub facts: LocalFacts,
 }
 

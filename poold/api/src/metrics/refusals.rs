@@ -12,7 +12,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// Updates the counts from the running processes and returns the total.
+    /// Updates the counts of refused NBD connections from the running processes, and returns the total.
     pub fn count(&mut self, processes: &[ProcessView]) -> u64 {
         for process in processes {
             let said = process.status.as_ref().and_then(|status| Some(status.nbd.as_ref()?.refused));

@@ -20,7 +20,7 @@ pub struct Observation {
     pub term: u64,
     pub vm_processes: usize,
     pub resident_bytes: u64,
-    /// This host's local facts about volumes.
+    /// Information about volumes that only this host has.
     pub facts: AgentFacts,
     /// Number of NBD clients on this host, and number of refused NBD connections.
     pub nbd: (u64, u64),

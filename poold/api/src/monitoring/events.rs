@@ -62,7 +62,7 @@ async fn watch(context: NodeContext, mut next: u64, sender: mpsc::Sender<Result<
     let mut changes = context.consensus.watch();
     loop {
         let state = changes.borrow_and_update().clone();
-        // The requested revision may be newer than this host's state.
+        // Send nothing until this host's state has reached the requested revision.
         if state.revision >= next {
             match events_since(&state, next) {
                 Ok(events) => {

@@ -119,7 +119,7 @@ impl TaskService for TaskApi {
     async fn watch(&self, request: Request<TaskRef>) -> Result<Response<Self::WatchStream>, Status> {
         require_user(&request)?;
         let task = TaskId(request.get_ref().id);
-        // Read a fresh state, since another host may have created the task just now.
+        // Look up the task in an up-to-date pool state, since another host may have created it just now.
         views::found(self.context.fresh().await.task(task))?;
         let (sender, receiver) = mpsc::channel(QUEUED_UPDATES);
         tokio::spawn(watch((self.context.clone(), self.agents.clone()), task, sender));

@@ -72,7 +72,7 @@ pub fn new_vm(state: &PoolState, mut request: PlanCreateVmRequest) -> CreateVmPl
     }
     let mut blockers: Vec<Status> = rehearse(state, &request).err().into_iter().collect();
     let mut plan = CreateVmPlan::default();
-    // Rate the hosts even if there are blockers, such as a duplicate name.
+    // Rate the candidate hosts even if something blocks the VM's creation, such as a duplicate name.
     if let Ok((spec, disks)) = planned_spec(state, &request) {
         let spec = VmSpec { disks: disks.into_iter().chain(spec.disks.iter().copied()).collect(), ..spec };
         let vm = Vm::unused(VmId(state.revision + 1), &request.name, spec);
@@ -127,7 +127,7 @@ fn from_template(request: &PlanCreateVmRequest) -> CreateVmFromTemplateRequest {
     }
 }
 
-/// Returns the planned VM's spec and its template's disks, near which the VM is best placed.
+/// Returns the planned VM's spec and its template's disks, whose replica hosts are preferred for its placement.
 fn planned_spec(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     if request.template.is_empty() {
         return Ok((without_template(state, request)?, Vec::new()));

@@ -167,7 +167,7 @@ mod tests {
         let rich = RpcStatus::decode(enriched(Status::invalid_argument("what?")).details()).unwrap();
         assert_eq!((rich.code, rich.message.as_str()), (Code::InvalidArgument as i32, "what?"));
         assert_eq!(ErrorDetail::decode(&rich.details[0].value[..]).unwrap().reason, "INVALID_ARGUMENT");
-        // Details in a foreign format are left unchanged.
+        // Status details that are not a valid `ErrorDetail` are left unchanged.
         let other = Status::with_details(Code::Internal, "", vec![0xff, 0xff, 0x01].into());
         assert_eq!(enriched(other).details(), [0xff, 0xff, 0x01]);
     }

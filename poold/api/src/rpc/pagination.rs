@@ -66,7 +66,7 @@ lists! {
     AuditRequest => AuditResponse: records of AuditRecord, |it| (it.revision, it.object.clone());
     ListClustersRequest => ListClustersResponse: clusters of Cluster, |it| id(it.id);
     ListDisksRequest => ListDisksResponse: disks of Disk, |it| id(it.id);
-    // Four digits suffice, since a revision has fewer than 10,000 events.
+    // Pad the ordinal to four digits for sorting; a revision has fewer than 10,000 events.
     ListEventsRequest => ListEventsResponse: events of Event, |it| (it.revision, format!("{:04}", it.ordinal));
     ListGroupsRequest => ListGroupsResponse: groups of Group, |it| id(it.id);
     ListHostsRequest => ListHostsResponse: hosts of Host, |it| id(it.id);

@@ -199,9 +199,9 @@ where
     }
 }
 
-/// The Raft log's verdict on a request that a service has refused.
+/// The outcome that the Raft log has recorded for a request that a service refused.
 enum RecordedOutcome {
-    /// The refusal is recorded and final.
+    /// The refusal is recorded in the Raft log and is final.
     Refused,
     /// A duplicate of the request has already been executed.
     Done,

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// Progress messages queued for a slow client.
+/// Maximum number of download progress messages queued for a slow client.
 const QUEUED_PARTS: usize = 4;
 
 /// Maximum size in bytes of the extra catalogue entries in a request.
@@ -211,7 +211,7 @@ pub async fn keep_updated(copies: VolumeTransfers) {
         let Some(template) = due else { continue };
         let id = template.id;
         let report = |step| TemplateCommand::UpdateTemplate { template: id, step }.into();
-        // The state accepts this step only once; another leader may already have started the update.
+        // Another leader may already have started the update; the pool state accepts `Begun` only once.
         if context.try_report(report(UpdateStep::Begun)).await.is_err() {
             continue;
         }

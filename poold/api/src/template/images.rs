@@ -61,7 +61,8 @@ impl ImageService for ImageApi {
         }
         let digest = receive(&self.store, &header, &mut stream).await?;
         let state = self.context.read().await?;
-        // Don't propose a retried request again: it may find other holders, so its command would differ.
+        // Answer a retried request with its first outcome: proposed again, it could list other hosts as holding the
+        // image.
         if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref()) {
             return Ok(Response::new(views::image(&state, views::found(state.image(image))?)));
         }
@@ -97,7 +98,7 @@ impl ImageService for ImageApi {
         let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_image(&image))? else {
             return Ok(Response::new(Image { name: image, ..Image::default() }));
         };
-        // Build the response first, since it describes the deleted image.
+        // Build the response before the deletion, since it describes the image.
         let image = views::image(&before, found);
         self.context
             .change(&principal, meta, Command::Image(ImageCommand::DeleteImage { image: ImageId(image.id) }))

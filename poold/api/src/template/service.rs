@@ -121,7 +121,8 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
             return Err(guest::unknown_user());
         }
         let keys = UserKeys { user: seed.user.clone(), keys: seed.ssh_keys.clone() };
-        // Use the template's ID as the revision: it is older than any snapshot of the VM, and stable across retries.
+        // Use the template's ID as the revision of the SSH key change: it is older than any snapshot of the VM, and
+        // stable across retries.
         seed.replace_keys(&keys, template.id.0).reset = template.id.0;
     }
     spec.seed = Some(Box::new(seed));
@@ -215,7 +216,7 @@ impl TemplateService for TemplateApi {
         if !text.contains('@') {
             return Ok(Response::new(view(&state, views::found(state.find_template(text))?)));
         }
-        // Accept `NAME@VERSION`, as the command that deletes one version does.
+        // Show only one version for `NAME@VERSION`, the syntax that deleting a version also accepts.
         let (template, version) = views::found(state.resolve_version(text))?;
         let mut shown = view(&state, template);
         shown.versions.retain(|other| other.number == version.number);
@@ -232,7 +233,7 @@ impl TemplateService for TemplateApi {
             return Ok(Response::new(Template { name: text, ..Template::default() }));
         };
         let version = text.contains('@').then_some(version.number);
-        // Build the response first, since it describes the deleted versions.
+        // Build the response before deleting, since it describes the deleted template versions.
         let mut gone = view(&before, template);
         gone.versions.retain(|other| version.is_none_or(|version| other.number == version));
         let command = TemplateCommand::DeleteTemplate { template: template.id, version };

@@ -18,7 +18,7 @@ pub struct HostViews {
 }
 
 impl HostViews {
-    /// `leader` provides the lease ages while this host is leader.
+    /// Creates the builder of host API messages. `leader` provides the lease ages while this host is leader.
     #[must_use]
     pub fn new(consensus: Consensus, leader: LeaderHandle) -> Self {
         Self { consensus, leader }

@@ -121,7 +121,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         spec: Some(spec::message(state, &vm.spec)),
         pending: vm.pending().map(|setting| setting.as_str().to_owned()).collect(),
         seed: vm.running_spec().seed.as_ref().map(|_| vm.seed_use.as_str()).unwrap_or_default().to_owned(),
-        // Only the VM's process knows these; `guests::add_all` fills them in.
+        // Only the VM's process knows `boot_notes` and `guest`; `guests::add_all` fills them in.
         boot_notes: Vec::new(),
         guest: None,
         own_disks: state.own_disks(vm).map(|disk| disk.name.clone()).collect(),
@@ -207,7 +207,7 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         created_ms: volume.created_ms,
         owner: match volume.owner {
             Some(owner) => owner_text(state, volume, owner),
-            // A template's disk is in use even though no process has it open.
+            // Show the template as the owner of its disk, which is in use even though no process has it open.
             None => {
                 let template = state.template_disks.get(&volume.id);
                 template.map(|name| format!("template {name}")).unwrap_or_default()
@@ -229,7 +229,8 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         pending: pending(state, volume),
         outgrows: outgrows(state, volume),
         content: content(state, volume).to_owned(),
-        // The first, cheaper test avoids a scan of all hosts for most volumes.
+        // Test the configured default first: it is cheap, and for most volumes avoids the host scan in
+        // `default_replicas`.
         below_default: volume.is_below(state.settings.replicas_default)
             && volume.is_below(state.default_replicas()),
         origin: volume.origin.map(|origin| state.snapshot_name(origin)).unwrap_or_default(),
@@ -468,7 +469,7 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         TaskKind::VmMigrate { migration } => {
             state.migrations.get(&migration).map_or("", |migration| migration.phase.as_str()).to_owned()
         }
-        // The remaining phases describe an object's current state, which is meaningless for a finished task.
+        // The phases of all other tasks describe an object's current state, so a finished task has none.
         _ if !task.is_running() => String::new(),
         TaskKind::VmStart | TaskKind::VmStop | TaskKind::VmReboot | TaskKind::VmSuspend => {
             let vm = task.vm.and_then(|vm| state.vms.get(&vm));

@@ -51,7 +51,7 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
             view.health = UNAVAILABLE.to_owned();
             view.problem = problem;
         }
-        // All replicas lost power, and the pool is about to reopen the volume with their flushed data.
+        // Show "syncing": all replicas lost power, and the pool is about to reopen the volume with their flushed data.
         None if view.health == UNAVAILABLE => view.health = "syncing".to_owned(),
         None => {}
     }
@@ -97,7 +97,7 @@ pub fn explanation(state: &PoolState, volume: &Volume, facts: &Facts, now_ms: u6
     let ends_ms = || copies.max().map(|left_ms| now_ms.saturating_add(left_ms));
     let (next, next_ms) = match next {
         Some(NextStep { text, at_ms }) => (text, at_ms.or_else(ends_ms)),
-        // Even a healthy volume may have a pending change of its replica count.
+        // With no repair to do, show any pending change of the replica count, which even a healthy volume may have.
         None => (view.pending.clone(), None),
     };
     v1::VolumeExplanation {
@@ -264,7 +264,8 @@ mod tests {
         };
         state.volumes.insert(VolumeId(5), known(5, vec![HostId(1)]));
         state.volumes.insert(VolumeId(6), known(6, Vec::new()));
-        // The four replicas: moved here since the backup; being moved away; newer than the backup; just deleted.
+        // The host reports four replicas, in order: one moved here since the backup, one being moved away, one newer
+        // than the backup, and one just deleted.
         let replicas = [5, 6, 80, JUMP + 850].map(|volume_id| AgentReplica { volume_id, used_bytes: 4096 });
         let facts = AgentFacts { replicas: replicas.to_vec(), ..AgentFacts::default() };
         let listed = unclaimed(&state, &Facts([(HostId(1), facts)].into()));

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-/// Chunks of live console output queued for a slow reader.
+/// Maximum number of live console output chunks queued for a slow client.
 const QUEUED_CHUNKS: usize = 16;
 
 /// Interval between attempts to reach the process of a VM that has just migrated or is restarting.

@@ -174,7 +174,7 @@ impl VmService for VmApi {
         let mut attempt = 1;
         let (vm, state) = loop {
             let state = self.context.read().await?;
-            // Don't propose a retry again: built from the current settings, its command would differ.
+            // Answer a client's retry with the stored result: a command rebuilt from the current settings would differ.
             if let Some(outcome) = views::answered(&state, request.meta.as_ref()) {
                 let Outcome::Vm(vm) = outcome else { return Err(views::unexpected(outcome)) };
                 break (vm, state);
@@ -184,7 +184,7 @@ impl VmService for VmApi {
             match self.context.change(&principal, request.meta.clone(), command).await {
                 Ok((Outcome::Vm(vm), state)) => break (vm, state),
                 Ok((outcome, _)) => return Err(views::unexpected(outcome)),
-                // A concurrent change won; rebuild the command and retry.
+                // The VM's settings were changed concurrently, so rebuild the command and retry.
                 Err(status) if attempt < SET_ATTEMPTS_MAX && reason(&status) == "VM_SETTINGS_CHANGED" => {
                     attempt += 1;
                 }
@@ -236,7 +236,7 @@ impl VmService for VmApi {
         let principal = require_user(&request)?;
         let StopVmRequest { meta, vm, force, guest_timeout_s, in_turn } = request.into_inner();
         let mode = if force { StopMode::Force } else { StopMode::Clean };
-        // Older hosts support only one fixed shutdown timeout for all guests.
+        // Ignore the requested timeout until all hosts support it; older hosts use one fixed timeout for all guests.
         let knows = self.context.consensus.local().has_feature(Feature::StopTimes);
         let command = |vm| match (mode, if knows { guest_timeout_s } else { 0 }) {
             (StopMode::Clean, 0) if knows && in_turn => VmCommand::StopVmInTurn { vm },
@@ -376,7 +376,7 @@ impl VmService for VmApi {
         let vm = views::found(state.vm(id))?;
         guest_info::change(&self.agents, (&state, vm), change.clone()).await?;
         tracing::info!(%principal, vm = vm.name, "guest login changed through the guest agent");
-        // Recorded afterwards, because the pool must not enforce keys that the guest has refused.
+        // Record the SSH keys only after the guest has accepted them: the pool must not enforce keys that it refused.
         let is_recorded = vm.spec.seed.is_some() && state.has_feature(Feature::GuestSettings);
         let Some(Change::SshKeys(set)) = change.filter(|_| is_recorded) else {
             return Ok(Response::new(views::vm(&state, vm)));
@@ -413,7 +413,7 @@ mod tests {
             )
         };
         assert!(check(&vm, true, "data").is_ok(), "a stopped VM has no guest");
-        // The VM now runs, and has no bus that supports hot-plug.
+        // Forced disk removal is refused for a running VM whose bus does not support hot-plug.
         vm.placement = Some(HostId(1));
         assert_eq!(reason(&check(&vm, true, "data").unwrap_err()), "VM_CANNOT_PULL");
         assert!(check(&vm, false, "data").is_ok() && check(&vm, true, "").is_ok());

@@ -10,7 +10,7 @@ use poold_core::status::{detailed, rejected};
 use proto::v1::RequestMeta;
 use tonic::{Code, Status};
 
-/// Refuses to start a VM that is placed on a host that is down. Every other case is left to the state.
+/// Refuses to start a VM that is placed on a host that is down. All other checks are left to the pool's state machine.
 pub fn check(state: &PoolState, vm: &str, meta: Option<&RequestMeta>) -> Result<(), Status> {
     match state.resolve_vm(vm) {
         Ok(vm) if views::answered(state, meta).is_none() => refusal(state, vm).map_or(Ok(()), Err),

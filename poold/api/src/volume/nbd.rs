@@ -23,7 +23,8 @@ pub async fn serve(
         .parse()
         .map_err(|error| Status::invalid_argument(format!("listen address of volume {volume}: {error}")))?;
     let before = context.read().await?;
-    // Don't propose a retry again: the host that took the first attempt may have chosen itself as the server.
+    // Answer a client's retry with the stored task: the host that took the first attempt may have chosen itself as the
+    // NBD server.
     if let Some(Outcome::Task(task)) = views::answered(&before, meta.as_ref()) {
         return Ok(views::task(&before, views::found(before.task(task))?));
     }

@@ -72,11 +72,11 @@ fn check_all_answered(state: &PoolState, found: &[ReplicaReport]) -> Result<(), 
     }
 }
 
-/// Resolves the names of hosts that the operator gives up to their stores among `stores`.
+/// Resolves the names of hosts whose data the operator gives up, returning their stores among `stores`.
 fn given_up(state: &PoolState, hosts: &[String], stores: &[StoreId]) -> Result<Vec<StoreId>, Status> {
     let mut given_up = Vec::new();
     for host in hosts {
-        // A host without a replica is ignored.
+        // Hosts with no store among `stores` are ignored.
         given_up.extend(views::found(state.resolve_store_among(host, stores))?);
     }
     Ok(given_up)
@@ -134,7 +134,7 @@ impl RecoveryService for RecoveryApi {
         let principal = require_user(&request)?;
         let RecoverVolumeRequest { meta, volume, host, give_up } = request.into_inner();
         let state = self.context.read().await?;
-        // Don't propose a retry again: the hosts' reports of their replicas may have changed since the first attempt.
+        // Answer a retried request with its first outcome: the hosts' reports of their replicas may have changed since.
         if let Some(outcome) = views::answered(&state, meta.as_ref()) {
             return changed(&state, outcome);
         }
@@ -217,7 +217,7 @@ impl RecoveryService for RecoveryApi {
         let before = self.context.read().await?;
         let found = match store_of(&before, volume, &host) {
             Ok(store) => store,
-            // This is a retry, and the first attempt has already deleted the data.
+            // The request is a retry whose first attempt has already deleted the data, so report success.
             Err(_) if views::answered(&before, meta.as_ref()).is_some() => {
                 return Ok(Response::new(LostFound { id, host, ..LostFound::default() }));
             }

@@ -19,7 +19,7 @@ use storage::{COMPARED_BYTES, PIECE_BYTES};
 /// Time limit for comparing replicas: enough for a few hundred GiB, and short enough for a waiting operator.
 const COMPARE_TIME: Duration = Duration::from_secs(15);
 
-/// A store and its host's description of the replica in it; `copy` is `None` if the host does not answer.
+/// A store's replica as described by the store's host; `copy` is `None` if the host does not answer.
 pub struct ReplicaReport {
     pub store: StoreId,
     pub copy: Option<AgentCopy>,

@@ -122,7 +122,7 @@ impl VolumeService for VolumeApi {
         let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_volume(&volume))? else {
             return Ok(Response::new(Volume { name: volume, ..Volume::default() }));
         };
-        // Build the response first, since it describes the deleted volume.
+        // Build the response before the deletion, since it describes the volume.
         let volume = views::volume(&before, found);
         let command = Command::Volume(VolumeCommand::DeleteVolume { volume: VolumeId(volume.id) });
         self.context.change(&principal, meta, command).await?;

@@ -26,7 +26,7 @@ affected: <code>poolctl</code> works as usual.</p>";
 
 /// A static file of the web console.
 pub struct File {
-    /// The uncompressed content.
+    /// The file's uncompressed content.
     pub content: Bytes,
     /// The MIME type for the `content-type` header.
     pub kind: &'static str,

@@ -16,7 +16,7 @@ fn code_of(status: &Status) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Unimplemented => StatusCode::METHOD_NOT_ALLOWED,
         Code::AlreadyExists | Code::FailedPrecondition => StatusCode::CONFLICT,
-        // The condition is temporary, so the client may retry.
+        // `Aborted` denotes a temporary condition, so the client may retry.
         Code::Aborted => StatusCode::LOCKED,
         Code::ResourceExhausted => StatusCode::INSUFFICIENT_STORAGE,
         Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,

@@ -88,7 +88,7 @@ fn plain(status: StatusCode, text: &'static str) -> Response<Body> {
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    // The values are constants or addresses, which are always valid in a header.
+    // Callers pass only constants and addresses, which are always valid header values.
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
     }
@@ -211,7 +211,8 @@ where
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             let is_upload = is_upload(request.uri().path());
             if is_upload {
-                // The gRPC-web layer refuses every HTTP/1.1 request that is not gRPC-web.
+                // Relabel uploads as HTTP/2, because the gRPC-web layer refuses every HTTP/1.1 request that is not
+                // gRPC-web.
                 *request.version_mut() = Version::HTTP_2;
             }
             let answer = self.inner.call(request);

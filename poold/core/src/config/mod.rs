@@ -109,7 +109,7 @@ pub enum LogFormat {
     /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object per line.
+    /// Structured logs, with one JSON object per line.
     Json,
 }
 
@@ -137,7 +137,7 @@ impl TimingName {
 /// Error from loading or saving `poold.toml`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read or written.
+    /// The configuration file can't be read or written.
     #[error("{}: {source}", path.display())]
     Io {
         path: PathBuf,

@@ -10,13 +10,13 @@ use std::fmt::Write as _;
 
 /// Documentation of one key in `poold.toml`.
 pub struct Key {
-    /// The key's name in the file.
+    /// The key's name in `poold.toml`.
     pub name: &'static str,
-    /// An example value in TOML syntax.
+    /// An example value for the key, in TOML syntax.
     pub example: &'static str,
     /// Description of the default value; `None` if the key is required.
     pub default: Option<&'static str>,
-    /// Help text that explains the key.
+    /// Help text for the configuration key.
     pub help: &'static str,
 }
 
@@ -148,7 +148,7 @@ pub fn example() -> String {
             Some(default) => ("#", format!(" Default: {default}.")),
             None => ("", String::new()),
         };
-        // Writing to a string can't fail.
+        // The result is ignored because writing to a `String` can't fail.
         let _ = write!(text, "\n# {}{default}\n{sign}{} = {}\n", key.help, key.name, key.example);
     }
     text

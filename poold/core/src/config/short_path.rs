@@ -25,12 +25,12 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDirPath {
     path: PathBuf,
-    /// The symlink's target, or `None` if the directory is used directly.
+    /// The data directory to which the symlink points, or `None` if no symlink is used.
     target: Option<PathBuf>,
 }
 
 impl DataDirPath {
-    /// Uses the data directory's path unchanged.
+    /// Uses the data directory's path directly, without a symlink to shorten it.
     #[must_use]
     pub fn direct(data: &Path) -> Self {
         Self { path: data.to_owned(), target: None }
@@ -82,7 +82,8 @@ impl DataDirPath {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        // In a world-writable parent such as `/tmp`, another user may have created the directory first.
+        // Check the directory's owner and mode: in a world-writable parent such as `/tmp`, another user may have
+        // created it first.
         let found = fs::symlink_metadata(folder)?;
         let is_ours = found.uid() == nix::unistd::Uid::effective().as_raw() && found.mode() & 0o022 == 0;
         if !found.is_dir() || !is_ours {

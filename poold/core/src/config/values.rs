@@ -105,7 +105,7 @@ fn address(text: &str, port: u16) -> Result<SocketAddr, String> {
 /// The memory that VMs may use, as the operator specifies it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VmMemory {
-    /// An absolute size.
+    /// A fixed amount of memory, in bytes.
     Size(ByteCount),
     /// A percentage of the machine's memory.
     Percent(u64),

@@ -39,7 +39,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 enum Purpose {
     /// Raft and lease traffic, on which the host's liveness depends.
     Control,
-    /// Calls with a single short response.
+    /// Other RPCs, which have a single short response.
     Calls,
 }
 
@@ -78,7 +78,7 @@ struct Shared {
 
 /// A host's change of listen address.
 struct AddressChange {
-    /// The old address, which the pool state still has.
+    /// The host's old listen address, which the pool state still records.
     from: String,
     to: SocketAddr,
 }

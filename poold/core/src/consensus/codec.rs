@@ -36,7 +36,7 @@ pub fn open<T: DeserializeOwned>(sealed: &[u8]) -> io::Result<T> {
     if checksum(bytes) != sum {
         return Err(invalid(&"the checksum does not match"));
     }
-    // The checksum is right, so a decoding error means that another version wrote the value.
+    // The checksum matches, so a decoding error means that another version of poold wrote the value.
     let foreign = |cause: &dyn std::fmt::Display| {
         invalid(&format!("written by another version of poold, install that one or a newer one ({cause})"))
     };

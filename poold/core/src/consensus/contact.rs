@@ -68,7 +68,7 @@ pub async fn with_age<T>(answer: impl Future<Output = T>) -> (T, Option<Duration
 
 /// Records that the current request handler, if any, has read a state of this age.
 pub(super) fn note(age: Duration) {
-    // Outside a client request there is nothing to record.
+    // Ignore the error: outside a request handler there is nowhere to record the age.
     let _ = ANSWER.try_with(|noted| noted.fetch_max(milliseconds(age).max(1), Ordering::Relaxed));
 }
 
@@ -87,9 +87,9 @@ mod tests {
         })
         .await;
         assert_eq!(age, Some(Duration::from_secs(90)));
-        // A stale state is marked even if its age rounds to zero.
+        // A response from a stale pool state is marked as stale even if the state's age is zero.
         assert!(with_age(async { note(Duration::ZERO) }).await.1.is_some());
-        // Outside a request handler, recording an age has no effect.
+        // Outside a request handler, recording the pool state's age has no effect.
         note(Duration::from_secs(5));
     }
 

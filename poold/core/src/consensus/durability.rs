@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 
 type Runtime = <TypeConfig as RaftTypeConfig>::AsyncRuntime;
 
-/// Decay of the sync latency estimate: the percentage of it that remains after a faster sync.
+/// Percentage of the sync latency estimate that is retained when a sync is faster than the estimate.
 const PACE_KEPT_PERCENT: u32 = 90;
 
 /// The durable prefix of this host's Raft log. Clones share it.
@@ -55,7 +55,7 @@ impl Progress {
         let (next, has_failed) = (self.next, self.failure.is_some());
         let is_over = |index: Option<u64>| has_failed || index.is_some_and(|index| index < next);
         for (_, waiter) in self.waiting.extract_if(.., |(index, _)| is_over(*index)) {
-            // The waiter may have timed out.
+            // Ignore a failed send: the waiter may have timed out.
             let _ = waiter.send(());
         }
     }
@@ -124,7 +124,7 @@ impl Durability {
                 progress.waiting.push((None, waiter));
                 failed
             };
-            // The receive can't fail, since the sender is kept until it is used.
+            // Ignore the result: receiving can't fail, since the sender is kept until it has sent.
             let _ = failed.await;
         }
     }
@@ -237,11 +237,11 @@ mod tests {
         assert_eq!(all.entries.len(), 3);
         let answer = log.acknowledge(&received, LIMIT).await.unwrap();
         assert_eq!(answer, AppendEntriesResponse::PartialSuccess(Some(log_id(7))));
-        // With no durable entries, the request becomes a heartbeat.
+        // If none of its entries is durable yet, an append request is reduced to a heartbeat.
         let mut none = request(7, 8..=9);
         assert_eq!(log.hold_back(&mut none, LIMIT).await.unwrap(), Some(log_id(7)));
         assert!(none.entries.is_empty());
-        // Not even the preceding entry is durable.
+        // Acknowledging fails if not even the entry that precedes the request's entries is durable.
         assert!(log.acknowledge(&ReceivedIds::of(&request(8, 9..=9)), LIMIT).await.is_err());
         log.reached(9);
         assert_eq!(log.hold_back(&mut request(4, 5..=9), LIMIT).await.unwrap(), None);

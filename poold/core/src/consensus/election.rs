@@ -35,8 +35,8 @@ const PRE_VOTES_PER_TIMEOUT: u32 = 4;
 /// Number of times per minimum election timeout that a leaderless voter checks whether to start an election.
 const POLLS_PER_TIMEOUT: u32 = 5;
 
-/// Number of syncs between casting a vote and hearing from the elected leader: for the vote, the leadership, and the
-/// followers' handling of it.
+/// Number of disk syncs between casting a vote and the first message from the elected leader: for the vote, the
+/// leadership, and the followers' handling of it.
 pub const SYNCS_UNTIL_LED: u32 = 4;
 
 /// A pre-vote request, sent to each voter before an election.
@@ -164,7 +164,7 @@ async fn wins_pre_vote(raft: &PoolRaft, me: u64, own: &ElectionState, others: &i
 fn time_to_sleep(own: &ElectionState, patience: Duration, timing: &Timing) -> Duration {
     let step = Duration::from_millis(timing.election_min_ms) / POLLS_PER_TIMEOUT;
     match (own.is_voter && !own.leads, own.is_led) {
-        // Poll often, since `patience` includes the sync latency, which can change at any time.
+        // Without a leader, poll often: `patience` includes the disk's sync latency, which can change at any time.
         (true, false) => step,
         (true, true) => patience.saturating_sub(own.silence).max(step),
         (false, _) => stickiness(timing),
@@ -183,10 +183,10 @@ pub async fn run(raft: PoolRaft, me: u64, timing: Timing, log: Durability, other
     let mut timeout = draw();
     let mut changes = raft.server_metrics();
     while let Some(own) = election_state(&raft, me).await {
-        // Wait for a silent leader at least as long as the other voters stick to it; give a candidate time for its
-        // syncs.
+        // Wait for a silent leader at least as long as the other voters would refuse to replace it. Without a leader,
+        // allow extra time for a candidate's disk syncs.
         let patience = match (own.is_led, own.voted_for == Some(me)) {
-            // The only voter need not wait for another leader.
+            // A sole voter starts its election at once, since no other host can be leader.
             (_, false) if own.is_alone() => Duration::ZERO,
             (true, _) => loyalty + timeout - shortest,
             (false, _) => timeout + log.pace() * SYNCS_UNTIL_LED,
@@ -199,10 +199,11 @@ pub async fn run(raft: PoolRaft, me: u64, timing: Timing, log: Durability, other
                 Runtime::sleep(timeout / PRE_VOTES_PER_TIMEOUT).await;
                 continue;
             }
-            // This fails only if Raft has stopped, which the next iteration detects.
+            // Starting an election fails only if Raft has stopped, which the next iteration detects.
             let _ = raft.trigger().elect().await;
         }
-        // The channel closes only if Raft has stopped, which the next iteration detects.
+        // Wait for a change or the timeout. The channel closes only if Raft has stopped, which the next iteration
+        // detects.
         let _ = Runtime::timeout(pause, changes.changed()).await;
     }
 }

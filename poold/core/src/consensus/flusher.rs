@@ -35,7 +35,7 @@ impl Flusher {
         Self::spawn(db, to_sync, dir)
     }
 
-    /// Starts the thread. `file` is a descriptor of the database file, if that needs an explicit sync.
+    /// Starts the flusher thread. `file` is a descriptor of the database file, if that needs an explicit sync.
     pub(super) fn spawn(db: sled::Db, file: Option<File>, dir: &Path) -> io::Result<Self> {
         let (jobs, queue) = channel();
         let dir = dir.to_owned();

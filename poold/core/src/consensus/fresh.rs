@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// How long a read for display waits for the leader before it falls back to the local state.
 pub(super) const FRESH_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// Timeout for such a read just after the daemon starts: longer than an election, but shorter than the client's
+/// Replaces `FRESH_TIMEOUT` just after the daemon starts: longer than an election, but shorter than the client's
 /// timeout.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -114,7 +114,8 @@ impl Consensus {
             if !is_young {
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    // A successful read records the contact itself; a failed one changes nothing.
+                    // Ignore the result: a successful read records the quorum contact itself, and a failed one changes
+                    // nothing.
                     _ = self.read_linearizable() => {}
                 }
             }

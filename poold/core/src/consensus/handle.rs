@@ -111,7 +111,7 @@ pub struct Consensus {
     members: watch::Receiver<StoredMembership<u64, BasicNode>>,
     clients: HostClients,
     quorum: QuorumProof,
-    /// Maximum age of the last quorum proof at which a leader still accepts proposals.
+    /// Maximum time since a quorum last confirmed this leader, beyond which it stops accepting proposals.
     quorum_silence_max: Duration,
     /// The highest feature level that this host supports.
     supported_level: u32,
@@ -165,7 +165,7 @@ impl Consensus {
         ));
         tokio::spawn(heartbeats::run(raft.clone(), options.timing, polling::next));
         tokio::spawn(quorum.clone().run(raft.clone(), options.timing, stop.clone()));
-        // Two election timeouts: if a quorum had elected another leader, that leader would have made contact by then.
+        // Tolerate two election timeouts without a quorum: by then, any newly elected leader would have made contact.
         let quorum_silence_max = Duration::from_millis(options.timing.election_max_ms) * 2;
         let consensus = Self {
             raft,

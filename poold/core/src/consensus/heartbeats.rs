@@ -22,10 +22,10 @@ pub fn interval(timing: &Timing) -> Duration {
 /// to it.
 pub async fn run<P: Future>(raft: PoolRaft, timing: Timing, pause: impl Fn(Duration) -> P) {
     let mut role = raft.server_metrics();
-    // Pause first: a new leader announces itself with its first entry.
+    // Wait before the first heartbeat, because a new leader announces itself with its first log entry.
     while role.wait_for(|role| role.state == ServerState::Leader).await.is_ok() {
         pause(interval(&timing)).await;
-        // openraft sends nothing if this host has lost leadership during the pause.
+        // No need to recheck the role: openraft sends no heartbeat if this host has lost leadership during the pause.
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -20,12 +20,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-/// Name of the marks file in the Raft log's directory.
+/// Name of the high-water mark file in the Raft log's directory.
 const FILE: &str = "reached";
-/// Size of the marks file: two numbers and a checksum, written atomically within one sector.
+/// Size of the high-water marks file: log index, term and checksum, written atomically within one sector.
 const BYTES: usize = 24;
 
-/// The last entry and vote that a host has acknowledged.
+/// High-water marks: the last Raft log entry that a host has acknowledged, and the term of its last vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Marks {
     /// Index of the last acknowledged log entry.
@@ -34,7 +34,7 @@ pub struct Marks {
     pub term: u64,
 }
 
-/// The file that stores the high-water marks.
+/// The file that stores the high-water marks of the Raft log index and term.
 #[derive(Debug)]
 pub struct HighWaterFile {
     file: File,
@@ -48,7 +48,7 @@ fn parse(bytes: &[u8; BYTES]) -> Option<Marks> {
 }
 
 impl HighWaterFile {
-    /// Opens the marks file in a log's directory. Missing or damaged marks are treated as zero.
+    /// Opens the high-water mark file in a Raft log's directory. Missing or damaged marks are treated as zero.
     ///
     /// # Errors
     /// The file can't be opened or read.
@@ -67,7 +67,7 @@ impl HighWaterFile {
         Ok(Self { file, marks: Mutex::new(marks.unwrap_or_default()) })
     }
 
-    /// Returns the current marks.
+    /// Returns the current high-water marks of the Raft log and vote.
     #[must_use]
     pub fn marks(&self) -> Marks {
         *self.marks.lock().unwrap_or_else(PoisonError::into_inner)
@@ -89,7 +89,7 @@ impl HighWaterFile {
         self.set(|marks| marks.term = term)
     }
 
-    /// Durably lowers the mark before the log is truncated from `index` on.
+    /// Durably lowers the high-water mark before the Raft log is truncated from `index` on.
     ///
     /// # Errors
     /// The mark can't be written or synced; the log must then not be truncated.

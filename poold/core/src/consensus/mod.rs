@@ -89,7 +89,7 @@ pub type PoolRaft = openraft::Raft<TypeConfig>;
 fn payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     match postcard::take_from_bytes(bytes)? {
         (value, []) => Ok(value),
-        // Trailing bytes come from a newer version, whose message this one can't fully understand.
+        // Reject trailing bytes: they come from a newer release, whose message this release can't fully understand.
         _ => Err(postcard::Error::DeserializeBadEncoding),
     }
 }

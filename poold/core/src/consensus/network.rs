@@ -28,8 +28,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Timeout for a snapshot transfer, enough for 128 MiB at 10 Mbit/s.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An append request waits for its entries to become durable for at most this fraction of the heartbeat timeout; the
-/// follower needs the rest.
+/// Divisor of the heartbeat timeout that limits how long an append request waits for its entries to become durable. The
+/// remaining time is left for the follower.
 const HOLD_BACK_PART: u32 = 4;
 
 /// The first message of a snapshot transfer.
@@ -178,7 +178,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        // Ignore openraft's timeout option, which is meant for a single chunk.
+        // Use a timeout for the whole snapshot instead of openraft's, which is meant for a single chunk.
         let sent = tokio::time::timeout(SNAPSHOT_TIMEOUT, self.send_snapshot(vote, snapshot));
         let result = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),

@@ -47,7 +47,7 @@ pub struct ProposeMeta {
 /// The leader's answer to a forwarded proposal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ForwardedAnswer {
-    /// The entry was applied at this index, with this result.
+    /// The entry was applied; holds its log index and result.
     Applied(u64, Result<Outcome, Rejection>),
     /// The receiving host is not leader or has no quorum; nothing was proposed.
     NotLeader,
@@ -58,9 +58,9 @@ pub enum ForwardedAnswer {
 /// The result of one attempt to propose an entry.
 enum Attempt {
     Answered(u64, Result<Outcome, Rejection>),
-    /// The entry was certainly not appended.
+    /// The entry is known not to have been appended to the Raft log.
     NotProposed,
-    /// The entry may have been appended, but no answer arrived.
+    /// The entry may have been appended to the Raft log, but no response arrived.
     Unanswered,
 }
 
@@ -142,7 +142,7 @@ impl Consensus {
         if local.check_level(command).is_ok() {
             return Ok(local);
         }
-        // Feature levels only rise, so the local state may merely be stale.
+        // The local state may be stale and feature levels only rise, so check again with a linearizable read.
         let state = self.read_linearizable().await.map_err(|_| ProposeError::NoQuorum)?;
         state.check_level(command)?;
         Ok(state)
@@ -202,7 +202,7 @@ impl Consensus {
     async fn write(&self, mut entry: Entry) -> Result<Attempt, ProposeError> {
         // Check the feature level here too, to cover the leader's own decisions and forwarded entries.
         self.local().check_level(&entry.command)?;
-        // Restamp with the leader's clock, since it is the leader that compares timestamps with the current time.
+        // Restamp the entry with the leader's clock, since the leader later compares timestamps with its current time.
         entry.time_ms = pool_ms();
         match self.raft().client_write(entry).await {
             Ok(response) => match response.data {
@@ -211,8 +211,8 @@ impl Consensus {
                     Err(ProposeError::Stopped { cause: "an entry was applied as a blank entry".to_owned() })
                 }
             },
-            // The outcome is unknown: the next leader may have truncated the entry here, but another host may still
-            // have it.
+            // The proposal's outcome is unknown: the next leader may have truncated its entry from this host's log, but
+            // another host may still have it.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(Attempt::Unanswered),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
                 Err(ProposeError::Stopped { cause: error.to_string() })

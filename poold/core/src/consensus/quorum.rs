@@ -26,11 +26,11 @@ use tokio_util::sync::CancellationToken;
 /// latency.
 const SLACK_PART: u32 = 20;
 
-/// The leader's latest proof of quorum. Clones share it.
+/// The leader's most recent confirmation that a quorum follows it. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct QuorumProof {
     last: Arc<Mutex<Option<Proof>>>,
-    /// The latest request that each host has answered, by node ID.
+    /// For each host, by node ID, the latest request from this leader that it has answered.
     answers: Arc<Mutex<BTreeMap<u64, Proof>>>,
     new_answer: Arc<Notify>,
 }
@@ -48,7 +48,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl QuorumProof {
-    /// Returns the age of the latest quorum proof in the current term.
+    /// Returns how long ago a quorum last confirmed this leader in the current term.
     pub fn age(&self, raft: &PoolRaft) -> Option<Duration> {
         let term = self.count_answers(raft);
         self.age_in(term)
@@ -67,7 +67,7 @@ impl QuorumProof {
         self.new_answer.notify_waiters();
     }
 
-    /// If a heartbeat is due right now, waits for its answers, but no longer than they usually take.
+    /// If a Raft heartbeat is due right now, waits for the followers' responses, but no longer than they usually take.
     pub async fn await_heartbeat(&self, raft: &PoolRaft, timing: &Timing) {
         self.await_younger(|| self.age(raft), heartbeats::interval(timing)).await;
     }
@@ -83,11 +83,11 @@ impl QuorumProof {
                 new_answer.await;
             }
         };
-        // A timeout is harmless: the caller reads the current quorum age anyway.
+        // Ignore a timeout, because the caller reads the age of the last quorum confirmation anyway.
         let _ = tokio::time::timeout(slack, answered).await;
     }
 
-    /// Keeps the quorum proof fresh while this host is leader.
+    /// Periodically reconfirms that a quorum still follows this host while it is leader.
     pub async fn run(self, raft: PoolRaft, timing: Timing, stop: CancellationToken) {
         let lease_renew = Duration::from_millis(timing.lease_renew_ms);
         let mut role = raft.server_metrics();
@@ -107,7 +107,7 @@ impl QuorumProof {
         }
     }
 
-    /// Probes the voters, unless the proof is younger than the lease renewal interval.
+    /// Checks that a quorum still follows this leader, unless that was confirmed within the lease renewal interval.
     async fn refresh(&self, raft: &PoolRaft, timing: &Timing) {
         self.await_heartbeat(raft, timing).await;
         let age_max = Duration::from_millis(timing.lease_renew_ms);
@@ -119,8 +119,8 @@ impl QuorumProof {
         }
     }
 
-    /// Updates the proof from the recorded answers, if this host is leader and they form a quorum. Returns the current
-    /// term.
+    /// Updates the time at which leadership was last confirmed, if this host is leader and the recorded responses form
+    /// a quorum. Returns the current term.
     fn count_answers(&self, raft: &PoolRaft) -> u64 {
         let (metrics, now) = (raft.metrics(), boottime());
         let metrics = metrics.borrow();
@@ -145,15 +145,15 @@ impl QuorumProof {
     }
 }
 
-/// Returns the latest time at or after which a quorum of every configuration was asked; `None` if too few have
-/// answered.
+/// Returns the latest time since which a quorum of every voter configuration was sent a request that it answered;
+/// `None` if too few have answered.
 fn quorum_asked_at(voters: &[BTreeSet<u64>], asked: impl Fn(u64) -> Option<Duration>) -> Option<Duration> {
     let of_config = |config: &BTreeSet<u64>| {
         let mut times: Vec<Duration> = config.iter().filter_map(|host| asked(*host)).collect();
         times.sort_unstable_by_key(|time| Reverse(*time));
         times.get(config.len() / 2).copied()
     };
-    // A configuration without a quorum yields `None`, which is the minimum.
+    // Take the minimum over all voter configurations. One without a quorum yields `None`, which sorts lowest.
     voters.iter().map(of_config).min().flatten()
 }
 

@@ -58,10 +58,7 @@ pub enum RecoverError {
     Log(#[from] LogOpenError),
     /// The log or the snapshot can't be read or written.
     #[error("the Raft stores can't be used: {cause}")]
-    Store {
-        /// The underlying error.
-        cause: String,
-    },
+    Store { cause: String },
     /// This host's snapshot, or the backup, can't be read.
     #[error("{what} can't be used")]
     Snapshot {
@@ -73,7 +70,7 @@ pub enum RecoverError {
     /// The backup belongs to another pool.
     #[error("the backup is of pool {name} ({pool_id}), but this host belongs to another pool")]
     OtherPool {
-        /// Name of the backup's pool.
+        /// Name of the pool that the backup belongs to.
         name: String,
         /// ID of the backup's pool.
         pool_id: String,
@@ -125,16 +122,17 @@ fn store(error: impl std::fmt::Display) -> RecoverError {
 /// Which set of a host's Raft stores is authoritative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ValidStores {
-    /// The stores in their usual location.
+    /// The Raft stores in their usual location in the data directory.
     Present,
-    /// The stores that an earlier recovery set aside, because the recovered pool has never run.
+    /// The Raft stores that an earlier recovery set aside. They remain authoritative because the recovered pool has
+    /// never run.
     SetAside,
 }
 
 impl ValidStores {
     fn path(self, data_dir: &Path, part: &str) -> PathBuf {
         let kept = data_dir.join(KEPT_DIR).join(part);
-        // An interrupted recovery may have moved only the first of the two stores.
+        // Fall back to the usual path: an interrupted recovery may have set aside only one of the two Raft stores.
         if self == Self::SetAside && kept.exists() { kept } else { data_dir.join(part) }
     }
 }
@@ -148,11 +146,11 @@ async fn valid(place: HostStores<'_>) -> Result<ValidStores, RecoverError> {
         return Ok(ValidStores::SetAside);
     }
     let log = match LogStore::open(&raft, &place.owner()).await {
-        // The new log was still being created when the recovery was interrupted.
+        // The recovery was interrupted while it created the new Raft log, so the stores that it set aside are valid.
         Err(LogOpenError::Lost { .. }) => return Ok(ValidStores::SetAside),
         opened => opened?,
     };
-    // A recovery leaves an empty log, and a daemon writes to it as soon as it starts.
+    // A recovery leaves the Raft log empty, so any entry shows that a daemon has run on the new log since.
     let has_worked = log.last().map_err(at(&raft))?.is_some() || log.purged().map_err(at(&raft))?.is_some();
     Ok(if has_worked { ValidStores::Present } else { ValidStores::SetAside })
 }
@@ -186,9 +184,9 @@ pub async fn held_state(place: HostStores<'_>) -> Result<PoolState, RecoverError
 /// The inputs from which a pool can be recovered.
 #[derive(Debug)]
 pub struct RecoverySource {
-    /// The state to recover: the backup's if there is one, otherwise this host's.
+    /// The pool state to recover: the backup's if there is one, otherwise this host's.
     pub state: PoolState,
-    /// This host's own state, if a backup is being recovered.
+    /// This host's own pool state, if the recovery is from a backup.
     pub newest: Option<PoolState>,
     /// The error from reading this host's own state; the recovery then relies on the backup alone.
     pub unreadable: Option<RecoverError>,
@@ -254,7 +252,7 @@ impl RecoverySource {
             stores: &self.stores,
         };
         let (state, losses) = recover(&self.state, &recovery)?;
-        // The new machine has the highest host ID.
+        // Find the host that joins with the recovery, if any: it has the highest host ID.
         let joined = newcomer.and_then(|_| state.members().map(|host| host.id).max());
         let leader = joined.or(survivors.first().copied()).ok_or(RecoveryError::NoSurvivor)?;
         let is_new_machine = newcomer.is_some();
@@ -358,7 +356,7 @@ fn vacate(data_dir: &Path) -> Result<(), RecoverError> {
     left.into_iter().try_for_each(|it| fs::rename(data_dir.join(it), aside.join(it)).map_err(at(&aside)))
 }
 
-/// Creates empty stores in the staging directory, beside the current ones.
+/// Creates empty Raft stores in the staging directory, beside the current ones.
 async fn stage(place: HostStores<'_>) -> Result<PathBuf, RecoverError> {
     let staged = place.data_dir.join(STAGED_DIR);
     match fs::remove_dir_all(&staged) {
@@ -375,7 +373,8 @@ async fn stage(place: HostStores<'_>) -> Result<PathBuf, RecoverError> {
 async fn commit(place: HostStores<'_>, note: BeforeSwitch<'_>) -> Result<(), RecoverError> {
     let data_dir = place.data_dir;
     let kept = data_dir.join(KEPT_DIR);
-    // If it is unknown whether the pool has run since an earlier recovery, keep everything.
+    // If it is unknown whether the pool has run since an earlier recovery, keep both the current Raft stores and those
+    // set aside then.
     let valid = valid(place).await.unwrap_or(ValidStores::Present);
     for dir in [data_dir.join(RAFT_DIR), data_dir.join(STAGED_DIR).join(RAFT_DIR)] {
         drop(released(&dir).await.map_err(at(&dir))?);
@@ -418,7 +417,8 @@ pub fn step(data_dir: &Path) -> Result<bool, RecoverError> {
     };
     let (new, present, old) = (ready.join(part), data_dir.join(part), kept.join(part));
     let done = match (present.exists(), old.exists()) {
-        // The current store comes from an earlier recovery whose pool never ran, so discard it.
+        // If a Raft store is already set aside, discard the current one: it comes from an earlier recovery whose pool
+        // never ran.
         (true, true) => fs::remove_dir_all(&present),
         (true, false) => fs::create_dir_all(&kept).and_then(|()| fs::rename(&present, &old)),
         (false, _) => fs::rename(&new, &present),
@@ -446,7 +446,7 @@ fn sync(dir: &Path) -> Result<(), RecoverError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
 }
 
-/// The first name for what an earlier recovery set aside that is free.
+/// Returns the first unused path for the Raft stores that an earlier recovery set aside.
 fn free_name(data_dir: &Path) -> PathBuf {
     let names = (2_u32..).map(|number| data_dir.join(format!("{KEPT_DIR}-{number}")));
     names.into_iter().find(|path| !path.exists()).expect("there are more numbers than folders")

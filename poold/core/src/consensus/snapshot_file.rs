@@ -19,7 +19,7 @@ pub struct SnapshotContent {
     pub last_applied: Option<LogId<u64>>,
     /// The Raft membership as of the last included entry.
     pub membership: StoredMembership<u64, BasicNode>,
-    /// The pool state as of the last included entry.
+    /// The pool state as of the last log entry that the snapshot includes.
     pub state: PoolState,
 }
 

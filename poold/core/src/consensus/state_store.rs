@@ -25,7 +25,7 @@ pub struct StateStore {
     publish: watch::Sender<Arc<PoolState>>,
     /// The membership as of the last applied entry. Unlike the one in openraft's metrics, it is always committed.
     members: watch::Sender<StoredMembership<u64, BasicNode>>,
-    /// Entries up to this index were already logged by an earlier run of the daemon.
+    /// Raft entries up to this index were applied by an earlier run of the daemon, so they get no audit log message.
     logged_up_to: u64,
     /// Durability of the log that supplies the entries, if any; an entry is applied only once it is durable.
     log: Option<Durability>,
@@ -94,7 +94,7 @@ impl StateStore {
                 self.members.send_replace(self.content.membership.clone());
             }
         }
-        // The founding membership has index 0, which is the revision of the empty state.
+        // Skip the pool's initial membership entry: its index, 0, is already the revision of the empty state.
         if log_id.index > 0 {
             self.content.state.note_applied(log_id.index);
         }

@@ -7,17 +7,17 @@ use pool_state::PoolState;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// Maximum delay of a change, short enough that its client still gets the answer in time.
+/// Maximum time that a change waits for the stores' reports, short enough that its client still gets a timely answer.
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// Waits until every store that a volume depends on has been reported, or until the timeout.
 pub async fn await_store_reports(states: watch::Receiver<Arc<PoolState>>) {
-    // On timeout, continue: a host that stays silent this long has a fault, which the refusal will name.
+    // Continue on timeout: a host that hasn't reported by then is faulty, and the command's rejection will name it.
     let _ = tokio::time::timeout(LIMIT, all_reported(states)).await;
 }
 
 async fn all_reported(mut states: watch::Receiver<Arc<PoolState>>) {
-    // An error means that the daemon is shutting down.
+    // Ignore an error, which only means that the daemon is shutting down.
     let _ = states.wait_for(|state| !state.awaits_stores()).await;
 }
 

@@ -79,7 +79,7 @@ pub fn seed_change(
         Some(seed) if message.user.is_empty() => seed.user.clone(),
         _ => user(message.user.clone())?,
     };
-    // If the VM has no seed, let `apply` reject the change with a better reason.
+    // Skip this check for a VM without a seed, so that `apply` rejects the change with a better reason.
     if present.is_some() && !keys.is_empty() && user.is_empty() {
         return Err(unknown_user());
     }

@@ -42,7 +42,7 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
         cluster,
         huge_pages,
         hostname,
-        // The seed is set when a VM is created from a template, and is not changed here.
+        // Ignore the cloud-init seed, which is set when a VM is created from a template.
         seed: _,
         stop_timeout_s,
         freeze,
@@ -180,7 +180,7 @@ fn is_named(state: &PoolState, nic: &NicSpec, text: &str) -> bool {
     network || nic.mac.is_some_and(|mac| mac.to_string().eq_ignore_ascii_case(text))
 }
 
-/// Returns the position of the single NIC that a text names.
+/// Returns the index of the single NIC whose network name or MAC address is `text`.
 fn nic_position(state: &PoolState, vm: &Vm, nics: &[NicSpec], text: &str) -> Result<usize, Status> {
     let named: Vec<usize> = (0..nics.len()).filter(|at| is_named(state, &nics[*at], text)).collect();
     found(match named.as_slice() {

@@ -85,7 +85,7 @@ pub struct CallFaultsLayer {
 }
 
 impl CallFaultsLayer {
-    /// Creates the layer; with `None` it passes all calls through.
+    /// Creates the fault injection layer; without `faults` it passes all calls through.
     #[must_use]
     pub fn new(faults: Option<Arc<Faults>>) -> Self {
         Self { faults }
@@ -150,7 +150,7 @@ where
     let (first, second, again) = (whole.request(), whole.request(), service.clone());
     tokio::spawn(async move {
         tokio::time::sleep(later).await;
-        // The duplicate's answer is discarded.
+        // Deliver the duplicated call and discard its response.
         drop(again.oneshot(second).await);
     });
     service.call(first).await

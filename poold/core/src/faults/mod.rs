@@ -57,24 +57,24 @@ pub struct Faults {
 /// Error for an invalid fault command; nothing was changed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FaultError {
-    /// The command is unknown.
+    /// The fault injection command is unknown.
     #[error(
         "`{line}` is not a known fault; use one of: disk fail-reads|fail-writes|fail-syncs, disk sync-delay MS, disk-at PATH \
          and the same, clock SECONDS, calls delay MS PERCENT, calls duplicate MS PERCENT, disk|clock|calls clear, raft \
          snapshot"
     )]
     Unknown {
-        /// The command line as received.
+        /// The fault command as received.
         line: String,
     },
     /// An argument is not a number or is out of range.
     #[error("`{word}` is not a number from {min} to {max}")]
     Number {
-        /// The argument as received.
+        /// The invalid argument, as it was received.
         word: String,
         /// The smallest allowed value.
         min: i64,
-        /// The largest allowed value.
+        /// The largest value allowed for the argument.
         max: i64,
     },
 }
@@ -86,7 +86,7 @@ impl Faults {
         self.disks.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()).or_default().clone()
     }
 
-    /// Executes one fault command.
+    /// Parses and executes one fault injection command.
     ///
     /// # Errors
     /// The command is invalid.

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
 pub struct IdentityError {
-    /// Path of the file.
+    /// Path of the identity file.
     pub path: PathBuf,
-    /// The underlying I/O error.
     #[source]
     pub source: io::Error,
 }

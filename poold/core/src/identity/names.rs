@@ -174,7 +174,7 @@ pub(crate) fn first_certificate(pem: &str) -> Option<CertificateDer<'static>> {
 /// Returns whether this CA is the certificate's issuer. The signature itself is not verified.
 pub(crate) fn is_signed_by(certificate: &X509Certificate<'_>, ca_pem: &str) -> bool {
     let Some(ca) = first_certificate(ca_pem) else { return false };
-    // Comparing names suffices, since each CA of a pool has a unique name.
+    // Compare only the issuer's name, which is unique among the CAs of a pool.
     X509Certificate::from_der(&ca).is_ok_and(|(_, ca)| ca.subject().as_raw() == certificate.issuer().as_raw())
 }
 

@@ -15,8 +15,8 @@ type Chain = Vec<CertificateDer<'static>>;
 /// A certificate's name and key hash, as returned by [`holder_of`].
 type Holder = Result<(CertificateName, [u8; 32]), NameError>;
 
-/// Cache of certificate holders, keyed by the chain's address. The weak reference prevents that address from being
-/// reused.
+/// Cache of certificate holders, keyed by the memory address of a connection's certificate chain. A weak reference to
+/// the chain prevents that address from being reused.
 #[derive(Debug, Default)]
 pub struct HolderCache(Mutex<BTreeMap<usize, (Weak<Chain>, Holder)>>);
 

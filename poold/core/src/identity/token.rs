@@ -29,7 +29,7 @@ pub struct JoinToken {
 /// Error from decoding a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The text lacks the token prefix.
+    /// The input lacks the join token prefix.
     #[error(
         "this is not a join token: it must begin with `{PREFIX}`; create one with `poolctl host token create`"
     )]

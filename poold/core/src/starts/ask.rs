@@ -18,13 +18,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before an unresponsive host is asked again; it may be starting too.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The hosts to query about a start, and the time limit.
+/// Options for querying the other hosts about this daemon's start counter.
 pub struct AskOptions {
     /// gRPC channels to the other hosts.
     pub clients: HostClients,
     /// The other hosts and their addresses.
     pub others: Vec<(HostId, String)>,
-    /// Time limit for the whole round of queries.
+    /// Overall time limit for querying all other hosts.
     pub limit: Duration,
 }
 
@@ -45,7 +45,7 @@ pub async fn ask(options: &AskOptions, own: OwnStarts) -> Result<RoundResult, St
     gather(options, own, BeginStartRequest::default()).await
 }
 
-/// Announces the current, already counted start and this host's listen address to all other hosts.
+/// Announces this daemon's start number, which is already incremented, and its listen address to all other hosts.
 ///
 /// # Errors
 /// A peer knows another start with the same number: the data directory was copied, and the copy has started too.
@@ -127,7 +127,7 @@ fn answer_of_error(status: &Status) -> Option<PeerAnswer> {
         Code::PermissionDenied if reason(status) == "HOST_REMOVED" => {
             Some(PeerAnswer::Knows { start: 0, is_member: Some(false), has_leader: true, is_voter: false })
         }
-        // The peer doesn't accept this host's key; Raft will report that too.
+        // The peer rejects this host's key. Treat that as no information; Raft reports the error too.
         Code::PermissionDenied | Code::Unauthenticated => Some(PeerAnswer::NoInformation),
         _ => None,
     }

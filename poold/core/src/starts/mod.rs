@@ -64,19 +64,19 @@ struct Shared {
     attempt: u64,
 }
 
-/// This host's own start count.
+/// The number of times that this host's daemon has started, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnStarts {
-    /// The host has counted this many starts.
+    /// The number of daemon starts that this host has recorded.
     Counted(u64),
-    /// The count is legitimately unknown, after a recovery or because the file was damaged, so the peers' count is
-    /// adopted.
+    /// The start count is unknown after a recovery or because its file was damaged, so the count that the peers
+    /// recorded is adopted.
     Unknown,
 }
 
 impl Starts {
-    /// Loads the counters from a data directory. The flag is false if the file doesn't exist, because no daemon that
-    /// counts starts has run there.
+    /// Loads the daemon start counters from a data directory. Also returns whether their file exists; if not, no daemon
+    /// that counts its starts has run there.
     ///
     /// # Errors
     /// The file can't be read.
@@ -92,14 +92,14 @@ impl Starts {
             tracing::warn!(path = %path.display(), "the start counter is damaged; querying the other hosts for it");
             Record { own_is_unknown: true, ..Record::default() }
         });
-        // The value 0 is reserved for "no attempt".
+        // Pick a random id for this start attempt; 0 is reserved for "no attempt".
         let attempt = rand::random::<u64>().max(1);
         let shared = Shared { path, record: Mutex::new(record), led: Mutex::default(), attempt };
         Ok((Self { shared: Arc::new(shared) }, exists))
     }
 
-    /// Marks the own count as unknown, so that the next start adopts the peers' count. Used after a recovery, when the
-    /// directory is intentionally older.
+    /// Marks this host's start counter as unknown, so that the next start adopts the value that its peers know. Used
+    /// after a recovery, when the data directory is intentionally older.
     ///
     /// # Errors
     /// The file can't be written.
@@ -108,14 +108,14 @@ impl Starts {
         starts.change(|record| record.own_is_unknown = true)
     }
 
-    /// Returns this host's own start count.
+    /// Returns the number of daemon starts that this host has counted for itself.
     #[must_use]
     pub fn own(&self) -> OwnStarts {
         let record = self.record();
         if record.own_is_unknown { OwnStarts::Unknown } else { OwnStarts::Counted(record.own) }
     }
 
-    /// Returns the number of the current start.
+    /// Returns this daemon's start count, which identifies its current start.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.record().own
@@ -140,7 +140,7 @@ impl Starts {
         self.record().peers.iter().map(|(host, peer)| (*host, peer.address.clone())).collect()
     }
 
-    /// Records that this host's pool had a leader with a quorum `ago`.
+    /// Records that this host's pool had a leader with a quorum at the time `ago` before now.
     pub(super) fn note_leader(&self, ago: Duration) {
         *self.shared.led.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_sub(ago);
     }
@@ -172,12 +172,13 @@ impl Starts {
         self.renumber(start.saturating_sub(1))
     }
 
-    /// Changes the number of the current start.
+    /// Sets this host's start count to `start` and saves it.
     pub(super) fn renumber(&self, start: u64) -> io::Result<()> {
         self.change(|record| record.own = start)
     }
 
-    /// Records that the pool state has counted the current start, which makes the local count authoritative again.
+    /// Records that the pool state has counted this daemon start, which makes the host's own start counter
+    /// authoritative again.
     ///
     /// # Errors
     /// The file can't be written.
@@ -233,7 +234,7 @@ impl Starts {
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {
-        // Poisoning is harmless: the record is only ever replaced as a whole.
+        // Lock poisoning is harmless, because the start counter record is only ever replaced as a whole.
         self.shared.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -15,7 +15,7 @@ use pool_state::{
 use proto::HostId;
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
-/// Polling interval while no host changes; a rejected report is retried after it.
+/// Interval of the start counter check while no host changes; a rejected report is retried after it.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time limit for querying hosts that may be unreachable.
@@ -34,23 +34,23 @@ pub enum MustStop {
          with an empty data directory"
     )]
     Overtaken {
-        /// Number of this daemon's start.
+        /// Value of the host's start counter when this daemon started.
         present: u64,
-        /// Number of the newest start in the pool state.
+        /// Number of this host's latest daemon start, according to the pool state.
         newest: u64,
     },
-    /// The other hosts refuse this host's start.
+    /// The other hosts refuse to let this host's daemon start.
     #[error(transparent)]
     Refused(#[from] StartRefused),
 }
 
-/// Extracts the parts of the pool state whose changes require a new check.
+/// Extracts the parts of the pool state whose changes require this daemon's start to be checked again.
 fn interests(state: &PoolState) -> (u32, Vec<(HostId, u64, u64, String)>) {
     let host = |host: &Host| (host.id, host.starts, host.start_attempt, host.address.clone());
     (state.settings.feature_level, state.members().map(host).collect())
 }
 
-/// Maintains the start counters, and returns only when this host must stop.
+/// Keeps the hosts' daemon start counters up to date, and returns only when this host must stop.
 ///
 /// # Errors
 /// Another daemon has started with this host's identity, or the host is no longer a member.
@@ -70,7 +70,7 @@ pub async fn monitor_starts(
         {
             settle(&starts, host, &consensus).await?;
         }
-        // Don't rely on openraft's leader, which may be remembered from before the restart.
+        // Check that a leader responds now: the leader that openraft reports may be remembered from before the restart.
         let read = async { tokio::time::timeout(READ_LIMIT, consensus.read_linearizable()).await };
         let has_leader = is_heard(&consensus) || matches!(read.await, Ok(Ok(_)));
         if has_leader {
@@ -78,12 +78,12 @@ pub async fn monitor_starts(
         }
         let is_lost = |host: &Host| host.state == HostState::Lost;
         let is_cut_off = !has_leader || state.members().any(is_lost);
-        // A host that already knows of its removal shuts down by another path.
+        // Contact the peers if cut off, unless this host already knows of its removal and is shutting down for that.
         if is_cut_off && !consensus.is_removed(me) {
             let clients = consensus.clients();
             let newest = |(host, known): (HostId, String)| (host, clients.newest_address(host, &known));
             let others = starts.others().into_iter().map(newest).collect();
-            // Announce the address too, since the leader may not know this host's current one.
+            // Include this host's address in the announcement, since the leader may not know its current one.
             announce(&AskOptions { clients, others, limit: ASK_LIMIT }, OwnStarts::Unknown, &starts, address)
                 .await?;
         }
@@ -91,7 +91,7 @@ pub async fn monitor_starts(
         let changed = states.wait_for(|state| interests(state) != seen);
         let pause =
             if is_heard(&consensus) { INTERVAL.saturating_sub(consensus.silence()) } else { INTERVAL };
-        // An error means that the daemon is shutting down, which also ends this task.
+        // The state channel closes only when the daemon is shutting down, which also ends this task.
         let is_over = matches!(tokio::time::timeout(pause, changed).await, Ok(Err(_)));
         if is_over {
             std::future::pending::<()>().await;
@@ -105,17 +105,19 @@ fn is_heard(consensus: &Consensus) -> bool {
     consensus.is_in_contact() && consensus.silence() < INTERVAL
 }
 
-/// Gets the current start counted in the pool state, and fails if another daemon's start was counted instead.
+/// Records this daemon's start count in the pool state, and fails if another daemon's start was recorded instead.
 async fn settle(starts: &Starts, host: &Host, consensus: &Consensus) -> Result<(), MustStop> {
     let (mut found, attempt) = (host.counted(starts.number(), starts.attempt()), starts.attempt());
     let noted = match found {
         StartCountedBy::Here => starts.confirm(),
         StartCountedBy::Elsewhere if starts.own() == OwnStarts::Unknown => {
-            // The host was recovered and no peer was reachable at its start, so continue from the state's count.
+            // After a recovery with no peer reachable, the host's own start count is unknown, so continue from the pool
+            // state's.
             found = StartCountedBy::Before;
             starts.renumber(host.starts + 1)
         }
-        // Undo the count, so that the next start is refused too.
+        // Another daemon's start was counted instead. Roll back the local start counter, so that the next start is
+        // refused too.
         StartCountedBy::Elsewhere => {
             let (present, newest) = (starts.number(), host.starts);
             if let Err(error) = starts.take_back(present) {

@@ -4,7 +4,7 @@ use crate::record::lines;
 use proto::HostId;
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// First line of the file, with the format version.
+/// First line of the start counter file, with the format version.
 const VERSION: &str = "starts 1";
 
 /// Placeholder for an unknown address.
@@ -13,9 +13,9 @@ const NO_ADDRESS: &str = "-";
 /// The content of the start counter file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Record {
-    /// This host's own start count.
+    /// Number of times that this host's daemon has started.
     pub own: u64,
-    /// Whether the own count is unreliable, so that the peers' count must be adopted.
+    /// Whether this host's own start count is unreliable, so that the count recorded by its peers must be adopted.
     pub own_is_unknown: bool,
     /// The kernel's boot ID at the last start.
     pub boot_id: String,
@@ -28,7 +28,7 @@ pub(super) struct Record {
 pub(super) struct Peer {
     /// Number of the host's newest start; 0 if none is known.
     pub start: u64,
-    /// ID of the attempt that announced that start; 0 if unknown.
+    /// ID of the start attempt that announced the host's newest start; 0 if unknown.
     pub attempt: u64,
     /// The host's listen address; empty if unknown.
     pub address: String,
@@ -40,7 +40,7 @@ impl Record {
         if self.own_is_unknown {
             text.push_str("anew\n");
         }
-        // Writing to a string does not fail.
+        // The results of `writeln!` are ignored because writing to a `String` does not fail.
         if !self.boot_id.is_empty() {
             let _ = writeln!(text, "boot {}", self.boot_id);
         }
@@ -52,7 +52,7 @@ impl Record {
         text
     }
 
-    /// Parses the file's text. Returns `None` if it is damaged or has a newer format.
+    /// Parses a record of daemon starts. Returns `None` if the text is damaged or has a newer format.
     pub fn parse(text: &str) -> Option<Self> {
         let mut record = Self::default();
         for line in lines(text, VERSION)? {

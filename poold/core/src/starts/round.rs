@@ -16,11 +16,11 @@ const GRACE: Duration = Duration::from_millis(200);
 /// Another host's answer to a start query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerAnswer {
-    /// The peer counts starts and reports what it knows.
+    /// The peer tracks daemon start counts, and reports its view of the asking host.
     Knows {
-        /// The newest start of the asking host that the peer knows.
+        /// Number of the asking host's newest start that the peer has recorded.
         start: u64,
-        /// Whether the asking host is a member; `None` if the peer can't tell.
+        /// Whether the asking host is a member of the peer's pool; `None` if the peer can't tell.
         is_member: Option<bool>,
         /// Whether the peer's pool has had a leader recently.
         has_leader: bool,
@@ -34,9 +34,9 @@ pub enum PeerAnswer {
 /// The combined result of a round of start queries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RoundResult {
-    /// The newest start of this host that any peer knows.
+    /// Number of this host's newest daemon start that any peer has recorded.
     pub known: u64,
-    /// The hosts that have answered.
+    /// The peers that answered the start query.
     pub answered: Vec<HostId>,
     /// A peer that follows a leader and confirms this host's membership, which shows that its pool is alive.
     pub home: Option<HostId>,
@@ -50,9 +50,9 @@ pub enum StartRefused {
     /// The data directory is stale: the pool knows of a later start of the host.
     #[error("{by} has recorded start {known} of this host, but this data directory only start {own}")]
     OldCopy {
-        /// The peer that reported the later start.
+        /// The peer that has recorded a later daemon start of this host.
         by: HostId,
-        /// Number of the newest start that the peer knows.
+        /// Number of this host's newest daemon start that the peer has recorded.
         known: u64,
         /// Number of starts counted in this data directory.
         own: u64,
@@ -65,7 +65,7 @@ pub enum StartRefused {
     },
 }
 
-/// Collects the peers' answers about one start.
+/// Collects the other hosts' answers to the query that this daemon sends when it starts.
 #[derive(Debug)]
 pub struct Round {
     own: OwnStarts,
@@ -77,7 +77,7 @@ pub struct Round {
 }
 
 impl Round {
-    /// Begins a round with `others` peers, for a data directory with the start count `own`.
+    /// Begins checking this data directory's start count, `own`, against the records of `others` peers.
     #[must_use]
     pub fn new(own: OwnStarts, others: usize) -> Self {
         let finding = RoundResult::default();
@@ -108,7 +108,7 @@ impl Round {
         }
     }
 
-    /// Ends the round and decides whether the host may start.
+    /// Stops collecting the peers' answers and decides whether the host may start.
     ///
     /// # Errors
     /// The data directory is stale, or the host is no longer a member.

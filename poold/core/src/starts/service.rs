@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 /// gRPC service `StartService`.
 pub struct StartApi {
     starts: Starts,
-    /// The Raft member; `None` while this host is itself still starting.
+    /// This host's Raft handle; `None` while the host is still starting.
     consensus: Option<Consensus>,
 }
 
@@ -53,7 +53,8 @@ impl StartService for StartApi {
         let known_start = heard
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| Status::internal(format!("failed to record the start counters: {error}")))?;
-        // Accept the address only for a new start, not from a stale copy of the data directory.
+        // Record the peer's address only if its start counter is new, so that a stale copy of its data directory can't
+        // change it.
         if let Some(consensus) = self.consensus.as_ref().filter(|_| start > known_start)
             && let Ok(address) = address.parse()
         {

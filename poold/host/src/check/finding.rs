@@ -5,7 +5,7 @@ use proto::v1::CheckFinding;
 /// The result of one test in a host check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grade {
-    /// The tested feature works.
+    /// The test passed: the feature that it checks works.
     Passed,
     /// The tested feature works, but is slow or risky.
     Warning,
@@ -42,13 +42,13 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Creates the topic for a test of the host as a whole.
+    /// Creates the topic of a finding that concerns the host as a whole.
     #[must_use]
     pub fn new(check: &'static str) -> Self {
         Self::of(check, "")
     }
 
-    /// Creates the topic for a test of one subject, such as a disk or path.
+    /// Creates the topic of a finding about one subject, such as a disk or path.
     #[must_use]
     pub fn of(check: &'static str, subject: impl Into<String>) -> Self {
         Self { check, subject: subject.into() }

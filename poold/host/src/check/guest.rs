@@ -58,7 +58,7 @@ pub fn initrd(tag: &str) -> Vec<u8> {
     archive
 }
 
-/// Returns the last complete count in the console output.
+/// Returns the last counter value that the test guest has printed in full on its console.
 #[must_use]
 pub fn last_count(console: &str) -> Option<u32> {
     let count = |(at, _): (usize, &str)| u32::from_str_radix(console[at + MARK.len()..].get(..8)?, 16).ok();

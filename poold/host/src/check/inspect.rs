@@ -19,7 +19,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Socket buffer size that both ends of a migration request.
 const UDP_BUFFER_BYTES: usize = 4 << 20;
 
-/// The disk test ends after this many syncs or after `SYNCS_TIME_MAX`.
+/// Maximum number of syncs in the disk latency test, which also ends after `SYNCS_TIME_MAX`.
 const SYNCS_MAX: usize = 32;
 const SYNCS_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -46,7 +46,7 @@ pub async fn run(context: &NodeContext) -> Inspection {
     inspection
 }
 
-/// Runs a test on the blocking pool. Returns `None` on a timeout.
+/// Runs one test of the host check on tokio's blocking pool. Returns `None` on a timeout.
 async fn blocking<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::time::timeout(TEST_TIMEOUT, tokio::task::spawn_blocking(test)).await.ok()?.ok()
 }

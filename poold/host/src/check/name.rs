@@ -13,18 +13,18 @@ const PREFIX: &str = "host-check.";
 pub struct RunName {
     /// The host that runs the check.
     pub coordinator: HostId,
-    /// A random number that distinguishes the coordinator's checks.
+    /// A random number that distinguishes host checks with the same coordinator.
     pub number: u32,
 }
 
 impl RunName {
-    /// Returns the name of one of the check's objects.
+    /// Returns the name of one of the host check's temporary objects: its VM or an image.
     #[must_use]
     pub fn object(self, word: &str) -> String {
         format!("{self}.{word}")
     }
 
-    /// Returns the check that an object with this name belongs to, if any.
+    /// Parses the name of a temporary VM or image, and returns the host check run that created it, if any.
     #[must_use]
     pub fn of_object(name: &str) -> Option<Self> {
         let mut parts = name.strip_prefix(PREFIX)?.split('.');

@@ -50,7 +50,7 @@ fn best_time() -> io::Result<Duration> {
         userspace_addr: page.0.as_mut_ptr() as u64,
     };
     vm.set_tss_address(TSS_ADDRESS)?;
-    // SAFETY: the page outlives the VM, which is dropped first, and nothing else uses it meanwhile.
+    // SAFETY: `page` outlives the KVM VM, which is dropped first, and nothing else uses that memory meanwhile.
     unsafe { vm.set_user_memory_region(region) }?;
     let mut vcpu = vm.create_vcpu(0)?;
     let mut sregs = vcpu.get_sregs()?;
@@ -67,7 +67,7 @@ fn run_loop(vcpu: &mut VcpuFd) -> io::Result<Duration> {
     match vcpu.run().map_err(io::Error::from) {
         Ok(VcpuExit::Hlt) => Ok(began.elapsed()),
         Ok(exit) => Err(io::Error::other(format!("the vCPU exited with {exit:?}"))),
-        // A run that a signal interrupts is discarded.
+        // If a signal interrupted the vCPU, return the maximum duration so that this measurement is ignored.
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Duration::MAX),
         Err(error) => Err(error),
     }

@@ -45,15 +45,14 @@ pub enum ImageTransferError {
     /// The peer host is unreachable or has refused the request.
     #[error("{host}: {source}")]
     Host {
-        /// The peer host.
         host: HostId,
-        /// The status of the failed call.
+        /// gRPC status of the failed call to the peer host.
         source: tonic::Status,
     },
     /// The peer's stream does not start with a valid image header.
     #[error("{host} sent an image stream without a header")]
     NoHeader {
-        /// The peer host.
+        /// The host that sent the image stream.
         host: HostId,
     },
     /// Too few hosts have stored the image.
@@ -61,7 +60,6 @@ pub enum ImageTransferError {
         "image {digest} is stored on {copies} of {needed} required hosts; last error: {last}; try again when more hosts are reachable"
     )]
     TooFewCopies {
-        /// The image's digest.
         digest: ContentHash,
         /// Number of hosts that hold the image.
         copies: usize,
@@ -137,7 +135,7 @@ pub async fn chunks(
     tokio::spawn(async move {
         let header = AgentImageChunk { blake3: digest.to_string(), size_bytes, data: Vec::new() };
         let mut next = Ok(header);
-        // A closed channel means that the receiver has gone away.
+        // Send chunks until the image ends or the receiver is dropped.
         while sender.send(next).await.is_ok() {
             let mut data = Vec::with_capacity(CHUNK_BYTES);
             next = match (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut data).await {

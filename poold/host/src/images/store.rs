@@ -33,10 +33,7 @@ pub enum ImageError {
     #[error(
         "an image of {size_bytes} bytes is larger than the limit of {IMAGE_BYTES_MAX}; import it into a volume"
     )]
-    TooLarge {
-        /// The image's size.
-        size_bytes: u64,
-    },
+    TooLarge { size_bytes: u64 },
     /// The image is empty.
     #[error("the image is empty")]
     Empty,
@@ -57,29 +54,26 @@ pub enum ImageError {
         "{announced_bytes} bytes were announced, but {received_bytes} were received; import the image again"
     )]
     WrongSize {
-        /// The size that the sender announced.
+        /// The image size that the sender announced.
         announced_bytes: u64,
-        /// The number of bytes received.
+        /// The number of image bytes that were actually received.
         received_bytes: u64,
     },
     /// The image's content does not match its digest.
     #[error("image {expected} has the content of {found}; it was damaged and will be fetched again")]
     WrongContent {
-        /// The digest that names the image.
+        /// The digest under which the image is stored.
         expected: ContentHash,
-        /// The digest of the actual content.
+        /// The digest of the image's actual content.
         found: ContentHash,
     },
     /// The image is not stored on this host.
     #[error("image {digest} is not on this host yet; it is being fetched")]
-    Missing {
-        /// The image's digest.
-        digest: ContentHash,
-    },
+    Missing { digest: ContentHash },
     /// A file system error.
     #[error("{path}: {source}")]
     Io {
-        /// The affected file or directory.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -252,7 +246,7 @@ impl ImageStore {
             return true;
         }
         let modified = std::fs::metadata(self.path(digest)).and_then(|metadata| metadata.modified());
-        // The age only protects uncommitted imports, so a clock jump costs at most another fetch.
+        // The minimum file age only protects uncommitted imports, so a clock jump costs at most another image fetch.
         modified.is_ok_and(|at| SystemTime::now().duration_since(at).is_ok_and(|age| age > GARBAGE_AGE))
     }
 
@@ -272,7 +266,7 @@ struct Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // After a successful rename the temporary file no longer exists.
+        // Ignore the error: after a successful rename, the temporary file no longer exists.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -47,12 +47,12 @@ pub struct LeaseIdentity {
     pub incarnation: Incarnation,
 }
 
-/// Whether a process's placement was confirmed when its lease is extended.
+/// Whether a lease extension also confirms that the process is still placed on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Placement {
-    /// A linearizable read has just shown that the placement is still valid.
+    /// A linearizable read has just confirmed that the process is still placed on this host.
     Confirmed,
-    /// The placement was not read or could not be confirmed.
+    /// The process's placement was not read from the pool, or the read did not confirm it.
     Unknown,
 }
 
@@ -120,7 +120,7 @@ async fn renew_task(
 
 /// The leader's response to a lease renewal.
 struct LeaseGrant {
-    /// Granted lease time, or 0 if the renewal was refused.
+    /// Granted lease duration in milliseconds, or 0 if the renewal was refused.
     ttl_ms: u64,
     /// Index of the last entry that the leader had applied, or 0 if not reported.
     applied: u64,
@@ -215,7 +215,7 @@ async fn pass_to(
             } else {
                 Placement::Unknown
             };
-            // A process accepts its first lease unconditionally, so the placement must be confirmed here.
+            // A process accepts its first lease unconditionally, so grant it only if the pool confirms its placement.
             if !first || placement == Placement::Confirmed {
                 extend(&supervisor, key, deadline_ns, placement).await;
             }
@@ -267,7 +267,8 @@ async fn extend(supervisor: &Supervisor, key: ProcessKey, deadline_ns: u64, plac
     };
     match machine.extend_lease(request).await {
         Ok(status) => supervisor.record(key, status),
-        // The next renewal brings a new deadline. A process that misses several fences itself, as intended.
+        // Don't retry: the next lease renewal brings a new deadline. A process that misses several renewals fences
+        // itself, as intended.
         Err(error) => tracing::debug!(process = %key, %error, "forwarding the lease failed"),
     }
 }

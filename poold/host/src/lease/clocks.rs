@@ -65,8 +65,8 @@ impl Clocks {
         }
     }
 
-    /// Follows a step of this machine's clock if NTP made it or it comes soon after startup. Used when there is no
-    /// other host to compare with.
+    /// Accepts this machine's clock as the pool's time if NTP synchronises it or the daemon started recently. Used when
+    /// there is no other host to compare with.
     pub(super) fn trust_own(&self) {
         if boottime().saturating_sub(self.started) < STARTUP
             || poold_core::clock::is_synchronised().unwrap_or(false)

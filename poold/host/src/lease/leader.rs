@@ -50,7 +50,8 @@ struct Decision {
 }
 
 impl Decision {
-    /// Returns whether this decision repeats an earlier one. A host's growing time of silence makes no difference.
+    /// Returns whether this decision repeats an earlier one. `HostSilent` commands for one host count as equal,
+    /// whatever their duration.
     fn repeats(&self, earlier: &Self) -> bool {
         let silent_host = |decision: &Self| match decision.command {
             Command::Host(HostCommand::HostSilent { host, .. }) => Some(host),
@@ -150,7 +151,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                 if changed.is_err() {
                     return;
                 }
-                // Every host times another host's silence from when it learns of it, in case it becomes leader later.
+                // Followers also track how long a host has been unresponsive, from when they learn of it, in case they
+                // become leader.
                 sync_silences(&mut table, &context.consensus.local());
                 due = due.min(Instant::now() + tick);
                 continue;
@@ -159,7 +161,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
         };
         let now_leads = context.consensus.is_leader().then(|| context.consensus.term());
         let state = context.consensus.local();
-        // A new leader must know the silent hosts before it grants any lease.
+        // Load the recorded unresponsive hosts on ticks and leader changes: a new leader needs them before it grants a
+        // lease.
         if renewal.is_none() || now_leads != leads {
             sync_silences(&mut table, &state);
         }
@@ -172,7 +175,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
         match renewal {
             Some(renewal) => {
                 let ttl_ms = answer(context, &mut table, &state, renewal.host, leads, &decisions);
-                // A host that has timed out will renew again.
+                // Ignore a send error: the host's renewal request has timed out, and the host will retry it.
                 let _ = renewal.answer.send(ttl_ms);
             }
             None if leads.is_some() => {

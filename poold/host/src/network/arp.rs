@@ -14,8 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Number of probes, and how long to wait for replies after each. LAN replies take a few milliseconds, and a VM's start
-/// waits for the result.
+/// Number of ARP probes, and how long to wait for replies after each. LAN replies take a few milliseconds, and a VM's
+/// start waits for the result.
 const PROBES: u32 = 3;
 const ANSWER_TIME: Duration = Duration::from_millis(80);
 

@@ -21,7 +21,7 @@ const READ_MAX: usize = 4096;
 
 /// Listener for the changes that happen after its creation.
 pub struct Changes {
-    /// `None` if the subscription has failed; a change is then always assumed.
+    /// The netlink socket; `None` if subscribing failed, in which case a change is always assumed.
     socket: Option<OwnedFd>,
 }
 
@@ -49,15 +49,15 @@ impl Changes {
         Self { socket: bound.ok() }
     }
 
-    /// Returns whether anything may have changed since the last call.
+    /// Returns whether the host's network configuration may have changed since the last call.
     pub fn any(&self) -> bool {
         let Some(socket) = &self.socket else { return true };
-        // Only the arrival of a message matters, so it may be truncated.
+        // A small buffer is enough: only the arrival of a netlink message matters, not its content.
         let (mut buffer, mut any) = ([0; 64], false);
         for _ in 0..READ_MAX {
             match recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
                 Err(Errno::EAGAIN) => return any,
-                // `ENOBUFS` means that the socket buffer has overflowed with notifications.
+                // `ENOBUFS` also counts as a change: it means that notifications have overflowed the socket buffer.
                 Ok(_) | Err(Errno::EINTR | Errno::ENOBUFS) => any = true,
                 Err(_) => return true,
             }

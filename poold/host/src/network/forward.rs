@@ -20,7 +20,7 @@ const OWN_BRIDGES: &str = "pnet*";
 pub struct GuestBridge {
     /// The bridge's interface name.
     pub name: String,
-    /// For a NAT network, the gateway's address, which represents the guests' subnet.
+    /// For a NAT network, the gateway's address, which stands in for any address in the guests' subnet.
     pub nat: Option<Ipv4Addr>,
 }
 
@@ -52,7 +52,7 @@ impl GuestBridge {
         chains
     }
 
-    /// Returns a message that names the dropping chain and the command that opens it.
+    /// Returns a message that names the firewall chain that drops guest traffic, and the command that allows it.
     pub fn finding(&self, chain: &ChainName) -> String {
         let name = &self.name;
         let insert = format!("insert rule {chain}");
@@ -61,7 +61,7 @@ impl GuestBridge {
         let firewalld =
             |change: String| format!("run `firewall-cmd --permanent {change}` and `firewall-cmd --reload`");
         let remedy = match (chain.family.as_str(), chain.table.as_str(), self.nat) {
-            // The bridge family matches on ports, and all tap names share a prefix.
+            // nftables' bridge family matches on bridge ports, so accept all taps by their common name prefix.
             ("bridge", ..) => {
                 nft(format!("{insert} iifname \"pv*\" accept; {insert} oifname \"pv*\" accept"))
             }

@@ -8,7 +8,7 @@
 use super::{programs::run, ruleset::ChainName};
 use std::{fmt::Write as _, io};
 
-/// Seconds to wait for the lock of the legacy backend.
+/// Seconds to wait for the lock of the legacy iptables backend.
 const LOCK_WAIT: &str = "5";
 
 /// One of the `FORWARD` chains of a host.
@@ -18,7 +18,7 @@ pub struct SharedChain {
     pub program: &'static str,
     /// Address family: `ip` or `ip6`.
     pub family: &'static str,
-    /// For the legacy backend, the `/proc` file that lists its tables.
+    /// The `/proc` file that lists the iptables tables; set only for the legacy backend.
     pub legacy_tables: Option<&'static str>,
 }
 

@@ -35,9 +35,8 @@ pub enum KernelError {
     /// The kernel has refused an rtnetlink request.
     #[error("the kernel refused to {action}: {source}")]
     Refused {
-        /// Description of the request.
+        /// Description of the refused rtnetlink request.
         action: &'static str,
-        /// The kernel's error.
         source: Box<rtnetlink::Error>,
     },
     /// A link's sysctl can't be set.

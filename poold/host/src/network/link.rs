@@ -84,7 +84,7 @@ impl LinkOwner {
 
     /// Returns the MAC address of a pool-created bridge, which is deterministic and never collides with a VM's.
     pub fn bridge_address(&self, bridge: &str) -> MacAddress {
-        // Locally administered prefix; VM addresses begin with 0a instead.
+        // First MAC byte: locally administered, and different from the 0a that VM addresses begin with.
         const FIRST: u8 = 0x06;
         let hash = blake3::hash(format!("{} {bridge}", self.alias()).as_bytes());
         let [a, b, c, d, e] = hash.as_bytes().first_chunk().copied().unwrap_or_default();
@@ -100,7 +100,7 @@ pub fn own_bridge(network: u64) -> String {
 impl Link {
     /// Returns whether the pool created this link, as opposed to it being part of the host's own networks.
     pub fn is_of_pool(&self, ours: &LinkOwner) -> bool {
-        // A bridge that was just created has no alias yet.
+        // Recognize a bridge that the pool has just created by its name, because it has no alias yet.
         let is_new = self.alias.is_empty() && self.name.starts_with("pnet") && self.is_bridge;
         self.alias == ours.alias() || is_new
     }

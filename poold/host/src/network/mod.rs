@@ -89,7 +89,7 @@ pub enum NetworkError {
     NotReady {
         /// The network's name.
         network: String,
-        /// The cause and its remedy.
+        /// The reason why the network is not ready, and the remedy.
         problem: Problem,
     },
     /// The daemon does not run as root.
@@ -117,7 +117,7 @@ struct ReportInputs {
 struct Shared {
     context: NodeContext,
     privilege: Privilege,
-    /// The lock also serializes reconciliation passes.
+    /// The host's firewall rules. This lock also serializes the network reconciliation passes.
     firewall: Arc<Mutex<Firewall>>,
     last_pass: std::sync::Mutex<Pass>,
 }
@@ -125,7 +125,7 @@ struct Shared {
 /// The result of a reconciliation pass.
 #[derive(Default)]
 struct Pass {
-    /// The firewall's findings, plus any problems with the links.
+    /// Problems found with the firewall and the network links.
     findings: Findings,
     mtus: BTreeMap<NetworkId, u32>,
 }
@@ -162,7 +162,8 @@ impl Networks {
     /// Reconciles the host's networks and reports their status to the pool until the node stops.
     pub async fn run(self, supervisor: Supervisor) {
         if self.shared.context.caught_up().await {
-            // Reporting may block without quorum, so it runs independently of reconciliation.
+            // Run status reporting in its own loop, so that it doesn't stall reconciliation when it blocks without
+            // quorum.
             tokio::join!(self.reconcile_loop(&supervisor), self.report_loop());
         }
     }
@@ -352,7 +353,7 @@ impl Networks {
         let (links, planned) = Kernel::connect()?.converge(&ours, &wanted).await?;
         let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };
         let needs = FirewallInputs::new(&ours, &wanted, &links, dns);
-        // Keep holding the lock, so that results are recorded in the order of the passes.
+        // Keep holding the firewall lock, so that concurrent reconciliation passes record their results in order.
         let (mut findings, _firewall) =
             tokio::task::spawn_blocking(move || (firewall.apply(needs), firewall)).await?;
         findings.problems.extend(planned.problems);
@@ -360,7 +361,7 @@ impl Networks {
         Ok(())
     }
 
-    /// Records the result of a pass and logs any new problems.
+    /// Records the result of a network reconciliation pass and logs any new problems.
     fn record_pass(&self, state: &PoolState, pass: Pass) {
         let mut last = self.last_pass();
         for (network, problem) in &pass.findings.problems {
@@ -373,7 +374,7 @@ impl Networks {
     }
 
     fn last_pass(&self) -> std::sync::MutexGuard<'_, Pass> {
-        // The value is only ever replaced whole, so it is consistent even if the lock is poisoned.
+        // Ignore lock poisoning: the last pass is only ever replaced whole, so it is always consistent.
         self.shared.last_pass.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -43,7 +43,8 @@ pub struct NatNetwork {
     pub gateway: Ipv4Addr,
     /// The network's name servers. If empty, the host's are used.
     pub dns: Vec<Ipv4Addr>,
-    /// Address ranges that are exempt from the blocks, or `None` if the network is not isolated from the hosts.
+    /// Address ranges that guests may reach despite the isolation rules, or `None` if the network is not isolated from
+    /// the hosts.
     pub open: Option<Vec<Ipv4Range>>,
 }
 
@@ -63,7 +64,7 @@ pub struct NatPolicy {
 /// The bridges that may still forward while IP forwarding is restricted to the pool's links.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForwardingLimit {
-    /// All bridges: with `br_netfilter`, frames between their ports pass the forward hook, too.
+    /// All of the host's bridges, since with `br_netfilter` frames between their ports also pass the forward hook.
     pub bridges: Vec<String>,
     /// Bridges of container and VM managers, which need forwarding themselves.
     pub managed: Vec<String>,
@@ -84,7 +85,7 @@ fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
 }
 
 impl NatPolicy {
-    /// Derives the policy from the pool state. It is empty if there are no NAT networks.
+    /// Derives the NAT policy from the pool state. The policy is empty if there are no NAT networks.
     pub fn of(state: &PoolState) -> Self {
         let networks = state.networks.values().filter(|network| network.link == NetworkLink::Nat);
         let networks = networks.filter_map(|network| {
@@ -114,7 +115,8 @@ impl NatPolicy {
             let Some(ip) = ipv4(address.ip) else { continue };
             self.hosts.insert(ip);
             let subnet = Ipv4Subnet::of(ip, address.prefix_len).filter(|_| dedicated.contains(&Some(ip)));
-            // The LAN stays reachable even if it also carries storage traffic.
+            // Don't treat a storage or migration subnet as internal if it is also the LAN, which guests must still
+            // reach.
             let subnet = subnet.filter(|subnet| !gateways().chain(main).any(|ip| subnet.contains(ip)));
             self.internal.extend(subnet.map(|subnet| (subnet.address(), subnet.prefix_len())));
         }
@@ -177,7 +179,7 @@ impl NatPolicy {
             rules.push(format!("oifname \"{bridge}\" drop"));
         }
         let Some(ForwardingLimit { bridges, managed }) = limit else { return rules };
-        // Another pool on this machine has its own table for its bridges.
+        // Accept the traffic of all `pnet*` bridges: another pool on this machine filters its bridges in its own table.
         rules.extend(["iifname \"pnet*\" accept".to_owned(), "oifname \"pnet*\" accept".to_owned()]);
         let pairs = set(bridges.iter().map(|bridge| format!("\"{bridge}\" . \"{bridge}\"")));
         rules.extend(pairs.map(|pairs| format!("iifname . oifname {pairs} accept")));

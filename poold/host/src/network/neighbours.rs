@@ -25,8 +25,8 @@ use std::{
 /// If one MAC address answers for this many consecutive addresses, it is taken to be a router doing proxy ARP.
 const PROXY_MIN: usize = 8;
 
-/// Maximum number of address reassignments before a VM boots with the addresses it has. Each round excludes all
-/// conflicts found so far.
+/// Maximum number of times that conflicting IP addresses are reassigned before a VM boots with the ones it has. Each
+/// attempt excludes all conflicts found so far.
 const ROUNDS_MAX: usize = 5;
 
 /// A VM's IP and MAC addresses on one network.
@@ -49,8 +49,8 @@ fn addresses_of(state: &PoolState, vm: &Vm) -> BTreeMap<NetworkId, VmAddresses> 
     own
 }
 
-/// Returns the VM's addresses that have not been probed yet, and records them as probed. If a VM keeps a conflicting
-/// address, the pool has no other, so probing again would only delay the boot.
+/// Returns the VM's IP addresses that have not been probed for conflicts yet, and records them as probed. A VM keeps a
+/// conflicting address only if the pool has no other, so probing it again would only delay the boot.
 fn not_yet_probed(
     asked: &mut BTreeMap<NetworkId, VmAddresses>,
     mut own: BTreeMap<NetworkId, VmAddresses>,
@@ -188,7 +188,7 @@ mod tests {
         let mut asked = BTreeMap::new();
         let both = BTreeMap::from([(lan, own(2)), (storage, own(3))]);
         assert_eq!(not_yet_probed(&mut asked, both.clone()), both);
-        // The pool has assigned another address on one network, and then has no more.
+        // The pool assigns a new address on one network. Only that address is probed, and only once.
         let next = BTreeMap::from([(lan, own(4)), (storage, own(3))]);
         assert_eq!(not_yet_probed(&mut asked, next.clone()), BTreeMap::from([(lan, own(4))]));
         assert_eq!(not_yet_probed(&mut asked, next), BTreeMap::new());

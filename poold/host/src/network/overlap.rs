@@ -24,7 +24,7 @@ pub fn check_subnet_here(create: &CreateNetwork, host: &str) -> Result<(), Netwo
 
 fn is_own(interface: &str) -> bool {
     let id = interface.strip_prefix(OWN_BRIDGE).unwrap_or_default();
-    // The long ids of a recovered pool are hashed.
+    // After a pool recovery, network ids are too long for an interface name, so the bridge's name holds a hash.
     let is_hashed = id.starts_with('x') && interface.len() == NAME_BYTES - 1;
     is_hashed || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit())
 }

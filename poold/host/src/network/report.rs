@@ -104,7 +104,7 @@ pub struct ReportDebouncer {
 }
 
 impl ReportDebouncer {
-    /// Returns the status to report now, or `None` if no difference has persisted long enough.
+    /// Returns the host network status to report now, or `None` if no change has persisted long enough.
     pub fn update(&mut self, now: Instant, known: &HostNetwork, found: &HostNetwork) -> Option<HostNetwork> {
         let places = |network: &HostNetwork| HostNetwork { unready: BTreeMap::new(), ..network.clone() };
         let (mut updated, seen) = (known.clone(), places(found));
@@ -173,7 +173,7 @@ mod tests {
         let (mut steady, begin) = (ReportDebouncer::default(), Instant::now());
         let mut known = at(1);
         let mut updated = Vec::new();
-        // The seconds at which the fault is observed.
+        // The seconds of the test at which the network is observed as missing.
         let missing = [1, 2, 5, 6, 7, 8, 9, 10, 12, 13];
         for second in 0..40 {
             let found = if missing.contains(&second) { unready(NetworkFault::Missing) } else { at(1) };

@@ -26,7 +26,7 @@ fn below(root: &Path) -> Vec<IpAddr> {
                 servers.push(server);
             }
         }
-        // Stop at the first file with an IPv4 server, since NAT guests have only IPv4.
+        // Stop at the first file that lists an IPv4 name server, since NAT guests have only IPv4.
         if servers.iter().any(IpAddr::is_ipv4) {
             break;
         }

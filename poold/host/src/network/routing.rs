@@ -18,7 +18,7 @@ use std::{
 /// The IP forwarding sysctl of this network namespace.
 pub const SWITCH: &str = "/proc/sys/net/ipv4/ip_forward";
 
-/// File in the data directory that records the claim.
+/// File in the data directory that records that poold enabled IP forwarding.
 const RECORD: &str = "ip-forward";
 
 /// The directories of sysctl.d(5). A file overrides those of the same name in earlier directories.
@@ -30,13 +30,13 @@ const SYSCTL_FILES: [&str; 2] = ["etc/sysctl.conf", "etc/ufw/sysctl.conf"];
 
 #[derive(Debug, Clone, Copy)]
 struct Claim {
-    /// Whether the sysctl configuration enabled forwarding at the time it was found off. Only a later configuration
-    /// change ends the claim.
+    /// Whether the sysctl configuration files already enabled IP forwarding when the daemon found it off. Only a later
+    /// configuration change ends the daemon's ownership of the setting.
     was_configured: bool,
     is_recorded: bool,
 }
 
-/// The daemon's claim on IP forwarding.
+/// Tracks whether the daemon has enabled IP forwarding, and so must restrict it and later disable it.
 pub struct Routing {
     record: PathBuf,
     /// Root of the file system from which the sysctl configuration is read.
@@ -51,7 +51,8 @@ pub fn is_on() -> bool {
 }
 
 impl Routing {
-    /// Creates the handle, taking over any claim that an earlier daemon recorded since the machine's boot.
+    /// Creates the handle. If an earlier daemon enabled IP forwarding since the machine booted, this one takes over
+    /// managing it.
     pub fn new(data_dir: &Path, root: &Path, boot_id: &str) -> Self {
         let record = data_dir.join(RECORD);
         let text = fs::read_to_string(&record).unwrap_or_default();
@@ -60,12 +61,13 @@ impl Routing {
         Self { record, root: root.to_owned(), boot_id: boot_id.to_owned(), claim }
     }
 
-    /// Returns whether the daemon has claimed IP forwarding, i.e. only the pool needs it.
+    /// Returns whether the daemon is responsible for IP forwarding being on, i.e. only the pool needs it.
     pub fn is_claimed(&self) -> bool {
         self.claim.is_some()
     }
 
-    /// Takes or releases the claim on IP forwarding. Must be called before the pool's table is replaced.
+    /// Records whether IP forwarding is enabled only for the pool's sake. Must be called before the pool's nftables
+    /// table is replaced.
     pub fn review(&mut self, is_needed: bool, ruleset: &Ruleset, table: &str) {
         if !is_on() {
             self.forget();
@@ -95,7 +97,7 @@ impl Routing {
         }
     }
 
-    /// Records the claim and enables IP forwarding.
+    /// Records on disk that the pool is the one enabling IP forwarding, and then enables it.
     ///
     /// # Errors
     /// Fails if the sysctl can't be written.
@@ -107,7 +109,7 @@ impl Routing {
     fn record(&mut self) {
         if let Some(claim) = self.claim.as_mut().filter(|claim| !claim.is_recorded) {
             let text = format!("{} {}\n", self.boot_id, claim.was_configured);
-            // A full disk must not break the guests' network, so only log the error. The next review retries.
+            // A full disk must not break the guests' network, so only log the error. The write is retried later.
             match write_private(&self.record, text.as_bytes()) {
                 Ok(()) => claim.is_recorded = true,
                 Err(error) => {
@@ -129,7 +131,7 @@ impl Routing {
         Ok(())
     }
 
-    /// Releases the claim on IP forwarding.
+    /// Gives up the daemon's responsibility for disabling IP forwarding, without changing the sysctl.
     pub fn forget(&mut self) {
         if self.claim.take().is_some_and(|claim| claim.is_recorded)
             && let Err(error) = fs::remove_file(&self.record)

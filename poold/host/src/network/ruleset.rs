@@ -42,15 +42,15 @@ pub struct Packet<'a> {
     /// The bridge that the packet crosses, for the hook of the `bridge` family, or `None` for the hook of `ip` and
     /// `inet`.
     pub bridge: Option<&'a str>,
-    /// The input interface.
+    /// The interface on which the packet arrives.
     pub input: &'a str,
-    /// The output interface.
+    /// Name of the interface through which the packet leaves.
     pub output: &'a str,
     /// The packet's connection tracking state.
     pub state: &'a str,
-    /// The source address, if it is known.
+    /// The packet's source IP address, if known.
     pub source: Option<Ipv4Addr>,
-    /// The destination address, if it is known.
+    /// The packet's destination address, if known.
     pub destination: Option<Ipv4Addr>,
 }
 
@@ -234,8 +234,8 @@ impl Packet<'_> {
     }
 }
 
-/// Returns whether a prefix contains an address. Returns `None` for a single address, since a rule for one guest is not
-/// about ordinary traffic.
+/// Returns whether the network prefix in a firewall rule contains `address`. Returns `None` if the rule names a single
+/// address, since a rule for one guest doesn't concern ordinary traffic.
 fn contains(value: &Value, address: Ipv4Addr) -> Option<bool> {
     let network: Ipv4Addr = value["prefix"]["addr"].as_str()?.parse().ok()?;
     let shared_bits = (network.to_bits() ^ address.to_bits()).leading_zeros();

@@ -33,15 +33,11 @@ pub enum TapError {
     Refused {
         /// The tap's name.
         name: String,
-        /// The kernel's error.
         source: io::Error,
     },
     /// The process serves a volume, not a VM, and so has no taps.
     #[error("{key} has no NICs, and no tap")]
-    NoName {
-        /// The volume's process.
-        key: ProcessKey,
-    },
+    NoName { key: ProcessKey },
 }
 
 /// Returns the tap name for a NIC of a VM process. The name is deterministic, so that a later daemon finds the tap.
@@ -49,7 +45,7 @@ pub enum TapError {
 /// # Errors
 /// Fails if the process does not run a VM.
 pub fn name(key: ProcessKey, nic: usize) -> Result<String, TapError> {
-    // A volume's process has no NICs.
+    // Only VM processes have NICs; a volume process has none.
     let Subject::Vm(vm) = key.subject else { return Err(TapError::NoName { key }) };
     Ok(interface_name("pv", &format!("{}-{}-{nic}", base36(vm.0), base36(key.epoch.0))))
 }
@@ -82,7 +78,7 @@ mod tests {
         assert_eq!(name(key(35, 36), 1).unwrap(), "pvz-10-1");
         assert_ne!(name(key(1, 11), 0).unwrap(), name(key(11, 1), 0).unwrap());
         assert!(name(key(2_000_000_000, 1_000_000), 7).unwrap().len() < NAME_BYTES);
-        // Ids and epochs are this large in a recovered pool.
+        // Tap names must also fit with the very large ids and epochs of a recovered pool.
         let recovered = |nic| name(key(1 << 50, 1 << 50), nic).unwrap();
         assert!(recovered(0).len() < NAME_BYTES && recovered(0) != recovered(1));
     }

@@ -28,7 +28,7 @@ impl PoolAuthority {
         if local.volumes.get(&volume).is_some_and(|volume| volume.epoch >= epoch) {
             return attachment(&local, self.store, volume, epoch);
         }
-        // The owner got its epoch from a host whose state is newer than this host's, so read linearizably.
+        // The owner's epoch is newer than the local pool state, so fetch the current state with a linearizable read.
         let consensus = self.context.consensus.clone();
         let unavailable = |cause: String| AttachRefused::Unavailable { cause };
         let read = self.runtime.spawn(async move { consensus.read_linearizable().await }).await;

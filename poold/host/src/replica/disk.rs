@@ -88,7 +88,8 @@ pub async fn run(disks: Disks) {
     let (mut tasks, mut is_current) = (JoinSet::new(), false);
     loop {
         let wanted = local_disks(&states.borrow_and_update(), &disks.context);
-        // Stop no disk before the state has caught up, since a stale state may lack recently added disks.
+        // Stop serving removed disks only once the pool state has caught up: a stale state may lack recently added
+        // disks.
         running.retain(|id, end| {
             let stays = wanted.contains_key(id) || !is_current;
             if !stays {
@@ -138,7 +139,7 @@ struct DiskTask {
     removed: CancellationToken,
 }
 
-/// The reason why a store is no longer served.
+/// The reason why a host has stopped serving a disk's block store.
 enum End {
     Stopped,
     Removed,
@@ -206,8 +207,7 @@ impl DiskTask {
         let owner = owner(&state, context);
         let authority = Arc::new(PoolAuthority::new(context.clone(), self.id));
         let opened = spawn_blocking(move || {
-            // A disk that still fails must not be announced, so its label is written as a test before the store is
-            // opened.
+            // Test the disk by writing its label before opening the store, so that a failing disk is not announced.
             for operation in [DiskOperation::Write, DiskOperation::Sync] {
                 let failed = |source| FolderError::Io { path: folder.path().to_owned(), source };
                 faults.as_ref().map_or(Ok(()), |faults| faults.check(operation)).map_err(failed)?;
@@ -344,7 +344,7 @@ mod tests {
     async fn the_pool_hears_of_a_disk_that_hangs_before_that_lets_go() {
         let (let_go, held) = channel::<()>();
         let hangs = spawn_blocking(move || {
-            // Nothing is ever sent; the call returns when the sender is dropped.
+            // Simulate a hung disk: block until the sender is dropped.
             let _ = held.recv();
         });
         let notice = async move { drop(let_go) };

@@ -150,8 +150,8 @@ impl Housekeeper {
     }
 
     async fn unreported_mismatches(&self) -> (Vec<IsrCorrection>, std::sync::Arc<PoolState>) {
-        // Read the state before listing the store: a later list then includes every replica that the state records as
-        // stored here.
+        // Read the pool state before listing the store, so that the list includes every replica that the state records
+        // here.
         let state = self.context.consensus.local();
         (self.present().await.account(&state), state)
     }
@@ -199,7 +199,8 @@ impl Housekeeper {
         futures::StreamExt::for_each_concurrent(reports, CONCURRENT_REPORTS_MAX, report).await;
     }
 
-    /// Reports replicas that are missing or differ from the pool state. Returns whether the store may be announced.
+    /// Reports replicas that are missing or differ from the pool state. Returns whether the store may be announced to
+    /// the pool.
     async fn account(&self) -> bool {
         let (statements, _) = self.unreported_mismatches().await;
         if statements.is_empty() {
@@ -325,7 +326,7 @@ mod tests {
         assert!(differs(space(85_200), space(84_900)));
     }
 
-    /// The pool and the store agree on the usage at which a disk accepts no new volumes.
+    /// The pool state and the block store must use the same disk usage limit for accepting new volumes.
     #[test]
     fn the_pool_and_the_store_have_one_limit() {
         assert_eq!(pool_state::limits::STORE_REPLICAS_PERCENT_MAX, storage::replica::NO_NEW_VOLUMES_PERCENT);

@@ -26,7 +26,7 @@ const VERSION: &str = "labels 1";
 /// Minimum interval between saves that only update write times, since each save syncs a small file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The remembered name, size and last write of a stored volume.
+/// A volume's name, size and last write, as recorded beside its data in a store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Label {
     /// The volume's name, or empty if this host never saw it in the pool state.
@@ -44,10 +44,10 @@ pub struct Label {
 pub struct Labels {
     path: PathBuf,
     labels: BTreeMap<VolumeId, Label>,
-    /// Time of the last save, or `None` if there was none since the daemon started.
+    /// Time at which the label file was last saved; `None` if not since the daemon started.
     saved_at: Option<Instant>,
-    /// Unix time of the store's last write before the daemon started. Used as the time of writes that the label file
-    /// had missed.
+    /// Unix time of the store's last write before the daemon started. It stands in for the time of any write that the
+    /// label file did not record.
     stopped_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Labels {
         self.labels.get(&volume)
     }
 
-    /// Updates the labels from the store and the pool state, and saves them if due.
+    /// Updates the volume labels from the store and the pool state, and saves them if due.
     pub fn note(&mut self, state: &PoolState, server: &ReplicaServer) {
         let stored = server.volumes().into_iter().map(|volume| (volume, server.last_write(volume)));
         let (labels, change) =
@@ -92,7 +92,7 @@ impl Labels {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     None,
-    /// Only write times have changed.
+    /// Only the labels' last-write times have changed.
     Written,
     Named,
 }
@@ -105,7 +105,8 @@ fn last_change_ms(folder: &Path) -> u64 {
     since.map_or(0, milliseconds)
 }
 
-/// Computes the updated labels and the kind of change. `written_ms` is the time to record for new writes.
+/// Computes the updated labels of a store's replicas, and classifies the change. `written_ms` is the time to record for
+/// new writes.
 fn updated_labels(
     before: &BTreeMap<VolumeId, Label>,
     state: &PoolState,
@@ -116,8 +117,8 @@ fn updated_labels(
     for (id, last) in stored {
         let known = before.get(&id);
         let mut label = known.cloned().unwrap_or_default();
-        // Keep the label while the replica inventory runs: a recovered state may be older, and the pool may still need
-        // the remembered values.
+        // Don't update the label's name and size during the replica inventory: a recovered state may be outdated, and
+        // the pool may still need the stored values.
         if let Some(volume) = state.volumes.get(&id).filter(|_| !state.awaits_inventory(id))
             && (label.name != volume.name || label.size != volume.size)
         {

@@ -70,7 +70,7 @@ mod tests {
             let copy = UnclaimedCopy { store: ME, name, used, since_ms: 1, announced_ms: None, leaves };
             state.unclaimed.insert(volume, UnclaimedData { volume, copies: vec![copy] });
         }
-        // Volume 5 was freed, 6 is still there, 7 stays, 8 is another disk's, and 9 is new.
+        // Volume 5 was freed, 6 awaits deletion, 7 is kept, 8 is not on this disk, and 9 is newly unclaimed.
         let used = [(6, 10), (7, 10), (9, 90)].map(|(id, used)| (VolumeId(id), used)).into();
         let unclaimed = [VolumeId(7), VolumeId(9)].into();
         let due = due(&state, ME, &used, &unclaimed, |_| "old".to_owned());

@@ -63,13 +63,12 @@ pub enum ReplicaError {
     Store {
         /// The store's directory.
         dir: PathBuf,
-        /// The store's error.
+        /// The error that the block store returned.
         source: StoreError,
     },
     /// The directory for the store's socket can't be created.
     #[error("{path}: {source}")]
     Socket {
-        /// The socket's directory.
         path: PathBuf,
         /// The underlying I/O error.
         source: std::io::Error,
@@ -97,7 +96,7 @@ impl Replica {
         self.disks.stores.clone()
     }
 
-    /// Resolves when the first store has failed.
+    /// Resolves when the host's first block store has failed.
     pub async fn failed(&self) -> ReplicaError {
         ReplicaError::Store { dir: self.dir.clone(), source: self.server.failed().await }
     }
@@ -182,9 +181,9 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
 /// The storage media that an operator accepts for a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Media {
-    /// Only media that survive a reboot.
+    /// Accept only storage media whose contents survive a reboot.
     Persistent,
-    /// Any medium, including memory.
+    /// Any storage medium, including RAM.
     Any,
 }
 

@@ -17,19 +17,20 @@ use poold_core::identity::write_private;
 use std::{collections::BTreeMap, fmt::Write as _, io, path::Path};
 use storage::log::disk::write_beside_store;
 
-/// File with the open count, in the store's directory.
+/// Name of the file in a store's directory that counts how often the store was opened.
 const INSIDE: &str = "opened";
 
-/// File in the host's data directory with the open counts by log id, since disks can be swapped out and return.
+/// File in the host's data directory that records how often each store was opened. It is keyed by log ID, since disks
+/// can be swapped out and return.
 const OUTSIDE: &str = "stores.opened";
 
-/// Increments the open count of a store that is about to be opened. An older copy of the store gets a new log id
-/// instead.
+/// Increments the open count of a store that is about to be opened. If the count shows that the store was restored from
+/// an older copy, resets its log id instead.
 ///
 /// # Errors
 /// Fails if a file can't be read or written.
 pub fn count(data_dir: &Path, store: &Path) -> io::Result<()> {
-    // A new store gets its id when it is first opened, and is counted from the next opening on.
+    // Skip a new store: it gets its log id when it is first opened, so counting starts with the second open.
     let Some(log) = storage::server::log_id(store)? else { return Ok(()) };
     let (inside, outside) = (store.join(INSIDE), data_dir.join(OUTSIDE));
     let here = read(&inside)?.trim().parse().unwrap_or(0_u64);
@@ -52,7 +53,7 @@ pub fn count(data_dir: &Path, store: &Path) -> io::Result<()> {
     known.insert(log, here + 1);
     let mut text = String::new();
     for (log, openings) in &known {
-        // Writing to a string does not fail.
+        // Ignore the result, since writing to a `String` can't fail.
         let _ = writeln!(text, "{log} {openings}");
     }
     write_beside_store(store, || write_private(&outside, text.as_bytes()))

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use storage::{RepairCounts, ReplicaServer, Usage};
 
-/// The stores that this host serves. Clones share their state.
+/// The block stores that this host serves. Clones of this handle share their state.
 #[derive(Clone)]
 pub struct Stores {
     first: (StoreId, ReplicaServer),

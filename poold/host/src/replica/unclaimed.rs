@@ -17,10 +17,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// File name of the record in the store's directory.
+/// Name of the file in a store's directory that records its unclaimed volumes.
 const FILE: &str = "unclaimed";
 
-/// First line of the record, with the format version.
+/// First line of the unclaimed-data file, with the format version.
 const VERSION: &str = "unclaimed 1";
 
 /// The unclaimed volumes of a store, which must not be freed.
@@ -31,8 +31,8 @@ pub struct Unclaimed {
 }
 
 impl Unclaimed {
-    /// Loads the record from a store's directory. An unreadable record is reset, so that every volume missing from the
-    /// next state is kept.
+    /// Loads the record of unclaimed data from a store's directory. An unreadable record is reset, so that every volume
+    /// missing from the next pool state is kept.
     pub fn open(store: &Path) -> Self {
         let path = store.join(FILE);
         // Canonicalize the path for messages, since it may be meaningful only to this process.
@@ -52,13 +52,13 @@ impl Unclaimed {
         Self { path, record }
     }
 
-    /// Returns the unclaimed volumes.
+    /// Returns the volumes whose data this store keeps as lost-found data.
     pub fn volumes(&self) -> &BTreeSet<VolumeId> {
         &self.record.volumes
     }
 
-    /// Updates the record from a pool state. Returns the stored volumes to free, i.e. those that a later entry has
-    /// deleted or placed elsewhere.
+    /// Updates the record of unclaimed volumes from a pool state. Returns the stored volumes to free, i.e. those that a
+    /// later log entry has deleted or placed elsewhere.
     ///
     /// # Errors
     /// Fails if the record can't be written; nothing may be freed then.
@@ -102,7 +102,7 @@ fn text(claims: &Claims) -> String {
     }
     // Writing to a string does not fail.
     if let Some(store) = claims.store {
-        // The key is `host` for compatibility; a host's first store has the host's id.
+        // The store's id is written under the key `host` for compatibility; a host's first store has the host's id.
         let _ = writeln!(text, "host {}", store.0);
     }
     for volume in &claims.volumes {
@@ -156,7 +156,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut unclaimed = Unclaimed::open(dir.path());
         assert_eq!(unclaimed.settle(&state(50, &[(5, ME)]), ME, &ids(&[5, 6])).unwrap(), ids(&[6]));
-        // The host was down for millions of entries, while volume 5 was placed elsewhere.
+        // The host was down for millions of Raft entries, during which volume 5 was placed elsewhere.
         let mut unclaimed = Unclaimed::open(dir.path());
         let later = state(9_000_000, &[(5, OTHER)]);
         assert_eq!(unclaimed.settle(&later, ME, &ids(&[5])).unwrap(), ids(&[5]));
@@ -173,15 +173,15 @@ mod tests {
         unclaimed.settle(&state(90, &[(5, ME), (7, ME), (80, ME)]), ME, &ids(&[5, 7, 80])).unwrap();
         note_recovery(data).unwrap();
         let mut unclaimed = Unclaimed::open(&store);
-        // Volume 80 was created after the backup, and volume 7 was placed here after it.
+        // The recovered state predates the creation of volume 80 and the placement of volume 7 in this store.
         let first = state(40 + JUMP, &[(5, ME), (7, OTHER)]);
         assert_eq!(unclaimed.settle(&first, ME, &ids(&[5, 7, 80])).unwrap(), []);
         assert_eq!(unclaimed.volumes().iter().copied().collect::<Vec<_>>(), ids(&[7, 80]));
-        // The pool deletes volumes 5 and 7; it knew 7 only in another store.
+        // The pool deletes volumes 5 and 7. Only 5 is freed here, since the pool knew 7 only in another store.
         let mut unclaimed = Unclaimed::open(&store);
         let later = state(41 + JUMP, &[]);
         assert_eq!(unclaimed.settle(&later, ME, &ids(&[5, 7, 80])).unwrap(), ids(&[5]));
-        // A second recovery adds the volumes that its first state does not list.
+        // After a second recovery, volumes that the recovered state does not list become unclaimed too.
         note_recovery(data).unwrap();
         let mut unclaimed = Unclaimed::open(&store);
         let second = state(10 + 2 * JUMP, &[]);
@@ -205,7 +205,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pool = state(90, &[(5, ME), (6, ME)]);
         Unclaimed::open(dir.path()).settle(&pool, ME, &ids(&[5, 6])).unwrap();
-        // The disk is mistakenly put into the other host, which creates a replica of its own on it.
+        // The disk is mistakenly installed in another host, which creates a replica of its own on it.
         let mut elsewhere = Unclaimed::open(dir.path());
         let pool = state(91, &[(5, ME), (6, ME), (7, OTHER)]);
         assert_eq!(elsewhere.settle(&pool, OTHER, &ids(&[5, 6, 7])).unwrap(), []);

@@ -75,7 +75,7 @@ impl Ability {
         Self { places, passed: None, version_matched: false }
     }
 
-    /// Returns the best candidate path to use while none has passed the check.
+    /// Returns the likeliest path of the VM program, for use until a candidate has passed the check.
     #[must_use]
     pub fn likeliest(&self) -> PathBuf {
         self.places.iter().find(|path| path.is_file()).unwrap_or(&self.places[0]).clone()
@@ -91,7 +91,7 @@ impl Ability {
         Ok(program)
     }
 
-    /// Makes the next check run the program again, after it has failed to start.
+    /// Discards the cached result after the VM program failed to start, so that the next check runs the program again.
     pub fn invalidate(&mut self) {
         self.passed = None;
     }
@@ -191,7 +191,7 @@ fn version(path: &Path) -> Result<String, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = loop {
         match command.spawn() {
-            // The executable is still being written.
+            // Retry until the deadline while the executable is still being written (`ETXTBSY`).
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
                 std::thread::sleep(VERSION_POLL);
             }
@@ -212,7 +212,7 @@ fn version(path: &Path) -> Result<String, String> {
     };
     let words = |stream: Option<&mut dyn io::Read>| {
         let mut bytes = Vec::new();
-        // Unreadable output counts as empty.
+        // Ignore read errors: unreadable output of the child process counts as empty.
         let _ = stream.map(|stream| stream.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes));
         String::from_utf8_lossy(&bytes).trim().to_owned()
     };

@@ -20,11 +20,11 @@ const HEADER_BYTES: usize = 8;
 /// The saved console output of an exited VM process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedConsole {
-    /// The process that wrote the output.
+    /// The VM process that wrote the console output.
     pub key: ProcessKey,
-    /// The last bytes of output.
+    /// The last bytes of the console output.
     pub data: Vec<u8>,
-    /// Number of bytes that were written before `data`.
+    /// Number of bytes of console output that preceded `data`.
     pub offset: u64,
 }
 

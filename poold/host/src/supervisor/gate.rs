@@ -14,15 +14,15 @@ use std::{io, path::PathBuf};
 /// Whether VM processes may start on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Gate {
-    /// Starts are allowed. A program that can't be run fails the VM, since the pool's feature level can't record host
+    /// Starts are allowed. If `poold-vm` can't be run, the VM fails, since the pool's feature level can't record host
     /// problems.
     #[default]
     Unwatched,
-    /// Starts wait, since this host's last report to the pool is not known yet.
+    /// VM starts wait, because it is not yet known whether this host last reported a problem to the pool.
     Undecided,
-    /// Starts are allowed. A program that can't be run closes the gate, and the VM waits for the pool's decision.
+    /// VM starts are allowed. If the VM program can't be run, the gate closes and the VM waits for the pool's decision.
     Open,
-    /// Starts are refused for the given reason.
+    /// The host refuses to start VMs, for the given reason.
     Closed(String),
 }
 
@@ -36,7 +36,7 @@ impl Supervisor {
         }
     }
 
-    /// Marks a process as starting as soon as the gate is decided.
+    /// Waits until the supervisor's start gate is decided, then marks a process as starting.
     pub(super) async fn admit(&self, key: ProcessKey) -> Result<Starting<'_>, ProcessError> {
         let mut changed = self.changed();
         let admitted = async {
@@ -45,7 +45,7 @@ impl Supervisor {
                 if let Some(starting) = Starting::begin(self, key)? {
                     return Ok(starting);
                 }
-                // The sender lives as long as this supervisor.
+                // Ignore the result: the watch channel can't close while this supervisor exists.
                 let _ = changed.changed().await;
             }
         };
@@ -75,7 +75,7 @@ impl Supervisor {
         table.entries.keys().chain(&table.starting).copied().collect()
     }
 
-    /// Closes the gate if a spawn failed because of the host, so that the error is not attributed to the VM.
+    /// Blocks further VM starts if a spawn failed because of the host, so that the error is not attributed to the VM.
     pub(super) fn classify_spawn_error(&self, error: ProcessError) -> ProcessError {
         let ProcessError::Spawn { key, source, .. } = &error else { return error };
         let of_host = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)

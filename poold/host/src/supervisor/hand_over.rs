@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// Timeout for the process to acknowledge the tap.
+/// Timeout for a VM process to acknowledge the tap of a hot-plugged NIC.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a NIC's tap to the process that listens on `socket`. Blocks until the process acknowledges it.

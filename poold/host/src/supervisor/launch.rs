@@ -97,14 +97,14 @@ fn uid_of(vm: VmId) -> u32 {
 pub fn give_file(directory: &Path, name: &str, file: &Path) -> io::Result<PathBuf> {
     let given = directory.join(name);
     match std::fs::hard_link(file, &given) {
-        // An earlier attempt has placed the same content, since images are immutable.
+        // An earlier attempt already placed the file. Images are immutable, so its content is the same.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(given),
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             std::fs::copy(file, &given)?;
         }
         other => other?,
     }
-    // World-readable is safe, since only root can enter the data directory.
+    // Making the file world-readable is safe, since only root can enter the data directory.
     std::fs::set_permissions(&given, std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
     Ok(given)
 }

@@ -48,7 +48,7 @@ pub enum MachineError {
     /// The process did not answer: it is gone, hung or too slow.
     #[error("{key} did not answer {call}: {cause}")]
     NoAnswer {
-        /// The called process.
+        /// The process that did not answer the call.
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
@@ -58,7 +58,7 @@ pub enum MachineError {
     /// The process refused the call, e.g. because it is in the wrong state.
     #[error("{key} refused {call}: {cause}")]
     Refused {
-        /// The called process.
+        /// The VM or volume process that refused the gRPC call.
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
@@ -68,7 +68,7 @@ pub enum MachineError {
     /// The process accepted the call but failed to carry it out.
     #[error("{key} failed in {call}: {cause}")]
     Failed {
-        /// The called process.
+        /// The VM or volume process that received the gRPC call.
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
@@ -426,7 +426,7 @@ mod tests {
             lines.push((section, line));
         }
         for expected in [
-            // Otherwise systemd gives up after five failed starts within ten seconds.
+            // Disable the start limit, or systemd gives up after five failed starts within ten seconds.
             ("Unit", "StartLimitIntervalSec=0"),
             ("Service", "Restart=always"),
             ("Service", "RestartSec=1"),

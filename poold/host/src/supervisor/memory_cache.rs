@@ -17,7 +17,7 @@ use std::{
 /// Cached images may use at most 1/`SHARE` of the host's VM memory, which leaves enough for incoming VMs.
 const SHARE: u64 = 4;
 
-/// Cached images may use at most 1/`FREE_SHARE` of the free VM memory; the rest is for the next VM.
+/// Cached memory images may use at most 1/`FREE_SHARE` of the free VM memory, to leave space for the next VM.
 const FREE_SHARE: u64 = 2;
 
 /// Unit of `st_blocks` in `stat`.
@@ -51,7 +51,7 @@ impl CachedMemory {
         if files.memory_fd == 0 || files.index_fd == 0 {
             return Ok(None);
         }
-        // The process has just answered and only this daemon stops it, so the pid is still its own.
+        // The pid can't have been reused: the process has just responded, and only this daemon stops it.
         let open = |fd: u32| File::options().read(true).write(true).open(format!("/proc/{pid}/fd/{fd}"));
         Ok(Some(Self { memory: open(files.memory_fd)?, index: open(files.index_fd)? }))
     }
@@ -73,12 +73,12 @@ pub enum KeepError {
 pub struct MemoryCache {
     /// The cached images, oldest first.
     images: Mutex<Vec<(VmId, CachedMemory)>>,
-    /// A lock for each VM whose image is being created or requested.
+    /// A lock for each VM whose memory image is being created or requested.
     making: Mutex<BTreeMap<VmId, ImageLock>>,
 }
 
-/// Lock held while a VM's image is created, which takes a second per 2 GiB. A VM that returns immediately waits for it;
-/// other VMs don't.
+/// Per-VM lock held while its cached memory image is created, which takes a second per 2 GiB. An immediate return
+/// migration of that VM waits for it; other VMs don't.
 type ImageLock = Arc<tokio::sync::Mutex<()>>;
 
 impl MemoryCache {

@@ -86,7 +86,7 @@ const SHUTTING_DOWN: &str = "this machine is shutting down; VMs start here again
 /// A snapshot of the supervisor's knowledge of one process.
 #[derive(Debug, Clone)]
 pub struct ProcessView {
-    /// The process's subject and epoch.
+    /// The VM or volume that the process serves, and its epoch.
     pub key: ProcessKey,
     pub pid: i32,
     /// The process's last status, or `None` if it has not answered this daemon yet.
@@ -153,7 +153,7 @@ struct Starting<'a> {
 }
 
 impl<'a> Starting<'a> {
-    /// Marks a process as starting. Returns `None` while the gate is undecided.
+    /// Marks a process as starting. Returns `None` for a VM while it is undecided whether this host may start VMs.
     fn begin(supervisor: &'a Supervisor, key: ProcessKey) -> Result<Option<Self>, ProcessError> {
         let mut table = supervisor.table();
         if table.goes_down {
@@ -182,10 +182,10 @@ impl Drop for Starting<'_> {
 struct Table {
     entries: BTreeMap<ProcessKey, Entry>,
     gone: BTreeMap<ProcessKey, ProcessEnd>,
-    /// Processes that are not ready yet. If one exits, `spawn` reports the cause and cleans up.
+    /// Spawned processes that are not ready yet. If one exits, `spawn` reports the cause and cleans up.
     starting: BTreeSet<ProcessKey>,
     gate: Gate,
-    /// A more recently found program that overrides the one in [`Launch`].
+    /// Path of a more recently found VM process binary, which overrides the one in [`Launch`].
     program: Option<PathBuf>,
     /// Whether this machine is shutting down. No process starts then, and stops are attributed to the shutdown.
     goes_down: bool,
@@ -237,7 +237,7 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    /// Returns the current launch settings.
+    /// Returns the current settings for launching VM processes.
     pub fn launch(&self) -> Launch {
         let launch = self.shared.launch.clone();
         Launch { binary: self.table().program.clone().unwrap_or(launch.binary), ..launch }
@@ -377,10 +377,10 @@ impl Supervisor {
                     return exit;
                 }
             }
-            // A process that did not answer the stop is killed without further waiting.
+            // A process that did not reply to the stop request is killed without further waiting.
             Err(error) => tracing::debug!(process = %key, %error, "no reply to the stop request"),
         }
-        // Skip SIGTERM, which would only ask the guest to shut down again.
+        // Kill the process without trying SIGTERM, which would only ask the guest to shut down again.
         if let Err(error) = process.signal(libc::SIGKILL) {
             tracing::warn!(process = %key, %error, "the VM process could not be signalled");
         }
@@ -532,7 +532,7 @@ impl Supervisor {
     }
 
     fn gone_flag(&self, key: ProcessKey) -> watch::Receiver<bool> {
-        // A process without an entry has already exited.
+        // A process that is not in the table has already exited, so return a flag that is already set.
         self.table().entries.get(&key).map_or_else(|| watch::channel(true).1, |entry| entry.gone.clone())
     }
 

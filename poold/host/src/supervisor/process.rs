@@ -28,7 +28,7 @@ const LOG_TAIL_BYTES: u64 = 2048;
 /// File in which a process lists the sockets that it creates outside its directory, one path per line.
 const SOCKETS_FILE: &str = "sockets";
 
-/// File with the id of the machine boot in which a process runs.
+/// File that records the kernel's boot id for a process, which shows in which boot of the host it was started.
 const BOOT_FILE: &str = "boot";
 
 /// Number of attempts to read the directory of a process that is just starting or exiting.
@@ -43,7 +43,7 @@ pub enum ProcessError {
     /// A process directory can't be created or read.
     #[error("directory {path} of VM processes: {source}; check the disk and the permissions")]
     Directory {
-        /// The affected directory.
+        /// The process directory that can't be created or read.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -51,56 +51,44 @@ pub enum ProcessError {
     /// The `poold-vm` program can't be executed.
     #[error("can't start {binary} for {key}: {source}; is it installed next to poold?")]
     Spawn {
-        /// The process that was to start.
+        /// The process that could not be spawned.
         key: ProcessKey,
-        /// Path of the program.
+        /// Path of the `poold-vm` binary.
         binary: PathBuf,
-        /// The error of the spawn.
+        /// The I/O error from spawning the process.
         source: io::Error,
     },
     /// This host currently refuses to start VMs.
     #[error("{key} can't start on this host: {problem}")]
     Unable {
-        /// The process that was to start.
+        /// The VM process that this host refused to start.
         key: ProcessKey,
-        /// The host's problem.
+        /// The reason why this host can't start VMs.
         problem: String,
     },
     /// The process's directory exists: this epoch was already started and must never start again.
     #[error("{key} was already started")]
-    Exists {
-        /// The process that was to start.
-        key: ProcessKey,
-    },
+    Exists { key: ProcessKey },
     /// The process exited before it answered.
     #[error("{key} exited during startup: {log_tail}")]
     EndedAtStart {
-        /// The exited process.
+        /// The process that exited during startup.
         key: ProcessKey,
         /// The end of the process's log.
         log_tail: String,
     },
     /// The new process did not answer on its socket in time.
     #[error("{key} did not answer on its socket and was killed")]
-    Silent {
-        /// The unresponsive process.
-        key: ProcessKey,
-    },
+    Silent { key: ProcessKey },
     /// The kernel refused a pidfd or a signal.
     #[error("process {pid} of {key}: {source}")]
-    Kernel {
-        /// The affected process.
-        key: ProcessKey,
-        pid: i32,
-        /// The kernel's error.
-        source: io::Error,
-    },
+    Kernel { key: ProcessKey, pid: i32, source: io::Error },
     /// The spawn was cancelled because the daemon is shutting down.
     #[error("start of {key} was cancelled: {source}")]
     Join {
-        /// The process that was to start.
+        /// The process whose start was cancelled.
         key: ProcessKey,
-        /// The error of the blocking task.
+        /// The join error of the blocking task that spawns the process.
         source: tokio::task::JoinError,
     },
 }
@@ -170,7 +158,7 @@ impl Process {
         Ok(Self { key, directory: directory.to_owned(), pid, pidfd })
     }
 
-    /// Returns the process's subject and epoch.
+    /// Returns the process's key: its VM or volume, and its epoch.
     pub fn key(&self) -> ProcessKey {
         self.key
     }
@@ -292,7 +280,7 @@ fn decimal(mut number: u32, text: &mut [u8; 12]) -> &[u8] {
     text[start] = b'\n';
     loop {
         start -= 1;
-        // A digit fits in a byte.
+        // The cast to `u8` is lossless, because the value is a single decimal digit.
         text[start] = b'0' + (number % 10) as u8;
         number /= 10;
         if number == 0 {
@@ -333,7 +321,6 @@ pub enum ScannedProcess {
     Present(Process),
     /// The process has exited.
     Gone {
-        /// The exited process.
         key: ProcessKey,
         /// The end of the process's log.
         log_tail: String,
@@ -376,8 +363,7 @@ fn find(directory: &Path, key: ProcessKey) -> Result<ScannedProcess, ProcessErro
             // The lock is still held after taking the pidfd, so the pid belonged to the lock's holder at that moment.
             && is_locked(directory).map_err(at)?
         {
-            // Processes of earlier releases have no boot file. A failure to write it, e.g. on a full disk, is
-            // tolerated.
+            // Record the boot ID, which processes of earlier releases lack. Tolerate a failure, e.g. on a full disk.
             if let Err(error) = note_boot(directory) {
                 tracing::warn!(process = %key, %error, "can't record the boot id");
             }

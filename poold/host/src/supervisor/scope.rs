@@ -63,7 +63,7 @@ fn reset_oom_score(pid: i32) -> io::Result<()> {
     let is_spared = |text: &str| text.trim().parse().is_ok_and(|score: i32| score < 0);
     match fs::read_to_string(&path) {
         Ok(text) if is_spared(&text) => fs::write(&path, "0"),
-        // The process has exited or is not protected.
+        // Nothing to reset: the process has exited or has no OOM protection.
         _ => Ok(()),
     }
 }
@@ -110,7 +110,7 @@ fn arguments(key: ProcessKey, pid: i32, service: &str) -> Vec<String> {
         &["Description", "s", &description],
         &["Slice", "s", SLICE],
         &["PIDs", "au", "1", &pid],
-        // A unit that is ordered before the daemon is stopped after it.
+        // Order the scope before the daemon's service, so that systemd stops it after the daemon.
         &["Before", "as", "1", service],
         &["CollectMode", "s", "inactive-or-failed"],
         &["TimeoutStopUSec", "t", &stop_timeout_us],

@@ -34,7 +34,7 @@ fn figures([cpu, memory, reads, writes, read, written, received, sent]: [u64; 8]
 pub struct Aggregate {
     sums: [u128; 8],
     peaks: [u64; 8],
-    /// Milliseconds of the interval that samples cover.
+    /// Time covered by the samples aggregated so far, in milliseconds.
     pub ms: u64,
 }
 

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use store::Store;
 use tokio_util::sync::CancellationToken;
 
-/// Sampling interval.
+/// Interval at which the metrics of the host and its VMs are sampled.
 pub const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Subdirectory of the data directory that holds the time series.

@@ -50,7 +50,7 @@ impl Counters {
     #[must_use]
     pub fn since(&self, before: &Self) -> Option<Figures> {
         let time = self.at.checked_sub(before.at).filter(|time| !time.is_zero())?;
-        // A counter that has decreased was reset, so it counts from zero.
+        // A counter that has decreased was reset, so take its whole value as the increase.
         let rate = |now: u64, before: u64| {
             let more = u128::from(now.checked_sub(before).unwrap_or(now));
             u64::try_from(more * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)

@@ -22,7 +22,7 @@ const MINUTE_MS: u64 = 60_000;
 #[derive(Debug, Clone, Copy)]
 struct Tier {
     prefix: &'static str,
-    /// Time span of one file; `kept_ms` is its retention after that span.
+    /// Time span that one file covers. The file is then kept for another `kept_ms`.
     file_ms: u64,
     kept_ms: u64,
 }
@@ -33,7 +33,7 @@ const LONG: Tier = Tier { prefix: "5m-", file_ms: 24 * 60 * MINUTE_MS, kept_ms: 
 /// Interval that one frame of the coarse tier covers.
 const COARSE_STEP_MS: u64 = 5 * MINUTE_MS;
 
-/// The on-disk form of a frame.
+/// The on-disk form of a time series frame, which holds the metrics of one interval.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StoredFrame {
     /// Unix time of the end of the frame's interval.
@@ -46,15 +46,15 @@ struct StoredFrame {
 /// Metrics of one VM, or of the host, in a stored frame.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Entry {
-    /// The VM's id, or 0 for the host.
+    /// The VM's id, or 0 if the entry holds the host's metrics.
     #[prost(uint64, tag = "1")]
     vm_id: u64,
     #[prost(message, optional, tag = "2")]
     mean: Option<Figures>,
-    /// Peak values, or `None` if they equal the mean.
+    /// Peak values of the metrics in the interval, or `None` if they equal the mean.
     #[prost(message, optional, tag = "3")]
     peak: Option<Figures>,
-    /// Milliseconds of the interval that samples cover; 0 means the whole interval.
+    /// How many milliseconds of this entry's interval have samples; 0 means the whole interval.
     #[prost(uint64, tag = "4")]
     ms: u64,
 }
@@ -165,7 +165,7 @@ fn files(folder: &Path, kind: Tier) -> io::Result<BTreeMap<u64, PathBuf>> {
 pub fn read(folder: &Path, vm: Option<VmId>, since_ms: u64, step_ms: u64) -> io::Result<Vec<Point>> {
     let (wanted, step_ms) = (vm.map_or(0, |vm| vm.0), step_ms.max(1));
     let mut points: BTreeMap<u64, Point> = BTreeMap::new();
-    // Time covered by the fine tier is not counted again from the coarse tier.
+    // Read the fine-grained samples first, and use the coarse ones only for the time before them.
     let mut known_from = u64::MAX;
     for (kind, frame_ms) in
         [(SHORT, u64::try_from(INTERVAL.as_millis()).unwrap_or(0)), (LONG, COARSE_STEP_MS)]
@@ -180,7 +180,7 @@ pub fn read(folder: &Path, vm: Option<VmId>, since_ms: u64, step_ms: u64) -> io:
                 continue;
             }
             let frames: Vec<StoredFrame> = match log::read(&path) {
-                // The writer has just deleted this expired file.
+                // Skip a file that the writer has just deleted as expired.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 frames => frames?,
             };
@@ -222,7 +222,7 @@ mod tests {
         let day_ms = LONG.file_ms;
         let (start_ms, end_ms) = (100 * day_ms, 110 * day_ms);
         let mut store = Store::new(folder.path().join("figures"));
-        // One frame a minute suffices for old data; the last hour gets every frame.
+        // To keep the test short, append one frame a minute for old data, and one every 5 s only for the last hour.
         let coarse = (start_ms..end_ms - SHORT.kept_ms).step_by(60_000);
         let fine = (end_ms - SHORT.kept_ms..=end_ms).step_by(5_000);
         for time_ms in coarse.chain(fine) {

@@ -33,7 +33,7 @@ use tonic::{Status, Streaming};
 pub struct ImportedVms {
     /// The new VMs in request order, each with the boot inspection of its first disk.
     pub vms: Vec<(VmId, Option<BootInspection>)>,
-    /// A pool state that contains the new VMs.
+    /// A version of the pool state that already contains the imported VMs.
     pub state: Arc<PoolState>,
 }
 
@@ -163,7 +163,7 @@ struct Import<'a> {
     /// The request's metadata, which is attached to the import's first Raft entry.
     meta: Option<RequestMeta>,
     replicas: Option<u32>,
-    /// The disks whose VM does not exist yet, in request order.
+    /// The imported disks whose VM has not been created yet, in request order.
     pending: Vec<PendingDisk>,
     created: Vec<CreatedVm>,
 }
@@ -191,7 +191,7 @@ impl Import<'_> {
             }
             boots.push(first);
         }
-        // All data has arrived; the remaining steps are quick and don't depend on the client.
+        // All disk data has arrived; creating the VMs and their group is quick and doesn't depend on the client.
         let mut state = self.copies.context.consensus.local();
         for (create, vm) in creates.into_iter().zip(&named.vms) {
             state = self.make(create, vm.disks.len()).await?;
@@ -221,7 +221,7 @@ impl Import<'_> {
         self.copies.fill((volume, key), parts, progress, "").await
     }
 
-    /// Creates a VM with the first `disks` pending disks.
+    /// Creates an imported VM from the first `disks` entries of the pending disk imports.
     async fn make(&mut self, create: CreateVm, disks: usize) -> Result<Arc<PoolState>, Status> {
         let own = self.pending.iter().take(disks);
         let own =
@@ -238,7 +238,7 @@ impl Import<'_> {
     async fn roll_back(self, cause: &Status) {
         let failed = Err(cause.clone());
         for PendingDisk { name, volume, transfer_session } in self.pending {
-            // If this fails, the reconciler ends the session, since its guard is dropped.
+            // Ignore errors: the transfer session's guard is dropped, so the reconciler will end the session.
             let _ =
                 self.copies.end_session(&format!("volume {name}"), (volume, transfer_session), &failed).await;
         }

@@ -29,7 +29,7 @@ impl VolumeTransfers {
         template: &NewTemplate,
     ) -> Result<(), Status> {
         let has_booted = vm.placement.is_some() || vm.is_stored();
-        // With several disks, the first alone is inconclusive, since /boot may be on another.
+        // Inspect only single-disk VMs: with several disks, `/boot` may not be on the first.
         let only = vm.spec.volumes().next().filter(|_| vm.spec.disks.len() == 1);
         let Some(disk) = only.filter(|_| !has_booted && template.spec.kernel.is_none()) else {
             return Ok(());
@@ -65,7 +65,7 @@ impl VolumeTransfers {
         let mut states = self.context.consensus.watch();
         let is_closed =
             |state: &Arc<PoolState>| state.volumes.get(&volume).is_none_or(|volume| volume.service.is_none());
-        // After the timeout, the volume's next user waits for it to close.
+        // Wait for the volume to close. A timeout is harmless, because the volume's next user waits for that too.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, states.wait_for(is_closed)).await;
         looked
     }

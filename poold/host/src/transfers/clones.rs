@@ -61,7 +61,7 @@ async fn fill(
             let piece = piece?;
             let end = end_of(&piece);
             if piece.data.iter().any(|byte| *byte != 0) && sender.send(piece).await.is_err() {
-                // The process has stopped accepting data; its write call returns the error.
+                // The target process has stopped accepting data; its `volume_write` call returns the error.
                 break;
             }
             progress.reached(end);

@@ -23,8 +23,8 @@ use tokio::{task::JoinHandle, time::Instant};
 /// Polling interval for outdated damage records.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum time that another operation waits for a damage check. The loop completes a longer check while the volume is
-/// open.
+/// Maximum time that another operation waits for a damage check. A check that takes longer is completed in the
+/// background while the volume is open.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// After a check, the loop pauses for this multiple of its duration, to limit the load on a slow, failing disk.
@@ -58,7 +58,8 @@ impl VolumeTransfers {
         }
     }
 
-    /// Runs one damage check and reports it. A failure leaves the record unchanged, and the loop retries.
+    /// Checks a volume for damaged blocks and reports the result. A failure leaves the volume's damage record
+    /// unchanged, so the check is retried.
     async fn check(&self, (id, epoch): (VolumeId, Epoch), scrub: Option<TaskId>) {
         let state = self.context.consensus.local();
         let owner = state.owner_process(id, epoch).filter(|_| state.has_feature(Feature::DamageReports));
@@ -73,7 +74,7 @@ impl VolumeTransfers {
             Err(MachineError::TooOld { .. }) => return,
             Err(error) => return tracing::debug!(volume = %id, %error, "can't check for damaged blocks"),
         };
-        // Nearly all volumes are undamaged and need no Raft entry.
+        // Report only if there is or was damage to record, so that undamaged volumes cause no Raft entry.
         if !findings.is_empty() || state.needs_damage_check(volume, known) || has_findings(volume) {
             let report = RecordDamage { volume: id, epoch, findings, stamp, scrub };
             self.context.report(Command::Volume(VolumeCommand::RecordDamage(report))).await;

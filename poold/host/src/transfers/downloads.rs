@@ -33,13 +33,13 @@ const EVENT_QUEUE_LEN: usize = 16;
 /// Error message for a download process that exits without reporting a cause.
 const ENDED: &str = "its process exited; see the poold log for the cause";
 
-/// The object name in errors about an uploaded appliance.
+/// How error messages refer to an uploaded appliance.
 const APPLIANCE: &str = "the uploaded appliance";
 
 /// Starts download processes on this host.
 #[derive(Debug, Clone)]
 pub struct Downloads {
-    /// The program to run, and the daemon's privileges.
+    /// How to start a download process: the program to run, and the daemon's privileges.
     pub launch: Launch,
     /// Directory that holds downloaded images until they are imported into volumes.
     pub folder: PathBuf,
@@ -90,9 +90,9 @@ impl Subject {
 pub enum DownloadEvent {
     /// Download progress: `have` bytes out of `of`.
     Reached { have: u64, of: Option<u64> },
-    /// The image is complete; a disk of size `bytes` follows.
+    /// The download is complete; the data of a disk of `bytes` bytes follows.
     Whole { bytes: u64, proof: Proof, checksum: String },
-    /// The published checksum equals the known one, so no data follows.
+    /// The image is unchanged (its published checksum equals the known one), so no data follows.
     Unchanged,
 }
 
@@ -101,7 +101,7 @@ struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The process may have exited already.
+        // Ignore errors: the download process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -247,7 +247,7 @@ impl Download {
     }
 
     fn failed(&self, problem: &str) -> Status {
-        // An upload is not downloaded, so its failure means that the file is unreadable.
+        // Report an uploaded file's failure as an unreadable file, not as a failed download.
         if self.spent.is_some() { failed(&self.object, problem) } else { unreadable(&self.object, problem) }
     }
 
@@ -255,7 +255,7 @@ impl Download {
     pub fn parts(self, mut disks: usize) -> mpsc::Receiver<Result<ImportVolumePart, Status>> {
         let (sender, pieces) = mpsc::channel(CHUNK_QUEUE_LEN);
         tokio::task::spawn_blocking(move || {
-            // Move the whole download into the closure, which keeps its process alive.
+            // Capture the whole `Download`, not just the fields used, so that its process stays alive.
             let mut download = self;
             let Some(disk) = download.disk.take() else { return };
             let mut disk = BufReader::new(disk);
@@ -288,7 +288,7 @@ impl Download {
         pieces
     }
 
-    /// Returns the error for an incomplete disk: the cause that the process reported, or else the read error.
+    /// Returns the error for an incompletely downloaded disk: the download process's own error, or else the read error.
     fn why(&mut self, seen: &io::Error) -> Status {
         let said = std::iter::from_fn(|| self.events.blocking_recv()).find_map(|event| match event {
             Event::Failed { problem } => Some(problem),

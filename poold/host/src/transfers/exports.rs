@@ -104,7 +104,7 @@ impl VolumeTransfers {
             if Instant::now() >= end {
                 return Err(problem);
             }
-            // Also poll, since the owner may become ready without a change of the pool state.
+            // Wait for a pool state change, with a timeout: the volume's owner may become ready without one.
             let _ = tokio::time::timeout(OWNER_POLL, states.changed()).await;
         }
     }
@@ -181,7 +181,7 @@ impl VolumeTransfers {
         let transfer_session = self.context.transfer_sessions.begin();
         let reported =
             self.context.try_report(self.begin_session_command(wanted.volume, &transfer_session)).await;
-        // Another transfer may be reading the volume at the moment, so the error is retryable.
+        // Return a retryable error, because another transfer may be reading the volume at the moment.
         reported.map_err(|error| Status::aborted(error.to_string()))?;
         self.start_read(wanted, transfer_session, None).await
     }
@@ -242,7 +242,8 @@ impl VolumeTransfers {
         }
     }
 
-    /// Ends a transfer session with the given result. If that fails, the reconciler ends it once the guard is dropped.
+    /// Ends a transfer session with the given result. If reporting fails, the reconciler ends the session once its
+    /// `TransferGuard` is dropped.
     pub(super) async fn end_session(
         &self,
         object: &str,

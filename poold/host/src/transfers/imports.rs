@@ -166,7 +166,8 @@ impl VolumeTransfers {
                     Some(Part::Piece(piece)) => {
                         progress.reached(end_of(&piece));
                         if pieces.send(piece).await.is_err() {
-                            // The process has stopped accepting data; its write call returns the error.
+                            // The volume's process has stopped accepting data; the `volume_write` call returns its
+                            // error.
                             return Ok(());
                         }
                     }
@@ -180,7 +181,7 @@ impl VolumeTransfers {
         };
         forward_and_write(forward, machine.volume_write(ReceiverStream::new(queue))).await?;
         let boot = machine.volume_inspect(cmdline).await;
-        // A failed inspection doesn't fail the import, since the volume is complete.
+        // A failed boot inspection doesn't fail the import, since the volume is already complete.
         Ok(boot
             .inspect_err(|error| tracing::warn!(%volume, %error, "can't inspect whether the volume boots"))
             .ok())
@@ -213,7 +214,7 @@ pub fn new_template(
 /// The result of importing a volume or template.
 pub struct Imported {
     pub outcome: Outcome,
-    /// A pool state that contains the imported object.
+    /// A pool state that contains the imported volume or template.
     pub state: Arc<PoolState>,
     /// Whether the volume boots, or `None` if the inspection failed.
     pub boot: Option<BootInspection>,

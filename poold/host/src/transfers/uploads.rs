@@ -44,10 +44,10 @@ pub enum UploadError {
     /// The upload ID is not a valid directory name.
     #[error("an upload ID has 8 to 64 lower-case letters, digits and dashes")]
     Id,
-    /// The announced size is zero or too large.
+    /// The upload's declared size is zero or too large.
     #[error("invalid image size of {size} bytes: it must be between 1 byte and 64 GiB")]
     Size {
-        /// The announced size.
+        /// File size in bytes that the client announced.
         size: u64,
     },
     /// The chunk does not start at the current end of the upload.
@@ -56,16 +56,16 @@ pub enum UploadError {
         /// Number of bytes received so far.
         have: u64,
     },
-    /// The chunk extends beyond the announced size.
+    /// The chunk extends beyond the upload's announced size.
     #[error("the chunk extends beyond the end of the file, which has {size} bytes")]
     Long {
-        /// The announced size.
+        /// The file size that the upload announced.
         size: u64,
     },
     /// An upload with this ID exists and has another size.
     #[error("this upload is a file of {size} bytes; use another ID for another file")]
     Other {
-        /// The size of the existing upload.
+        /// The file size that the existing upload with this ID announced.
         size: u64,
     },
     /// Too many uploads are in progress.
@@ -74,15 +74,15 @@ pub enum UploadError {
          without progress"
     )]
     Many,
-    /// The disk has too little free space.
+    /// The host has too little free disk space for the uploaded image.
     #[error("not enough space for the image on this host: {needed} bytes are needed, {free} are free")]
     NoSpace {
-        /// Bytes that this upload needs.
+        /// Disk space that the upload needs, in bytes.
         needed: u64,
         /// Free bytes that are not reserved for other uploads.
         free: u64,
     },
-    /// Another chunk is being written, or the image is being read.
+    /// The upload is busy: another chunk is being written, or its image is being read.
     #[error("this upload is in use; try again in a moment")]
     Busy,
     /// The upload does not exist.
@@ -91,9 +91,9 @@ pub enum UploadError {
     /// The upload is incomplete.
     #[error("{have} of {size} bytes have been received")]
     Part {
-        /// Number of bytes received so far.
+        /// Number of bytes of the upload received so far.
         have: u64,
-        /// The announced size.
+        /// The upload's total size in bytes, as the client announced it.
         size: u64,
     },
     /// A file system error.
@@ -116,7 +116,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> UploadError {
 struct UploadFile {
     folder: PathBuf,
     path: PathBuf,
-    /// The announced final size.
+    /// The upload's declared total size in bytes.
     size: u64,
     have: u64,
     changed: SystemTime,
@@ -219,7 +219,8 @@ impl Uploads {
     fn remove_idle(&self, now: SystemTime) -> Result<(), UploadError> {
         let _turn = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         for upload in self.all()? {
-            // A future timestamp means that the clock was set back; the upload's day then counts from that timestamp.
+            // A future timestamp means that the clock was set back; the upload's idle time then counts from that
+            // timestamp.
             let is_idle = now.duration_since(upload.changed).is_ok_and(|age| age > IDLE_MAX);
             if is_idle && let Ok(_lock) = locked(&upload.path) {
                 fs::remove_dir_all(&upload.folder).map_err(at(&upload.folder))?;
@@ -247,7 +248,7 @@ impl Uploads {
             let folder = entry.map_err(at(&self.folder))?.path();
             match find_upload(&folder)? {
                 Some(upload) => all.push(upload),
-                // The daemon exited between creating the directory and its file.
+                // Remove an upload directory without a file: the daemon exited between creating the two.
                 None => drop(fs::remove_dir_all(&folder)),
             }
         }
@@ -287,7 +288,7 @@ fn find_upload(folder: &Path) -> Result<Option<UploadFile>, UploadError> {
     for entry in entries {
         let entry = entry.map_err(at(folder))?;
         let Some(size) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // The upload may have just been imported and deleted.
+        // Skip a file that has vanished: the upload may have just been imported and deleted.
         let Ok(metadata) = entry.metadata() else { continue };
         let changed = metadata.modified().map_err(at(folder))?;
         let (folder, path) = (folder.to_owned(), entry.path());

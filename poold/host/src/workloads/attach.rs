@@ -166,9 +166,9 @@ fn nic_config(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults
         let here = defaults.mtus.get(&nic.network).copied();
         config.mtu = state.network_mtu(nic.network).into_iter().chain(here).min().unwrap_or(0);
     }
-    // The network exists, since one in use can't be deleted.
+    // The lookup always succeeds, since a network that a NIC uses can't be deleted.
     let network = state.networks.get(&nic.network);
-    // NAT networks have no IPv6 router.
+    // Pass on the IPv6 mode, except for a NAT network, which has no IPv6 router.
     if let Some(network) = network.filter(|network| network.link != NetworkLink::Nat) {
         config.ipv6 = network.ipv6.as_str().to_owned();
     }
@@ -225,7 +225,7 @@ fn attachment(state: &PoolState, volume: &Volume, me: HostId) -> VolumeAttachmen
         secret: volume.secret.as_ref().map(|secret| secret.0.to_vec()).unwrap_or_default(),
         replicas: volume.replicas.iter().filter_map(|store| replica(state, volume, *store, me)).collect(),
         epoch_history: volume.epoch_history.iter().map(start).collect(),
-        // A volume has at most five replicas.
+        // The conversion can't fail, because a volume has at most five replicas.
         min_isr: u32::try_from(volume.min_isr()).unwrap_or(u32::MAX),
         operations_per_s_max: volume.limits.operations_per_s.unwrap_or(0),
         bytes_per_s_max: volume.limits.bytes_per_s.unwrap_or(0),

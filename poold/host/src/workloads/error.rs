@@ -22,7 +22,7 @@ pub enum ActionError {
     /// The process could not be started.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// The process refused, failed or did not answer.
+    /// The VM or volume process refused a request, failed or did not answer.
     #[error(transparent)]
     Machine(#[from] MachineError),
     /// The kernel or initrd image is unusable.
@@ -33,38 +33,33 @@ pub enum ActionError {
     Network(#[from] NetworkError),
     /// The kernel and initrd can't be placed in the process's directory.
     #[error("{key} can't be given its kernel and initrd: {source}; check the disk of this host")]
-    GiveFiles {
-        /// The VM's process.
-        key: ProcessKey,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    GiveFiles { key: ProcessKey, source: io::Error },
     /// The process did not accept the tap of a hot-plugged NIC.
     #[error("{key} did not accept the hot-plugged NIC: {source}")]
     Tap {
-        /// The VM's process.
+        /// The VM process that refused the tap.
         key: ProcessKey,
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The pool did not accept the action's report.
+    /// The pool did not accept this host's report of the action's result.
     #[error(transparent)]
     Report(#[from] ReportError),
     /// The linearizable read that confirms the placement has failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The pool has placed the workload elsewhere meanwhile.
+    /// The pool no longer places the workload on this host.
     #[error("{key} is no longer placed on this host")]
     NotPlaced {
-        /// The process that was to run here.
+        /// The process of the workload that is no longer placed on this host.
         key: ProcessKey,
     },
     /// A copy into a volume was interrupted by a transient read or write error.
     #[error("the copy into {volume} was interrupted: {cause}")]
     Copy {
-        /// The target volume.
+        /// The volume that was being copied into.
         volume: VolumeId,
-        /// The cause of the interruption.
+        /// The read or write error that interrupted the copy.
         cause: String,
     },
     /// No replica of a volume is reachable; its process starts when one returns.
@@ -72,19 +67,19 @@ pub enum ActionError {
     Unavailable {
         /// The volume's name.
         volume: String,
-        /// Which hosts or disks are missing.
+        /// Description of the missing hosts or disks that hold the volume's replicas.
         problem: String,
     },
     /// The action's process does not exist.
     #[error("{key} has no process")]
     NoProcess {
-        /// The missing process.
+        /// Key of the process that the action needs.
         key: ProcessKey,
     },
     /// The VM can run neither here nor on any other host, so it waits.
     #[error("{key} is waiting for a host that can run it: {problem}")]
     NotHere {
-        /// The VM's process.
+        /// The process that the waiting VM would run in.
         key: ProcessKey,
         /// The reason why the VM can't run on this host.
         problem: String,
@@ -93,13 +88,13 @@ pub enum ActionError {
     #[error("{migration} has no {what} yet")]
     NotReady {
         migration: MigrationId,
-        /// Description of the missing value.
+        /// Name of the value that the migration lacks, for the message.
         what: &'static str,
     },
 }
 
 impl ActionError {
-    /// Returns whether the pool's decision has changed meanwhile, which is not a real failure.
+    /// Returns whether the action failed only because the pool state has changed since, which is not a real failure.
     pub fn is_overtaken(&self) -> bool {
         matches!(
             self,

@@ -172,7 +172,7 @@ impl Executor {
         let Some(problem) =
             started.as_ref().err().filter(|error| error.ends_start()).map(ToString::to_string)
         else {
-            // A process that failed to start reports that in its status, which the next pass acts on.
+            // A process that failed to start reports that in its status, which the next reconciler pass acts on.
             self.supervisor.poke(key);
             return started;
         };
@@ -214,7 +214,7 @@ impl Executor {
             None => BootFiles::default(),
         };
         let machine = self.spawn(&state, &workload, key, None).await?;
-        // The VM's bridges exist now, so its addresses can be probed.
+        // Probe the VM's IP addresses for conflicts, now that its bridges exist.
         let state = self.networks.settle_addresses(state.clone(), key).await?;
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
         let files = self.give_files(key, files).await?;
@@ -232,7 +232,7 @@ impl Executor {
         kept: Option<CachedMemory>,
     ) -> Result<Machine, ActionError> {
         let taps = match workload.kind {
-            // An existing process already has its taps.
+            // Create taps only for a new VM process; an existing one already has them.
             WorkloadKind::Vm(vm) if self.supervisor.machine(key).is_none() => {
                 self.networks.taps(state, vm, key).await?
             }
@@ -266,7 +266,7 @@ impl Executor {
         self.cache_memory(key).await;
         self.supervisor.destroy(key, StopMode::Kill).await;
         let (supervisor, state) = (self.supervisor.clone(), self.context.consensus.local());
-        // The task is cancelled only when the daemon shuts down.
+        // Ignore the join error: the blocking task is cancelled only when the daemon shuts down.
         let _ = tokio::task::spawn_blocking(move || {
             supervisor.trim_consoles(|vm| state.vms.contains(&vm));
         })
@@ -369,7 +369,7 @@ impl Executor {
         self.supervisor.machine(key).ok_or(ActionError::NoProcess { key })
     }
 
-    /// Records a process's response, so that the next pass sees the action's effect.
+    /// Records the status that a process returned, so that the next reconciler pass sees the action's effect.
     pub(super) fn record_status(
         &self,
         key: ProcessKey,

@@ -46,6 +46,6 @@ async fn follow(supervisor: Supervisor, key: ProcessKey, migration: MigrationId)
         }
         Err(error) => tracing::debug!(process = %key, %error, "can't monitor the migration"),
     }
-    // The stream ends with the migration or with the process, so poll for the final status.
+    // The status stream ends when the migration or the process does, so poll for the final status.
     supervisor.poke(key);
 }

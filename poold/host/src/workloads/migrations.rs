@@ -105,15 +105,16 @@ impl Executor {
         self.record_status(key, started)
     }
 
-    /// On the source, during the downtime: proposes the commit. Once the process has agreed, it waits for the committed
-    /// outcome.
+    /// Proposes a migration's commit, on the source during the downtime. Once the source process has agreed, that
+    /// process waits for the pool's decision.
     pub(super) async fn propose_commit(
         &self,
         migration: &Migration,
         last_sequences: &[LastSequence],
     ) -> Result<(), ActionError> {
         let key = migration.source_key();
-        // A refusal means that the source has already resumed by itself, which its next status shows.
+        // Ask the source process to stay paused. If it refuses, it has already resumed the VM, which its next status
+        // shows.
         let agreed = self.machine(key)?.commit_proposed(migration.id).await;
         if agreed.is_err() {
             self.supervisor.poke(key);
@@ -168,7 +169,7 @@ impl Executor {
         };
         let taken = self.machine(key)?.take_back(request).await;
         if taken.is_err() {
-            // The process's status will show the failure, which the next pass acts on.
+            // Refresh the process's status, so that the next reconciler pass sees the failure and acts on it.
             self.supervisor.poke(key);
         }
         self.record_status(key, taken)?;
@@ -176,7 +177,8 @@ impl Executor {
         Ok(())
     }
 
-    /// On the target, during the downtime: the commit is applied here, so the process may activate the volumes and run.
+    /// Tells the migration's target process that the commit has been applied on this host, so that it activates the
+    /// volumes and runs the VM. Called during the downtime.
     pub(super) async fn activate_incoming(
         &self,
         state: &PoolState,

@@ -51,7 +51,7 @@ use std::{
 use tokio::{sync::Notify, time::Instant};
 use tracing::Instrument as _;
 
-/// Maximum interval between passes, since the desired state can change with time alone (restart back-off).
+/// Maximum interval between reconciler passes, since time alone can change the desired state (restart back-off).
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the reconciler until the node stops. Processes keep running afterwards.
@@ -97,7 +97,7 @@ fn pass(
     actions.extend(reconcile_work(state, me));
     actions.extend(reconcile_vm_snapshots(state, me));
     actions.extend(reconcile_scrubs(state, me, &executor.observe_scrubs()));
-    // Start the actions first for which a paused guest is waiting.
+    // Sort first the actions that a paused guest is waiting for, to keep its downtime short.
     actions.sort_by_key(|action| !is_in_downtime(action));
     let now = Instant::now();
     let mut earliest = None;
@@ -145,7 +145,7 @@ fn pass(
     earliest
 }
 
-/// Guard that frees an action's slot when the action ends, even by a panic.
+/// Guard that frees a reconciler action's slot in the schedule when the action ends, even by a panic.
 struct SlotGuard {
     schedule: Arc<Mutex<Schedule>>,
     ticket: Ticket,

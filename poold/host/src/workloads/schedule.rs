@@ -22,22 +22,23 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Delay before repeating a successful action whose effect is not visible yet, so that the reconciler does not spin.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a slot's failure count is remembered after its last back-off.
+/// How long the failure count of a reconciler action's `Slot` is kept after its last back-off.
 const BACKOFF_RETENTION: Duration = Duration::from_secs(60);
 
 /// The resource that an action occupies while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Slot {
-    /// An action on a process.
+    /// A VM or volume process, occupied by any action on it.
     Process(ProcessKey),
-    /// An operation that is ordered with a volume's writes. It may take as long as the replicas do, so it is separate
-    /// from the process's slot and never delays a migration step.
+    /// An operation that is ordered with a volume's writes. It can block on slow replicas, so it has a slot separate
+    /// from the process's and never delays a migration step.
     Volume(VolumeId),
-    /// A snapshot of all disks of a VM, ordered with their writes. Freeze hooks in the guest may take long.
+    /// A snapshot of all disks of a VM, ordered with their writes. It may take long because of the guest's freeze
+    /// hooks.
     Disks(ProcessKey),
     /// A volume's scrub.
     Scrub(VolumeId),
-    /// A copy into a volume by its process of this epoch, which may take arbitrarily long.
+    /// A snapshot copy into a volume by the volume's process of the given epoch; it may take arbitrarily long.
     Copy(VolumeId, Epoch),
     /// A report to the pool, identified by the hash of its command.
     Report([u8; 32]),
@@ -51,7 +52,7 @@ enum Rank {
     ForcedEnd,
 }
 
-/// Token for an admitted action.
+/// Identifies a host action that the scheduler has allowed to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticket {
     number: u64,
@@ -59,10 +60,9 @@ pub struct Ticket {
     kind: Discriminant<HostAction>,
 }
 
-/// The result of an action.
+/// Whether a host's reconciliation action has succeeded or failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finish {
-    /// The action has succeeded.
     Succeeded,
     /// The action has failed or panicked.
     Failed,
@@ -73,9 +73,9 @@ pub enum Finish {
 pub enum Verdict {
     /// The action may begin; the ticket must be returned through [`Schedule::finish`].
     Go(Ticket),
-    /// Another action is running in the slot.
+    /// Another action is already running in the same scheduler slot.
     Busy,
-    /// The action is backing off until this time.
+    /// The action is in backoff and must not be retried before the given time.
     NotBefore(Instant),
 }
 
@@ -129,7 +129,7 @@ impl Schedule {
         }
     }
 
-    /// Frees the action's slot and updates its back-off, unless the action was preempted.
+    /// Marks an action as no longer running and updates its retry back-off, unless the action was preempted.
     pub fn finish(&mut self, now: Instant, ticket: Ticket, result: Finish) {
         if self.at_work.get(&ticket.slot).is_none_or(|at_work| at_work.number != ticket.number) {
             return;
@@ -179,7 +179,7 @@ fn rank(action: &HostAction) -> Rank {
     }
 }
 
-/// Returns the slot of an action, or `None` if its migration is no longer in the state.
+/// Returns the scheduler slot in which an action runs, or `None` if its migration is no longer in the pool state.
 pub fn slot_of(state: &PoolState, action: &HostAction) -> Option<Slot> {
     Some(match action {
         HostAction::Start { process }
@@ -249,7 +249,7 @@ mod tests {
         let starting = go(&mut schedule, now, &start());
         go(&mut schedule, now, &stop(StopMode::Shutdown));
         assert_eq!(schedule.admit(now, SLOT, &stop(StopMode::Shutdown)), Verdict::Busy);
-        // The late completion of a preempted action does not free the slot.
+        // The preempted start completes late; new actions must still be refused while the stop is running.
         schedule.finish(now, starting, Finish::Failed);
         assert_eq!(schedule.admit(now, SLOT, &start()), Verdict::Busy);
         go(&mut schedule, now, &stop(StopMode::Kill));

@@ -34,7 +34,8 @@ impl Executor {
         VolumeTransfers { context: self.context.clone(), supervisor: self.supervisor.clone() }
     }
 
-    /// Proposes a report. A scrub's completion is reported only after recording the blocks that it could not repair.
+    /// Proposes a report from this host to the pool. A scrub's completion is reported only after the blocks that it
+    /// could not repair are recorded.
     pub(super) async fn report(&self, command: &Command) -> Result<(), ActionError> {
         if let Command::Volume(VolumeCommand::VolumeScrubbed {
             volume,
@@ -170,7 +171,7 @@ impl Executor {
     }
 }
 
-/// Returns whether a copy has failed permanently, so that a retry would fail too.
+/// Returns whether an error from copying a snapshot is permanent, so that a retry would fail too.
 fn is_final(status: &Status) -> bool {
     matches!(status.code(), Code::ResourceExhausted | Code::NotFound | Code::InvalidArgument | Code::DataLoss)
 }

@@ -29,7 +29,7 @@ const LINK_OPTIONS: [&str; 10] = [
     "wpa-",
 ];
 
-/// Options that run a command.
+/// ifupdown options that run a shell command.
 const HOOKS: [&str; 6] = ["pre-up", "up", "post-up", "pre-down", "down", "post-down"];
 
 /// Programs that configure a link, besides `ip link`.
@@ -127,7 +127,8 @@ fn file_of<'a>(present: &UplinkConfig<'a>) -> Result<&'a Source, String> {
     }
 }
 
-/// Steps for the active interfaces that go down with the uplink; their stanzas are not changed.
+/// Steps that restart the active VLANs and bond members that depend on the uplink. Their ifupdown stanzas are not
+/// changed.
 #[derive(Default)]
 struct Dependents {
     /// Steps that take down the VLANs on top of the uplink.
@@ -159,9 +160,9 @@ fn dependents(present: &UplinkConfig<'_>) -> Dependents {
 }
 
 struct RewrittenConfig {
-    /// The whole rewritten file.
+    /// The whole rewritten interfaces(5) file.
     whole: String,
-    /// Only the stanzas of the uplink and the bridge.
+    /// The part of the rewritten file that configures the uplink and the bridge.
     own: String,
     /// Lines in the bridge's stanzas that still mention the uplink.
     naming: Vec<String>,
@@ -203,7 +204,7 @@ fn change(text: &str, present: &UplinkConfig<'_>, bridge: &str) -> RewrittenConf
 /// Returns the `manual` stanza that remains for the uplink.
 fn port(old: &[&Stanza<'_>], present: &UplinkConfig<'_>) -> String {
     let mut text = format!("iface {} inet manual\n", present.uplink);
-    // The `dhcp` method ignores `mtu`, and the DHCP server may have set the current MTU.
+    // Skip `dhcp` stanzas, which ignore `mtu`, and include the current MTU, which the DHCP server may have set.
     let written = old
         .iter()
         .filter(|stanza| !words(stanza.head).contains(&"dhcp"))
@@ -217,7 +218,7 @@ fn port(old: &[&Stanza<'_>], present: &UplinkConfig<'_>) -> String {
     text
 }
 
-/// Returns whether an option creates or tunes the link, and so stays with the uplink.
+/// Returns whether an ifupdown option creates or tunes the link, and so stays with the uplink instead of the bridge.
 fn is_of_link(line: &str) -> bool {
     let words = words(line);
     let option = words.first().map(|option| option.replace('_', "-")).unwrap_or_default();

@@ -32,7 +32,7 @@ use std::time::Duration;
 use trial::{State, Trial};
 use uplink::Uplink;
 
-/// How long a trial waits for its confirmation.
+/// How long a new bridge waits for `poold bridge confirm` before it is rolled back.
 const TRIAL_SECONDS: u64 = 60;
 
 /// The default MTU of an Ethernet interface.
@@ -82,14 +82,14 @@ fn interface(text: &str) -> Result<String, String> {
     }
 }
 
-/// A file to be written.
+/// A network configuration file to write for the bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct File {
     path: PathBuf,
     content: String,
 }
 
-/// One step of a plan.
+/// One step of the plan for setting up a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     /// Writes a file atomically.
@@ -132,15 +132,15 @@ fn without_secret(line: &str) -> &str {
 /// The steps to create, roll back and persist a bridge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Plan {
-    /// The program that manages the uplink.
+    /// The network manager that configures the uplink interface.
     manager: &'static str,
     /// Steps that replace the uplink with the bridge until the next boot.
     switch: Vec<Step>,
-    /// Steps that restore the uplink.
+    /// Steps that undo the switch to the bridge and restore the uplink.
     rollback: Vec<Step>,
     /// Steps that make the bridge persistent.
     persist: Vec<Step>,
-    /// Hints that the operator should review.
+    /// Notes about the bridge setup that the operator should review.
     notes: Vec<String>,
 }
 
@@ -177,7 +177,7 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         let message = "a bridge can only be created by root: run it with sudo".to_owned();
         return Err(Failure { code: 7, message });
     }
-    // Take the lock before planning, which runs other programs and may take seconds.
+    // Lock out other bridge changes before planning, which runs other programs and may take seconds.
     let _lock = args.detached.then(trial::lock).transpose()?;
     let uplink = Uplink::from_sysfs(name).map_err(Failure::blocked)?;
     if uplink.master.as_ref() == Some(bridge) {

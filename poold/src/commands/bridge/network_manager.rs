@@ -14,10 +14,10 @@ const PERSISTENT: &str = "/etc/NetworkManager/system-connections";
 /// Directory for backups of replaced profiles, from which NetworkManager doesn't load them.
 const BACKUP_DIR: &str = "/etc/NetworkManager";
 
-/// The highest priority that a profile may have.
+/// The highest priority that a NetworkManager connection profile may have.
 const PRIORITY_MAX: i32 = 999;
 
-/// Both names of the Ethernet connection type, and of the section that holds its MTU.
+/// NetworkManager's two names for the Ethernet connection type, which also name the section that holds its MTU.
 const ETHERNET: [&str; 2] = ["ethernet", "802-3-ethernet"];
 
 /// Sections that move to the bridge's profile; the others describe the link.
@@ -59,7 +59,7 @@ pub fn plan(present: &UplinkConfig<'_>, bridge: &str, [of_bridge, new]: [&str; 2
     let remove = || paths(TRIAL).into_iter().map(|path| Step::Remove(path.into()));
     let up = |uuid: &str| Step::run(&["nmcli", "--wait", "30", "connection", "up", "uuid", uuid]);
     let delete = |uuid| Step::run(&["nmcli", "connection", "delete", "uuid", uuid]);
-    // Deleting a replaced profile would delete the original, too.
+    // Roll back a replaced profile by reloading: it shares the original's UUID, so deleting it would delete both.
     let undo =
         if replaced.is_some() { Step::run(&["nmcli", "connection", "reload"]) } else { delete(of_port) };
     let (mut lasting, mut copy) = (paths(PERSISTENT), None);

@@ -1,4 +1,4 @@
-//! The trial of a new bridge: a detached process that sets the bridge up, waits for confirmation, and rolls back
+//! Provisional setup of a new bridge: a detached process sets the bridge up, waits for confirmation, and rolls back
 //! without it.
 //!
 //! ```text
@@ -6,8 +6,7 @@
 //!      └───────────┴── a step fails, no address, no confirmation ──▶ Undone
 //! ```
 //! Under systemd the process is a transient service, which survives a logout; otherwise it has its own session. Other
-//! commands read its state from one file and confirm through another. Both are in `/run`, so nothing of a trial
-//! survives a reboot.
+//! commands read its state from one file and confirm through another. Both are in `/run`, so neither survives a reboot.
 
 use super::super::Failure;
 use super::uplink::{Uplink, addresses};
@@ -31,21 +30,21 @@ const STEP_TIME: Duration = Duration::from_secs(45);
 /// How long to wait for the bridge's address, if the uplink had one. Switches may block a new port for 30 s.
 const ADDRESS_TIME: Duration = Duration::from_secs(40);
 
-/// How long commands wait for the trial's state to change; enough for all steps and the rollback.
+/// How long commands wait for a provisional bridge setup to change state; enough for all steps and the rollback.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The state of a bridge trial.
+/// The state of a new bridge, which is rolled back unless the operator confirms it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
     /// The bridge is replacing the uplink.
     Switching,
     /// The bridge is up with these addresses and awaits confirmation.
     Trying { addresses: String },
-    /// The bridge was confirmed and is persistent.
+    /// The operator confirmed the bridge, and its configuration is persistent.
     Kept,
-    /// The trial was rolled back, and the uplink is restored.
+    /// The bridge was rolled back, and the uplink is restored.
     Undone { reason: String },
 }
 
@@ -71,7 +70,7 @@ impl State {
     }
 }
 
-/// Handle through which commands observe and confirm a trial.
+/// Handle through which commands observe and confirm a tentative bridge configuration.
 pub struct Trial {
     bridge: String,
 }
@@ -81,10 +80,10 @@ fn at(path: &str) -> impl Fn(io::Error) -> Failure {
 }
 
 impl Trial {
-    /// Starts the detached process that executes a trial.
+    /// Starts the detached process that sets up a bridge and rolls it back unless the operator confirms it.
     ///
     /// # Errors
-    /// Fails if another trial is running or the process can't be started.
+    /// Fails if another bridge is awaiting confirmation or the process can't be started.
     pub fn begin(bridge: &str, uplink: &str, seconds: u64) -> Result<Self, Failure> {
         fs::create_dir_all(FOLDER).map_err(at(FOLDER))?;
         let lock = fs::File::create(LOCK).map_err(at(LOCK))?;
@@ -101,7 +100,8 @@ impl Trial {
         let is_systemd = Path::new("/run/systemd/system").is_dir();
         let mut command = if is_systemd {
             let mut command = Command::new("systemd-run");
-            // Use `KillMode=process`, since programs that the trial starts, such as a DHCP client, must outlive it.
+            // Use `KillMode=process`, since programs that the detached process starts, such as a DHCP client, must
+            // outlive it.
             command.args(["--quiet", "--collect", "--unit=poold-bridge", "--property=KillMode=process"]);
             command.arg(format!("--property=StandardOutput=append:{LOG}"));
             command
@@ -120,20 +120,20 @@ impl Trial {
         }
     }
 
-    /// Returns the latest trial since boot, if any.
+    /// Returns the latest provisional bridge setup since boot, if any.
     pub fn find() -> Option<Self> {
         Some(Self { bridge: read()?.0 })
     }
 
-    /// Returns the name of the trial's bridge.
+    /// Returns the name of the provisionally created bridge.
     pub fn bridge(&self) -> &str {
         &self.bridge
     }
 
-    /// Waits until the trial reaches a state that `is_awaited` accepts.
+    /// Waits until the unconfirmed bridge change reaches a state that `is_awaited` accepts.
     ///
     /// # Errors
-    /// Fails if the trial's process has exited or takes too long.
+    /// Fails if the process that creates the bridge has exited or takes too long.
     pub fn wait(&self, is_awaited: impl Fn(&State) -> bool) -> Result<State, Failure> {
         let until = Instant::now() + WAIT_TIMEOUT;
         let mut seen_alone = false;
@@ -155,7 +155,7 @@ impl Trial {
         Err(Failure::failed(format!("{} did not appear within {} s", self.bridge, WAIT_TIMEOUT.as_secs())))
     }
 
-    /// Confirms the bridge and waits for the trial's outcome.
+    /// Confirms the new bridge, and waits until it has been made persistent or rolled back.
     ///
     /// # Errors
     /// Fails in the same cases as [`wait`](Self::wait).
@@ -175,7 +175,7 @@ fn set(bridge: &str, state: &State) -> io::Result<()> {
     write(Path::new(STATE), &format!("{bridge}\n{}", state.text()))
 }
 
-/// Takes the lock by which waiting commands see that the trial's process is alive.
+/// Takes the lock that shows waiting commands that the detached bridge setup process is alive.
 ///
 /// # Errors
 /// Fails if the lock file can't be written.
@@ -185,10 +185,10 @@ pub fn lock() -> Result<fs::File, Failure> {
     Ok(lock)
 }
 
-/// Executes a trial to completion. The caller holds the [`lock`].
+/// Applies the bridge configuration tentatively, then keeps it or rolls it back. The caller holds the [`lock`].
 ///
 /// # Errors
-/// Fails if the trial's state file can't be written.
+/// Fails if the state file with the outcome can't be written.
 pub fn execute(plan: &Plan, uplink: &Uplink, bridge: &str, time: Duration) -> Result<(), Failure> {
     let end = match try_out(plan, uplink, bridge, time) {
         Ok(()) => State::Kept,
@@ -261,7 +261,7 @@ fn execute_step(step: &Step) -> Result<(), String> {
     };
     match step {
         Step::Write(File { path, content }) => write(path, content).map_err(of(path)),
-        // Keep an existing backup, which holds the original configuration.
+        // Don't overwrite an existing backup file, which holds the original network configuration.
         Step::Copy { to, .. } if to.exists() => Ok(()),
         Step::Copy { from, to } => fs::copy(from, to).map(drop).map_err(of(to)),
         Step::Remove(path) => match fs::remove_file(path) {

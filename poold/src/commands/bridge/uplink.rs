@@ -117,7 +117,7 @@ impl Uplink {
             None if sources.iter().any(|source| ifupdown::has_stanza(&source.text, name)) => {
                 self.by_ifupdown(bridge, &sources)
             }
-            // No program configures this interface, so use the one that manages the others.
+            // No network manager configures this interface, so use the manager of the other interfaces.
             None if link.is_some() => self.check_unconfigured().and_then(|()| self.by_networkd(bridge, None)),
             None if !sources.is_empty() => {
                 self.check_unconfigured().and_then(|()| self.by_ifupdown(bridge, &sources))

@@ -159,14 +159,15 @@ async fn ask_others(config: &HostConfig, data: &Path, state: &PoolState) -> Roun
     let others = state.members().filter(|host| host.id != config.host());
     let others = others.map(|host| (host.id, host.address.clone())).collect();
     let options = AskOptions::before_start(SharedIdentity::new(identity), others, ASK_TIMEOUT);
-    // An error means that this host was removed, or that the pool was recovered without it.
+    // Ignore an error, which means that this host was removed or that the pool was recovered without it.
     ask(&options, OwnStarts::Unknown).await.unwrap_or_default()
 }
 
 /// Fails if this host is a voter in a working pool, i.e. the pool was not recovered or this host already follows it.
 /// Discarding its log would make it forget acknowledged entries, which the pool might then lose.
 async fn check_has_no_vote(config: &HostConfig, place: HostStores<'_>) -> Result<(), Failure> {
-    // A host that already follows but has not started since holds no state, and so has no hosts to ask.
+    // A host that already follows the recovered pool but has not started since holds no pool state, and so knows no
+    // hosts to ask.
     let state = held_state(place).await.unwrap_or_default();
     let Some(host) = ask_others(config, place.data_dir, &state).await.votes_with else { return Ok(()) };
     Err(Failure::blocked(format!(
@@ -216,7 +217,7 @@ fn resolve(state: &PoolState, words: &[String]) -> Result<Vec<HostId>, Failure> 
     words.iter().map(host).collect()
 }
 
-/// Refuses to give up volumes in a non-interactive run without `--yes`.
+/// Refuses a non-interactive recovery that would lose volumes, unless `--yes` is given.
 fn check_losses(args: &RecoverArgs, lost: &[(String, String)]) -> Result<(), Failure> {
     if lost.is_empty() || args.yes || !args.the_majority_is_gone || io::stdin().is_terminal() {
         return Ok(());
@@ -265,7 +266,7 @@ mod tests {
     #[test]
     fn only_others_are_told_to_follow() {
         assert_eq!(follow_instructions(HostId(1), &[HostId(1), HostId(1)]), "");
-        // A new machine is not among the named survivors.
+        // When recovering on a new machine, every named survivor is another host and must be told to follow.
         assert!(follow_instructions(HostId(9), &[HostId(2)]).contains("--follow"));
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 /// Maximum number of listed objects of each kind; the rest are only counted.
 const LISTED_MAX: usize = 100;
 
-/// Name of the recovery's source when `--from` is given.
+/// How the recovery plan refers to its source when `--from` is given.
 const BACKUP: &str = "the backup";
 
 /// Formats the plan, with one line for each affected object.

@@ -32,9 +32,9 @@ use types::{HostId, process::MEMORY_DIFFERS};
 /// The urgency of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
-    /// A service is down, or soon will be.
+    /// The problem has taken a service down, or soon will.
     Critical,
-    /// The problem can wait until working hours.
+    /// The alert's problem can wait until working hours.
     Warning,
 }
 
@@ -52,14 +52,13 @@ impl Severity {
 /// The definition of one kind of alert.
 #[derive(Debug, Clone, Copy)]
 pub struct Rule {
-    /// The kind of alert that the rule defines.
     pub kind: AlertKind,
     /// Stable name of the alert, such as `no-quorum`.
     pub word: &'static str,
     pub severity: Severity,
     /// Seconds that the condition must last before the alert is raised.
     pub after_s: u64,
-    /// Description of the problem, for the manual.
+    /// Description of the problem that the alert reports, for the manual.
     pub meaning: &'static str,
     /// Recommended action for the operator.
     pub remedy: &'static str,
@@ -250,8 +249,8 @@ const FULL_PERCENT: u64 = 90;
 /// Free snapshot slots of a volume at which `snapshots-full` is raised: about two weeks of nightly snapshots.
 const SNAPSHOTS_LEFT_MAX: usize = 16;
 
-/// Largest tolerated clock skew between hosts. Half of the skew that keeps a host from joining would be far too much
-/// for certificates and logs.
+/// Largest tolerated clock skew between hosts. It is far below the skew that keeps a host from joining, since even half
+/// of that would be too much for certificates and logs.
 pub const CLOCK_MS_MAX: u64 = 10_000;
 
 /// How long the alert for a migration that failed memory verification stays raised.
@@ -263,7 +262,7 @@ const EACH_MAX: usize = 50;
 /// The leader's unreplicated knowledge that alert evaluation needs besides the state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AlertView {
-    /// Current Unix time.
+    /// Current Unix time in milliseconds.
     pub now_ms: u64,
     /// The Raft voters.
     pub voters: Vec<HostId>,
@@ -395,7 +394,8 @@ fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Con
     }
     let in_sync = state.serving_members(volume).count();
     let wanted = volume.replicas_wanted as usize;
-    // A host that is down or a failed disk has its own alert, which covers the volume until its replicas are replaced.
+    // Raise no volume alert if a replica's host is down or its disk has failed: that has its own alert, which covers
+    // the volume until the replica is replaced.
     let is_covered = volume.replicas.iter().any(|id| state.store(*id).is_some_and(|store| !store.is_up()));
     (in_sync < wanted && !is_covered).then(|| {
         let stall = state.stalled_resync(volume, &view.owners).map(|text| format!("; {text}"));
@@ -504,10 +504,11 @@ pub fn next(
             ended_ms: None,
             is_told: false,
         });
-        // The text can change while the alert lasts: an emptied disk may now be unmounted, which has another remedy.
+        // Refresh the alert's text, which can change while it lasts: an emptied disk may now be unmounted, which has
+        // another remedy.
         alert.object.clone_from(&condition.object);
         alert.message.clone_from(&condition.message);
-        // The condition may have returned before its end was notified.
+        // Reopen the alert if its condition returned before its end was notified.
         alert.ended_ms = None;
         let is_due = now_ms >= alert.since_ms.saturating_add(condition.kind.rule().after_s * 1000);
         if alert.raised_ms.is_none() && is_due {

@@ -23,7 +23,7 @@ pub fn prometheus_rules() -> String {
     for rule in &RULES {
         let name: String = rule.word.split('-').map(capital).collect();
         let wait_s = if rule.kind == AlertKind::NoQuorum { rule.after_s } else { 0 };
-        // Writing to a string can't fail.
+        // Ignore the result, since writing to a `String` can't fail.
         let _ = write!(
             text,
             "      - alert: Pool{name}\n        expr: '{}'\n        for: {wait_s}s\n        labels:\n          severity: {}\n        \

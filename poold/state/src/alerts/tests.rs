@@ -60,7 +60,7 @@ fn what_does_not_start_is_told_and_so_are_full_disks_and_wrong_clocks() {
         assert_eq!(kinds(&pool, &AlertView::default()).first().copied(), kind, "{percent} %");
     }
     pool.accept(fill(10));
-    // The leader's own clock is the wrong one.
+    // If the leader's clock differs from both other hosts', the alert names the leader.
     let clocks_ms = BTreeMap::from([(hosts[0], 0), (hosts[1], 60_000), (hosts[2], 61_000)]);
     let found = conditions(&pool.state, &AlertView { clocks_ms, ..AlertView::default() });
     assert_eq!(found.len(), 1);
@@ -155,7 +155,7 @@ fn an_alert_is_raised_after_its_time_and_its_end_is_kept_until_it_was_told() {
     let short = || vec![(Condition::new(AlertKind::VolumeShort, 9, "volume data", "2 of 3"), 1_000)];
     let after_ms = AlertKind::VolumeShort.rule().after_s * 1000;
     assert_eq!(apply(&mut known, next(&Table::default(), &short(), 5_000, true)), 1);
-    // An unchanged condition causes no log entry.
+    // An alert condition that has not changed causes no Raft log entry.
     assert!(next(&known, &short(), 900_000, true).is_empty());
     let changes = next(&known, &short(), 1_000 + after_ms, true);
     apply(&mut known, changes);
@@ -190,7 +190,7 @@ fn an_alert_says_what_is_wrong_now_and_under_which_name() {
         [("disk h1:/b", "it is empty"), ("disk h1:/b", "nothing is mounted"), ("disk h2:/b", long.as_str())]
     {
         let present = found(object, message);
-        // Check both before and after the alert is raised.
+        // Check the alert's object and message both before and after it is raised.
         for now_ms in [2_000, 900_000] {
             let changes = next(&known, &present, now_ms, true);
             apply(&mut known, changes);

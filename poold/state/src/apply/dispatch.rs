@@ -1,4 +1,4 @@
-//! Routes each family of commands to its subject, which has the handlers, features and audit actions.
+//! Routes each family of commands to the module that defines its handlers, required features and audit actions.
 
 use super::{
     Applied, Change, admin, audit::Action, host, migration, network, placement, template, vm, volume,

@@ -12,7 +12,7 @@ use crate::{
 use types::{HostId, TaskId, VmId, VolumeId};
 
 impl Change<'_> {
-    /// Creates this entry's task for a VM. The caller must store its ID in the VM or migration.
+    /// Creates a task for a VM as part of the current log entry. The caller must store its ID in the VM or migration.
     pub(super) fn create_task(
         &mut self,
         kind: TaskKind,
@@ -24,7 +24,7 @@ impl Change<'_> {
         self.add_task(kind, Some(vm), format!("vm {vm_name}"), executor, duration_ms)
     }
 
-    /// Creates this entry's task for an operation that the leader drives.
+    /// Creates the task of the current log entry, for an operation that the leader drives.
     pub(super) fn create_pool_task(&mut self, kind: TaskKind, object: String, duration_ms: u64) -> TaskId {
         self.add_task(kind, None, object, None, duration_ms)
     }

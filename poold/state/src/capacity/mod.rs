@@ -26,7 +26,7 @@ pub struct WorstCase {
     pub hosts: Vec<HostId>,
     /// Number of VMs that need a restart.
     pub restarts: usize,
-    /// The VMs that need a restart but stay down.
+    /// The VMs that need a restart after these hosts fail, but can't be placed on another host.
     pub unplaced: Vec<VmId>,
     /// The reason why each VM in `unplaced` stays down, in the same order.
     pub reasons: Vec<String>,
@@ -43,7 +43,7 @@ pub fn worst_case(state: &PoolState, voters: &[HostId], fail: usize) -> WorstCas
     let sets = combinations(&up, fail).unwrap_or_else(|| vec![up[..fail].to_vec()]);
     let cases = sets.into_iter().map(|hosts| simulate_failure(state, voters, hosts));
     let none = WorstCase { hosts: Vec::new(), restarts: 0, unplaced: Vec::new(), reasons: Vec::new() };
-    // Ties go to the first case found, so that the answer is stable.
+    // Among equally bad failure cases, keep the first, so that the result is stable.
     cases.fold(none, |worst, case| {
         let weight = |case: &WorstCase| (case.unplaced.len(), case.restarts);
         if worst.hosts.is_empty() || weight(&case) > weight(&worst) { case } else { worst }
@@ -130,7 +130,7 @@ fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>) ->
 }
 
 fn advance(draft: &mut PoolState, command: Command) {
-    // A rejected command changes nothing; the VM that it would have recovered shows up as down in the result.
+    // Ignore a rejected command: the VM that it would have recovered shows up as down in the failure plan.
     if let Ok((next, _)) = draft.rehearse(command, 0) {
         *draft = next;
     }

@@ -22,7 +22,7 @@ fn pool(count: usize) -> Pool {
 fn the_worst_case_names_the_vms_that_would_stay_down() {
     let mut pool = pool(3);
     let hosts = pool.hosts();
-    // With 8 GiB hosts and 2 GiB VMs, ten of twelve slots are taken.
+    // Start ten 2 GiB VMs on three 8 GiB hosts, which have capacity for twelve.
     for number in 0..10 {
         let host = hosts[number % 3];
         pool.running_vm(&format!("vm{number}"), host, HaPolicy::Restart);
@@ -61,7 +61,7 @@ fn the_quorum_is_lost_with_the_second_of_three_voters() {
 fn rules_images_and_the_majority_count_as_room_does() {
     let mut pool = Pool::new(3);
     let hosts = pool.hosts();
-    // Only the first host has the kernel image.
+    // The VM can't fail over at first, because only the first host has its kernel image.
     let web = pool.running_vm("web", hosts[0], HaPolicy::Restart);
     let worst = worst_case(&pool.state, &[], 1);
     assert_eq!((worst.hosts.as_slice(), worst.unplaced.as_slice()), (&hosts[..1], &[web][..]));

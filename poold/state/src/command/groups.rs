@@ -47,7 +47,7 @@ pub struct CreateGroup {
     pub hosts: Vec<HostId>,
 }
 
-/// Content of [`GroupCommand::ChangeGroup`].
+/// Arguments of [`GroupCommand::ChangeGroup`]: the VMs and hosts to add to or remove from a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeGroup {
     pub group: GroupId,

@@ -113,7 +113,7 @@ pub struct HostFacts {
     pub feature_level: u32,
 }
 
-/// Content of [`HostCommand::JoinHost`].
+/// Parameters of [`HostCommand::JoinHost`], which adds a host to the pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinHost {
     /// BLAKE3 hash of the join token's secret.
@@ -121,7 +121,7 @@ pub struct JoinHost {
     pub facts: HostFacts,
 }
 
-/// Content of [`HostCommand::UpdateHost`].
+/// Arguments of [`HostCommand::UpdateHost`]: a host's current address, memory and block store identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateHost {
     pub host: HostId,

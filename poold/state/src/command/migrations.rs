@@ -70,6 +70,6 @@ pub enum MigrationCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSequence {
     pub volume: VolumeId,
-    /// The last sequence number; 0 if the volume was never written.
+    /// Sequence number of the volume's last write; 0 if it was never written.
     pub sequence: Sequence,
 }

@@ -20,7 +20,7 @@ pub enum NetworkCommand {
     /// Reports a host's own addresses and routes, and the readiness of the pool's networks on that host.
     HostNetwork {
         host: HostId,
-        /// The complete report, which replaces the previous one.
+        /// The host's complete network report, which replaces its previous one.
         network: HostNetwork,
     },
     /// Reports that machines outside the pool use addresses of a VM that is about to boot. The VM is given other
@@ -30,7 +30,7 @@ pub enum NetworkCommand {
         /// The epoch of the VM's placement.
         epoch: Epoch,
         network: NetworkId,
-        /// The outside machines that were found, including those on other addresses of the network.
+        /// The machines outside the pool that the host found on the network, including those that use other addresses.
         found: Vec<Neighbour>,
     },
 }
@@ -72,8 +72,8 @@ pub struct SetNetwork {
     /// The network's IPv6 mode.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6: Option<Ipv6Mode>,
-    /// Otherwise blocked addresses that guests behind NAT may reach. Setting this field also isolates a network that
-    /// was not isolated.
+    /// Addresses that guests behind NAT may reach although isolation would block them. Setting this field also isolates
+    /// a network that was not isolated.
     #[serde(default, skip_serializing_if = "is_default")]
     pub open: Option<Vec<Ipv4Range>>,
 }

@@ -4,7 +4,7 @@ use crate::state::{CopyCondition, Position};
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, Epoch, Incarnation, StoreId, VolumeId};
 
-/// Content of [`VolumeCommand::ReportCopies`](super::VolumeCommand::ReportCopies).
+/// Arguments of [`VolumeCommand::ReportCopies`](super::VolumeCommand::ReportCopies): a store's report of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportCopies {
     pub store: StoreId,
@@ -12,7 +12,7 @@ pub struct ReportCopies {
     pub incarnation: Incarnation,
     /// A batch of the store's replicas; a log entry may be too small for all of them.
     pub copies: Vec<ReportedCopy>,
-    /// Whether this is the store's last batch.
+    /// Whether this is the last batch of replicas that the store reports.
     pub is_last: bool,
 }
 

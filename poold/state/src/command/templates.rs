@@ -69,7 +69,7 @@ pub enum TemplateCommand {
 pub enum Updates {
     /// Update the template only at an operator's request.
     Never,
-    /// Check for a newer image once a week.
+    /// Check for a newer template image once a week.
     Weekly,
 }
 

@@ -17,7 +17,7 @@ pub enum UnclaimedCommand {
         store: StoreId,
         /// Name of the volume that the data belonged to; empty if the host doesn't know it.
         name: String,
-        /// Disk space that the data occupies.
+        /// Disk space that the lost-found data occupies.
         used: ByteCount,
     },
     /// Reports that a store no longer holds a volume's lost-found data.
@@ -44,18 +44,19 @@ pub enum UnclaimedCommand {
     /// suspended VM's memory.
     ReportSnapshots {
         volume: VolumeId,
-        /// The volume's epoch at revision `seen`.
+        /// The volume's epoch in the pool state revision that the host compared the replica with (`seen`).
         epoch: Epoch,
-        /// The version of the volume's in-sync set at revision `seen`.
+        /// The version of the volume's in-sync set in the pool state revision that the host compared the replica with
+        /// (`seen`).
         isr_version: IsrVersion,
-        /// The replica's contents, read after revision `seen`.
+        /// The replica's contents, which the host read after it had applied pool state revision `seen`.
         contents: CopyContents,
         /// The revision of the pool state that the host compared the replica with.
         seen: u64,
     },
 }
 
-/// Content of [`UnclaimedCommand::RestoreVolume`].
+/// Parameters of [`UnclaimedCommand::RestoreVolume`], which restores a volume from lost-found data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreVolume {
     /// The replica from which the volume is restored.
@@ -71,7 +72,7 @@ pub struct RestoreVolume {
     pub given_up: Vec<StoreId>,
 }
 
-/// Content of [`VolumeCommand::RecoverVolume`](super::VolumeCommand::RecoverVolume).
+/// Parameters of [`VolumeCommand::RecoverVolume`](super::VolumeCommand::RecoverVolume).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverVolume {
     /// The replica from which the volume is recovered.
@@ -83,7 +84,7 @@ pub struct RecoverVolume {
     pub given_up: Vec<StoreId>,
 }
 
-/// The replica that an operator has chosen, as described by its host.
+/// The replica that an operator has chosen to recover a volume from, as described by its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChosenCopy {
     pub volume: VolumeId,

@@ -43,7 +43,7 @@ pub enum UserCommand {
         name: String,
         /// The secret shared with the authenticator app; `None` disables TOTP.
         secret: Option<Secret<Vec<u8>>>,
-        /// The 30-second time step of the code that proved possession of the secret.
+        /// The 30-second time step of the TOTP code that proved possession of the secret.
         step: u64,
     },
     /// Opens a session for a user who has logged in with a password. Returns `Outcome::Token`.

@@ -15,9 +15,9 @@ pub enum VmCommand {
     CreateVm(Box<CreateVm>),
     /// Clones a VM, with linked or full clones of its disks. Returns `Outcome::Task`.
     CloneVm {
-        /// The source VM.
+        /// The VM to clone.
         vm: VmId,
-        /// Name of the new VM.
+        /// Name of the clone.
         name: String,
         /// Whether the disks are linked or full clones.
         disks: DiskCloning,
@@ -99,7 +99,7 @@ pub enum VmCommand {
         vm: VmId,
         /// The epoch of the VM's placement.
         epoch: Epoch,
-        /// The disks without space; empty when space is available again.
+        /// The VM's disks that are out of space; empty when space is available again.
         volumes: Vec<VolumeId>,
     },
     /// Reports that a guest has read its cloud-init seed disk.
@@ -153,7 +153,7 @@ pub enum VmCommand {
     /// Reports that a VM's guest agent is responding.
     VmAnswers {
         vm: VmId,
-        /// The epoch of the VM's placement.
+        /// Placement epoch of the VM that the report applies to.
         epoch: Epoch,
     },
     /// Suspends a running VM by saving its memory to a volume; the VM then has no host. Returns `Outcome::Task`.
@@ -220,7 +220,7 @@ pub enum VmCommand {
     ChangeVmLogin { vm: VmId },
     /// Ends the imports of several volumes and creates a stopped VM with them as its disks. Returns `Outcome::Vm`.
     ImportVm {
-        /// The new VM, without the imported disks.
+        /// Settings of the VM to create, without the imported disks.
         vm: Box<CreateVm>,
         /// The fully imported disks, in device order.
         disks: Vec<ImportedDisk>,
@@ -232,7 +232,7 @@ pub enum VmCommand {
         name: String,
         /// Whether the disks are linked or full clones.
         disks: DiskCloning,
-        /// The cloud-init settings that differ from the source's.
+        /// The clone's cloud-init settings that differ from the source VM's.
         seed: Box<SeedChange>,
     },
     /// Records SSH keys that the guest agent has installed, so that clones and reverts don't restore removed keys.
@@ -265,7 +265,7 @@ pub struct ImportedDisk {
     pub key: TransferKey,
 }
 
-/// Content of [`VmCommand::VmMemoryMoved`].
+/// Arguments of [`VmCommand::VmMemoryMoved`]: a report of one step in saving or restoring a VM's memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmMemoryMoved {
     pub vm: VmId,
@@ -284,9 +284,10 @@ pub enum MemoryStep {
         /// The last write to each of the VM's disks.
         disks: Vec<StoredDisk>,
     },
-    /// The memory could not be saved, and the guest keeps running.
+    /// Saving the VM's memory failed, and the guest keeps running.
     NotSaved { problem: String },
-    /// The VM's state is restored. The guest stays paused until this entry marks the saved memory as used.
+    /// The VM's state is restored. The guest stays paused until this report is committed, which marks the saved memory
+    /// as used.
     Loaded,
     /// All saved memory has been read, so its volume is no longer needed.
     Read,
@@ -302,7 +303,7 @@ pub struct VmSnapshotTaken {
     pub disks: Vec<TakenDisk>,
     /// Whether the guest's file systems were frozen during the snapshot.
     pub was_frozen: bool,
-    /// The reason why the freeze or the disk snapshots failed.
+    /// The reason why the guest's file system freeze or the disk snapshots failed.
     pub problem: String,
 }
 
@@ -322,7 +323,7 @@ pub struct CreateVm {
     pub spec: VmSpec,
 }
 
-/// Content of [`VmCommand::SetVm`].
+/// Parameters of [`VmCommand::SetVm`], which changes a VM's name and settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetVm {
     pub vm: VmId,
@@ -332,7 +333,7 @@ pub struct SetVm {
     pub from: VmSpec,
     /// The VM's complete new settings. Existing NICs keep their addresses.
     pub to: VmSpec,
-    /// New cloud-init settings, applied on top of `to`.
+    /// New cloud-init settings, applied on top of the VM settings in `to`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub seed: Option<SeedChange>,
 }

@@ -72,7 +72,7 @@ pub enum VolumeCommand {
         size: ByteCount,
         /// Replica count; `None` means the pool's default.
         replicas: Option<u32>,
-        /// The host whose daemon fills the volume.
+        /// The host whose daemon writes the imported data to the volume.
         host: HostId,
         /// Key of the transfer session, chosen by the host's daemon.
         key: TransferKey,
@@ -93,11 +93,7 @@ pub enum VolumeCommand {
         end: TransferEnd,
     },
     /// Requests a snapshot of a volume. Returns `Outcome::Task`; the snapshot has the same numeric ID as the task.
-    TakeSnapshot {
-        volume: VolumeId,
-        /// Name of the snapshot.
-        name: String,
-    },
+    TakeSnapshot { volume: VolumeId, name: String },
     /// Deletes a volume snapshot. Returns `Outcome::Task`.
     DeleteSnapshot { snapshot: SnapshotId },
     /// Reverts a volume that is not open to one of its snapshots. Returns `Outcome::Task`.
@@ -132,9 +128,9 @@ pub enum VolumeCommand {
         volume: VolumeId,
         /// The epoch of the volume's owner.
         epoch: Epoch,
-        /// The scrub's task.
+        /// The task that tracks the scrub.
         task: TaskId,
-        /// The result of the scrub.
+        /// The scrub's block counts, or the reason why it failed.
         end: ScrubEnd,
     },
     /// Reports that a volume's owner has completed the pending operation: a snapshot, snapshot deletion, revert or
@@ -143,7 +139,7 @@ pub enum VolumeCommand {
         volume: VolumeId,
         /// The epoch of the volume's owner.
         epoch: Epoch,
-        /// The completed operation.
+        /// The volume operation that the owner has completed.
         work: VolumeWork,
         /// Position of the operation in the volume's write order.
         at: Position,
@@ -153,7 +149,7 @@ pub enum VolumeCommand {
         volume: VolumeId,
         /// The epoch of the volume's owner.
         epoch: Epoch,
-        /// The failed operation.
+        /// The pending volume operation that failed.
         work: VolumeWork,
         problem: String,
     },
@@ -175,7 +171,7 @@ pub enum VolumeCommand {
     /// Opens an idle volume for background work such as a resync. Proposed by the leader. Returns `Outcome::Volume`.
     WorkOnVolume {
         volume: VolumeId,
-        /// The host that runs the volume's process.
+        /// The host that is to run the process that opens the volume.
         host: HostId,
     },
     /// Closes a volume whose background work is done. Proposed by the leader. Returns `Outcome::Volume`.
@@ -219,7 +215,7 @@ pub struct RecordDamage {
     pub epoch: Epoch,
     /// The result of the owner's check for unreadable blocks.
     pub findings: DamageFindings,
-    /// The value of [`damage_stamp`](crate::PoolState::damage_stamp) before the check.
+    /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) before the owner checked for unreadable blocks.
     pub stamp: u64,
     /// The scrub that this owner has just completed, if any.
     pub scrub: Option<TaskId>,
@@ -238,9 +234,9 @@ pub enum ScrubEnd {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "LoanEnd")]
 pub enum TransferEnd {
-    /// All data was written or read.
+    /// The transfer completed: all data was written or read.
     Done,
-    /// The transfer did not complete.
+    /// The import or export of the volume's data failed.
     Failed { problem: String },
 }
 
@@ -262,7 +258,7 @@ pub enum ServiceEnd {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrChange {
     pub volume: VolumeId,
-    /// The epoch that the proposer saw.
+    /// The volume's epoch as the proposer saw it.
     pub epoch: Epoch,
     /// The version of the in-sync set that the proposer saw.
     pub isr_version: IsrVersion,

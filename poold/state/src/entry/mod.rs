@@ -41,7 +41,7 @@ pub enum EntryForm {
     /// The positional encoding, which hosts at feature level 4 read and write.
     #[default]
     Positions,
-    /// The named encoding, used from feature level 5 on.
+    /// The encoding that identifies fields and variants by name, used from feature level 5 on.
     Names,
 }
 
@@ -136,7 +136,7 @@ impl Entry {
     }
 }
 
-/// The body of a log entry in the named form.
+/// The body of a Raft log entry, in the encoding that stores field names.
 #[derive(Serialize, Deserialize)]
 struct Named<'a> {
     request_id: Cow<'a, Option<String>>,
@@ -175,7 +175,7 @@ impl Serialize for Entry {
 
 impl<'de> Deserialize<'de> for Entry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Six is the number of tuple elements in the longer, positional form.
+        // Request 6 tuple elements, the length of an entry's positional encoding, which is longer than the named one.
         deserializer.deserialize_tuple(6, EntryVisitor)
     }
 }

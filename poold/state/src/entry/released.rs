@@ -16,7 +16,7 @@ use serde::{
 };
 use std::sync::LazyLock;
 
-/// The commands that were top-level variants at feature level 4, by their current family.
+/// The commands that were top-level `Command` variants at feature level 4, grouped by their current command family.
 const MOVED: [(&str, &[&str]); 9] = [
     (
         "Pool",
@@ -98,7 +98,7 @@ const MOVED: [(&str, &[&str]); 9] = [
     ("User", &["CreateUser", "SetUserRole", "RotateUser", "DeleteUser"]),
 ];
 
-/// The only command whose payload has a different structure at feature level 4.
+/// Name of the only command whose payload had a different structure at feature level 4.
 const CREATE_VM: &str = "CreateVm";
 
 /// Converts a `CreateVm` payload to the level 4 layout: all settings, including defaults, next to the name, and NICs as
@@ -137,7 +137,7 @@ fn with_spec(create: &Value) -> Option<Value> {
     Some(Value::Map(vec![name.clone(), ("spec".into(), Value::Map(spec))]))
 }
 
-/// The description of log entries at feature level 4.
+/// The schema of Raft log entries at feature level 4.
 static LEVEL_4: LazyLock<CommandSchema> = LazyLock::new(|| {
     #[derive(Deserialize)]
     struct Promise {
@@ -173,7 +173,7 @@ impl Level4Command {
     pub fn of(command: &Command) -> Result<Self, String> {
         let bytes = named_bytes(command)?;
         let value = rmpv::decode::read_value(&mut bytes.as_slice()).map_err(|error| error.to_string())?;
-        // The value is `{family: command}`, where `command` is a name or `{name: content}`.
+        // A serialised command is `{family: command}`, where `command` is a name or `{name: content}`.
         let Value::Map(family) = &value else { return Err("a command without a family".to_owned()) };
         let [(_, inner)] = family.as_slice() else { return Err("a command without a family".to_owned()) };
         let (name, content) = variant_of(inner).ok_or("a family without a command")?;

@@ -22,7 +22,7 @@ use types::{CpuProfile, VmId};
 const LEVEL_4: &str = include_str!("../form/promised/level-4.written");
 const LEVEL_5: &str = include_str!("../form/promised/level-5.written");
 
-/// Parses the lines of one kind into name, bytes, and the expected hash or reason code.
+/// Parses each fixture line that starts with `kind` into a name, bytes, and the expected hash or reason code.
 fn written(
     file: &'static str,
     kind: &'static str,
@@ -82,8 +82,8 @@ fn come_first<T: Serialize + std::fmt::Debug>(words: &[T]) {
     }
 }
 
-/// The recorded file has each rejection only once, with one value of each nested enum, so this test pins the positions
-/// of the other values.
+/// Pins the serialized positions of the enum values nested in rejections, because the recorded fixture has only one
+/// value of each.
 #[test]
 fn words_of_refusals_stay_where_hosts_of_level_4_look_for_them() {
     come_first(&[

@@ -25,7 +25,7 @@ const BOOT_LOOP_REBOOTS: u32 = 3;
 /// The explanation of a VM's state and placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Sentences about the VM itself.
+    /// Sentences that explain the VM's state, as opposed to the verdicts on individual hosts.
     pub reasons: Vec<String>,
     /// A verdict for each member host, the best candidate first.
     pub hosts: Vec<Verdict>,

@@ -34,20 +34,21 @@ pub enum Stall {
     Refused,
     /// The target replica's disk is full.
     NoSpace,
-    /// No in-sync replica can be read.
+    /// No in-sync replica can be read as the source of the resync.
     NoSource,
-    /// A linked clone waits until its origin is on the target.
+    /// The resync of a linked clone waits until the clone's origin is on the target store.
     AwaitsOrigin,
     /// The target replica could not keep up with the writes.
     TooSlow,
-    /// A block is damaged on every in-sync replica, and the pool's feature level does not allow copying the rest.
+    /// A block is damaged on every in-sync replica, and the pool's feature level does not allow a resync to continue
+    /// past it.
     NeedsUpgrade,
     /// The target replica failed a resync step, or the cause is known only to a newer release.
     Failed,
 }
 
 impl Stall {
-    /// Returns the cause as a clause about the target replica.
+    /// Returns the cause of the stalled resync as a message clause about the replica being resynced.
     #[must_use]
     pub fn cause(self) -> &'static str {
         match self {

@@ -136,7 +136,7 @@ fn where_a_vm_is_has_a_reason_whatever_brought_it_there() {
     pool.plan();
     assert_eq!(pool.vm(vm).start_cause, StartCause::Recovery);
     assert!(text(&pool, vm).contains("when its host went down"), "{}", text(&pool, vm));
-    // No remaining host is large enough for this VM.
+    // Check the explanation for a VM that is too large for every remaining host.
     let create = pool.create_vm_with("large", |spec| spec.memory = ByteCount(7 << 30));
     let crate::Outcome::Vm(large) = pool.accept(create) else { panic!("it is created") };
     pool.start(large, Some(hosts[2]));
@@ -161,7 +161,7 @@ fn a_guest_that_waits_for_space_is_paused_and_says_what_helps() {
     pool.accept(short(Vec::new()));
     assert_eq!(pool.vm_state(vm), "running");
     assert_eq!(problem(&pool.state, pool.vm(vm), pool.now_ms), None);
-    // A lack of space reported by the previous instance must not carry over to the next.
+    // An out-of-space report from the VM's previous process must not carry over to the restarted one.
     pool.accept(short(vec![disk.id]));
     pool.accept(Command::Vm(VmCommand::RestartVm {
         vm,

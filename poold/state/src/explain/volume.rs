@@ -10,11 +10,11 @@ use types::StoreId;
 /// The explanation of a volume's health. All fields are empty for a healthy volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeExplanation {
-    /// One sentence for each problem, the worst first.
+    /// One sentence for each of the volume's problems, the worst first.
     pub reasons: Vec<String>,
     /// The pool's next automatic repair step.
     pub next: Option<NextStep>,
-    /// Actions that an operator can take.
+    /// Actions that an operator can take to fix the volume's problems.
     pub remedies: Vec<String>,
 }
 
@@ -23,7 +23,7 @@ pub struct VolumeExplanation {
 pub struct NextStep {
     /// One-sentence description of the step, without its start time.
     pub text: String,
-    /// Unix time at which the step starts; `None` if it is in progress or waits for something else.
+    /// Unix time at which the repair step starts; `None` if it is in progress or does not wait for a fixed time.
     pub at_ms: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ impl NextStep {
 
 /// The reason why a replica is not in sync.
 enum Fault<'a> {
-    /// The replica's host is down, since the given time if known.
+    /// The replica's host is down; `since_ms` is the time at which it went down, if known.
     HostLost { since_ms: Option<u64> },
     /// The replica's disk is unusable.
     DiskFailed { text: &'a str, since_ms: u64 },
@@ -118,7 +118,7 @@ fn explain_replicas(state: &PoolState, volume: &Volume, reports: &OwnerReports) 
     for (id, fault) in &faults {
         let name = state.store_name(*id);
         match fault {
-            // The reason for the volume's unavailability already names this replica.
+            // Skip a replica that the reason for the volume's unavailability already names.
             _ if unavailable.is_some() && !matches!(fault, Fault::Behind) => {}
             Fault::HostLost { .. }
                 if state

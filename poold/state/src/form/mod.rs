@@ -63,7 +63,7 @@ pub enum FormError {
         "the state has format version {frame}, and this poold supports only version {FRAME}: install a newer poold on this host"
     )]
     UnknownFrame {
-        /// The frame version of the state.
+        /// The unknown format version found in the serialised state.
         frame: u8,
     },
     /// The state is intact and its feature level is supported, but it has parts that this version doesn't know.
@@ -71,7 +71,7 @@ pub enum FormError {
         "the state of feature level {level} can't be read by this poold ({cause}): install poold {writer}, which wrote it"
     )]
     Unknown {
-        /// The feature level of the state.
+        /// The feature level of the unreadable pool state.
         level: u32,
         /// The decoding error, e.g. `unknown field state.vms.7.spec.colour`.
         cause: String,

@@ -132,7 +132,7 @@ fn is_key(key: &Format, registry: &Registry) -> bool {
     }
 }
 
-/// Returns the traced types that the pool state and log entries have in common.
+/// Returns the serialisation shapes of the types that both the pool state and log entries use.
 fn shared() -> Shapes {
     let mut shapes = Shapes::new();
     add!(

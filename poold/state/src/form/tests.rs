@@ -116,7 +116,7 @@ fn this_version_and_the_next_one_read_each_other_at_this_level_and_not_at_the_ne
     for word in [above.as_str(), "0.2.0", "install a newer poold"] {
         assert!(told.contains(word), "{word}: {told}");
     }
-    // Simulate a version that breaks the rule by writing an unknown field at the current level.
+    // Simulate a faulty release that writes an unknown field without raising the feature level.
     let refused = read::<PoolState>(&write(&next, NEWEST, "0.2.0").unwrap(), NEWEST).unwrap_err();
     assert!(refused.is_too_new() && refused.to_string().contains("unknown field colours"), "{refused}");
 }
@@ -188,7 +188,7 @@ fn no_name_that_was_promised_has_changed() {
             let kept = now.state.get(name).is_some_and(|now| keeps_names(format, now));
             assert!(kept, "{name} in states was promised otherwise: add a field with a default, change none");
         }
-        // Earlier levels encode entries by position, which `entry/tests.rs` covers.
+        // Skip the feature levels that encode log entries by position; `entry/tests.rs` covers those.
         for (name, format) in promised.entry.iter().filter(|_| level >= Feature::NamedEntries.level()) {
             let kept = now.entry.get(name).is_some_and(|now| keeps_names(format, now));
             assert!(

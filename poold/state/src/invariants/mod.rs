@@ -48,7 +48,7 @@ pub enum Violation {
     #[error("{host} has {memory} of memory and {reserved} are reserved")]
     OverCapacity {
         host: HostId,
-        /// The host's memory for VMs.
+        /// The amount of memory that the host provides for VMs.
         memory: ByteCount,
         /// The memory reserved on the host.
         reserved: ByteCount,
@@ -68,7 +68,7 @@ pub enum Violation {
     /// The placement of a migrating VM must match the phase of its migration.
     #[error("{migration} is in a phase that does not fit the placement of its VM")]
     PhaseDiffersFromPlacement { migration: MigrationId },
-    /// A running task must belong to an operation that is still in progress.
+    /// A task is still running, but its operation is no longer in progress.
     #[error("{task} runs, but nothing will end it")]
     OrphanedTask { task: TaskId },
     /// A bounded collection exceeds its limit.
@@ -84,15 +84,15 @@ pub enum Violation {
     EpochWentBack {
         /// Id of the VM or volume.
         object: String,
-        /// The epoch before the transition.
+        /// The epoch before the state change that violated the invariant.
         before: Epoch,
-        /// The epoch after the transition.
+        /// The epoch after the state change that violated the invariant.
         after: Epoch,
     },
     /// A VM changed its host without a new epoch.
     #[error("{vm} moved without a new epoch")]
     MovedWithoutEpoch { vm: VmId },
-    /// A volume's owner or its VM's epoch changed without a new volume epoch.
+    /// A volume's owner, or the epoch of its VM, changed although the volume's own epoch did not.
     #[error("{volume} changed owner without a new epoch")]
     OwnerChangedWithoutEpoch { volume: VolumeId },
     /// Two replicas of a volume, neither of them being removed, are on the same host.
@@ -120,13 +120,13 @@ pub enum Violation {
     #[error("two objects of kind {kind} are called {name}")]
     SameName {
         kind: ObjectKind,
-        /// The duplicate name.
+        /// The name that two objects share.
         name: String,
     },
     /// Two networks use the same link, so their frames would mix.
     #[error("{network} is carried by the same as another network")]
     SameLink {
-        /// One of the two networks.
+        /// One of the two networks that share the link.
         network: NetworkId,
     },
     /// A group's members must exist and be unique, and only host affinity rules may list hosts.
@@ -154,7 +154,7 @@ pub fn check(state: &PoolState) -> Result<(), Violation> {
     check_listed(state)?;
     check_templates(state)?;
     check_bounds(state)?;
-    // A freshly decoded state has no index yet.
+    // Update a clone's index before comparing it, because a freshly decoded state has no index yet.
     let caught_up = {
         let mut state = state.clone();
         state.update_index();
@@ -280,12 +280,13 @@ fn check_volume(state: &PoolState, volume: &Volume) -> Result<(), Violation> {
     if !distinct || !known || members.is_empty() || !members.is_subset(&replicas) {
         return Err(Violation::BadIsr { volume: id });
     }
-    // A single host failure must cost at most one replica.
+    // The replicas that stay must be on distinct hosts, so that one host failure costs at most one replica.
     let stay = state.staying_replicas(volume);
     if state.hosts_of(&stay).len() != stay.len() {
         return Err(Violation::SharedHost { volume: id });
     }
-    // A store in `left_out` is a replica outside the in-sync set; a store with unclaimed data is not a replica.
+    // Every store in `left_out` must be a replica outside the in-sync set, and no store with unclaimed data may be a
+    // replica.
     let is_out = |store: &StoreId| replicas.contains(store) && !members.contains(store);
     if !volume.left_out.iter().all(|member| is_out(&member.store))
         || volume.unclaimed_at.iter().any(|store| replicas.contains(store))
@@ -335,7 +336,7 @@ fn check_templates(state: &PoolState) -> Result<(), Violation> {
     for template in state.templates.values() {
         let numbers = template.versions.iter().map(|version| version.number);
         let is_own = |id: &SnapshotId| {
-            // A template's snapshot may have been lost together with the replicas of its volume.
+            // Tolerate a missing snapshot: it may have been lost together with the replicas of its volume.
             state.snapshots.get(id).is_none_or(|snapshot| state.template_disks.contains(&snapshot.volume))
         };
         let owns = template.versions.iter().flat_map(TemplateVersion::sets).flatten().all(is_own);

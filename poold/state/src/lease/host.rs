@@ -22,7 +22,7 @@ pub enum HostLeaseEvent {
     Tick,
     /// The leader answered the renewal sent at `sent_ns`. A `ttl_ms` of 0 means that no lease was granted.
     Answered {
-        /// When the renewal was sent.
+        /// Time at which the lease renewal was sent, in nanoseconds.
         sent_ns: u64,
         /// Duration of the lease, measured from `sent_ns`.
         ttl_ms: u64,
@@ -64,7 +64,8 @@ impl HostLease {
                 vec![HostLeaseCommand::SendRenewal]
             }
             HostLeaseEvent::Answered { sent_ns, ttl_ms } => {
-                // An answer can't precede its request, and no leader grants more than the pool's TTL.
+                // Ignore a response that grants nothing or predates its request, and cap the grant at the pool's lease
+                // TTL.
                 if ttl_ms == 0 || sent_ns > now_ns {
                     return Vec::new();
                 }
@@ -85,7 +86,8 @@ impl HostLease {
         self.deadline_ns
     }
 
-    /// Makes the next tick send a renewal regardless of the last one, for callers that time the interval themselves.
+    /// Makes the next tick renew the lease however recent the last renewal is, for callers that time the interval
+    /// themselves.
     pub fn renew_on_next_tick(&mut self) {
         self.next_send_ns = None;
     }

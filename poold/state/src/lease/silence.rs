@@ -13,20 +13,21 @@ use crate::state::Silence;
 use std::collections::BTreeMap;
 use types::HostId;
 
-/// The silent hosts that this host knows of.
+/// The hosts that have stopped renewing their leases, as far as this host knows.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Silences {
-    /// Whether the pool's feature level supports recording silences.
+    /// Whether the pool's feature level supports recording unresponsive hosts in the pool state.
     is_enabled: bool,
     noted: BTreeMap<HostId, RecordedSilence>,
-    /// Start times of the silences that this host proposed as leader and has not yet seen in the state.
+    /// Time since which each host is unresponsive, as this host proposed it while leader and has not yet seen it in the
+    /// pool state.
     proposed: BTreeMap<HostId, u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct RecordedSilence {
     entry: u64,
-    /// The silent host was granted no lease after this time.
+    /// Time after which the unresponsive host is known to have been granted no lease.
     since_ms: u64,
 }
 
@@ -48,12 +49,12 @@ impl Silences {
         self.noted.contains_key(&host) || self.proposed.contains_key(&host)
     }
 
-    /// Returns whether the state records a host as silent.
+    /// Returns whether the pool state records that a host has stopped renewing its lease.
     pub(super) fn is_recorded(&self, host: HostId) -> bool {
         self.noted.contains_key(&host)
     }
 
-    /// Returns whether any silence is recorded or proposed.
+    /// Returns whether any host is recorded or proposed as silent.
     pub(super) fn are_any(&self) -> bool {
         !self.noted.is_empty() || !self.proposed.is_empty()
     }
@@ -63,7 +64,7 @@ impl Silences {
         self.noted.get(&host).map(|noted| noted.since_ms)
     }
 
-    /// Returns the duration of a host's silence if it must be proposed, which is the case until the state records it.
+    /// Returns how long a host has missed its lease renewals, if that must still be recorded in the pool state.
     pub(super) fn unrecorded(
         &mut self,
         now_ms: u64,
@@ -79,13 +80,14 @@ impl Silences {
         self.proposed.get(&host).map(|since_ms| now_ms.saturating_sub(*since_ms))
     }
 
-    /// Shifts the start of all silences later, to exclude a period in which the leader was stalled.
+    /// Postpones the time since which each host counts as unresponsive, to exclude a period in which the leader was
+    /// stalled.
     pub(super) fn shift(&mut self, later: impl Fn(u64) -> u64) {
         self.noted.values_mut().for_each(|noted| noted.since_ms = later(noted.since_ms));
         self.proposed.values_mut().for_each(|since_ms| *since_ms = later(*since_ms));
     }
 
-    /// Keeps proposed silences only for the hosts that satisfy `keep`.
+    /// Forgets the missed lease renewals that this leader has proposed to record, except for hosts that satisfy `keep`.
     pub(super) fn retain(&mut self, keep: impl Fn(HostId) -> bool) {
         self.proposed.retain(|host, _| keep(*host));
     }

@@ -49,8 +49,8 @@ pub enum LeaseEvent {
         /// Age of the last confirmation that a quorum follows this leader.
         quorum_age_ms: u64,
     },
-    /// The silences recorded in the state. Sent on every host before each tick and before `BecameLeader`, unless some
-    /// host of the pool can't decode such records.
+    /// The state's records of hosts that stopped renewing their leases. Sent on every host before each tick and before
+    /// `BecameLeader`, unless some host of the pool can't decode such records.
     Silences(Vec<(HostId, Silence)>),
     /// A periodic timer tick.
     Tick {
@@ -64,7 +64,7 @@ pub enum LeaseEvent {
 /// An action that the task driving [`LeaseTable`] must perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LeaseCommand {
-    /// Answer a lease renewal.
+    /// Answer a host's request to renew its lease.
     Answer {
         host: HostId,
         /// Duration of the lease, measured from when the renewal was sent; 0 if no lease is granted.
@@ -75,7 +75,7 @@ pub enum LeaseCommand {
 }
 
 impl LeaseTable {
-    /// Creates the table of a host that is not the leader.
+    /// Creates an empty lease table for a host that is not the leader.
     #[must_use]
     pub fn new(timing: Timing) -> Self {
         Self {
@@ -156,7 +156,7 @@ impl LeaseTable {
         let since_ms = self.leading_since_ms?;
         let idle_ms = self.ticked_ms.map_or(0, |ticked_ms| now_ms.saturating_sub(ticked_ms));
         self.ticked_ms = Some(now_ms);
-        // A slightly late tick is not a stall: renewals were still received in between.
+        // A slightly late tick is not a leader stall: lease renewals were still received since the previous tick.
         if idle_ms <= self.suspicion_ms() {
             return Some(since_ms);
         }
@@ -173,7 +173,8 @@ impl LeaseTable {
         }
         match state {
             None | Some(HostState::Removed) => 0,
-            // Record the renewal so that the host's return is detected; it gets a lease once the return is applied.
+            // Record the renewal of a host that was declared down, so that its return is detected. It gets a lease only
+            // once the pool has marked it as up.
             Some(HostState::Lost) => {
                 self.heard_ms.insert(host, now_ms);
                 0
@@ -196,10 +197,10 @@ impl LeaseTable {
         braked: bool,
     ) -> Vec<LeaseCommand> {
         self.heard_ms.retain(|host, _| members.iter().any(|(member, _)| member == host));
-        // Forget proposed losses that the state now reflects.
+        // Forget the hosts proposed as down once the pool state no longer lists them as up.
         self.declared.retain(|host| members.contains(&(*host, HostState::Up)));
         let mut commands = Vec::new();
-        // A live host finds a new leader within this time.
+        // Declare no further host down until this leader has led long enough for every live host to find it.
         let is_settled = now_ms.saturating_sub(since_ms) >= self.suspicion_ms();
         let due: Vec<HostId> = members
             .iter()
@@ -225,7 +226,7 @@ impl LeaseTable {
         commands
     }
 
-    /// Returns the time at which a host fell silent, as far as this leader can know.
+    /// Returns when `host` was last heard from, according to this leader or the pool state; defaults to `since_ms`.
     fn silent_since(&self, host: HostId, since_ms: u64) -> u64 {
         self.heard_ms.get(&host).copied().or_else(|| self.silences.since_ms(host)).unwrap_or(since_ms)
     }
@@ -234,7 +235,7 @@ impl LeaseTable {
         self.timing.lease_renew_ms.saturating_mul(SUSPECT_RENEWALS)
     }
 
-    /// Proposes records of which hosts fell silent or were heard again, for use by the next leader.
+    /// Returns commands that record which hosts stopped or resumed renewing their leases, for use by the next leader.
     fn record_silences(
         &mut self,
         now_ms: u64,
@@ -264,8 +265,8 @@ impl LeaseTable {
         silent_ms >= self.suspicion_ms()
     }
 
-    /// Returns whether more than half of the hosts fell silent within the window around a host that is due to be
-    /// declared down.
+    /// Returns whether more than half of the hosts stopped responding within `brake_window_ms` of one of the `due`
+    /// hosts, which are about to be declared down.
     fn too_many_vanished(
         &self,
         now_ms: u64,
@@ -273,7 +274,7 @@ impl LeaseTable {
         members: &[(HostId, HostState)],
         due: &[HostId],
     ) -> bool {
-        // A host that went down before this leader's term does not count, because it failed at another time.
+        // Count only this leader's term: a host that was already down before it is not part of the same outage.
         let vanished_near = |around_ms: u64| {
             members.iter().filter(move |(host, state)| {
                 let counts = match state {

@@ -69,16 +69,15 @@ impl Draft {
                 | TaskKind::SnapshotTake { .. }
                 | TaskKind::SnapshotDelete { .. }
                 | TaskKind::VolumeRewrite { .. } => continue,
-                // The disk's replicas are relocated by the general replica planning.
+                // A disk removal needs no steps here: the general replica planning relocates the disk's replicas.
                 TaskKind::DiskRemove { .. } => {}
             }
-            // `FinishTask` is rejected until the task has nothing left to do.
+            // Always propose `FinishTask`; it is rejected until the task has nothing left to do.
             self.propose(Command::Pool(PoolCommand::FinishTask { task }));
         }
     }
 
-    /// Proposes `step` repeatedly until it is rejected, which covers all steps that need no work from a host in
-    /// between.
+    /// Proposes `step` until it is rejected, which advances a task as far as possible without waiting for a host.
     fn propose_repeatedly(&mut self, step: Command) {
         let mut before = self.commands.len();
         self.propose(step.clone());

@@ -63,7 +63,7 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.commands
 }
 
-/// A plan under construction, with the state that would result from it.
+/// The commands that the planner has chosen so far, and the pool state that would result from them.
 struct Draft {
     state: PoolState,
     now_ms: u64,
@@ -73,7 +73,7 @@ struct Draft {
 impl Draft {
     /// Adds a command to the plan if the draft state accepts it.
     fn propose(&mut self, command: Command) {
-        // A rejected command is not due yet.
+        // Ignore a rejection: it means that the command is not due yet.
         let _ = self.try_propose(command);
     }
 
@@ -93,8 +93,8 @@ impl Draft {
         };
         let index = self.state.revision + 1;
         if let Err(refused) = self.state.apply(index, &entry) {
-            // The rejected command is not proposed, so the next command must get its log index, from which ids are
-            // derived.
+            // Roll the revision back: the rejected command is not proposed, so the next command must get its log index,
+            // from which ids are derived.
             self.state.revision = index - 1;
             return Err(Some(refused));
         }
@@ -150,7 +150,7 @@ impl Draft {
                 _ => false,
             };
             let vm = self.state.vms.get(&migration.vm);
-            // Post-copy may take longer, and is ended by the source.
+            // Don't time out a post-copy migration: it may take longer, and its source ends it.
             let may_end = migration.is_committed() && !migration.options.policy.is_post_copy();
             let arrived = vm.filter(|vm| may_end && vm.is_reported_running());
             if waits_for_source && stalled(entered_ms) {
@@ -159,7 +159,7 @@ impl Draft {
                     format!("host {host} makes no progress with the migration; check its disk and its log");
                 ends.push(Command::Migration(MigrationCommand::MigrationAbort { migration: id, reason }));
             } else if arrived.is_some() && stalled(entered_ms) {
-                // The source provides the migration record and may still submit it later.
+                // Complete the migration without its statistics record, which the source may still submit later.
                 ends.push(Command::Migration(MigrationCommand::MigrationDone {
                     migration: id,
                     record: None,
@@ -213,8 +213,8 @@ impl Draft {
     /// Restarts running VMs that have a disk whose in-sync replicas all lost power and came back. Unflushed writes may
     /// be lost, which only a rebooted guest can tolerate; without the restart its writes would block forever.
     fn restart_cut_off_owners(&mut self) {
-        // A VM whose migration is uncommitted is blocked too and is restarted; a committed one is handled after it has
-        // arrived.
+        // Skip VMs with a committed migration, which are handled once they run on the target. A VM with an uncommitted
+        // migration is blocked like any other and is restarted.
         let committed = |vm: &&Vm| {
             let migration = vm.intent.and_then(|intent| self.state.migrations.get(&intent.migration));
             migration.is_some_and(|migration| migration.is_committed())

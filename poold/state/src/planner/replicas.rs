@@ -114,7 +114,7 @@ impl Draft {
     }
 
     fn work_on_volumes(&mut self) {
-        // Any volume that needs its own process is already in the unsettled set.
+        // Scanning only unsettled volumes suffices, since they include every volume that needs its own process.
         let volumes: Vec<VolumeId> = self.unsettled().map(|volume| volume.id).collect();
         let mut working: BTreeMap<HostId, usize> = BTreeMap::new();
         for service in self.unsettled().filter_map(|volume| volume.service.as_ref()) {

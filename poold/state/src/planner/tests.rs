@@ -71,7 +71,7 @@ fn a_host_that_is_silent_too_keeps_places_for_its_vms_and_gets_none() {
             pool.start(vm, Some(host));
             pool.runs(vm);
         }
-        // The last host has capacity for two more VMs.
+        // Fill the last host so that it has capacity for only two more VMs.
         for number in 0..2 {
             pool.running_vm(&format!("there{number}"), hosts[2], HaPolicy::Restart);
         }
@@ -211,7 +211,7 @@ fn a_move_does_not_wait_for_a_source_that_lives_and_does_nothing() {
     pool.runs(moved);
     let patience_ms = pool.state.settings.timing.host_lost_ms;
     pool.now_ms += patience_ms - 100;
-    // A migration that waits for its target to prepare has a longer timeout.
+    // Start a migration that waits for its target to prepare. It has a longer timeout, so it must not be aborted.
     let slow = pool.running_vm("slow", hosts[2], HaPolicy::Restart);
     let (prepares, _) = pool.start_migration(slow, Some(hosts[0]));
     let fingerprint = crate::state::CertificateFingerprint([3; 32]);

@@ -10,7 +10,7 @@ use types::HostId;
 /// The consensus information that voter selection needs besides the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterView {
-    /// Current Unix time.
+    /// Current Unix time in milliseconds.
     pub now_ms: u64,
     /// The current voters.
     pub voters: BTreeSet<HostId>,
@@ -86,7 +86,7 @@ fn voter_to_remove(state: &PoolState, view: &VoterView, target: usize, candidate
 /// Returns whether a host has been down long enough to be replaced as a voter.
 fn is_overdue(state: &PoolState, host: &Host, view: &VoterView) -> bool {
     let timing = &state.settings.timing;
-    // The host had already been silent for `host_lost` when it was declared down.
+    // Subtract `host_lost_ms`: the host had already been silent for that long when it was declared down.
     let wait_ms = timing.voter_replace_ms.saturating_sub(timing.host_lost_ms);
     host.state == HostState::Lost
         && host.lost_ms.is_some_and(|lost| view.now_ms.saturating_sub(lost) >= wait_ms)

@@ -27,7 +27,7 @@ pub enum HostAction {
     /// Send the current replica sets to the process, and remember the digest once it has accepted them.
     UpdateVolumes {
         process: ProcessKey,
-        /// Digest of the volume information to send.
+        /// Digest of the replica sets to send to the process.
         digest: VolumesDigest,
     },
     /// Send the desired device set to the VM process, and remember the digest once it has accepted it.
@@ -40,7 +40,7 @@ pub enum HostAction {
     PrepareIncoming { migration: MigrationId },
     /// Call `StartOutgoing` on the migration's source process.
     StartOutgoing { migration: MigrationId },
-    /// Call `CommitProposed` on the source process and, if it agrees, propose `MigrationCommit` with these sequences.
+    /// Call `CommitProposed` on the source process and, if it agrees, propose `MigrationCommit` with `last_sequences`.
     ProposeCommit {
         migration: MigrationId,
         /// The source's last write sequence number for each disk.
@@ -57,9 +57,8 @@ pub enum HostAction {
     /// Have a volume's owner perform the next pending operation, and report the result.
     Work {
         volume: VolumeId,
-        /// The volume's epoch.
+        /// The volume epoch whose owner is to perform the operation.
         epoch: Epoch,
-        /// The operation to perform.
         work: VolumeWork,
     },
     /// Have a VM process save the guest's memory to its memory volume and then stay paused.
@@ -72,11 +71,11 @@ pub enum HostAction {
     SnapshotVm { process: ProcessKey, snapshot: VmSnapshotId },
     /// Copy a snapshot's content into a volume and report the result. The copy always starts from the beginning.
     CopySnapshot {
-        /// The destination volume.
+        /// The volume that the snapshot is copied into.
         volume: VolumeId,
         /// The destination volume's epoch.
         epoch: Epoch,
-        /// The transfer session, which names the source snapshot.
+        /// The transfer session that identifies the snapshot to copy from.
         transfer_session: TransferSession,
     },
     /// Have a volume's owner start a scrub. If the scrub is already running, it continues.

@@ -28,7 +28,7 @@ pub(super) fn next(vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
     if vm.intent.is_some_and(|intent| moves(intent.migration)) {
         return None;
     }
-    // A process whose memory is being saved, saved or being restored also refuses device changes.
+    // A process also refuses device changes while it saves or restores its memory, or has just done so.
     let stays = |phase| {
         matches!(phase, MemoryPhase::Saving | MemoryPhase::Saved | MemoryPhase::Loading | MemoryPhase::Loaded)
     };

@@ -53,7 +53,7 @@ impl HostReconciler<'_> {
         };
         let of_another = process.migration.as_ref().is_some_and(|seen| seen.id() != id);
         match &process.migration {
-            // The process is left over from an earlier attempt with the same epochs.
+            // Clear a process that is left over from an earlier migration attempt with the same epochs.
             _ if of_another || (preparing && !process.is_live()) => Some(clear(process)),
             _ if !process.is_live() => Some(abort(id, "the target's process ended".to_owned())),
             Some(ObservedMigration::Target { phase: TargetPhase::Failed, error, .. }) => {
@@ -63,7 +63,8 @@ impl HostReconciler<'_> {
         }
     }
 
-    /// Adds the source's next actions before the commit. The source process must be alive.
+    /// Appends the actions that a migration's source host must take next, before the commit. The source process must be
+    /// alive.
     pub(super) fn sending(
         &self,
         migration: &Migration,
@@ -85,14 +86,15 @@ impl HostReconciler<'_> {
             SourcePhase::Aborted | SourcePhase::Lost => {
                 actions.push(abort(id, format!("the source gave up: {error}")));
             }
-            // A process of an older version reports its phase shortly before its last sequences.
+            // Wait for the disks' last write sequences, which an older VM process reports shortly after its phase.
             SourcePhase::Paused | SourcePhase::CommitProposed
                 if last_sequences.is_empty() && self.has_disks(migration.vm) => {}
             SourcePhase::Paused | SourcePhase::CommitProposed => {
                 let last_sequences = last_sequences.clone();
                 actions.push(HostAction::ProposeCommit { migration: id, last_sequences });
             }
-            // Committed and Done can only follow an applied commit, which this state will show soon.
+            // Nothing to do. `Committed` and `Done` imply an applied commit, which this host's pool state will show
+            // soon.
             SourcePhase::Copying | SourcePhase::Committed | SourcePhase::Done | SourcePhase::Unknown => {}
         }
     }
@@ -106,7 +108,8 @@ impl HostReconciler<'_> {
         let id = migration.id;
         let process = self.process(migration.source_key()).filter(|process| process.is_live());
         let Some(process) = process else {
-            // The migration record was lost with the source process, but the VM may have arrived.
+            // The migration's statistics were lost with the source process; finish without them once the VM runs on the
+            // target.
             let arrived = self.state.vms.get(&migration.vm).is_some_and(Vm::is_reported_running);
             return arrived.then(|| report(MigrationCommand::MigrationDone { migration: id, record: None }));
         };
@@ -116,7 +119,8 @@ impl HostReconciler<'_> {
                     SourcePhase::Done => {
                         let mut record = record.clone();
                         if let Some(record) = &mut record {
-                            // Older hosts can't decode `memory_proved_fully`.
+                            // Clear `memory_proved_fully` until all hosts support it, because older hosts can't decode
+                            // it.
                             record.memory_proved_fully &= self.state.has_feature(Feature::AccurateStatus);
                         }
                         Some(report(MigrationCommand::MigrationDone { migration: id, record }))
@@ -158,8 +162,8 @@ impl HostReconciler<'_> {
         (!under_way && !resolved).then_some(HostAction::ResumeAfterAbort { migration: *migration })
     }
 
-    /// Returns the next action for a receiving process at the placement's epoch. Either the commit is applied, or the
-    /// process is left over from another attempt.
+    /// Returns the next action for a migration target process at the VM's current epoch. Such a process either belongs
+    /// to a committed migration or is left over from another attempt.
     pub(super) fn arriving(&self, workload: &Workload<'_>, process: &ObservedProcess) -> Option<HostAction> {
         let Some(ObservedMigration::Target { migration, phase, error }) = &process.migration else {
             return Some(clear(process));
@@ -208,7 +212,8 @@ impl HostReconciler<'_> {
         };
         let is_over = !self.state.migrations.get(migration).is_some_and(Migration::is_running);
         match phase {
-            // While the migration is running, the source is kept for as long as post-copy takes.
+            // Give up on missing pages only after the migration has ended; until then the source is kept, however long
+            // post-copy takes.
             TargetPhase::Starved if is_over => {
                 Some("the source of its migration ended before all of its memory was transferred".to_owned())
             }
@@ -257,7 +262,7 @@ impl ObservedProcess {
     }
 }
 
-/// Returns the source's next action before it starts sending.
+/// Returns the source host's next action for a migration that has not started sending yet.
 fn before_sending(migration: &Migration, process: &ObservedProcess) -> Option<HostAction> {
     let id = migration.id;
     match (migration.phase, process.certificate) {

@@ -46,14 +46,14 @@ pub struct ObservedProcess {
     pub memory: ByteCount,
     /// The VM's current hot-pluggable NICs.
     pub nics: Vec<MacAddress>,
-    /// Digest of the last `SetDevices`; `None` if unknown, for example after a daemon restart.
+    /// Digest of the last `SetDevices` request to the process; `None` if unknown, for example after a daemon restart.
     pub devices: Option<DevicesDigest>,
 }
 
 /// Progress of a process in saving or restoring guest memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedMemory {
-    /// The memory volume.
+    /// The volume that the guest memory is saved to or restored from.
     pub volume: VolumeId,
     /// Phase of the save or restore.
     pub phase: MemoryPhase,
@@ -66,7 +66,7 @@ pub struct ObservedMemory {
 /// A process's role and progress in a migration.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ObservedMigration {
-    /// The process sends the VM.
+    /// The process is the migration's source.
     Source {
         migration: MigrationId,
         phase: SourcePhase,
@@ -77,7 +77,7 @@ pub enum ObservedMigration {
         /// Statistics of the migration; final when `phase` is `Done`.
         record: Option<Box<MigrationRecord>>,
     },
-    /// The process receives the VM.
+    /// The process is the migration's target, which receives the VM.
     Target {
         migration: MigrationId,
         phase: TargetPhase,
@@ -100,13 +100,12 @@ pub struct ObservedScrub {
 /// The progress or result of a scrub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObservedScrubState {
-    /// The scrub is in progress.
     Running,
     /// The scrub completed.
     Done(ScrubCounts),
     /// The scrub failed before completing.
     Failed {
-        /// Error message.
+        /// The reason why the scrub failed.
         problem: String,
     },
 }

@@ -147,9 +147,9 @@ fn copy(workload: &Workload<'_>) -> Option<HostAction> {
     workload.is_reported.then_some(HostAction::CopySnapshot { volume, epoch, transfer_session })
 }
 
-/// Returns whether the process has completed its start or migration. A paused VM arrives paused, and so does a
-/// post-copy VM that lost its source. The pool must still learn of its arrival, because only then does the source's end
-/// finish the migration and let the VM restart.
+/// Returns whether the process has completed its start or incoming migration. A paused VM stays paused on the target,
+/// as does a post-copy VM that lost its source. The pool must still learn that it has arrived, because only then does
+/// the source's exit finish the migration and let the VM restart.
 fn runs(workload: &Workload<'_>, process: &ObservedProcess) -> bool {
     let stands_still = workload.wanted == DesiredRunState::Paused || process.is_starved();
     let is_paused = process.state == Some(ProcessState::Paused) && stands_still;

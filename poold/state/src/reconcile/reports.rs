@@ -1,5 +1,5 @@
-//! The commands by which a host reports on its workloads. Only here do VMs and volumes use different commands, and here
-//! the VM restart policy applies.
+//! The commands by which a host reports on its workloads. This is the only part of reconciliation where VMs and volumes
+//! use different commands. It also applies the VM restart policy.
 
 use super::observed::ObservedProcess;
 use crate::{
@@ -86,7 +86,7 @@ fn vm_ended(
     if process.is_some_and(|process| process.went_with_host) {
         return restart(vm, RestartCause::Requested);
     }
-    // During a requested reboot, any kind of exit leads to the restart.
+    // During a requested reboot, restart the VM however its process exited.
     if vm.reboot.is_some() {
         return restart(vm, RestartCause::Requested);
     }

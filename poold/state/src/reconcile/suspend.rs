@@ -22,8 +22,8 @@ impl HostReconciler<'_> {
         let is_known = |volume| vm.memory.as_ref().is_some_and(|memory| memory.volume == volume);
         let is_saving = |phase| matches!(phase, MemoryPhase::Saving | MemoryPhase::Saved);
         if seen.is_some_and(|seen| is_saving(seen.phase) && !is_known(seen.volume)) {
-            // The save was started by an entry already applied here, so its absence from the state means that the pool
-            // abandoned it.
+            // End a save whose volume is missing from the pool state. This host has already applied the entry that
+            // started the save, so the pool must have abandoned it.
             actions.push(HostAction::EndSave { process: key });
             return true;
         }
@@ -57,7 +57,7 @@ impl HostReconciler<'_> {
             let report = VmMemoryMoved { vm: vm.id, epoch: vm.epoch, volume: memory.volume, step };
             actions.push(Command::Vm(VmCommand::VmMemoryMoved(report)).into());
         }
-        // A process that has not been started yet takes the normal start path.
+        // Return `false` for a process that has not been started yet, so that it takes the normal start path.
         memory.stage != MemoryStage::Used && !process.is_new()
     }
 }

@@ -40,34 +40,34 @@ mod tests;
 /// host recognises a recovered pool by the distance.
 pub const JUMP: u64 = 1 << 29;
 
-/// Ids reserved for each second of wall-clock time; more than any log uses.
+/// Log indices that a pool recovery reserves per second of wall-clock time; more than any Raft log uses.
 const IDS_PER_S: u64 = 1 << 20;
 
 /// Unix time at which clock-derived ids start: 2026. They reach 2^53, the limit of exact JSON numbers, in 2298.
 const MARKS_FROM_S: u64 = 1_767_225_600;
 
-/// Returns the first revision of a pool that is recovered now. `newest` is the highest revision known to have been
+/// Returns the first revision of a pool recovered at `now_ms`. `newest` is the highest revision known to have been
 /// used.
 fn first_revision(newest: u64, now_ms: u64, seed: &Seed) -> u64 {
     let mark = (now_ms / 1000).saturating_sub(MARKS_FROM_S).saturating_mul(IDS_PER_S);
-    // A random offset separates two independent recoveries within the same second.
+    // Add a random offset, so that two independent recoveries within the same second get different revisions.
     let hash = blake3::keyed_hash(&seed.0, b"distance of a recovery");
     let bytes = hash.as_bytes().first_chunk().copied().unwrap_or_default();
     mark.max(newest + JUMP) + u64::from_le_bytes(bytes) % IDS_PER_S
 }
 
-/// Returns whether the revision or id `now` belongs to another log than `before`: it decreased, or advanced more than a
-/// log can.
+/// Returns whether the revision or id `now` comes from a different Raft log than `before`: it is lower, or higher by
+/// more than one log can grow.
 #[must_use]
 pub fn is_another_log(before: u64, now: u64) -> bool {
     now.checked_sub(before).is_none_or(|distance| distance >= LOG_MAX)
 }
 
-/// Returns whether the pool was recovered after revision `seen`. Two independent recoveries within minutes are too
-/// close to tell apart by distance, so the recovery event is checked too.
+/// Returns whether the pool was recovered after revision `seen`. Two independent recoveries within minutes start at
+/// revisions too close to tell apart, so the event log is checked too.
 #[must_use]
 pub fn is_recovered_since(state: &PoolState, seen: u64) -> bool {
-    // The creation of the pool logs an event of the same kind, but before any jump.
+    // Ignore revisions up to `JUMP`: creating the pool logs the same event kind as a recovery, but at a lower revision.
     let mut newer = state.events.iter().rev().take_while(|event| event.revision > seen.max(JUMP));
     is_another_log(seen, state.revision) || newer.any(|event| event.kind == EventKind::PoolCreated)
 }
@@ -83,24 +83,25 @@ const _: () = assert!(LOG_MAX < JUMP);
 pub struct Recovery<'a> {
     /// Hosts that stay in the pool; all others are removed.
     pub survivors: &'a [HostId],
-    /// Current Unix time.
+    /// Current Unix time in milliseconds.
     pub now_ms: u64,
     /// Random bytes from which new attachment secrets are derived.
     pub seed: Seed,
-    /// The newest state that is known, when an older one is recovered.
+    /// The newest known pool state, if an older state is being recovered.
     pub newest: Option<&'a PoolState>,
     /// A new host that leads the recovery and joins the pool as part of it.
     pub newcomer: Option<&'a HostFacts>,
-    /// The stores of the recovering host, when an older state is recovered.
+    /// Inventory of the recovering host's block stores, used when an older pool state is recovered.
     pub stores: &'a [StoreInventory],
 }
 
 /// The losses caused by a recovery, for the report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Losses {
-    /// Names of the removed hosts.
+    /// Names of the hosts that the recovery removed from the pool.
     pub removed_hosts: Vec<String>,
-    /// Volumes with no replica on a survivor, and where their replicas were. They stay in the pool but can't be opened.
+    /// Volumes with no replica on a surviving host, and where their replicas were. They stay in the pool but can't be
+    /// opened.
     pub lost_volumes: Vec<(String, String)>,
     /// Images that no survivor has; VMs that boot from them can't start.
     pub lost_images: Vec<String>,
@@ -131,10 +132,10 @@ pub enum RecoveryError {
     /// A named survivor is not a member of the pool.
     #[error("{host} is not a member of the pool as this host knows it")]
     NoMember { host: HostId },
-    /// A survivor already has the name or address of the new host.
+    /// A surviving host already has the name or address of the new host.
     #[error("host {host} survives, and has this name or address: choose another one")]
     Taken {
-        /// Name of the survivor.
+        /// Name of the surviving host whose name or address conflicts.
         host: String,
     },
     /// No host would be left in the pool.
@@ -226,8 +227,8 @@ impl RecoveryRun<'_> {
         self.state.apply(index, &entry).map(drop)
     }
 
-    /// Joins the new host under a placeholder name and address. It may reuse those of a host that it replaces, so it
-    /// gets them only after that host is removed.
+    /// Joins the new host under a placeholder name and address. Its real ones may belong to a host that it replaces, so
+    /// it gets them only after that host is removed.
     fn admit_newcomer(&mut self, facts: &HostFacts) -> Result<HostId, RecoveryError> {
         let secret_hash = *blake3::keyed_hash(&self.recovery.seed.0, b"token of a newcomer").as_bytes();
         let now_ms = self.recovery.now_ms;
@@ -284,12 +285,13 @@ impl RecoveryRun<'_> {
                 isr = admitted.iter().filter(is_silent).cloned().collect();
             }
             let stay = volume.isr.iter().all(|member| self.survives(self.state.host_of_store(member.store)));
-            // The right disk may return to its host, and replicas that were being resynced may still be empty, so an
-            // operator must choose among them.
+            // If all in-sync hosts survive, don't fall back to other replicas: the in-sync disk may return to its host,
+            // and replicas that were being resynced may still be empty, so an operator must choose.
             let may_return = stay && self.state.has_feature(Feature::ChosenCopies);
             let is_stale = isr.is_empty() && !may_return;
             if is_stale {
-                // A store that was recreated since it held the replica is empty.
+                // Fall back to the out-of-sync replicas, except in stores that were recreated since and are therefore
+                // empty.
                 let behind = volume.replicas.iter().filter(|id| !admitted.iter().any(|it| it.store == **id));
                 isr = behind.filter_map(current).collect();
             }
@@ -339,8 +341,8 @@ impl RecoveryRun<'_> {
         self.losses.lost_volumes.push((name, places.join(", ")));
     }
 
-    /// Promotes a surviving template copy in place of lost primary disks, because a smaller pool drops its extra
-    /// copies.
+    /// Replaces a template version's lost primary disks with a surviving set of copies, because a smaller pool drops
+    /// its extra copies.
     fn keep_templates(&mut self) {
         let snapshots = &self.state.snapshots;
         let is_left = |disks: &[SnapshotId]| {
@@ -400,8 +402,8 @@ impl RecoveryRun<'_> {
     /// Forgets the stores' incarnations, so that hosts must report their contents before the pool relies on them or
     /// writes there. They may hold newer data than this state knows of, or none.
     fn forget_stores(&mut self, before: &PoolState) {
-        // A host that was down in this state may be about to start, so restart the timers after which hosts and disks
-        // are given up.
+        // A host that was down in the recovered state may be about to start, so restart the timers after which hosts
+        // and disks count as permanently lost.
         let now_ms = self.recovery.now_ms;
         for id in self.recovery.survivors {
             if let Some(host) = self.state.hosts.get_mut(id) {
@@ -441,8 +443,9 @@ impl RecoveryRun<'_> {
         self.state.revision - before
     }
 
-    /// Raises all epochs by the revision's jump. Stores have accepted epochs of the newest state and of earlier
-    /// recoveries; no epoch exceeds its state's revision, so the jump passes all of them.
+    /// Raises all VM and volume epochs by `jump`, the increase of the revision. Stores have accepted epochs from the
+    /// newest state and from earlier recoveries; no epoch exceeds its state's revision, so the new epochs are above all
+    /// of those.
     fn raise_epochs(&mut self, jump: u64) {
         for id in self.state.vms.keys().copied().collect::<Vec<_>>() {
             let Some(vm) = self.state.vms.get_mut(&id) else { continue };

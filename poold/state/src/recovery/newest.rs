@@ -17,10 +17,11 @@ use types::{StoreId, VolumeId, limits::BLOCK_BYTES};
 /// lists.
 const UNKNOWN_EVENTS_MAX: usize = 256;
 
-/// Selects the sources that have information about the time after `state`.
+/// Collects the recovery's evidence of changes after `state`: a newer pool state and the known stores' inventories.
 pub(super) fn evidence<'a>(state: &PoolState, recovery: &Recovery<'a>) -> Evidence<'a> {
     let newer = recovery.newest.filter(|newest| newest.revision >= state.revision);
-    // A different disk at the same path may belong to another pool, whose ids refer to other volumes.
+    // Use only stores whose log the pool knows: a different disk at the same path may belong to another pool, whose ids
+    // refer to other volumes.
     let is_known = |found: &&StoreInventory| {
         let mut known = recovery.newest.into_iter().chain([state]);
         known.any(|state| {
@@ -104,14 +105,15 @@ impl RecoveryRun<'_> {
             volume.chosen = now.chosen.filter(|chosen| volume.replicas.contains(chosen));
             volume.chosen_half_made = now.chosen_half_made && volume.chosen.is_some();
             if volume.chosen.is_some() {
-                // The other replicas may have a divergent history, so earlier epochs must not be compared.
+                // Reset the epoch history: replicas other than the chosen one may have diverged, so earlier epochs must
+                // not be compared.
                 volume.epoch_history = vec![EpochStart { epoch: volume.epoch, start_seq: None }];
             }
         }
     }
 
-    /// Keeps the larger size of volumes that were resized later; data beyond their old end would otherwise be cut off
-    /// silently.
+    /// Keeps the larger size of volumes that were resized after the recovered state; data beyond their old end would
+    /// otherwise be cut off silently.
     pub(super) fn keep_sizes(&mut self, evidence: &Evidence<'_>) {
         let known = self.recovery.newest.into_iter().flat_map(|newest| newest.volumes.values());
         let stored = evidence.stores.iter().flat_map(|store| &store.volumes).map(|(id, it)| (*id, it.size));
@@ -124,8 +126,8 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Takes over the epoch history of volumes opened after the recovered state. They have data, so an empty store has
-    /// lost its replica and must not count as a valid blank replica.
+    /// Copies the epoch history of volumes from the newest known state into the recovered one. A volume that was opened
+    /// in between has data, so an empty store has lost its replica and must not count as a valid blank replica.
     pub(super) fn keep_epoch_histories(&mut self) {
         let Some(newest) = self.recovery.newest else { return };
         for opened in newest.volumes.values() {
@@ -141,7 +143,7 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Lists the known objects that were created, resized or deleted after `before`, the state that is recovered.
+    /// Lists the known objects that were created, resized or deleted since `before`, the pool state being recovered.
     pub(super) fn list_changed_objects(&mut self, before: &PoolState, evidence: &Evidence<'_>) {
         let mut note =
             |object: String, message: String| self.losses.differences.operations.push((object, message));

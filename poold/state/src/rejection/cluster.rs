@@ -48,7 +48,7 @@ pub enum ClusterRejection {
     #[error("vm {vm} is in cluster {cluster}, but host {host} is in cluster {other}")]
     Outside {
         vm: String,
-        /// The VM's cluster.
+        /// Name of the cluster that the VM belongs to.
         cluster: String,
         host: String,
         /// The host's cluster.
@@ -58,7 +58,7 @@ pub enum ClusterRejection {
     #[error("host {host} can't run VMs: {problem}")]
     HostUnable {
         host: String,
-        /// The reason that the host reported.
+        /// The host's reported reason why it can't run VMs.
         problem: String,
     },
     /// The zone name is nearly identical to an existing one, so replicas would be spread over what is really one zone.
@@ -66,9 +66,9 @@ pub enum ClusterRejection {
     ZoneAlike {
         /// The requested zone name.
         zone: String,
-        /// The existing zone name.
+        /// Name of the existing zone that the requested name resembles.
         other: String,
-        /// A host in the existing zone.
+        /// Name of a host that is in the existing, similarly named zone.
         host: String,
     },
     /// The label's name resembles `zone` but would not set the host's zone.
@@ -80,9 +80,9 @@ pub enum ClusterRejection {
     /// Several labels were written as one argument.
     #[error("`{label}={value}` would set one label to the value `{value}`")]
     JoinedLabels {
-        /// Name of the first label.
+        /// Name of the first label in the argument.
         label: String,
-        /// The rest of the argument, which would become the label's value.
+        /// The text after the first `=`, which would become the first label's value.
         value: String,
     },
 }
@@ -101,7 +101,7 @@ impl ClusterRejection {
             Self::HostUnable { .. } => "HOST_UNABLE",
             Self::ZoneAlike { .. } => "ZONE_ALIKE",
             Self::NotTheZone { .. } => "NOT_THE_ZONE",
-            // An empty label keeps the code of the general length check, for compatibility.
+            // An empty label keeps the reason code of the general length check, for compatibility.
             Self::EmptyLabel { .. } => "OUT_OF_RANGE",
             Self::JoinedLabels { .. } => "JOINED_LABELS",
         }
@@ -138,7 +138,7 @@ impl ClusterRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns the operator's remedy for this rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -10,7 +10,7 @@ pub enum CopyRejection {
     /// The volume is available and needs no recovery.
     #[error("volume {volume} is available; there is nothing to recover")]
     NotLost { volume: String },
-    /// An unreachable host may have a newer replica.
+    /// A host that is down may hold a newer replica of the volume.
     #[error("host {host} is down and may have a newer replica of volume {volume}")]
     MayReturn { volume: String, host: String },
     /// The block store is unreachable or has not reported yet.
@@ -29,30 +29,29 @@ pub enum CopyRejection {
     /// The store has no such lost-found data, or has not reported it.
     #[error("host {host} stores no unclaimed data of {volume}")]
     NotUnclaimed {
-        /// The id of the volume.
+        /// The id of the volume whose lost-found data was requested.
         volume: String,
         host: String,
     },
     /// The lost-found data is already being deleted.
     #[error("the unclaimed data of {volume} on host {host} is already being deleted")]
     Leaves {
-        /// The id of the volume.
+        /// The id of the volume that the data belonged to.
         volume: String,
         host: String,
     },
     /// The lost-found data belongs to a volume that still exists with other replicas.
     #[error("{id} is volume {volume}, which exists; host {host} stores other data of it")]
     VolumeExists {
-        /// The id of the volume.
         id: String,
-        /// The name of the volume.
+        /// The name of the existing volume that has this id.
         volume: String,
         host: String,
     },
     /// The retention period of the lost-found data has not expired.
     #[error("the unclaimed data of {volume} on host {host} stays for now")]
     NotDue {
-        /// The id of the volume.
+        /// Id of the volume that the lost-found data belongs to.
         volume: String,
         host: String,
     },
@@ -62,7 +61,7 @@ pub enum CopyRejection {
          volume claims takes {unclaimed}"
     )]
     UnclaimedFillsDisks {
-        /// Number of hosts needed.
+        /// Number of replicas requested, each of which needs its own host.
         wanted: u64,
         /// Number of hosts with free space.
         with_space: u64,
@@ -85,7 +84,7 @@ impl CopyRejection {
             Self::Leaves { .. } => "UNCLAIMED_DATA_LEAVES",
             Self::VolumeExists { .. } => "VOLUME_EXISTS",
             Self::NotDue { .. } => "NOT_DUE",
-            // Uses the same code as full disks without lost-found data.
+            // Use the same reason code as for full disks that hold no lost-found data.
             Self::UnclaimedFillsDisks { .. } => "NO_HOST_HAS_SPACE",
         }
     }
@@ -116,7 +115,7 @@ impl CopyRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how to resolve the rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -18,7 +18,7 @@ pub enum DiskRejection {
     #[error("host {host} already uses {other}, so {path} can't be another disk")]
     PathTaken {
         host: String,
-        /// The requested path.
+        /// The path requested for the new disk.
         path: String,
         /// The path that is already in use.
         other: String,
@@ -37,7 +37,7 @@ pub enum DiskRejection {
         counted(*others, "host")
     )]
     CopiesWouldBeFewer {
-        /// One affected volume.
+        /// One of the volumes that would have too few replicas.
         volume: String,
         disk: String,
         /// Number of replicas that the volume needs.
@@ -45,7 +45,7 @@ pub enum DiskRejection {
         /// Number of hosts that could still store a replica.
         others: u64,
     },
-    /// The disk is already in use and has not been drained.
+    /// The disk can't be put back into service, because it is already in use and has not been drained.
     #[error("disk {disk} is already in use")]
     InUse { disk: String },
     /// The disk is already being removed, or has been drained.
@@ -55,7 +55,7 @@ pub enum DiskRejection {
     #[error("disk {disk} can't be used, and volume {volume} has no other replica to continue with")]
     LastCopy {
         disk: String,
-        /// One affected volume.
+        /// One of the volumes whose last replica is on the disk.
         volume: String,
     },
 }

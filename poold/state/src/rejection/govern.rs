@@ -9,7 +9,7 @@ pub enum GovernRejection {
     /// The command needs a higher feature level, because some daemon might not understand it.
     #[error("this needs feature level {needed}, but the pool is at level {present}")]
     LevelTooLow {
-        /// The required feature level.
+        /// The feature level that the command requires.
         needed: u32,
         /// The pool's current feature level.
         present: u32,
@@ -42,13 +42,13 @@ pub enum GovernRejection {
     #[error("user {user} has the role {role}, so its tokens can't have a higher one")]
     RoleTooHigh {
         user: String,
-        /// The user's role.
+        /// The user's own role, which caps the role of its tokens.
         role: String,
     },
     /// A rekey token can't be used to join a new host.
     #[error("this token can only replace the key of host {host}")]
     TokenRekeys {
-        /// The host whose key the token can replace.
+        /// The host for which the rekey token was issued.
         host: String,
     },
     /// A join token can't be used to replace a host's key.
@@ -69,7 +69,7 @@ pub enum GovernRejection {
 }
 
 impl GovernRejection {
-    /// Returns the stable upper-case reason code.
+    /// Returns the rejection's stable, upper-case reason code.
     #[must_use]
     pub fn reason_code(&self) -> &'static str {
         match self {

@@ -8,7 +8,7 @@ use types::units::name;
 /// The category of a rejection, which determines its gRPC status code and exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RejectionClass {
-    /// The object does not exist.
+    /// An object that the request names does not exist.
     NotFound,
     /// The request is valid, but the pool's current state does not allow it.
     Precondition,
@@ -242,7 +242,7 @@ impl Rejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns what the operator can do about the rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {
@@ -464,7 +464,7 @@ mod tests {
             remedy(2048),
             format!("{range}; add a unit, for example 2048MiB: a number alone means bytes")
         );
-        // These values come from `1.500MiB` (with the point meant as a thousands separator) and `64KiB`.
+        // These sizes had a unit: `1.500MiB` (with the point meant as a thousands separator) and `64KiB`.
         assert_eq!([remedy(1_572_864), remedy(64 << 10)], [range, range]);
     }
 }

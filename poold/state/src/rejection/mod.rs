@@ -72,16 +72,16 @@ pub enum Rejection {
     #[error("there is no {kind} `{text}`")]
     NotFound {
         kind: ObjectKind,
-        /// The reference that was looked up.
+        /// The name or id that was looked up.
         text: String,
     },
     /// Several objects match a reference.
     #[error("`{text}` matches several objects: {kind} {}", matches.join(", "))]
     Ambiguous {
         kind: ObjectKind,
-        /// The reference that was looked up.
+        /// The ambiguous name or prefix that was looked up.
         text: String,
-        /// Names of the first few matches.
+        /// Names of the first few objects that match the reference.
         matches: Vec<String>,
     },
     /// The object name violates the naming rules.
@@ -94,7 +94,7 @@ pub enum Rejection {
     #[error("address {address} belongs to host {host}")]
     AddressTaken {
         address: String,
-        /// The host that has the address.
+        /// Name of the host that already uses the address.
         host: String,
     },
     /// A numeric value is outside its allowed range.
@@ -106,13 +106,13 @@ pub enum Rejection {
         value: u64,
         /// Smallest allowed value.
         min: u64,
-        /// Largest allowed value.
+        /// Largest value allowed for the setting.
         max: u64,
     },
     /// A size is not a multiple of the block size.
     #[error("{field} of {value} bytes is not a multiple of 4 KiB")]
     NotAligned {
-        /// The setting that is misaligned.
+        /// The field whose value is not a multiple of the block size.
         field: Field,
         /// The rejected size in bytes.
         value: u64,
@@ -129,7 +129,7 @@ pub enum Rejection {
     /// The join token was already used by another host.
     #[error("the join token was already used by host {host}")]
     TokenUsed {
-        /// The host that used the token.
+        /// Name of the host that already used the join token.
         host: String,
     },
     /// The join token was revoked.
@@ -158,7 +158,7 @@ pub enum Rejection {
         host: String,
         /// Number of VMs on the host.
         count: u64,
-        /// Name of one VM on the host.
+        /// Name of one of the host's VMs, as an example for the message.
         example: String,
     },
     /// The host has the only in-sync replica of a volume.
@@ -170,7 +170,7 @@ pub enum Rejection {
     /// The pool's last host can't be removed.
     #[error("host {host} is the last host of the pool")]
     LastHost { host: String },
-    /// A VM boots from the image.
+    /// The image is in use: a VM boots from it.
     #[error("image {image} is used by vm {vm}")]
     ImageInUse { image: String, vm: String },
     /// At least one host must have a copy of the image.
@@ -238,11 +238,11 @@ pub enum Rejection {
     /// The VM has neither a kernel nor a boot disk.
     #[error("vm {vm} has neither a kernel nor a disk to boot from")]
     VmWithoutKernel { vm: String },
-    /// The report refers to an outdated epoch of the VM.
+    /// A command refers to an outdated epoch of the VM.
     #[error("vm {vm} is at epoch {actual}, not {expected}")]
     StaleEpoch {
         vm: String,
-        /// The epoch named in the report.
+        /// The outdated epoch that the rejected command refers to.
         expected: Epoch,
         /// The VM's current epoch.
         actual: Epoch,
@@ -286,7 +286,7 @@ pub enum Rejection {
     /// The task that planned the VM's migration has ended.
     #[error("the planned migration of vm {vm} is no longer needed")]
     MoveNotWanted { vm: String },
-    /// The task has not reached its goal yet.
+    /// The task can't be marked as finished, because it still has work to do.
     #[error("{task} is not finished")]
     TaskNotFinished { task: TaskId },
     /// The change would leave the pool without an administrator.
@@ -305,7 +305,7 @@ pub enum Rejection {
     #[error("no suitable host has {needed} of free memory")]
     NoHostFits {
         vm: String,
-        /// Memory that the VM needs.
+        /// Amount of memory that the VM needs on a host.
         needed: ByteCount,
     },
     /// The migration's target is the VM's current host.
@@ -318,7 +318,7 @@ pub enum Rejection {
         target: String,
         /// CPU of the source host.
         source_cpu: String,
-        /// CPU of the target host.
+        /// Description of the target host's CPU.
         target_cpu: String,
     },
     /// The host's CPU lacks features that the VM exposes, or would expose, to its guest.
@@ -365,14 +365,14 @@ pub enum Rejection {
     /// The migration is committed, so the VM already belongs to the target.
     #[error("{migration} is already committed")]
     AlreadyCommitted { migration: MigrationId },
-    /// The commit's last sequences do not match the VM's disks.
+    /// The last write sequence numbers in a migration's commit do not match the VM's disks.
     #[error("{migration} gives no single last sequence for {volume}")]
     LastSequenceMismatch {
         migration: MigrationId,
-        /// A volume that is missing, duplicated or not a disk of the VM.
+        /// The volume that is missing from the commit, is listed twice, or is not a disk of the VM.
         volume: VolumeId,
     },
-    /// The task has ended.
+    /// The task has already ended.
     #[error("{task} has already ended")]
     TaskEnded { task: TaskId },
     /// A task that is stopping a VM can't be cancelled.

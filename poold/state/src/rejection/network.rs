@@ -30,9 +30,9 @@ pub enum NetworkRejection {
     /// Another network already uses the same link.
     #[error("network {network} already uses {link}")]
     LinkTaken {
-        /// The network that uses the link.
+        /// The existing network that already uses the requested link.
         network: String,
-        /// Description of the link.
+        /// The bridge, VLAN or other link that is already in use, as shown in the message.
         link: String,
     },
     /// VMs still have NICs on the network.
@@ -53,9 +53,9 @@ pub enum NetworkRejection {
     SubnetTaken {
         /// The requested subnet.
         subnet: Ipv4Subnet,
-        /// The other network's subnet.
+        /// The existing subnet that the requested one overlaps.
         taken: Ipv4Subnet,
-        /// The other network.
+        /// Name of the network that already uses an overlapping subnet.
         network: String,
     },
     /// The subnet contains a host's address, so that host would route its own neighbours' traffic to the guests.
@@ -85,7 +85,7 @@ pub enum NetworkRejection {
     #[error("{subnet} overlaps with {taken} on host {host}")]
     SubnetInUse {
         subnet: Ipv4Subnet,
-        /// The host's conflicting address, route or server.
+        /// The host's address, route or server that the subnet overlaps.
         taken: String,
         host: String,
     },
@@ -99,7 +99,7 @@ pub enum NetworkRejection {
     /// The network would exceed its limit of excluded ranges.
     #[error("{count} excluded ranges are too many; the limit is {max}")]
     TooManyExclusions { count: u64, max: u64 },
-    /// A host lacks the interface that carries the network.
+    /// A host lacks the interface that the network needs.
     #[error("network {network} is missing at host {host}: {reason}")]
     Missing {
         network: String,
@@ -107,7 +107,7 @@ pub enum NetworkRejection {
         /// The cause and remedy that the host reported.
         reason: String,
     },
-    /// Only NAT networks have blocked addresses.
+    /// Addresses were to be opened on a network without NAT, but only NAT networks block addresses.
     #[error("only a NAT network has blocked addresses that can be opened")]
     OpenWithoutNat,
     /// The network would exceed its limit of opened ranges.

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 /// The reason why a VM can't be placed or a host can't be drained. Fields named after an object kind hold names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum PlacementRejection {
-    /// Every host has an obstacle to running the VM.
+    /// No host can run the VM; each has at least one obstacle.
     #[error("no {}host can run vm {vm}: {}", if *moves { "other " } else { "" }, obstacles.join("; "))]
     NoHost {
         vm: String,
         /// Whether the VM is running and must leave its current host.
         moves: bool,
-        /// The obstacles on the first few hosts, starting with the host that has the fewest.
+        /// Why each of the first few hosts can't run the VM, starting with the host that has the fewest obstacles.
         obstacles: Vec<String>,
-        /// The remedy for the first obstacle.
+        /// Advice on how to resolve the first entry of `obstacles`.
         remedy: String,
     },
     /// The host can't be drained, because at least one VM can't be migrated away.
@@ -23,7 +23,7 @@ pub enum PlacementRejection {
         host: String,
         /// The reasons why the first few VMs can't be migrated.
         reasons: Vec<String>,
-        /// The remedy for the first reason.
+        /// Suggested remedy for the first entry of `reasons`.
         remedy: String,
     },
     /// The VM can't start on any host, because no in-sync replica of one of its disks is reachable.
@@ -63,7 +63,7 @@ impl PlacementRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns the suggested fix for this rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -13,7 +13,7 @@ pub enum TemplateRejection {
     /// The volume belongs to a template and must stay unchanged, so that new VMs start from its content.
     #[error("volume {volume} belongs to template {template}")]
     DiskOfTemplate { volume: String, template: String },
-    /// VMs of the template boot from the image.
+    /// The boot image is in use, because a template's VMs boot from it.
     #[error("image {image} is used by template {template}")]
     BootsFrom { image: String, template: String },
     /// A template can't be created from a VM that has no disk.
@@ -27,10 +27,10 @@ pub enum TemplateRejection {
     OutOfReach {
         template: String,
         version: u32,
-        /// Names of the hosts that have a copy.
+        /// Names of the hosts that store the template's disks.
         hosts: String,
     },
-    /// The template has enough copies, or no host can take another.
+    /// No copy of the template is due: it has enough copies, or no host can take another.
     #[error("template {template} is not to be copied now")]
     CopyNotDue { template: String },
     /// A check for a newer image is already running or was done recently.
@@ -55,7 +55,7 @@ pub enum TemplateRejection {
         version: u32,
         /// Size of the template's first disk.
         size: ByteCount,
-        /// The requested size.
+        /// The requested disk size.
         wanted: ByteCount,
     },
 }
@@ -119,7 +119,7 @@ impl TemplateRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how to resolve the rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -20,7 +20,7 @@ pub enum VmRejection {
     #[error("vm {vm} has no network interface `{nic}`")]
     NoSuchNic {
         vm: String,
-        /// The network name or MAC address that was given.
+        /// The network name or MAC address by which the request identified the NIC.
         nic: String,
     },
     /// The VM has no disks to snapshot.
@@ -40,15 +40,15 @@ pub enum VmRejection {
     SnapshotInUse {
         /// The snapshot as `VM@NAME`.
         snapshot: String,
-        /// The new VM.
+        /// Name of the VM that is being cloned from the snapshot.
         vm: String,
     },
-    /// A running revert needs the snapshot.
+    /// The snapshot is in use by a revert that is in progress.
     #[error("snapshot {snapshot} is needed by a revert ({task})")]
     Reverting {
         /// The snapshot as `VM@NAME`.
         snapshot: String,
-        /// The revert's task.
+        /// The task that is reverting the VM to the snapshot.
         task: TaskId,
     },
     /// The VM is suspended, and its saved memory depends on the content of its disks.
@@ -60,7 +60,7 @@ pub enum VmRejection {
     /// The VM is being suspended, resumed or snapshotted.
     #[error("the memory of vm {vm} is being saved or restored, or its disks are being snapshotted")]
     MemoryBusy { vm: String },
-    /// The report refers to a suspend that has already ended.
+    /// A host reported progress for a VM suspend that has already ended.
     #[error("the reported suspend of vm {vm} has already ended")]
     OtherMemory { vm: String },
     /// The VM is already in another group with a start order.
@@ -70,7 +70,7 @@ pub enum VmRejection {
         /// The group that already orders the VM's start.
         group: String,
     },
-    /// Disks can't be hot-unplugged by force while the guest can't be notified.
+    /// A forced hot-unplug is refused, because the guest can't be notified of it in the VM's current state.
     #[error(
         "disks can't be hot-unplugged from vm {vm} now: it has no PCI bus, is not running, is migrating, or is being suspended"
     )]
@@ -80,7 +80,7 @@ pub enum VmRejection {
     #[error("the disks of vm {vm} are being snapshotted or reverted ({task})")]
     DisksBusy {
         vm: String,
-        /// The snapshot or revert task.
+        /// The task that is snapshotting or reverting the VM's disks.
         task: TaskId,
     },
     /// The snapshot does not cover all of the VM's disks yet.
@@ -100,11 +100,11 @@ pub enum VmRejection {
     )]
     NoRoomForMemory {
         vm: String,
-        /// The VM's memory size.
+        /// Space needed to save the VM's memory.
         needed: ByteCount,
-        /// The host or host disk that would get a replica.
+        /// The host or host disk that has too little space for a replica of the VM's memory volume.
         store: String,
-        /// Free space on that disk.
+        /// Free space on the disk that would get the replica.
         free: ByteCount,
     },
     /// The VM's host can't provide the additional memory, but another host could.
@@ -113,11 +113,11 @@ pub enum VmRejection {
         vm: String,
         /// The VM's current host.
         host: String,
-        /// The requested memory size.
+        /// The memory size requested for the VM.
         needed: ByteCount,
         /// Memory available to the VM on its current host.
         free: ByteCount,
-        /// A host that has enough free memory.
+        /// Another host that has enough free memory for the VM.
         other: String,
     },
     /// The VM is about to reboot, so its memory is not worth saving.
@@ -127,7 +127,7 @@ pub enum VmRejection {
     #[error("vm {vm} has failed: {problem}")]
     HasFailed {
         vm: String,
-        /// The cause of the failure.
+        /// The reason why the VM has failed.
         problem: String,
     },
     /// The VM has no seed disk; only VMs created from templates have cloud-init settings.
@@ -192,7 +192,7 @@ impl VmRejection {
         }
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the name of the rejected object for messages, such as `vm web`.
     #[must_use]
     pub fn object(&self) -> String {
         match self {

@@ -17,7 +17,7 @@ pub enum VolumeRejection {
         volume: String,
         /// The volume's current size.
         size: ByteCount,
-        /// The requested size.
+        /// The requested size, which is smaller than the current one.
         wanted: ByteCount,
     },
     /// The volume already has its wanted replicas, or a repair is in progress.
@@ -40,7 +40,7 @@ pub enum VolumeRejection {
     #[error("volume {volume} is being imported or exported ({task})")]
     VolumeLent {
         volume: String,
-        /// The task of the transfer.
+        /// The import or export task.
         task: TaskId,
     },
     /// The volume's transfer session has ended.
@@ -50,9 +50,9 @@ pub enum VolumeRejection {
     #[error("volume {volume} has {}, for example {example}", counted(*count, "snapshot"))]
     VolumeHasSnapshots {
         volume: String,
-        /// Number of snapshots.
+        /// Number of snapshots that the volume has.
         count: u64,
-        /// Name of one snapshot.
+        /// Name of one of the volume's snapshots, as an example.
         example: String,
     },
     /// A revert or clone is replacing the volume's whole content.
@@ -67,7 +67,7 @@ pub enum VolumeRejection {
     SnapshotNotReady {
         /// The snapshot as `VOLUME@NAME`.
         snapshot: String,
-        /// The snapshot's state.
+        /// The snapshot's current state, as shown in the error message.
         state: String,
     },
     /// A volume is being cloned from the snapshot.
@@ -75,14 +75,14 @@ pub enum VolumeRejection {
     SnapshotInUse {
         /// The snapshot as `VOLUME@NAME`.
         snapshot: String,
-        /// The new volume.
+        /// Name of the volume that is being cloned from the snapshot.
         volume: String,
     },
-    /// A running VM's disks can't be cloned one by one, because they would be from different moments.
+    /// A running VM's disks can't be cloned one by one, because the clones would be from different points in time.
     #[error("vm {vm} is running with {disks} disks, which can't be copied at the same moment")]
     DisksInMotion {
         vm: String,
-        /// Number of disks.
+        /// Number of disks that the running VM has.
         disks: u64,
     },
     /// The volume has reached its limit of snapshots. Below feature level 5, the snapshots of its origins count too.
@@ -98,7 +98,7 @@ pub enum VolumeRejection {
         agreeing(*with_space, "has", "have")
     )]
     NoHostHasSpace {
-        /// Number of hosts needed.
+        /// Number of hosts with free space that the volume's replicas need.
         wanted: u64,
         /// Number of hosts with free space.
         with_space: u64,
@@ -107,7 +107,7 @@ pub enum VolumeRejection {
     #[error("the block store of host {host} is {percent}% full and accepts no more replicas")]
     HostStoreFull {
         host: String,
-        /// Usage of the host's disk.
+        /// Usage of the host's disk, in percent.
         percent: u64,
     },
     /// The host still stores replicas.
@@ -116,7 +116,7 @@ pub enum VolumeRejection {
         host: String,
         /// Number of volumes with a replica on the host.
         count: u64,
-        /// Name of one such volume.
+        /// Name of one volume with a replica on the host.
         example: String,
     },
     /// Without the host, too few hosts would remain for a volume's replicas.
@@ -149,13 +149,13 @@ pub enum VolumeRejection {
     #[error("volume {volume} is unavailable: {problem}")]
     VolumeUnavailable {
         volume: String,
-        /// The hosts or disks that are missing.
+        /// Description of the missing hosts or disks that hold the volume's replicas.
         problem: String,
     },
     /// A new replica would overwrite lost-found data of the volume on this host.
     #[error("host {host} stores different data of volume {volume} from before the recovery of the pool")]
     HostHasOtherData { volume: String, host: String },
-    /// The snapshot is part of a VM snapshot, whose other disks would be useless without it.
+    /// The volume snapshot belongs to a VM snapshot, whose other disk snapshots would be useless without it.
     #[error("snapshot {snapshot} is a part of the snapshot {of_vm} of a VM")]
     SnapshotOfVm {
         /// The snapshot as `VOLUME@NAME`.
@@ -248,7 +248,7 @@ impl VolumeRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how to resolve the rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

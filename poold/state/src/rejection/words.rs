@@ -27,7 +27,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// Returns the name shown to operators.
+    /// Returns the object kind's name as shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -68,7 +68,7 @@ pub enum Field {
     VolumeSize,
     /// Length of a kernel command line in bytes.
     Cmdline,
-    /// Number of disks.
+    /// Number of disks of a VM or template.
     Disks,
     /// Number of replicas.
     Replicas,
@@ -88,13 +88,13 @@ pub enum Field {
     TokenTtl,
     /// First write sequence number of an epoch.
     StartSequence,
-    /// Length in bytes of a short text: CPU vendor, boot id, pool id or incarnation.
+    /// Length in bytes of a short string field: CPU vendor, boot id, pool id or incarnation.
     ShortText,
     /// Length of a label's value in bytes.
     Label,
     /// Number of labels.
     Labels,
-    /// Number of VMs of a group.
+    /// Number of VMs in a group.
     GroupVms,
     /// Number of hosts of a group.
     GroupHosts,

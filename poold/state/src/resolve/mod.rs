@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  whatever changes or deletes ─▶ resolve_…: a whole name or id, of one object alone
-//!  what only shows             ─▶ find_…:    also the beginning of one, where nothing else begins so
+//!  a read-only command         ─▶ find_…:    also an unambiguous prefix
 //! ```
 //! Changes require the full name, because a prefix could be the name of a deleted object and must not match another. An
 //! unknown or ambiguous reference is rejected with suggestions ([`Unresolved`]). References are resolved in the API,
@@ -25,7 +25,7 @@ const NAMES_SHOWN: usize = 4;
 /// Maximum number of characters of a reference that an error message quotes; valid names are shorter.
 const TEXT_SHOWN: usize = 128;
 
-/// A reference that names no object, or more than one.
+/// Error for a name or id that matches no object, or more than one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unresolved(Box<ResolveFailure>);
 
@@ -33,9 +33,8 @@ pub struct Unresolved(Box<ResolveFailure>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ResolveFailure {
     rejection: Rejection,
-    /// The error message.
     message: String,
-    /// A suggested correction; if `None`, the rejection's own remedy applies.
+    /// A suggested correction to show the user; if `None`, the default remedy of `rejection` is shown.
     remedy: Option<String>,
 }
 
@@ -99,7 +98,7 @@ impl From<Unresolved> for Rejection {
 /// How much of a name or id a reference must match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MatchMode {
-    /// The reference must be the full name or id.
+    /// Only an object's full name or id matches.
     Exact,
     /// A unique prefix of the name or id is enough.
     Prefix,
@@ -239,8 +238,8 @@ impl PoolState {
         found.map_err(|unresolved| match text.split_once('@') {
             Some((volume, _)) => unresolved
                 .with_message(format!("`{}` is a snapshot's name, not a volume's", suggestions::shown(text)))
-                // Don't suggest only the volume: a user who wants to delete a snapshot must not be led to delete its
-                // volume.
+                // Mention the snapshot commands too, so that a user who wants to delete a snapshot isn't led to delete
+                // its volume.
                 .with_remedy(format!(
                     "for the snapshot see `poolctl snapshot --help`; for the whole volume write `{}`",
                     suggestions::shown(volume)
@@ -408,7 +407,7 @@ fn choose<'a, V>(
         [only] => Ok(only.value),
         [] => Err(suggestions::not_found(kind, text, candidates)),
         several => {
-            // Suggest an object's id if its name is the ambiguous text itself.
+            // If an object's name equals the ambiguous reference, suggest its ID instead of its name.
             let word =
                 |it: &&Candidate<'a, V>| if it.name == text { it.id.clone() } else { it.name.to_owned() };
             let matches: Vec<String> = several.iter().take(NAMES_SHOWN).map(word).collect();

@@ -22,14 +22,14 @@ pub(super) fn not_found<V>(kind: ObjectKind, text: &str, candidates: &[Candidate
     unresolved.with_remedy(format!("did you mean {}? Use the full name", list(names, count, "or")))
 }
 
-/// How closely a name resembles a reference, closest first.
+/// How closely an object's name resembles the text that the user typed, closest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Likeness {
-    /// Equal except for case, surrounding spaces or quotes, or look-alike letters.
+    /// The name equals the reference except for case, surrounding spaces or quotes, or look-alike letters.
     Same,
-    /// Equal except for one typo.
+    /// The name and the reference differ by one typo.
     Typo,
-    /// The reference is a prefix of the name.
+    /// The user's input is a prefix of the object's name.
     Prefix,
 }
 

@@ -96,7 +96,7 @@ fn assign_slots<K: Copy + Ord>(
         }
         let is_free = |place: &u8| !given.values().any(|other| other == place);
         let free = (0..max).find(|place| is_free(place) && !in_use.contains(place));
-        // Fall back to a slot that only the running VM uses, which will be free at the next boot.
+        // If no slot is unused, take one that only the running VM occupies; it will be free at the next boot.
         if let Some(place) = free.or_else(|| (0..max).find(is_free)) {
             given.insert(key, place);
         }
@@ -123,9 +123,9 @@ mod tests {
         assert_eq!(first, bus(&[(7, 0), (5, 1)]));
         let second = with(&first, &[5, 9], None);
         assert_eq!(second, bus(&[(5, 1), (9, 0)]));
-        // The running VM still has disk 7, so its slot is not reused.
+        // Disk 7 is still plugged into the running VM, so the new disk must not get its PCI slot.
         assert_eq!(with(&first, &[5, 9], Some(&first)), bus(&[(5, 1), (9, 2)]));
-        // Disks that the running VM has keep their slots from it.
+        // Disks that the running VM still has get the slots that they occupy in it.
         assert_eq!(with(&second, &[7, 5], Some(&first)), first);
     }
 

@@ -40,10 +40,10 @@ pub struct ReplacedKeys {
     pub user: String,
     /// The user's new SSH keys, plus those that the guest agent has added since.
     pub keys: Vec<String>,
-    /// Index of the log entry that replaced the keys.
+    /// Index of the Raft entry that replaced the user's SSH keys.
     pub replaced: u64,
-    /// Index of the last log entry after which the disk may hold other keys, or 0 if there is none. The guest resets
-    /// the keys once for each value.
+    /// Index of the last log entry after which the guest's disk may hold SSH keys other than `keys`, or 0 if there is
+    /// none. The guest resets its keys once for each value.
     pub reset: u64,
 }
 
@@ -82,7 +82,7 @@ impl GuestSeed {
         let keys: usize = self.ssh_keys.iter().map(String::len).sum();
         check_range(Field::Login, self.user.len() as u64, 0, LOGIN_BYTES_MAX)?;
         check_range(Field::SshKeys, keys as u64, 0, SEED_TEXT_BYTES_MAX)?;
-        // User names count towards the size too, which also limits the number of users.
+        // Count user names towards the size of the replaced SSH keys, which also bounds the number of users.
         let texts = self.replaced_keys.iter().flat_map(|it| it.keys.iter().chain([&it.user]));
         check_range(Field::SshKeys, texts.map(|text| text.len() as u64).sum(), 0, REPLACED_KEYS_BYTES_MAX)
     }
@@ -99,7 +99,8 @@ impl GuestSeed {
         if *user == self.user {
             self.ssh_keys.clone_from(keys);
         } else if self.user.is_empty() {
-            // Only the guest knows the name of its default user, which may be `user`.
+            // `user` may be the guest's default user, whose name only the guest knows, so drop the replaced keys there
+            // too.
             self.ssh_keys.retain(|key| keys.contains(key));
         }
         let position = self.replaced_keys.iter().position(|it| it.user == *user).unwrap_or_else(|| {
@@ -123,8 +124,8 @@ impl GuestSeed {
         }
     }
 
-    /// Records that the log entry at `index` reverted the disk to its content at entry `then`, so that keys replaced
-    /// since are reset.
+    /// Records that log entry `index` reverted the disk to its content as of log entry `then`, so that SSH keys
+    /// replaced in between are reset.
     pub(crate) fn revert_keys(&mut self, then: u64, index: u64) {
         for record in self.replaced_keys.iter_mut().filter(|it| it.replaced > then) {
             record.reset = index;
@@ -149,7 +150,7 @@ impl GuestSeed {
     }
 }
 
-/// A cloud-init text, possibly gzip-compressed. It may contain passwords, so `Debug` hides its content.
+/// The content of a cloud-init file, possibly gzip-compressed. It may contain passwords, so `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SeedText(Vec<u8>);
 

@@ -122,50 +122,50 @@ mod chosen {
 pub enum HaPolicy {
     /// The pool restarts the VM automatically.
     Restart,
-    /// Only an operator restarts the VM, which therefore needs no lease to run.
+    /// The VM is restarted only by an operator, never automatically, so it needs no lease to run.
     None,
 }
 
 /// Identifies a VM setting in a list of changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
-    /// [`VmSpec::vcpus`]
+    /// The number of vCPUs, [`VmSpec::vcpus`].
     Vcpus,
-    /// [`VmSpec::memory`]
+    /// The memory size, [`VmSpec::memory`].
     Memory,
-    /// [`VmSpec::disks`]
+    /// The VM's disks, [`VmSpec::disks`].
     Disks,
-    /// [`VmSpec::kernel`]
+    /// The kernel to boot, [`VmSpec::kernel`].
     Kernel,
-    /// [`VmSpec::initrd`]
+    /// The initial RAM disk, [`VmSpec::initrd`].
     Initrd,
-    /// [`VmSpec::cmdline`]
+    /// The kernel command line, [`VmSpec::cmdline`].
     Cmdline,
-    /// [`VmSpec::ha`]
+    /// The VM's high availability policy, [`VmSpec::ha`].
     Ha,
-    /// [`VmSpec::priority`]
+    /// The VM's HA restart priority, [`VmSpec::priority`].
     HaPriority,
-    /// [`VmSpec::nics`]
+    /// The VM's NICs, [`VmSpec::nics`].
     Nics,
-    /// [`VmSpec::cpu_profile`]
+    /// The CPU profile, [`VmSpec::cpu_profile`].
     CpuProfile,
-    /// [`VmSpec::cpu_level`]
+    /// The VM's CPU level, [`VmSpec::cpu_level`].
     CpuLevel,
-    /// [`VmSpec::cluster`]
+    /// The cluster in which the VM runs, [`VmSpec::cluster`].
     Cluster,
-    /// [`VmSpec::pages`]
+    /// Whether huge pages back the VM's memory, [`VmSpec::pages`].
     HugePages,
-    /// [`VmSpec::hostname`]
+    /// The guest's host name, [`VmSpec::hostname`].
     Hostname,
-    /// [`VmSpec::seed`]
+    /// The cloud-init settings, [`VmSpec::seed`].
     Seed,
-    /// [`VmSpec::stop_timeout_s`]
+    /// The guest's shutdown timeout, [`VmSpec::stop_timeout_s`].
     StopTimeout,
-    /// [`VmSpec::no_freeze`]
+    /// Whether the guest's file systems are frozen for snapshots, [`VmSpec::no_freeze`].
     Freeze,
-    /// [`VmSpec::pci`]
+    /// Whether the VM has a PCI bus, [`VmSpec::pci`].
     Bus,
-    /// [`VmSpec::memory_max`]
+    /// The VM's maximum memory for hot-plug, [`VmSpec::memory_max`].
     MemoryMax,
 }
 
@@ -351,7 +351,8 @@ impl VmSpec {
             return Err(MemoryRejection::NotWholeHugePages { memory: *memory }.into());
         }
         if let Some(max) = memory_max {
-            // The guest kernel keeps its own data, including the metadata of hot-plugged memory, in boot memory.
+            // Limit the maximum to a multiple of the boot memory, where the guest kernel keeps its own data, including
+            // the metadata of hot-plugged memory.
             let most = memory.0.saturating_mul(MEMORY_GROWTH_MAX).min(VM_MEMORY_BYTES_MAX);
             check_range(Field::MemoryMax, max.0, memory.0, most)?;
             if pages.is_huge() || pci.is_none() {

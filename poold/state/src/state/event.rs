@@ -16,7 +16,7 @@ pub struct Event {
     pub kind: EventKind,
     /// The affected object, such as `vm web1`.
     pub object: String,
-    /// One-sentence description for operators.
+    /// One-sentence description of the event, for operators.
     pub message: String,
 }
 
@@ -96,7 +96,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Returns the stable name that watchers filter by.
+    /// Returns the event kind's stable name, by which watch clients filter events.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

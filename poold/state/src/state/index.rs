@@ -28,7 +28,7 @@ pub struct Index {
     by_end: OrdSet<(u64, SnapshotId)>,
 }
 
-/// The state's tables as of the last index update.
+/// The pool state's tables as of the last update of its indexes.
 #[derive(Debug, Clone, Default)]
 struct IndexedTables {
     hosts: Table<HostId, Host>,
@@ -92,7 +92,7 @@ impl Index {
     }
 }
 
-/// Adds a value to the set under `key`, or removes it.
+/// Adds `value` to the set under `key` or removes it, as `wanted` says.
 fn place<K: Ord + Clone, V: Ord + Clone>(
     index: &mut OrdMap<K, OrdSet<V>>,
     key: K,
@@ -146,7 +146,7 @@ impl PoolState {
         state.index
     }
 
-    /// Brings the index up to date with the tables.
+    /// Updates the pool state's derived lookup index to match its tables of hosts, disks and volumes.
     pub(crate) fn update_index(&mut self) {
         let mut index = std::mem::take(&mut self.index);
         let (mut hosts, mut volumes) = (BTreeSet::new(), BTreeSet::new());

@@ -141,7 +141,7 @@ pub struct PoolState {
     pub users: Table<String, User>,
     /// Access tokens of users.
     pub access_tokens: Table<TokenId, AccessToken>,
-    /// Lasting access granted with access tokens, by the log index of the granting entry.
+    /// Access that was granted with an access token and can outlive it, by the log index of the granting entry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grants: Table<u64, Grant>,
     /// Audit log of recent changes by users.
@@ -158,9 +158,9 @@ pub struct PoolState {
     pub index: Index,
 }
 
-// Without these two impls the compiler walks through all of the state's types for each async method that holds a state,
-// which is a third of the time of a debug build of `poold-api`. The test build leaves them out, so there the compiler
-// has to derive both traits for the assertion below.
+// Without explicit `Send` and `Sync` impls, the compiler walks through all of `PoolState`'s types for each async method
+// that holds one, which is a third of the time of a debug build of `poold-api`. The test build leaves them out, so
+// there the compiler has to derive both traits for the assertion below.
 #[cfg(not(test))]
 // SAFETY: all fields are `Send`, as the assertion proves.
 unsafe impl Send for PoolState {}

@@ -60,7 +60,7 @@ impl Ipv6Mode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Neighbour {
     pub ip: Ipv4Addr,
-    /// MAC address of the machine.
+    /// MAC address of the outside machine that uses `ip`.
     pub mac: MacAddress,
 }
 
@@ -106,7 +106,7 @@ pub struct NetworkAddressing {
 }
 
 impl NetworkAddressing {
-    /// Returns an addressing that uses the whole subnet and has no gateway.
+    /// Returns addressing settings that allocate from the whole subnet and have no gateway.
     #[must_use]
     pub fn of(subnet: Ipv4Subnet) -> Self {
         Self { subnet, gateway: None, dns: Vec::new(), range: None, excluded: Vec::new(), open: None }
@@ -140,7 +140,7 @@ pub struct HostNetwork {
 /// An IP address configured on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostAddress {
-    /// The interface that has the address.
+    /// Name of the network interface on which the address is configured.
     pub link: String,
     pub ip: IpAddr,
     /// Prefix length of the address's subnet.
@@ -165,7 +165,7 @@ pub struct HostRoute {
 pub struct Unready {
     /// Severity of the fault.
     pub fault: NetworkFault,
-    /// Cause and remedy, as reported by the host.
+    /// Cause of the network fault and its remedy, as reported by the host.
     pub reason: String,
 }
 

@@ -32,7 +32,7 @@ pub struct RequestTable {
 pub struct Answer {
     /// blake3 hash of the request's command.
     pub command_hash: [u8; 32],
-    /// The outcome of the first attempt.
+    /// Outcome of the request's first execution, which is returned again on a retry.
     pub outcome: Outcome,
 }
 
@@ -63,7 +63,7 @@ impl RequestTable {
         self.answers.get(request_id)
     }
 
-    /// Returns whether a request was rejected.
+    /// Returns whether the request with this id is recorded as rejected.
     #[must_use]
     pub fn is_refused(&self, request_id: &str) -> bool {
         self.refused.ids.contains(request_id)
@@ -81,7 +81,7 @@ impl RequestTable {
         self.refused.order.len()
     }
 
-    /// Returns whether no results are stored.
+    /// Returns whether the table holds no request results.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()

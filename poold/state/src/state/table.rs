@@ -31,7 +31,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.insert(id, Arc::new(value));
     }
 
-    /// Removes and returns an object.
+    /// Removes the object with this id from the table and returns it.
     pub fn remove(&mut self, id: &K) -> Option<Arc<V>> {
         self.0.remove(id)
     }

@@ -40,7 +40,7 @@ pub enum TaskKind {
     VmReboot,
     /// Live-migrates a VM.
     VmMigrate {
-        /// The migration, whose id has the same number as the task's.
+        /// The migration that the task tracks; its ID has the same number as the task's.
         migration: MigrationId,
     },
     /// Migrates all VMs away from a host.
@@ -65,16 +65,13 @@ pub enum TaskKind {
     VolumeExport { volume: VolumeId },
     /// Takes a snapshot.
     SnapshotTake {
-        /// The snapshot, whose id has the same number as the task's.
+        /// The new snapshot. Its id is numerically equal to the task's id.
         snapshot: SnapshotId,
     },
     /// Deletes a snapshot.
     SnapshotDelete { snapshot: SnapshotId },
     /// Creates a volume as a full copy of a snapshot.
-    VolumeCopy {
-        /// The new volume.
-        volume: VolumeId,
-    },
+    VolumeCopy { volume: VolumeId },
     /// Scrubs a volume.
     VolumeScrub { volume: VolumeId },
     /// Clones a VM.
@@ -85,7 +82,7 @@ pub enum TaskKind {
     /// Reverts a volume to a snapshot, or creates it as a linked clone.
     VolumeRewrite {
         volume: VolumeId,
-        /// Whether the task is a revert or a clone.
+        /// Whether the task reverts the volume or creates it as a linked clone.
         kind: RewriteKind,
     },
     /// Moves all replicas off a host's disk and removes it from the pool.
@@ -102,14 +99,14 @@ pub enum TaskKind {
     TemplateCopy,
     /// Takes a snapshot of all disks of a VM.
     VmSnapshot {
-        /// The VM snapshot, whose id has the same number as the task's.
+        /// The VM snapshot that the task takes; its ID has the same number as the task's.
         snapshot: VmSnapshotId,
     },
     /// Saves a VM's memory to a volume and releases its host.
     VmSuspend,
     /// Reverts all disks of a VM to a snapshot.
     VmRevert {
-        /// The automatic snapshot of the state before the revert, whose id has the same number as the task's.
+        /// The snapshot taken automatically before the revert. It has the same numeric ID as the task.
         before: VmSnapshotId,
     },
 }

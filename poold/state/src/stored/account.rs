@@ -26,7 +26,7 @@ pub struct StoreContents {
     pub store: StoreId,
     /// The store's current incarnation.
     pub incarnation: Incarnation,
-    /// The volumes that the store holds, read after the state was taken.
+    /// The volumes that the store holds, listed after the pool state was read.
     pub stored: BTreeSet<VolumeId>,
     /// Volumes whose replica in the store is incomplete.
     pub half_made: BTreeSet<VolumeId>,
@@ -37,14 +37,13 @@ pub struct StoreContents {
 /// A correction to a volume's in-sync set that a host must propose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrCorrection {
-    /// The change to propose.
     pub change: IsrChange,
-    /// Whether the store must not be announced until this change is accepted.
+    /// Whether the pool must accept this in-sync set change before the host announces the store.
     pub is_due_first: bool,
 }
 
 impl StoreContents {
-    /// Returns the corrections that the state does not reflect yet.
+    /// Returns the in-sync set corrections that this store's contents call for and the pool state still lacks.
     #[must_use]
     pub fn account(&self, state: &PoolState) -> Vec<IsrCorrection> {
         state.volumes.values().filter_map(|volume| self.account_of(state, volume)).collect()

@@ -15,31 +15,32 @@ use crate::{PoolState, recovery::is_recovered_since, safety::Rule};
 use std::collections::BTreeSet;
 use types::{StoreId, VolumeId};
 
-/// How far the recorded revision may lag behind; it only has to tell one log from another.
+/// How far a store's recorded revision may lag behind the pool state. It only has to distinguish the Raft logs from
+/// before and after a recovery.
 const REVISION_STEP: u64 = 1 << 20;
 
 /// A store's durable record of the pool state that it last saw and of its lost-found data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Claims {
-    /// Revision of the last state seen, or of a slightly earlier one.
+    /// Revision of the last pool state that the store saw, or of a slightly earlier one.
     pub revision: u64,
-    /// Whether the next state seen is the first after a recovery.
+    /// Whether the next pool state that the store sees is the first after a pool recovery.
     pub is_recovered: bool,
-    /// The store's id when the record was written.
+    /// Id of the store when this record of its data was written.
     pub store: Option<StoreId>,
-    /// Volumes whose data is kept although the pool lists no replica here.
+    /// Volumes whose data is kept although the pool lists no replica of them in this store.
     pub volumes: BTreeSet<VolumeId>,
 }
 
 impl Claims {
-    /// Returns the record for a store that lost its own: all data that the next state does not list is kept.
+    /// Returns a replacement for a store's lost record. It keeps all data that the next pool state does not list.
     #[must_use]
     pub fn unknown() -> Self {
         Self { is_recovered: true, ..Self::default() }
     }
 
-    /// Returns the updated record for `state`, and the stored volumes that were deleted or relocated. Free them only
-    /// after the record is saved.
+    /// Returns the unclaimed-data record updated for `state`, and the stored volumes that were deleted or relocated.
+    /// Free those volumes only after the record is saved.
     #[must_use]
     pub fn settle(&self, state: &PoolState, store: StoreId, stored: &[VolumeId]) -> (Self, Vec<VolumeId>) {
         let is_named =
@@ -52,7 +53,7 @@ impl Claims {
             next.volumes.extend(&unnamed);
         }
         next.is_recovered = false;
-        // Release data that an operator deleted or whose retention expired.
+        // Stop retaining lost-found data that an operator deleted or whose retention period expired.
         next.volumes
             .retain(|volume| unnamed.contains(volume) && !state.is_unclaimed_data_deleted(*volume, store));
         if is_first || state.revision.saturating_sub(next.revision) >= REVISION_STEP {

@@ -36,7 +36,8 @@ impl StoreContents {
         };
         let mut reports: Vec<ReportCopies> = copies.chunks(COPIES_MAX).map(report).collect();
         if reports.is_empty() {
-            // The pool also waits for an empty report from a store that has no such replicas.
+            // Send an empty report if the store has no replicas to list, because the pool waits for a report from it
+            // too.
             reports.push(report(&[]));
         }
         if let Some(last) = reports.last_mut() {

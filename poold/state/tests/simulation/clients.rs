@@ -17,7 +17,7 @@ use types::CpuProfile;
 
 /// Number of object names that the clients compete for.
 const NAMES: u64 = 3;
-/// Probability in percent that a call is made in a tick.
+/// Probability in percent that a simulated client makes a call in a tick.
 const CALLS_PERCENT: u64 = 20;
 /// Probability in percent that a call is delivered twice.
 const REPEATED_PERCENT: u64 = 60;
@@ -30,9 +30,9 @@ const MESSAGE_MS: u64 = 40;
 struct Call {
     name: String,
     deletes: bool,
-    /// Number of times that the call changed the state.
+    /// Number of times that this client call took effect in the pool state.
     effects: u32,
-    /// Whether the client was told of success or failure; `None` until it has an answer.
+    /// Whether the client saw the call succeed; `None` until it gets a response.
     told: Option<bool>,
 }
 
@@ -44,10 +44,10 @@ pub struct Clients {
     pub are_at_work: bool,
 }
 
-/// One of the two deliveries of a call.
+/// Distinguishes the two deliveries of a client's call that the simulation duplicates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// The client receives the answer to this delivery.
+    /// The delivery of the call whose response reaches the client.
     Heard,
     /// A duplicate delivery, whose answer the client no longer waits for.
     Unheard,
@@ -85,7 +85,7 @@ impl World {
     /// Handles a call on a random host, which reads the state, decides on a command and proposes it.
     pub fn serve_call(&mut self, call: usize, delivery: Delivery) {
         let host = self.clients.rng.below(self.size.hosts as u64) as usize;
-        // Without a quorum the call gets no answer.
+        // Without a quorum the host can't read the state, so the client's call gets no answer.
         let Some(state) = self.read(host) else { return };
         let asked = &self.clients.calls[call];
         let found = state.clusters.values().find(|cluster| cluster.name == asked.name).map(|it| it.id);
@@ -111,7 +111,7 @@ impl World {
         let result = self.try_commit_as(Some(format!("call-{call}")), command);
         let is_done = match result {
             Ok(_) => !refuses,
-            // An earlier delivery of the call already took effect.
+            // A reused request ID means that an earlier delivery of this call already took effect.
             Err(Rejection::RequestIdReused { .. }) => true,
             Err(_) => false,
         };

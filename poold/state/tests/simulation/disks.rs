@@ -36,7 +36,7 @@ const WRITES_MAX: usize = 400;
 #[derive(Default)]
 struct Replica {
     promised: Epoch,
-    /// The epoch of each write.
+    /// The replica's writes in order, each represented by the epoch of its owner.
     writes: Vec<Epoch>,
     flushed: usize,
 }
@@ -45,7 +45,7 @@ struct Replica {
 struct Acknowledged {
     epoch: Epoch,
     flushed: bool,
-    /// The replicas that held the write, with their incarnations.
+    /// The replicas that stored the write before it was acknowledged, with their stores' incarnations.
     holders: Vec<IsrMember>,
 }
 
@@ -56,7 +56,7 @@ pub struct Disks {
     acknowledged: BTreeMap<VolumeId, Vec<Acknowledged>>,
     /// The highest epoch that each replica ever promised, tracked independently of the replica.
     promises: BTreeMap<(VolumeId, StoreId), Epoch>,
-    /// Memory volumes from which a guest has resumed.
+    /// Volumes of saved guest memory from which a guest has resumed.
     used: BTreeSet<VolumeId>,
     pub writes: usize,
     pub fenced: usize,
@@ -159,7 +159,7 @@ impl World {
             epoch: volume.epoch,
             isr: volume.isr.clone(),
             isr_version: volume.isr_version,
-            // Further writes that the owner finds are acknowledged once every in-sync replica has them.
+            // Unacknowledged writes that the new owner finds count as acknowledged once every in-sync replica has them.
             acknowledged: self.disks.acknowledged.get(&volume.id).map_or(0, Vec::len),
             writes,
             joining: None,
@@ -180,7 +180,8 @@ impl World {
         self.has_quorum() && is_known(self.try_commit(record.into()))
     }
 
-    /// Obtains epoch promises from the reachable replicas that know the owner. Fails if one has seen a higher epoch.
+    /// Attaches to the reachable replicas whose hosts know the volume's current epoch, which each then promises. Fails
+    /// if one has seen a higher epoch.
     fn attach(&mut self, host: usize, volume: &Volume) -> Result<BTreeSet<StoreId>, ()> {
         let mut attached = BTreeSet::new();
         for replica in &volume.replicas {
@@ -208,7 +209,7 @@ impl World {
         let replica = self.disks.replicas.entry((volume, store)).or_default();
         if replica.writes != writes {
             replica.writes = writes.to_vec();
-            // A resync ends with a flush.
+            // A resync ends with a flush, so all copied writes are durable.
             replica.flushed = writes.len();
         }
     }
@@ -261,7 +262,7 @@ impl World {
         }
     }
 
-    /// Advances one owner by a step. Returns `false` if it was fenced.
+    /// Simulates one step of a volume owner's writes. Returns `false` if the owner was fenced.
     fn work(&mut self, host: usize, owner: &mut Owner, executes: bool) -> bool {
         self.learn(host, owner);
         if executes && owner.is_quiet() && owner.writes.len() < WRITES_MAX && self.rng.percent(60) {
@@ -385,7 +386,7 @@ impl World {
             (None, None) => return self.resync(host, owner),
         };
         owner.proposed_ms = self.now_ms;
-        // Propose the change through any reachable replica.
+        // Propose the in-sync set change through the host of any reachable replica.
         let known = self.hosts[host].state.volumes.get(&owner.volume);
         let replicas = known.map(|volume| volume.replicas.clone()).unwrap_or_default();
         let through: Vec<StoreId> = replicas.into_iter().filter(|it| self.reaches(host, *it)).collect();

@@ -103,7 +103,7 @@ impl World {
         let (kind, pause) = (self.rng.below(6), self.rng.range(500, 9_000));
         self.note(|| format!("h{} breaks: {kind} for {pause}", host + 1));
         let now_ms = self.now_ms;
-        // A restarted daemon loses its leadership, however quickly it returns.
+        // A power loss or daemon crash ends the host's Raft leadership, however quickly the daemon returns.
         if self.leader == Some(host) && kind < 2 {
             self.leader = None;
         }

@@ -34,7 +34,7 @@ use world::{Size, World};
 /// Number of histories in a default run.
 const SEEDS: u64 = 60;
 
-/// Event counts of one history, or of all histories together.
+/// Event counts of one simulation run, or of all runs together.
 #[derive(Default)]
 struct HistoryStats {
     /// Number of VMs that were returned to their migration's source.

@@ -51,7 +51,7 @@ impl World {
                 self.set_source(host, &state, migration, SourcePhase::Aborted);
             }
             HostAction::ActivateIncoming { migration } => self.activate(host, &state, migration),
-            // The simulation has only VMs without a PCI bus; a VM's start preempts any work of a volume process.
+            // Not simulated: no VM has a PCI bus, and a VM's start preempts any work of a volume process.
             HostAction::SetDevices { .. }
             | HostAction::CopySnapshot { .. }
             | HostAction::Scrub { .. }
@@ -103,7 +103,7 @@ impl World {
         }
         let may_go_on =
             now == (handed.next(), key.1) && self.active.get(&key.0).is_none_or(|last| *last < handed);
-        // The source reattaches the volumes at their current epoch.
+        // The migration source reattaches the VM's volumes at their current epoch.
         let accepted = if may_go_on { self.volumes_accept(host, key, now.0) } else { Some(false) };
         let Some(process) = self.hosts[host].processes.get_mut(&key) else { return };
         let Some(may_go_on) = accepted else { return };
@@ -129,7 +129,7 @@ impl World {
                 self.loaded(host, key);
             }
             Some(false) => process.state = Some(ProcessState::Failed),
-            // An owner that reaches no replica eventually gives up.
+            // No replica is reachable. Simulate that the owner retries for a while and eventually gives up.
             None if self.rng.percent(15) => process.state = Some(ProcessState::Failed),
             None => self.after(500, Event::Booted { host, boot, key }),
         }
@@ -240,7 +240,7 @@ impl World {
     fn set_source(&mut self, host: usize, state: &PoolState, id: MigrationId, phase: SourcePhase) {
         let Some(migration) = state.migrations.get(&id) else { return };
         if let Some(process) = self.hosts[host].processes.get_mut(&vm_key(migration.source_key())) {
-            // After the commit, the source's guest stays paused.
+            // Keep the guest paused on the source unless the migration was aborted.
             process.held_by_migration = phase != SourcePhase::Aborted;
             process.migration = Some(source_of(id, phase));
         }
@@ -278,8 +278,8 @@ impl World {
 }
 
 fn source_of(migration: MigrationId, phase: SourcePhase) -> ObservedMigration {
-    // A placeholder: the real sequences are built with the commit, and a non-empty list signals that the source is
-    // ready.
+    // Placeholder: a non-empty list signals that the source is ready. The real write sequences are built with the
+    // migration's commit.
     let last_sequences = vec![LastSequence { volume: types::VolumeId(0), sequence: Sequence(1) }];
     let (error, record) = (String::new(), None);
     ObservedMigration::Source { migration, phase, error, last_sequences, record }

@@ -31,7 +31,7 @@ const SUITED_MIN: usize = 13;
 enum ScenarioError {
     /// The scenario needs something that the simulation lacks.
     Unsuited(String),
-    /// A check failed.
+    /// One of the scenario's checks failed.
     Wrong(String),
 }
 
@@ -51,7 +51,7 @@ enum InjectedFault {
     Power(Vec<usize>),
     Cut(usize),
     Stalled(usize),
-    /// Clients are making calls, which may be delivered twice and to any host.
+    /// Client calls are duplicated: each may be delivered twice, and to any host.
     Calls,
 }
 
@@ -151,8 +151,8 @@ impl Case<'_> {
                 let vm = self.vm;
                 self.wait("every replica is in sync", |world| Disks::behind(&world.committed, vm).is_none())
             }
-            // Clients are active only in random histories and while calls are being duplicated; here time simply
-            // passes.
+            // A `load` step only lets time pass: clients are active only in random histories and while calls are
+            // duplicated.
             "load" => {
                 let seconds = value.get("seconds").and_then(Value::as_integer).unwrap_or(0);
                 self.run(u64::try_from(seconds).unwrap_or(0) * 1_000)
@@ -219,7 +219,7 @@ impl Case<'_> {
 
     fn cancel(&mut self) -> Played {
         let migration = self.migration()?;
-        // The cancellation may come too late; its rejection is acceptable.
+        // Ignore a rejection, because it may be too late to cancel the migration.
         drop(self.ask(&Command::Migration(MigrationCommand::CancelMigration { migration }))?);
         Ok(())
     }
@@ -336,7 +336,7 @@ impl Case<'_> {
         Ok(())
     }
 
-    /// Removes a host's leadership, which a restarted daemon loses however quickly it returns.
+    /// Clears the leadership if `host` has it: a restarted daemon always loses it, however quickly it returns.
     fn lose_leader(&mut self, host: usize) {
         if self.world.leader == Some(host) {
             self.world.leader = None;

@@ -34,12 +34,12 @@ const SNAPSHOT_BYTES_PER_VM_MAX: usize = 2_048;
 /// busy machine.
 const GROWTH_MAX: f64 = 2.0 * PART as f64;
 
-/// The measured costs of one run.
+/// The costs measured in one run of the scalability test.
 struct Measurements {
     vms: usize,
-    /// Number of entries to start all VMs, and the time to apply them.
+    /// Number of log entries needed to start all VMs, and the time to apply them.
     boot: (usize, Duration),
-    /// Number of entries caused by the faults, and the time to plan and apply them.
+    /// Number of Raft entries caused by the injected faults, and the time to plan and apply them.
     faults: (usize, Duration),
     snapshot_bytes: usize,
     snapshot: Duration,
@@ -52,7 +52,7 @@ struct Measurements {
     entry_bytes: usize,
 }
 
-/// Minimum number of measurements of a pass; the shortest counts, since the machine is shared.
+/// Minimum number of timing samples per pass. The fastest is used, since other load on the machine adds noise.
 const SAMPLES_MIN: usize = 9;
 const SAMPLING_TIME_MIN: Duration = Duration::from_millis(50);
 
@@ -69,7 +69,7 @@ fn shortest<T>(mut look: impl FnMut() -> T) -> (Duration, T) {
     };
     let mut best = once();
     let (mut looks, mut spent) = (1, best.0);
-    // Measure very short operations many times, because other processes evict the cache in between.
+    // Sample short operations many times, because other processes evict the CPU cache between samples.
     while looks < SAMPLES_MIN || spent < SAMPLING_TIME_MIN {
         let next = once();
         (looks, spent) = (looks + 1, spent + next.0);
@@ -175,7 +175,7 @@ impl Storm {
         storm
     }
 
-    /// Reports a host as serving with the incarnation of the given boot.
+    /// Reports that a host is up, with a store incarnation derived from the boot number `boot`.
     fn serve(&mut self, host: HostId, boot: u32) {
         let address = self.state.host(host).expect("it joined").address.clone();
         self.apply(Command::Host(HostCommand::UpdateHost(UpdateHost {
@@ -329,7 +329,7 @@ fn a_boot_storm_dying_leaders_and_rolling_restarts_cost_no_more_than_their_share
     let whole = play(HOSTS, VMS);
     part.print(HOSTS / PART);
     whole.print(HOSTS);
-    // Check only the large pool: in a small one the bounded event, request and audit logs outweigh the VMs.
+    // Check snapshot bytes per VM only in the large pool: in a small one the event, request and audit logs dominate.
     let per_vm = whole.snapshot_bytes / whole.vms;
     assert!(per_vm <= SNAPSHOT_BYTES_PER_VM_MAX, "{per_vm} bytes for each VM");
     let entries = |figures: &Measurements| figures.faults.0 as f64 / figures.vms as f64;

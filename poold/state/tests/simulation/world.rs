@@ -55,13 +55,13 @@ pub enum Event {
     Booted { host: usize, boot: u32, key: Key },
     /// A migration's source has sent everything but the last pages.
     Copied { host: usize, boot: u32, key: Key },
-    /// A paused source times out waiting for its commit to be proposed.
+    /// A migration's source, with its VM paused, times out waiting for the commit to be proposed.
     DowntimeExpired { host: usize, boot: u32, key: Key },
-    /// A process has saved all of its memory but the last pages.
+    /// A VM process that is saving its guest's memory has only the last pages left to write.
     Saved { host: usize, boot: u32, key: Key },
     /// A migration's target takes over its volumes.
     Activated { host: usize, boot: u32, key: Key },
-    /// A client's call reaches a host.
+    /// A client's API call arrives at a host.
     Call { call: usize, delivery: Delivery },
     /// The command that a host derived from a call reaches the leader.
     Decided { call: usize, delivery: Delivery, command: Command },
@@ -87,7 +87,7 @@ pub struct World {
     pub taken_back: usize,
     /// The replicas of the VMs' disks.
     pub disks: Disks,
-    /// The owners of the disks in the VM processes.
+    /// The simulated volume owners that run in the VM processes.
     pub owners: BTreeMap<(usize, Key), Owner>,
     /// The newest revision that any client has seen, in the answer to a change or a read.
     newest_seen_revision: u64,
@@ -519,7 +519,7 @@ impl World {
         self.leader = Some(next);
         let committed = self.committed.clone();
         for host in &mut self.hosts {
-            // A partitioned former leader does not learn of the election.
+            // Depose the former leader only if it is connected; a partitioned one does not learn of the election.
             if host.leads && host.is_connected(now_ms) {
                 host.leads = false;
                 host.table.handle(now_ms, LeaseEvent::LostLeadership);

@@ -50,7 +50,7 @@ const ALWAYS_ALLOWED: &[c_long] = &[
     libc::SYS_time,
     libc::SYS_sched_yield,
     libc::SYS_restart_syscall,
-    // Memory management.
+    // System calls for memory management.
     libc::SYS_munmap,
     libc::SYS_mremap,
     libc::SYS_madvise,
@@ -104,7 +104,7 @@ const ALWAYS_ALLOWED: &[c_long] = &[
     libc::SYS_fchmod,
     libc::SYS_fchmodat,
     libc::SYS_getdents64,
-    // Socket I/O. Socket creation is restricted in `narrowed`.
+    // System calls for socket I/O. Those that create sockets are restricted in `narrowed`.
     libc::SYS_bind,
     libc::SYS_listen,
     libc::SYS_accept4,
@@ -144,7 +144,7 @@ const ALWAYS_ALLOWED: &[c_long] = &[
     libc::SYS_membarrier,
     libc::SYS_exit,
     libc::SYS_exit_group,
-    // The other BPF program makes `clone3` fail with ENOSYS.
+    // Allow `clone3` here, so that the separate `clone3` filter can fail it with ENOSYS.
     libc::SYS_clone3,
 ];
 
@@ -266,7 +266,7 @@ impl Line {
         let (mut at, mut rest) = (digits.len(), number);
         loop {
             at -= 1;
-            // A digit fits in a byte.
+            // The cast is lossless: a decimal digit fits in a byte.
             digits[at] = b'0' + (rest % 10) as u8;
             rest /= 10;
             if rest == 0 {

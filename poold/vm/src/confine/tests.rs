@@ -15,7 +15,7 @@ use std::process::Command;
 const ATTEMPT: &str = "POOLD_VM_TEST_ATTEMPT";
 const DIRECTORY: &str = "POOLD_VM_TEST_DIRECTORY";
 
-/// Output of an attempt that was denied, and of one that succeeded.
+/// Lines that the sandboxed test process prints when its operation is denied, and when it succeeds.
 const REFUSED: &str = "attempt: refused";
 const DONE: &str = "attempt: done";
 
@@ -26,11 +26,11 @@ const UID: u32 = 0x7000_0001;
 enum Depth {
     /// Jail, Landlock and seccomp, as used by a daemon that runs as root.
     Jail,
-    /// Only Landlock and seccomp, as used by a non-root daemon.
+    /// Landlock and seccomp without the jail, as used by a non-root daemon.
     FilterAndLandlock,
 }
 
-/// Performs the attempt in the re-executed binary; does nothing in a normal test run.
+/// Tries one operation inside the sandbox when a test re-executes this binary; does nothing in a normal test run.
 #[test]
 fn attempt() {
     let (Ok(attempt), Ok(directory)) = (std::env::var(ATTEMPT), std::env::var(DIRECTORY)) else { return };
@@ -38,7 +38,7 @@ fn attempt() {
     let uid = (depth == "Jail").then_some(UID);
     let replica_dir = Some(Path::new(&directory).join("replicas"));
     let dir = Path::new(&directory).join("vm");
-    // Open the host's devices first, as a VM process does.
+    // Open the host's devices before entering the sandbox, as a VM process does.
     crate::engine::open_host_devices();
     let views = enter(&dir, &ConfineArguments { uid, replica_dir }).unwrap();
     let result =
@@ -107,7 +107,7 @@ fn perform(attempt: &str, own: &Path, replicas: &Path) -> io::Result<()> {
     }
 }
 
-/// Performs the ordinary operations that a VM process needs.
+/// Performs the file, socket, thread and memory operations that the sandbox must allow a VM process.
 fn own_work(own: &Path, replicas: &Path) -> io::Result<()> {
     UnixStream::connect(replicas.join("replica.sock"))?;
     let _listener = UnixListener::bind(own.join("machine.sock.new"))?;
@@ -119,7 +119,7 @@ fn own_work(own: &Path, replicas: &Path) -> io::Result<()> {
     crate::engine::builtin::try_allocating_memory(proto::ByteCount(1 << 20))
 }
 
-/// A process directory as the daemon prepares it, with a replica server's socket.
+/// Test fixture: a VM process's directory as the daemon prepares it, with a replica server's socket.
 struct World {
     root: tempfile::TempDir,
     _server: UnixListener,
@@ -142,7 +142,7 @@ impl World {
     }
 }
 
-/// Runs an attempt in a child process and returns its exit code and output.
+/// Tries the named operation in a confined child process and returns the child's exit code and stderr.
 fn run(depth: Depth, attempt: &str) -> (Option<i32>, String) {
     let world = World::new();
     let mut program = Command::new(std::env::current_exe().unwrap());
@@ -182,7 +182,7 @@ fn files_outside_of_its_directory_are_out_of_reach() {
 #[test]
 fn what_the_daemon_put_into_its_directory_stays_as_it_is() {
     if !nix::unistd::Uid::effective().is_root() {
-        // Without the jail's dedicated user, the process owns these files.
+        // Skip unless root: only then does the jail get its own user; otherwise the child owns the daemon's files.
         return;
     }
     for attempt in ["daemon's file", "image", "replica folder"] {

@@ -78,7 +78,7 @@ pub struct EngineConfig {
     pub version: MachineVersion,
     pub bus: MachineBus,
     pub vcpus: u32,
-    /// Guest memory at boot.
+    /// Size of guest memory at boot.
     pub memory: ByteCount,
     /// Maximum memory, up to which memory can be hot-plugged.
     pub memory_max: ByteCount,
@@ -123,7 +123,7 @@ pub enum EngineExit {
     Crash { cause: String },
 }
 
-/// Guest state that an engine reports.
+/// Status of a running guest, as reported by the VM's engine.
 pub struct EngineStatus {
     /// Current guest memory, including hot-plugged memory.
     pub memory: ByteCount,
@@ -156,7 +156,7 @@ pub struct VcpuStats {
     pub faults: u64,
 }
 
-/// Failure of an engine operation.
+/// Failure of an operation of the engine that runs the VM.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The hypervisor reported an error.

@@ -27,15 +27,15 @@ const GATE_RETRY: Duration = Duration::from_millis(5);
 /// Exit code of a process that fenced itself because a vCPU did not stop when the lease expired.
 pub const EXIT_FENCED: i32 = 70;
 
-/// The run gate, shared between the control service, the migration and the fence.
+/// The gate that pauses and resumes the vCPUs, shared by the control service, the migration and the fence thread.
 pub type SharedGate<M> = Arc<Mutex<RunGate<M>>>;
 
-/// Locks the gate, ignoring poisoning: its set of holds stays valid after a panic.
+/// Locks the run gate, ignoring mutex poisoning, because the gate's set of holds stays valid after a panic.
 pub fn lock<M: ?Sized>(gate: &SharedGate<M>) -> MutexGuard<'_, RunGate<M>> {
     gate.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the holds that pause the vCPUs, or `None` while another thread has the gate locked.
+/// Returns the reasons for which the vCPUs are held paused, or `None` while another thread has the run gate locked.
 pub fn holds_of<M: Vcpus + ?Sized>(gate: &SharedGate<M>) -> Option<BTreeSet<Hold>> {
     match gate.try_lock() {
         Ok(gate) => Some(gate.holds().clone()),
@@ -116,7 +116,7 @@ where
             let event = match inbox.recv_timeout(wait) {
                 Ok(Extension { deadline, placement }) => LeaseEvent::Extended { deadline, placement },
                 Err(RecvTimeoutError::Timeout) => LeaseEvent::Tick,
-                // All handles are gone: the process is ending.
+                // All senders have been dropped, which means that the process is exiting.
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             self.step(event);
@@ -125,7 +125,7 @@ where
 
     fn step(&mut self, event: LeaseEvent) {
         let command = self.guard.handle(boot_time(), event);
-        // Publish the state before releasing the vCPUs, so that their loops see the new deadline.
+        // Publish the lease state before resuming the vCPUs, so that their run loops see the new deadline.
         self.publish_state();
         match command {
             None => {}

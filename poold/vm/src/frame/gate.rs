@@ -15,9 +15,9 @@ pub enum Hold {
     Boot,
     /// The operator paused the VM.
     Operator,
-    /// There is no valid lease.
+    /// The VM has no valid lease.
     Lease,
-    /// Outgoing migration, from stop-and-copy onwards.
+    /// The VM is paused for an outgoing migration, from stop-and-copy onwards.
     Outgoing,
     /// Incoming migration, until the VM's volumes are active.
     Incoming,
@@ -34,14 +34,14 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Returns whether this hold must wait until every vCPU has stopped.
+    /// Returns whether pausing the VM for this reason must wait until every vCPU has stopped.
     fn is_strict(self) -> bool {
         // A vCPU that waits for a page can't be stopped until the page arrives, and executes nothing in the meantime.
         self != Self::Starved
     }
 
-    /// Returns whether this hold takes the NICs' links down, because another instance of the VM may use its network
-    /// identity.
+    /// Returns whether the NICs' links go down during this pause, because another instance of the VM may use its
+    /// addresses.
     fn takes_link_down(self) -> bool {
         match self {
             Self::Boot | Self::Lease | Self::Incoming | Self::Stored | Self::Superseded | Self::Shutdown => {
@@ -66,7 +66,7 @@ pub trait Vcpus {
     fn set_link(&self, state: LinkState);
 }
 
-/// State into which the gate has put the vCPUs.
+/// State into which the run gate has put the vCPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum VcpuState {
     Running,
@@ -85,7 +85,7 @@ pub struct RunGate<M: ?Sized> {
 }
 
 impl<M: Vcpus + ?Sized> RunGate<M> {
-    /// Creates a gate with the given holds and no VM installed.
+    /// Creates a run gate without a VM, held closed by `holds`.
     pub fn new(holds: impl IntoIterator<Item = Hold>) -> Self {
         Self {
             machine: None,
@@ -95,7 +95,7 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
         }
     }
 
-    /// Installs the paused VM, which starts running immediately if there is no hold.
+    /// Puts a paused VM under this gate's control. It starts running at once unless a `Hold` keeps it paused.
     pub fn install(&mut self, machine: Arc<M>) -> Result<(), M::Error> {
         self.machine = Some(machine);
         self.vcpus = VcpuState::Stopped;
@@ -103,7 +103,8 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
         self.settle()
     }
 
-    /// Adds a hold. When this returns `Ok`, no vCPU executes; only [`Hold::Starved`] does not wait for that.
+    /// Pauses the VM for `reason`. When this returns `Ok`, no vCPU executes; only [`Hold::Starved`] does not wait for
+    /// that.
     pub fn hold(&mut self, reason: Hold) -> Result<(), M::Error> {
         self.holds.insert(reason);
         self.settle()
@@ -115,7 +116,7 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
         self.settle()
     }
 
-    /// Returns the current holds.
+    /// Returns the current reasons for keeping the vCPUs paused.
     pub fn holds(&self) -> &BTreeSet<Hold> {
         &self.holds
     }
@@ -140,7 +141,7 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
             machine.set_link(link);
             self.link = link;
         }
-        // A failed pause leaves the recorded state unchanged, so that the next hold retries it.
+        // Update `vcpus` only on success, so that the next hold retries a failed pause.
         if self.holds.is_empty() {
             if self.vcpus != VcpuState::Running {
                 machine.resume()?;
@@ -241,7 +242,7 @@ mod tests {
         }
         let changes = machine.links.lock().unwrap().len();
         assert_eq!(changes, 7, "told once of each change");
-        // The link goes down even if a vCPU does not stop.
+        // The guest's network link goes down on loss of the lease even if a vCPU fails to stop.
         machine.stuck.store(true, Ordering::SeqCst);
         assert!(gate.hold(Hold::Lease).is_err());
         assert_eq!(gate.link(), LinkState::Down);

@@ -32,11 +32,11 @@ pub struct BootTime(pub u64);
 /// State of the lease guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseState {
-    /// No lease is needed.
+    /// The workload may run without a lease.
     Exempt,
     /// No lease has been granted yet.
     Unleased,
-    /// vCPUs may run until the deadline.
+    /// The lease is held, and the vCPUs may run until its deadline.
     Held { deadline: BootTime },
     /// The deadline has passed and the vCPUs were told to stop. The process exits if they still run at `exit_by`.
     Stopping { exit_by: BootTime, deadline: BootTime },
@@ -49,7 +49,7 @@ pub enum LeaseState {
 pub enum LeaseEvent {
     /// The daemon has sent a new lease deadline.
     Extended { deadline: BootTime, placement: Placement },
-    /// Timer event on which the deadline is checked.
+    /// Timer event on which the lease deadline is checked.
     Tick,
     /// All vCPUs have left the guest.
     VcpusStopped,
@@ -60,7 +60,7 @@ pub enum LeaseEvent {
 pub enum Placement {
     /// A linearizable read has just shown that the VM is still placed in this process.
     Confirmed,
-    /// The daemon did not check the placement.
+    /// The daemon extended the lease without confirming the VM's placement.
     Unknown,
 }
 
@@ -69,7 +69,7 @@ pub enum Placement {
 pub enum LeaseCommand {
     /// Stop all vCPUs, then report `VcpusStopped`.
     HoldVcpus,
-    /// Release the lease's hold on the vCPUs.
+    /// Let the vCPUs run again, unless they are paused for a reason other than the lease.
     ReleaseVcpus,
     /// Exit the process immediately, because a vCPU has not stopped in time.
     ExitProcess,
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn a_late_extension_does_not_undo_the_end_of_the_lease() {
         let mut guard = held(10_000);
-        // The extension arrives after the deadline but before any tick, as it would in a suspended process.
+        // Extend the lease after its deadline but before any timer tick, as would happen in a suspended process.
         let command = guard.handle(BootTime(10_001), extended(20_000, Placement::Unknown));
         assert_eq!(command, Some(LeaseCommand::HoldVcpus));
         guard.handle(BootTime(10_002), LeaseEvent::VcpusStopped);

@@ -58,7 +58,7 @@ pub trait Run: Workload {
             Event::Answered(reply, done) => self.answer(reply, done),
             Event::Started(started) => self.on_start_finished(started),
             Event::Quiesced => self.end(),
-            // Nothing to do: the status is republished after every event.
+            // The event only wakes the loop, which republishes the process's status after every event.
             Event::LeaseChanged => {}
         }
     }
@@ -108,7 +108,7 @@ pub trait Run: Workload {
                         self.frame_mut().enter(ProcessPhase::Live);
                         Ok(())
                     }
-                    // The guest has already shut down before the start was processed.
+                    // Report success even if the guest has already shut down by the time the start's result is handled.
                     ProcessPhase::Stopped => Ok(()),
                     _ => Err(self.wrong_state("Start")),
                 }
@@ -155,7 +155,7 @@ pub trait Run: Workload {
         match mode {
             StopMode::Kill => self.end(),
             _ if self.frame().phase().is_ending() => {}
-            // The daemon missed the reply and repeats its request.
+            // Ignore a repeated shutdown request, which the daemon sends if it missed the reply.
             StopMode::Shutdown if was_asked => {}
             StopMode::Shutdown => {
                 if !self.request_guest_shutdown(time) {
@@ -202,14 +202,14 @@ pub trait Run: Workload {
         self.frame().status.subscribe()
     }
 
-    /// Publishes the current status.
+    /// Publishes the process's current status to its subscribers, if it has changed.
     fn publish(&self) {
         let mut status = self.frame().status_now();
         if let Some(known) = self.configured() {
             let lease = known.fence.state();
             status.state = match self.holds() {
                 Some(holds) => reported(self.frame().phase(), lease, &holds).word().to_owned(),
-                // While another thread has the gate locked, keep the last published state.
+                // While another thread has the run gate locked, keep the last published process state.
                 None => self.frame().status.borrow().state.clone(),
             };
             status.epoch = known.key.epoch.0;
@@ -250,7 +250,7 @@ pub trait Run: Workload {
         let events = self.frame().events();
         tokio::spawn(async move {
             let event = work.await;
-            // The inbox is closed only when the process ends.
+            // Ignore a failed send: the event channel closes only when the process ends.
             let _ = events.send(event).await;
         });
     }

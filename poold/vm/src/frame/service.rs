@@ -162,7 +162,7 @@ impl machine_server::Machine for MachineService {
         }
         let statuses = WatchStream::new(self.status.clone());
         let receiver = self.status.clone();
-        // Each tick repeats the last status, so a silent stream means that the process is dead.
+        // Resend the last status periodically as a heartbeat, so that a silent stream means that the process is dead.
         let ticks = tokio_stream::StreamExt::map(
             tokio_stream::wrappers::IntervalStream::new(tokio::time::interval(WATCH_INTERVAL)),
             move |_| receiver.borrow().clone(),

@@ -14,7 +14,7 @@ const EVENTS_MAX: usize = 64;
 pub enum Event<S> {
     /// The background work for a request has finished.
     Answered(Reply, Result<(), Refusal>),
-    /// The start has succeeded or failed.
+    /// Starting the workload has succeeded or failed.
     Started(Result<S, String>),
     /// The workload and its volumes are shut down, so the process may exit.
     Quiesced,
@@ -32,7 +32,7 @@ pub struct Frame<E> {
     pub(super) status: watch::Sender<v1::MachineStatus>,
     pub(super) inbox: mpsc::Receiver<E>,
     events: mpsc::Sender<E>,
-    /// Callers waiting for the start to finish.
+    /// Callers waiting for the process to finish starting.
     pub(super) start_waiters: Vec<Reply>,
     /// Callers waiting for the process to stop.
     pub(super) stop_waiters: Vec<Reply>,
@@ -138,8 +138,8 @@ pub(super) fn reported(phase: ProcessPhase, lease: LeaseState, holds: &BTreeSet<
     }
 }
 
-/// Returns the reported state of a live process. Fenced takes precedence over paused, because the daemon must know that
-/// only a confirmed placement ends it.
+/// Returns the state to report for a live process. Fenced takes precedence over paused, because the daemon must know
+/// that the VM resumes only after its placement is confirmed.
 fn live(lease: LeaseState, holds: &BTreeSet<Hold>) -> ProcessState {
     // A VM that waits for storage space is not reported as paused, because it resumes on its own.
     let pauses =

@@ -11,11 +11,11 @@ use proto::{ProcessKey, v1};
 use std::collections::BTreeSet;
 use storage::owner::VolumeHandle;
 
-/// Borrowed view of the state that a process has once it is configured.
+/// Borrowed view of a configured VM or volume process: its key, configuration, volumes and fence.
 pub struct Configured<'a> {
     /// The VM or volume that the process serves, and its current epoch.
     pub key: ProcessKey,
-    /// The configuration as received from the daemon.
+    /// The process's configuration, as received from the daemon.
     pub config: &'a v1::MachineConfig,
     pub volumes: &'a VolumeSet,
     pub fence: &'a Fence,
@@ -26,9 +26,9 @@ pub struct Configured<'a> {
 /// Only [`Run`](super::Run) calls these methods. They never wait for volumes, peers, devices or the guest: none is
 /// `async`, and work that may wait is returned as a future or spawned as a task.
 pub trait Workload: Sized {
-    /// Result of a successful start.
+    /// The value that a successful start of the workload produces.
     type Started: Send + 'static;
-    /// Internal events of this kind of process.
+    /// The workload's internal event type.
     type Event: From<Event<Self::Started>> + Send + 'static;
 
     fn frame(&self) -> &Frame<Self::Event>;
@@ -40,7 +40,7 @@ pub trait Workload: Sized {
     /// A field is invalid, or the host lacks a required resource.
     fn configure_first(&mut self, config: v1::MachineConfig) -> Result<(), Refusal>;
 
-    /// Returns the configured state, or `None` before the first configuration.
+    /// Returns the workload's process key, configuration, volumes and fence, or `None` until it has been configured.
     fn configured(&self) -> Option<Configured<'_>>;
 
     /// Adds the workload-specific fields to the status.
@@ -55,7 +55,7 @@ pub trait Workload: Sized {
     /// The start can't be initiated.
     fn begin_start(&mut self) -> Result<BoxFuture<'static, Result<Self::Started, String>>, Refusal>;
 
-    /// Takes ownership of the start's result, even if a stop has been requested in the meantime.
+    /// Takes ownership of the result of `begin_start`, even if a stop has been requested in the meantime.
     fn started(&mut self, started: Self::Started);
 
     /// Returns the future that applies new replica sets and addresses, or `None` if the process is not configured.

@@ -3,7 +3,7 @@
 use super::{AgentError, AgentState, GuestAgent, Request};
 use std::time::Duration;
 
-/// Interval between attempts to set the clock through a connected agent, and the maximum number of attempts.
+/// Interval between attempts to set the guest's clock through its agent, and the maximum number of attempts.
 const INTERVAL: Duration = Duration::from_secs(2);
 const ATTEMPTS_MAX: u32 = 15;
 
@@ -17,7 +17,7 @@ impl GuestAgent {
                 return;
             }
             match self.ask(Request::SetClock).await {
-                // From now on the agent task retries on every poll.
+                // Stop after a refusal: the agent task now retries setting the clock on every poll.
                 Err(error @ AgentError::Refused { .. }) => {
                     return tracing::warn!(%error, "the guest's clock is behind");
                 }

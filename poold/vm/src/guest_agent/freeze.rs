@@ -14,12 +14,13 @@ use tokio::sync::oneshot;
 /// Known freeze state of the guest's file systems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FreezeState {
-    /// Not queried yet. Another process may have frozen the file systems before the VM migrated here.
+    /// The guest agent has not been asked yet. Another process may have frozen the file systems before the VM migrated
+    /// here.
     #[default]
     Unknown,
-    /// The file systems are not frozen.
+    /// The guest's file systems are not frozen.
     Thawed,
-    /// The file systems are frozen or may be.
+    /// The guest's file systems are frozen, or may be.
     Frozen,
 }
 
@@ -30,7 +31,8 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Creates a guard and the receiver that learns of its drop. Dropping the receiver marks the freeze as ended.
+    /// Creates a file system freeze guard, and a receiver that is notified when the guard is dropped. Dropping the
+    /// receiver marks the freeze as ended.
     pub(super) fn new() -> (Self, oneshot::Receiver<()>) {
         let (released, is_released) = oneshot::channel();
         (Self { released }, is_released)

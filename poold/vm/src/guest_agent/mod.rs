@@ -106,7 +106,7 @@ pub enum AgentError {
 /// Returns a remedy to append for agent errors whose usual cause the agent does not name.
 fn remedy(command: &str, cause: &str) -> &'static str {
     match command {
-        // SELinux hides `~/.ssh`, so the cause may also be "File exists".
+        // Match on the path alone: SELinux hides `~/.ssh` from the agent, so the error may also be "File exists".
         "guest-ssh-add-authorized-keys" if cause.contains("/.ssh") => {
             "; on a guest with SELinux (Rocky, AlmaLinux, Fedora) run `setsebool -P virt_qemu_ga_manage_ssh on` there"
         }
@@ -120,7 +120,7 @@ fn remedy(command: &str, cause: &str) -> &'static str {
 /// Timeouts and intervals for the guest agent. Tests use shorter ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Timeout for a reply.
+    /// Timeout for a reply from the guest agent.
     pub answer: Duration,
     /// Timeout for a freeze, which includes the guest's database hooks.
     pub hooks: Duration,
@@ -153,14 +153,14 @@ pub enum AgentState {
     /// No program in the guest has the agent port open.
     #[default]
     Absent,
-    /// A program has the port open but does not reply.
+    /// A program in the guest has the agent port open but does not reply.
     Silent,
-    /// The agent replies.
+    /// The guest agent replies to commands.
     Connected,
 }
 
 impl AgentState {
-    /// Returns the state's name in the process status.
+    /// Returns the name under which the VM process reports this guest agent state.
     pub fn word(self) -> &'static str {
         match self {
             Self::Absent => "absent",
@@ -240,7 +240,7 @@ impl GuestAgent {
         request: impl FnOnce(oneshot::Sender<Result<T, AgentError>>) -> Request,
     ) -> Result<T, AgentError> {
         let (reply, answer) = oneshot::channel();
-        // The task ends only when all handles are dropped, so this fails only during shutdown.
+        // The agent task ends only when all handles are dropped, so sending fails only during shutdown.
         self.requests.send(request(reply)).await.map_err(|_| AgentError::NoPort)?;
         answer.await.map_err(|_| AgentError::NoPort)?
     }

@@ -31,37 +31,37 @@ pub struct Conversation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
-    /// The stream is out of sync, so all input is discarded.
+    /// The stream from the guest agent is out of sync, so all input is discarded.
     #[default]
     Lost,
     /// Resynchronising: waiting for the sentinel byte.
     Unmarked,
     /// Resynchronising: the sentinel has arrived and the sync number follows.
     Marked,
-    /// No command is outstanding.
+    /// The session is synchronised, and no command to the guest agent is waiting for a reply.
     Idle,
-    /// A command is waiting for its reply.
+    /// A command was sent to the guest agent, and its reply is outstanding.
     Waiting,
 }
 
 /// Result of parsing input from the guest agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AgentInput {
-    /// Resynchronisation has finished, so commands can be sent.
+    /// The stream to the guest agent is synchronised again, so commands can be sent.
     Synchronised,
-    /// The complete reply to the outstanding command.
+    /// The guest agent's complete reply to the outstanding command.
     Line(Vec<u8>),
     /// The reply exceeds the size limit.
     TooLong,
 }
 
 impl Conversation {
-    /// Returns whether a command can be sent.
+    /// Returns whether the next command can be sent to the guest agent.
     pub fn is_idle(&self) -> bool {
         self.state == State::Idle
     }
 
-    /// Marks the stream as out of sync and abandons any outstanding reply.
+    /// Marks the guest agent's stream as out of sync and abandons any outstanding reply.
     pub fn lose(&mut self) {
         self.state = State::Lost;
         self.line.clear();
@@ -77,7 +77,7 @@ impl Conversation {
         bytes
     }
 
-    /// Starts a command and returns the bytes to send.
+    /// Marks a guest agent command as outstanding and returns its encoded request.
     pub fn ask(&mut self, command: &str, arguments: &impl Serialize) -> Vec<u8> {
         self.line.clear();
         self.state = State::Waiting;
@@ -147,7 +147,8 @@ mod tests {
         talk.ask("guest-info", &json!({}));
         talk.lose();
         talk.begin();
-        // The input holds the late reply, the reply to an earlier resynchronisation, and a partial reply.
+        // Stale input is skipped: the abandoned command's reply, an earlier resynchronisation's reply, and a partial
+        // reply.
         assert_eq!(talk.parse_input(b"{\"return\": {}}\n\xff{\"return\": 1}\n\xff{\"retu"), None);
         assert_eq!(talk.parse_input(b"\xff{\"return\":"), None);
         assert_eq!(talk.parse_input(b" 2}\n{\"return\": 7}\n"), Some(AgentInput::Synchronised));

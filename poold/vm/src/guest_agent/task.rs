@@ -41,7 +41,7 @@ pub struct Task<P> {
     limits: Limits,
     view: watch::Sender<AgentView>,
     talk: Conversation,
-    /// The guest's open of the port to which the conversation belongs.
+    /// Identifies the guest's opening of the agent port to which the current conversation belongs.
     opening: Option<u64>,
     freeze_state: FreezeState,
     next_poll: Instant,
@@ -91,7 +91,7 @@ impl<P: Port> Task<P> {
         }
     }
 
-    /// Resets the conversation if the guest has closed or reopened the port.
+    /// Resets the guest agent's protocol state if the guest has closed or reopened the port.
     fn follow_port(&mut self) {
         let opening = self.port.opening();
         if opening == self.opening {
@@ -150,7 +150,7 @@ impl<P: Port> Task<P> {
         }
     }
 
-    /// Queries information that some agents don't support. A silent agent is not queried again until the next poll.
+    /// Runs a query that some guest agents don't support. An unresponsive agent is skipped until the next poll.
     async fn query_optional<T: DeserializeOwned>(&mut self, command: &'static str) -> Option<T> {
         if self.view.borrow().state == AgentState::Silent {
             return None;
@@ -159,7 +159,7 @@ impl<P: Port> Task<P> {
     }
 
     async fn freeze(&mut self, answer: oneshot::Sender<Result<Frozen, AgentError>>) {
-        // If the agent does not even synchronise, nothing is frozen and no thaw is needed.
+        // Synchronise with the guest agent first; if that fails, nothing is frozen and no thaw is needed.
         let listens = self.synchronise().await;
         self.note(&listens);
         let asked = match listens {
@@ -173,7 +173,8 @@ impl<P: Port> Task<P> {
             Ok(1..) => {
                 let (frozen, is_released) = Frozen::new();
                 if answer.send(Ok(frozen)).is_ok() {
-                    // The freeze ends when the guard is dropped or the time limit expires.
+                    // Keep the guest's file systems frozen until the requester drops its guard or the time limit
+                    // expires.
                     let _ = timeout(self.limits.frozen, is_released).await;
                 }
                 return;
@@ -187,7 +188,7 @@ impl<P: Port> Task<P> {
         let _ = answer.send(Err(refused));
     }
 
-    /// Thaws the file systems, retrying until the agent confirms it.
+    /// Thaws the guest's file systems, retrying until the guest agent confirms it.
     async fn thaw(&mut self, inbox: &mut mpsc::Receiver<Request>) -> Handles {
         let mut begun = Instant::now();
         loop {
@@ -209,7 +210,7 @@ impl<P: Port> Task<P> {
             }
             let next = Instant::now() + self.limits.thaw_interval;
             while let Ok(request) = timeout_at(next, inbox.recv()).await {
-                // Reject requests until the thaw succeeds, ignoring requesters that have gone away.
+                // Reject agent requests until the guest is thawed. A send error only means that the requester is gone.
                 match request {
                     Some(Request::Freeze(answer)) => drop(answer.send(Err(AgentError::Frozen))),
                     Some(Request::Change(_, answer) | Request::SetClock(answer)) => {
@@ -224,7 +225,8 @@ impl<P: Port> Task<P> {
     async fn has_thawed(&mut self) -> bool {
         match self.ask::<i64>(THAW, &json!({}), self.limits.answer).await {
             Ok(_) => true,
-            // The agent has nothing to thaw or can't thaw; the freeze status tells which.
+            // A refused thaw means that nothing is frozen or that thawing failed; query the freeze status to tell
+            // which.
             Err(AgentError::Refused { .. }) => {
                 let status = self.ask::<String>(STATUS, &json!({}), self.limits.answer).await;
                 matches!(&status, Ok(status) if status != "frozen")
@@ -239,7 +241,7 @@ impl<P: Port> Task<P> {
         let done = self.ask::<IgnoredAny>(command, &change.arguments(), self.limits.answer).await;
         match done {
             Ok(_) => Ok(()),
-            // A guest that shuts down sends no reply.
+            // Treat a missing reply as success for a shutdown command, which the agent never answers.
             Err(AgentError::Silent { command: unanswered, .. })
                 if !change.is_answered() && unanswered == command =>
             {
@@ -253,7 +255,8 @@ impl<P: Port> Task<P> {
     async fn set_clock(&mut self) -> Result<(), AgentError> {
         let problem = match self.change(&Change::Time { ns: unix_ns() }).await {
             Ok(()) => None,
-            // The agent also reports an error if only the hardware clock could not be set, and NTP may have been faster.
+            // Check the guest's time before recording a problem: the agent also fails if only the hardware clock could
+            // not be set, and NTP may already have corrected the time.
             Err(refusal @ AgentError::Refused { .. }) => {
                 let time = self.query_optional::<i64>("guest-get-time").await;
                 time.is_none_or(|ns| ns.abs_diff(unix_ns()) > CLOCK_TOLERANCE_NS).then_some(refusal)
@@ -303,10 +306,10 @@ impl<P: Port> Task<P> {
         }
     }
 
-    /// Resynchronises the stream, unless the next reply is certain to belong to the next command.
+    /// Resynchronises the guest agent's stream, unless the next reply is certain to belong to the next command.
     async fn synchronise(&mut self) -> Result<(), AgentError> {
         self.follow_port();
-        // Unsolicited input means that the stream is out of sync.
+        // Unsolicited input from the guest agent means that the stream is out of sync.
         if !self.port.receive().is_empty() {
             self.talk.lose();
         }

@@ -199,7 +199,7 @@ async fn a_thaw_is_repeated_until_it_is_confirmed_whoever_dies() {
     guest.close();
     until(&agent, "an alarm", |view| view.is_stuck).await;
     assert_eq!(agent.freeze().await.unwrap_err(), AgentError::Frozen);
-    // The restarted agent ignores the first three thaw commands.
+    // Restart the agent, and make it ignore the first three thaw commands.
     let mut left = 3;
     guest.open(move |command, arguments| match command {
         "guest-fsfreeze-thaw" if left > 0 => {
@@ -226,7 +226,7 @@ async fn an_agent_is_not_blamed_for_a_guest_that_was_paused_while_it_was_frozen(
     drop(frozen);
     let attempts = || guest.times_asked("guest-sync-delimited");
     let before = attempts();
-    // Each attempt takes half of the time after which the operator would be alerted.
+    // Wait well past the alert timeout: each attempt to reach the agent takes half of it.
     until(&agent, "many attempts", |_| attempts() > before + 6).await;
     assert!(!agent.view().is_stuck);
     runs.store(true, Ordering::SeqCst);
@@ -279,7 +279,7 @@ fn without_hwclock(behind_s: u64) -> impl FnMut(&str, &Value) -> Vec<u8> {
 #[tokio::test]
 async fn a_clock_that_the_agent_can_not_set_is_shown_until_it_is_right() {
     let (guest, agent) = start();
-    // Either the operator applies the remedy, or NTP sets the clock.
+    // The clock problem clears in both cases: the operator installs the missing tool, or NTP sets the guest's clock.
     let cures: [Behaviour; 2] = [Box::new(honest), Box::new(without_hwclock(0))];
     for cure in cures {
         guest.open(without_hwclock(3600));

@@ -29,7 +29,7 @@ pub struct Client<S> {
     back: Option<oneshot::Sender<S>>,
 }
 
-/// Receives the connection once its session has dropped it.
+/// Receives a client's connection back once its NBD session has dropped it.
 pub struct ReturnedStream<S>(oneshot::Receiver<S>);
 
 impl<S> Client<S> {
@@ -51,7 +51,7 @@ impl<S: Unpin> Client<S> {
 impl<S> Drop for Client<S> {
     fn drop(&mut self) {
         if let (Some(stream), Some(back)) = (self.stream.take(), self.back.take()) {
-            // The receiver waits for the stream only during a shutdown, so the send may fail.
+            // Hand the stream back. The send may fail, because the receiver waits for it only during a shutdown.
             drop(back.send(stream));
         }
     }

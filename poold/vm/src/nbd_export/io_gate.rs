@@ -77,7 +77,7 @@ impl Vcpus for IoGate {
         Ok(())
     }
 
-    /// A volume has no network interfaces.
+    /// Does nothing, since a volume process has no NICs.
     fn set_link(&self, _: LinkState) {}
 }
 
@@ -89,7 +89,7 @@ pub struct GatedExport<E> {
     snapshot_barrier: SnapshotBarrier,
 }
 
-/// Returns the set's only volume as an export behind the I/O gate.
+/// Returns the only volume in `volumes` as an NBD export behind the I/O gate.
 pub fn guarded(volumes: &VolumeSet, io_gate: Arc<IoGate>) -> Arc<dyn nbd::Export> {
     let (inner, limiter) = volumes.first();
     Arc::new(GatedExport::<VolumeHandle> {

@@ -99,7 +99,7 @@ impl Workload for VolumeProcess {
         });
     }
 
-    /// Returns no holds, because only the lease can pause a volume.
+    /// Returns an empty set of pause reasons, because only the lease can pause a volume process.
     fn holds(&self) -> Option<BTreeSet<Hold>> {
         Some(BTreeSet::new())
     }
@@ -146,7 +146,7 @@ impl Workload for VolumeProcess {
         Ok(Content(io_gate::guarded(&service.volumes, service.io_gate.clone())))
     }
 
-    /// There is nothing to drain unless the volume is being served.
+    /// Drains and closes the volume before the process stops. Returns `None` if the volume is not being served.
     fn quiesce(&mut self) -> Option<BoxFuture<'static, ()>> {
         let volumes = self.served("Stop").ok()?.volumes.clone();
         let listener = self.listener.take();

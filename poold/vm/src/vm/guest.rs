@@ -76,7 +76,7 @@ impl Process {
             return Ok(last.taken.clone());
         }
         let refused = self.wrong_state("SnapshotDisks");
-        // If another thread has the gate locked, assume that the guest runs.
+        // If another thread has the VM's run gate locked, assume that the guest is running.
         let runs = self.holds().is_none_or(|holds| holds.is_empty());
         let Some(vm) = self.vm.as_ref().filter(|_| self.frame.phase() == ProcessPhase::Live) else {
             return Err(refused);
@@ -90,8 +90,8 @@ impl Process {
         let (volumes, stands_still) = (vm.volumes.clone(), self.is_saving());
         let taken = async move {
             if stands_still {
-                // The memory save drained the volumes, so they accept no operations. Resuming them is safe, because the
-                // VM's devices are idle.
+                // Resume the volumes, which accept no operations since the memory save drained them. This is safe
+                // because the VM's devices are idle.
                 volumes.resume().await;
             }
             take(volumes, wanted, freeze).await
@@ -175,7 +175,7 @@ fn change_of(request: v1::ChangeGuestRequest) -> Result<Change, Refusal> {
         check((1..=USER_BYTES_MAX).contains(&user.len()), "user", || {
             format!("has {} bytes, not 1 to {USER_BYTES_MAX}", user.len())
         })?;
-        // Agents pass `USER:PASSWORD` on as one line, so the name must not contain a separator.
+        // Guest agents pass on `USER:PASSWORD` as one line, so the user name must not contain a colon or a line break.
         let is_name = !user.contains(|letter: char| letter == ':' || letter.is_control());
         check(is_name, "user", || "has a colon or a control character".to_owned())
     };

@@ -41,7 +41,7 @@ pub(super) struct Vm {
     pub(super) gate: SharedGate<dyn Engine>,
     pub(super) fence: Fence,
     pub(super) identity: Identity,
-    /// The running or paused machine; `None` until it has been built.
+    /// The VMM engine of the running or paused VM; `None` until it has been built.
     pub(super) engine: Option<Arc<dyn Engine>>,
     /// The guest agent client; `None` if the guest booted without an agent port.
     pub(super) agent: Option<GuestAgent>,
@@ -113,7 +113,7 @@ impl Vm {
             nics: self.spec.nics.iter().cloned().zip(taps).collect(),
             console,
             lease_deadline_ns: self.fence.deadline(),
-            // The event queue is closed only when the process ends.
+            // Ignore a failed send: the event queue closes only when the process ends.
             on_exit: Box::new(move |exit| drop(events.blocking_send(Event::GuestEnded(exit)))),
         }
     }
@@ -124,7 +124,7 @@ pub(super) fn attachments(messages: &[v1::VolumeAttachment]) -> Result<Vec<Attac
     messages.iter().map(Attachment::from_message).collect()
 }
 
-/// Operates the gate on a blocking thread, because stopping a vCPU can take a while.
+/// Runs `work` on the locked run gate in a blocking thread, because stopping a vCPU can take a while.
 pub(super) async fn with_gate(
     gate: &SharedGate<dyn Engine>,
     work: impl FnOnce(&mut RunGate<dyn Engine>) -> Result<(), EngineError> + Send + 'static,

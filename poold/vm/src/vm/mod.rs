@@ -49,14 +49,14 @@ use std::sync::Arc;
 use storage::owner::VolumeHandle;
 use suspend::MemoryVolumeJob;
 
-/// A start in progress, which yields the engine or the cause of its failure.
+/// The future of a VM start in progress, which yields the VMM engine or the cause of the failure.
 type Starting = BoxFuture<'static, Result<Arc<dyn Engine>, String>>;
 
 /// An internal event of the VM process.
 pub enum Event {
     /// An event that is common to all kinds of process.
     Common(frame::Event<Arc<dyn Engine>>),
-    /// The guest has ended.
+    /// The guest has stopped running; its volumes are not drained yet.
     GuestEnded(EngineExit),
     /// The guest has ended and its volumes are drained.
     GuestQuiesced(EngineExit),
@@ -146,7 +146,7 @@ impl Process {
     }
 
     fn type_in(&mut self, request: &v1::MachineTypeRequest) -> Result<v1::MachineTypeResponse, Refusal> {
-        // During an incoming migration, console input still goes to the source.
+        // Accept console input only while the VM is live here; during an incoming migration, it goes to the source.
         let engine = match (self.frame.phase(), &self.vm) {
             (ProcessPhase::Live, Some(vm)) => vm.engine.as_ref(),
             _ => None,
@@ -220,8 +220,8 @@ impl Workload for Process {
     }
 
     fn update_volumes(&mut self, volumes: Vec<Attachment>) -> Option<BoxFuture<'static, ()>> {
-        // Don't show a disk resize to a guest that is migrating or being saved, because the target may know only the
-        // old size. The guest sees it after it arrives or stays.
+        // Hide a disk resize from a guest that is migrating or being saved, because the target may know only the old
+        // size. The guest sees the new size once the migration has completed or been aborted.
         let is_leaving = self.is_leaving() || self.is_saving();
         let vm = self.vm.as_mut()?;
         let engine = vm.engine.clone().filter(|_| !is_leaving);

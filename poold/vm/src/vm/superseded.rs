@@ -18,10 +18,11 @@ use crate::volumes::VolumeSet;
 use futures::future::select_all;
 use storage::owner::VolumeState;
 
-/// Holds the gate while any of the volumes is fenced. Runs until all handles to the volumes are dropped.
+/// Pauses the guest through the run gate while any of its volumes is fenced. Runs until all handles to the volumes are
+/// dropped.
 pub async fn watch(volumes: VolumeSet, gate: SharedGate<dyn Engine>) {
     let mut states = volumes.watch();
-    // Drop the handles: holding them here would keep the watched volumes alive for ever.
+    // Drop the volume handles, because holding them here would keep the watched volumes alive for ever.
     drop(volumes);
     let mut held = false;
     while !states.is_empty() {

@@ -28,7 +28,7 @@ use proto::{ProcessPhase, Sequence, VolumeId, v1};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The save or load of VM memory that this process performs on a volume.
+/// This process's job of saving VM memory to a volume or loading it from one.
 pub(super) enum MemoryVolumeJob {
     Saving(Saving),
     Loading(Loading),
@@ -112,7 +112,8 @@ impl Process {
 
     pub(super) fn save_memory(&mut self, request: &v1::SaveMemoryRequest) -> Result<(), Refusal> {
         let volume = volume_of(request.volume.as_ref())?;
-        // The daemon missed the reply and repeats its request. An abandoned save is never retried on the same volume.
+        // A request for the volume that is already being saved to is a retry after a lost reply, because an abandoned
+        // save is never repeated on the same volume.
         if matches!(&self.stored, Some(MemoryVolumeJob::Saving(saving)) if saving.volume == volume.volume) {
             return Ok(());
         }
@@ -177,7 +178,7 @@ impl Process {
         let config = memory.volume.volume_config(&vm.spec.replica_socket);
         let generation = vm.spec.generation;
         let (volumes, gate) = (vm.volumes.clone(), vm.gate.clone());
-        // The size includes the hot-plug area, part of which may be in use.
+        // Count the hot-plug area as guest memory too, because part of it may be in use.
         let size = whole_size(vm.spec.memory, vm.spec.memory_max, vm.spec.pages);
         let pages = size.0 / migrate::PAGE_BYTES as u64;
         let (loading, source) = load::begin(config, pages).map_err(|error| failed("Start", &error))?;

@@ -10,16 +10,18 @@ use std::ops::Range;
 use storage::nbd::{Export, ExportError, Extent, ExtentKind};
 use tonic::Status;
 
-/// Maximum number of pieces in flight: enough to keep the disks busy, and at most 8 MiB.
+/// Maximum number of `VolumePiece` chunks in flight: enough to keep the disks busy, and at most 8 MiB.
 pub(super) const PIECES_MAX: usize = 8;
 
 /// Size of the volume part whose extents are queried at a time, which bounds the extent list.
 pub(super) const PART_BYTES: u64 = 1 << 30;
 
-/// Maximum part size, reached after empty parts. Its extent list takes 50 MiB if every other block is written.
+/// Maximum size of the volume range whose extents are queried at once; the range grows while it finds only holes. Its
+/// extent list takes 50 MiB if every other block is written.
 const PART_BYTES_MAX: u64 = 16 << 30;
 
-/// Returns the size of the next part to query. It doubles after an empty part, to skip holes quickly.
+/// Returns the size of the next volume range to query for extents. It doubles after an empty range, to skip holes
+/// quickly.
 pub(super) fn next_part(part: u64, found: &[Range<u64>]) -> u64 {
     if found.is_empty() { (part * 2).min(PART_BYTES_MAX) } else { PART_BYTES }
 }
@@ -103,7 +105,7 @@ async fn written(
     on_damage: OnDamage,
 ) -> Result<Vec<Range<u64>>, Status> {
     let extents = match volume.extents(offset, len).await {
-        // A page of the block map is damaged. Treat the whole part as data; reading it identifies the affected blocks.
+        // A page of the block map is damaged. Treat the whole range as data; reading it identifies the affected blocks.
         Err(ExportError::Io) if on_damage == OnDamage::Skip => vec![Extent { len, kind: ExtentKind::Data }],
         extents => extents.map_err(|error| read_error_status(offset, error))?,
     };

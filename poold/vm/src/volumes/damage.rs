@@ -30,7 +30,7 @@ pub async fn check(volume: &VolumeHandle, suspects: &[BlockRange]) -> Result<Vol
         suspects.iter().flat_map(|range| range.first..range.first.saturating_add(range.count).min(end));
     let known = volume.unreadable_blocks().await.map_err(aborted)?;
     let mut blocks = BTreeSet::new();
-    // The fault summary may be one tick old, so a list that has just filled up also counts as partial.
+    // The volume's `is_partial` flag may be one tick old, so also treat a long list of unreadable blocks as partial.
     let mut partial = volume.faults().unreadable.is_partial || known.len() >= SUSPECTS_MAX / 2;
     for block in known.iter().map(|block| block.0).filter(|block| *block < end).chain(given) {
         if blocks.len() == SUSPECTS_MAX && !blocks.contains(&block) {
@@ -65,7 +65,7 @@ fn damaged<'a>(
 ) -> BoxStream<'a, Result<u64, VolumeError>> {
     let read = move |block: u64| async move {
         match volume.read_view(view, block * BLOCK, 1).await {
-            // The snapshot was deleted during the check.
+            // A block isn't damaged if it can be read, or if its snapshot was deleted during the check.
             Ok(_) | Err(VolumeError::UnknownSnapshot { .. }) => None,
             Err(VolumeError::Damaged { .. }) => Some(Ok(block)),
             Err(error) => Some(Err(error)),

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 /// How an export treats blocks that no replica can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnDamage {
-    /// The first damaged block fails the export.
+    /// The export fails at the first damaged block.
     Fail,
     /// Damaged blocks are exported as zero-filled pieces that are marked as damaged.
     Skip,

@@ -137,7 +137,7 @@ impl VolumeSet {
         self.disks.retain(|disk| disk.attachment.volume != volume);
     }
 
-    /// Returns a set with only the given volume, or an empty set if it is not a member.
+    /// Returns a copy of the set with only `volume`, or an empty set if `volume` is not in it.
     pub fn only(&self, volume: VolumeId) -> Self {
         let mut alone = self.clone();
         alone.disks.retain(|disk| disk.attachment.volume == volume);

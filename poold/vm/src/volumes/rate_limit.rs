@@ -22,15 +22,16 @@ pub struct Limits {
     pub bytes_per_s: Option<u64>,
 }
 
-/// Reservation timeline of one rate limit.
+/// The schedule of one rate limit, on which requests reserve time slots.
 #[derive(Debug, Clone, Copy, Default)]
 struct RateTimeline {
-    /// Time at which all reservations so far are used up.
+    /// Time until which the rate limit is used up by the requests admitted so far.
     taken_until: Duration,
 }
 
 impl RateTimeline {
-    /// Returns the time at which `amount` may start at this rate, and the timeline with that reservation added.
+    /// Reserves `amount` units at `per_s` per second. Returns the time at which the request may start, and the updated
+    /// timeline.
     fn place(self, now: Duration, amount: u64, per_s: u64) -> (Duration, Self) {
         let begin = self.taken_until.max(now.saturating_sub(BURST));
         let nanoseconds = u128::from(amount) * 1_000_000_000 / u128::from(per_s.max(1));
@@ -48,7 +49,7 @@ pub struct Limiter {
 }
 
 impl Limiter {
-    /// Reserves a slot for a request and returns how long it must wait.
+    /// Charges a request to the IOPS and bandwidth limits, and returns how long it must wait.
     pub fn reserve(&mut self, now: Duration, bytes: u64) -> Duration {
         let mut begin = now;
         if let Some(per_s) = self.limits.operations_per_s {
@@ -169,7 +170,7 @@ mod tests {
         let limiter = SharedLimiter::new(limits(1, 0));
         let begin = Instant::now();
         let queue = futures::future::join_all((0..50).map(|_| limiter.admit(0)));
-        // The limit is changed after the queue has been polled, so all requests are already waiting.
+        // Lift the rate limit once all requests are waiting: `join!` polls them first.
         tokio::join!(queue, async { limiter.set(limits(0, 0)) });
         assert!(begin.elapsed() < 20 * SECOND, "50 requests at one in a second: {:?}", begin.elapsed());
     }

@@ -73,7 +73,7 @@ pub fn read(
     let ranges = stream::unfold((volume, Some(0), PART_BYTES), move |(volume, next, part)| async move {
         let from = next?;
         let listed = match some_ranges(&volume, snapshot, since, (from, part)).await {
-            // A page of the block map is damaged. Treat the whole part as data; reading it identifies the affected
+            // A block map page is damaged. Treat the whole requested range as data; reading it identifies the affected
             // blocks.
             Err(VolumeError::Damaged { .. }) if on_damage == OnDamage::Skip => {
                 let end = volume.size_bytes().min(from + part);

@@ -59,7 +59,7 @@ pub fn of(volume: VolumeId) -> VolumeRuntime {
 
 /// Returns the runtime that all volumes share. Must be called inside a tokio runtime.
 fn shared() -> VolumeRuntime {
-    // The shared threads live as long as the process.
+    // The shared runtime is never dropped, so its threads live as long as the process.
     static SHARED: OnceLock<Option<Runtime>> = OnceLock::new();
     let start = || {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -86,7 +86,7 @@ fn start(volume: VolumeId) -> io::Result<VolumeRuntime> {
         let _ =
             tell.send(runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(|error| error.kind()));
         if let Ok(runtime) = runtime {
-            // Nothing is ever sent; the receiver fails when the last handle to the runtime is dropped.
+            // Run the volume's tasks until the last handle to the runtime is dropped, which closes this channel.
             let _ = runtime.block_on(gone);
         }
     })?;

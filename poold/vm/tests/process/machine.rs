@@ -1,4 +1,4 @@
-//! The real process with the probe guest under KVM, on a store of one replica.
+//! Tests of the real VM process, running the probe guest under KVM on a volume with one replica.
 
 use crate::support::{Host, UID, VM, VmProcess, until};
 use proto::v1;
@@ -25,7 +25,7 @@ async fn a_guest_boots_pauses_resumes_and_stops() {
     assert!(console.contains("PROBE disk acked=") && !console.contains("PROBE ERROR"), "{console}");
 
     let mut client = process.client.clone();
-    // Repeat the requests, as a daemon that missed the replies would.
+    // Repeat `Configure` and `Start`, as a daemon that missed the replies would.
     client.configure(config.clone()).await.unwrap();
     client.start(v1::MachineStartRequest {}).await.unwrap();
     let other = v1::MachineConfig { epoch: 2, ..config };
@@ -85,7 +85,7 @@ async fn what_the_guest_was_told_is_on_its_disk_after_a_power_cut() {
     let found = number_after(&console, "PROBE boot disk_counter=");
     assert!(found >= acked && acked > 0, "the guest was told {acked}, and found:\n{console}");
     assert!(console.contains(" errors=0") && !console.contains("PROBE ERROR"), "{console}");
-    // The process keeps reporting how its guest ended until it is told to stop.
+    // The VM process outlives its guest to report the exit reason, so it must be stopped explicitly.
     process
         .client
         .clone()

@@ -126,10 +126,11 @@ async fn a_running_guest_moves_with_its_memory_and_its_disk() {
     let step = v1::MigrationStepRequest { migration_id: MIGRATION };
     source.commit_proposed(step).await.unwrap();
     source.commit_proposed(step).await.unwrap();
-    // The console buffer migrates with the VM state. A guest that had run on the target would have added output.
+    // Check that the guest has not run on the target: the console buffer migrates with the VM state, and a running
+    // guest would have added output.
     let said = pair.source.console().await;
     assert_eq!(pair.target.console().await, said, "nothing ran at the target before the commit");
-    // The pool commits, which starts a new epoch with a new secret.
+    // Simulate the pool's commit of the migration, which starts a new epoch with a new attachment secret.
     pair.host.next_epoch();
     source.migration_outcome(pair.outcome(true)).await.unwrap();
     let answer = target.migration_outcome(pair.outcome(true)).await.unwrap().into_inner();
@@ -188,7 +189,7 @@ async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
     source.migration_outcome(pair.outcome(true)).await.unwrap();
     let answer = target.migration_outcome(pair.outcome(true)).await.unwrap().into_inner();
     assert_eq!(answer.state, "running");
-    // A further migration is refused, because it would read pages that have not arrived.
+    // Another migration is refused during post-copy, because it would read pages that have not arrived.
     let refused = target.start_outgoing(onward).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");
     pair.target.wait_beats(5).await;

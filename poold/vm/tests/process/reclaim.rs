@@ -11,7 +11,7 @@ async fn ready_to_commit() -> Pair {
     source.start_outgoing(outgoing).await.unwrap();
     wait_phase(&pair.source, "paused").await;
     source.commit_proposed(v1::MigrationStepRequest { migration_id: MIGRATION }).await.unwrap();
-    // The pool commits the migration, which starts the next epoch.
+    // Simulate the pool's commit of the migration, which starts the next epoch.
     pair.host.next_epoch();
     pair
 }

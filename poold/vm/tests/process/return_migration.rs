@@ -30,8 +30,8 @@ async fn carry_on(
 /// Log message of a source that reads only the pages written since its VM arrived.
 const READS_WRITTEN: &str = "reading only the pages written since the VM arrived on this host";
 
-/// Runs the first migration. Returns the pair, its request, its record, and the retained memory and index files of the
-/// source.
+/// Runs the first migration. Returns the process pair, the migration's request and record, and the memory and index
+/// files that the source retained.
 async fn there(cmdline: &str) -> (Pair, v1::StartOutgoingRequest, v1::MigrationRecord, [File; 2]) {
     // The guest has 32 MiB of incompressible memory that it never changes, and a few pages that it writes.
     let mut content = vec![0; 32 << 20];
@@ -106,7 +106,8 @@ async fn a_guest_that_comes_back_brings_only_what_has_changed() {
     assert!(pair.target.log().contains(READS_WRITTEN), "all of its memory was read");
 }
 
-/// The aborted attempt has cleared the dirty bits of pages that were written since the arrival.
+/// An aborted migration clears the dirty bits of pages written since the VM migrated to this host, so the next
+/// migration must compare all memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_an_attempt_that_was_given_up_all_memory_is_compared() {
     let (pair, outgoing, _, kept) = there("wss=1M rate=1M disk=1").await;

@@ -47,7 +47,7 @@ fn size_of(volume: VolumeId) -> ByteCount {
     if volume == MEMORY { ByteCount(MEMORY_BYTES + proto::limits::STORED_STATE_BYTES) } else { DISK }
 }
 
-/// The pool's view of a volume.
+/// A volume's ownership and in-sync set, as the mock pool records them.
 struct Ownership {
     epoch: Epoch,
     secret: AttachmentSecret,
@@ -113,7 +113,7 @@ impl Authority for Pool {
 pub struct Host {
     pool: Arc<Pool>,
     server: ReplicaServer,
-    // Declared last, so that the directory is dropped after its users.
+    // Declared last, so that the temporary directory is deleted after the replica server that uses it is dropped.
     root: tempfile::TempDir,
 }
 
@@ -221,7 +221,7 @@ impl Host {
             replica_socket: self.replica_dir().join("replica.sock").display().to_string(),
             epoch,
             migration_ip: Ipv4Addr::LOCALHOST.to_string(),
-            // The seed differs at each epoch, as if the operator had changed the VM's settings in between.
+            // The cloud-init seed differs at each epoch, as if the operator had changed the VM's settings in between.
             seed: Some(v1::MachineSeed {
                 instance_id: "probe".to_owned(),
                 host_name: format!("probe-{epoch}"),
@@ -395,7 +395,7 @@ impl VmProcess {
 
 impl Drop for VmProcess {
     fn drop(&mut self) {
-        // These calls fail only if the process has already exited.
+        // Killing and waiting fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {

@@ -39,7 +39,7 @@ async fn wait_phase(process: &VmProcess, word: &str) -> v1::StoredMemoryStatus {
 
 fn config(host: &Host, saved: &v1::StoredMemoryStatus) -> v1::MachineConfig {
     let memory = v1::StoredMemory { volume: Some(host.attachment_of(MEMORY)), disks: saved.disks.clone() };
-    // A resumed VM needs no kernel file.
+    // A VM that resumes from saved memory needs no kernel file.
     v1::MachineConfig { kernel_path: String::new(), memory: Some(memory), ..host.config(2, "") }
 }
 

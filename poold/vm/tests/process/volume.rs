@@ -10,7 +10,7 @@ const LONG: Duration = Duration::from_secs(600);
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orderly_stop_makes_all_that_clients_wrote_durable_whoever_asks_for_it() {
     let host = Host::new().await;
-    // Test the stop request both as a 0.1 daemon sends it and as a current daemon does.
+    // Test the stop request both as a daemon of release 0.1 sends it and as a current daemon does.
     for power_button in [true, false] {
         let name = format!("vol-e{}", host.attachment().epoch);
         let mut process = host.spawn_volume(&name).await;

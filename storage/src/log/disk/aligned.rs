@@ -51,7 +51,7 @@ pub fn filled_by<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -
         return fill(&mut buffer).map(|()| buffer.freeze());
     }
     let mut buffer = large();
-    // `resize` zeroes only the bytes beyond the length of the buffer's previous use.
+    // A recycled buffer keeps its old length, so `resize` zeroes only the bytes beyond it.
     buffer.resize(len, 0);
     fill(&mut buffer).map(|()| freeze_buffer(buffer))
 }

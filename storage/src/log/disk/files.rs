@@ -89,7 +89,7 @@ impl FileDisk {
         Ok(disk)
     }
 
-    /// Adds `added` to the segment count and resizes the reserve to match.
+    /// Adds `added` to the segment count and resizes the disk space reserve to match.
     fn count_segments(&self, added: i64) {
         let segments = self.segments.load(Ordering::Relaxed).saturating_add_signed(added);
         self.segments.store(segments, Ordering::Relaxed);
@@ -121,7 +121,8 @@ impl FileDisk {
         match self.create_fresh(path, reserve) {
             Err(error) if is_out_of_space(&error) && self.reserve.bytes() >= SEGMENT_BYTES => {
                 self.reserve.release(SEGMENT_BYTES);
-                // The file system also needs blocks for the file's metadata, so fall back to a sparse file.
+                // Retry with the released space. If it doesn't also cover the file's metadata, fall back to a sparse
+                // file.
                 self.create_fresh(path, reserve).or_else(|_| self.create_fresh(path, sparse))
             }
             created => created,
@@ -131,7 +132,7 @@ impl FileDisk {
     /// Makes the directory entry of a new segment durable.
     fn publish(&self, path: &Path) -> io::Result<()> {
         if let Err(error) = sync_dir(self.dir.path()) {
-            // Remove the file, because the retry will use the same name.
+            // Remove the segment file, because a retry will create it under the same name.
             fs::remove_file(path)?;
             return Err(error);
         }
@@ -186,7 +187,7 @@ impl FileDisk {
     fn create_fresh(&self, path: &Path, extend: fn(&File) -> io::Result<()>) -> io::Result<()> {
         let file = self.access.create(path)?;
         if let Err(error) = extend(&file).and_then(|()| file.sync_all()) {
-            // A partly allocated segment is useless, and its space is needed.
+            // Delete the partly allocated segment file: it is useless, and its space is needed.
             fs::remove_file(path)?;
             return Err(error);
         }
@@ -264,7 +265,7 @@ impl Disk for FileDisk {
     }
 
     fn release_reserve(&self) -> bool {
-        // Release the reserve before the spares: spares are whole segments, which the next step may need.
+        // Release the reserve before the spare files: those are whole segments, which the next write may need.
         self.reserve.release(STEP_BYTES) || (self.spares.bytes() > 0 && self.spares.release_one().is_ok())
     }
 
@@ -376,7 +377,7 @@ fn write_all(file: &File, offset: u64, slices: &mut [IoSlice<'_>], flags: libc::
                 let error = io::Error::last_os_error();
                 match error.kind() {
                     io::ErrorKind::Interrupted => {}
-                    // The kernel is temporarily out of resources.
+                    // The kernel is temporarily out of resources, so pause and retry the write.
                     io::ErrorKind::WouldBlock => std::thread::sleep(PAUSE),
                     _ => return Err(error),
                 }

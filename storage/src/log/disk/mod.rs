@@ -107,12 +107,12 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
     pub used: u64,
-    /// Total capacity in bytes.
+    /// Total capacity of the disk in bytes.
     pub capacity: u64,
 }
 
 impl DiskUsage {
-    /// Returns the number of unused bytes.
+    /// Returns the disk's free space in bytes.
     #[must_use]
     pub fn free(self) -> u64 {
         self.capacity.saturating_sub(self.used)

@@ -34,7 +34,7 @@ impl Overwrite {
         Ok(match fstatfs(&folder)?.filesystem_type() {
             BTRFS_SUPER_MAGIC => match set_nocow(&folder) {
                 Ok(()) => Self::InPlaceIfMarked,
-                // A full store must still open.
+                // Fall back to copy-on-write instead of failing, because a store on a full disk must still open.
                 Err(error) => {
                     tracing::warn!(%error, "copy-on-write can't be turned off for segments");
                     Self::CopyOnWrite
@@ -72,7 +72,7 @@ fn set_nocow(folder: &File) -> io::Result<()> {
         return Ok(());
     }
     let wanted = before & !COMPRESSION;
-    // btrfs also checks the old flags for that conflict, so clear compression first and set NOCOW in a second call.
+    // btrfs also rejects NOCOW if the previous flags had compression, so clear it first and set NOCOW in a second call.
     for flags in [wanted, wanted | NOCOW] {
         // SAFETY: the descriptor is valid, and the kernel reads one `int` from `flags`.
         if unsafe { libc::ioctl(folder.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) } != 0 {

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Maximum number of reads in flight, chosen to exceed a device's parallelism.
 const DEPTH: usize = 128;
 
-/// Size of the fallback thread pool: enough to keep a device busy.
+/// Number of read threads used when io_uring is unavailable: enough to keep a device busy.
 const THREADS: usize = 16;
 
 /// Number of ring entries: enough for all reads in flight plus the wakeup poll.
@@ -48,7 +48,7 @@ pub struct ReadRequest {
     pub offset: u64,
     /// Number of bytes to read.
     pub len: usize,
-    /// Callback that receives the data or the error.
+    /// Callback that receives the data that was read, or the I/O error.
     pub done: ReadDone,
 }
 
@@ -121,7 +121,7 @@ impl ReadQueue {
         Ok(Self { shared, wake: None })
     }
 
-    /// Queues a read.
+    /// Queues a disk read, and wakes a reader thread if necessary.
     pub fn read(&self, request: ReadRequest) {
         let mut state = self.shared.state();
         state.waiting.push_back(request);
@@ -186,11 +186,11 @@ fn enter(ring: &mut IoUring, enough: usize) -> io::Result<usize> {
 /// Classifies an io_uring error by how to handle it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RingError {
-    /// The wait was interrupted or timed out; carry on.
+    /// The wait for completions was interrupted or timed out; the ring is still usable.
     Benign,
     /// The kernel is out of memory or completion queue space. Submitted entries stay queued and are retried.
     OutOfResources,
-    /// The ring was used incorrectly and can't serve any more reads.
+    /// The io_uring was used incorrectly and can't serve any more reads.
     Broken,
 }
 
@@ -210,7 +210,7 @@ struct InFlightRead {
     buffer: BytesMut,
 }
 
-/// The reads in flight, indexed by their `user_data`.
+/// The io_uring reads in flight, indexed by their `user_data`.
 #[derive(Default)]
 struct Slots {
     slots: Vec<Option<InFlightRead>>,
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn reads_wait_for_a_kernel_that_is_short_of_something() {
-        // Without io_uring the thread pool is used, which can't get these errors.
+        // Skip the test without io_uring: the fallback thread pool can't get the errors that are injected here.
         let Ok(ring) = IoUring::new(ENTRIES) else { return };
         let mut errors = [libc::EAGAIN, libc::EBUSY, libc::ENOMEM, libc::EINTR].into_iter().cycle();
         let mut calls = 0;

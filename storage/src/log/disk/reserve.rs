@@ -18,7 +18,7 @@ const NAME: &str = "reserve";
 /// The reserve is released in steps of this size, enough for epoch promises, a checkpoint file or a batch of map pages.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
 
-/// The reserve never takes the last free space: the Raft log may be on the same file system.
+/// Free space that the reserve file never takes, because the Raft log may be on the same file system.
 const LEFT_FREE_BYTES: u64 = 32 << 20;
 
 /// Returns the target size of the reserve for a store with `segments` segments. Garbage collection needs one segment
@@ -50,22 +50,22 @@ pub fn write_beside_store(store: &Path, write: impl Fn() -> io::Result<()>) -> i
     }
 }
 
-/// The reserve file of a segment directory.
+/// A file that reserves disk space in a segment directory.
 pub(super) struct Reserve {
     dir: PinnedFolder,
     bytes: Mutex<u64>,
 }
 
 impl Reserve {
-    /// Opens the reserve, adopting the file left by an earlier run.
+    /// Opens the file that reserves disk space, adopting one left by an earlier run.
     pub(super) fn open(dir: PinnedFolder) -> Self {
-        // Copying the directory may have made the file sparse.
+        // Count only allocated bytes, because copying the directory may have made the reserve file sparse.
         let allocated = |file: fs::Metadata| file.len().min(super::access::allocated_bytes(&file));
         let bytes = fs::metadata(dir.path().join(NAME)).map_or(0, allocated);
         Self { dir, bytes: Mutex::new(bytes) }
     }
 
-    /// Returns the current size of the reserve.
+    /// Returns the current size of the disk space reserve, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         *self.lock()
     }
@@ -103,7 +103,7 @@ impl Reserve {
         }
         // Reset the modification time: the newest file in the directory indicates when the store was last written.
         file.set_modified(UNIX_EPOCH)?;
-        // A journaling file system reuses freed blocks only after a commit.
+        // Sync the file, because a journaling file system reuses freed blocks only after a journal commit.
         file.sync_all().and(grown)
     }
 

@@ -42,8 +42,8 @@ const DEMAND_WINDOW: Duration = Duration::from_secs(10);
 /// Number of spare segments that are preallocated in advance.
 const PREALLOCATED_SPARES: usize = 1;
 
-/// The next segment is prepared only after the current one has been in use this long, that is, at write rates below 256
-/// MiB/s.
+/// Minimum time that the current segment is in use before the next one is prepared, which limits preparation to write
+/// rates below 256 MiB/s.
 const PREPARE_AFTER: Duration = Duration::from_millis(250);
 
 /// Number of syncs of a segment from which zero-filling the next one pays off: 64 MiB of zeros take a disk 200 to 340
@@ -65,7 +65,7 @@ const FREE_BYTES_MIN: u64 = 4 * SEGMENT_BYTES;
 /// The spare segments of a directory, with the thread that prepares them.
 pub(super) struct Spares {
     shared: Arc<Shared>,
-    /// Wakes the preparation thread, which exits when this sender is dropped.
+    /// Wakes the thread that prepares spare segments. The thread exits when this sender is dropped.
     wake: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -86,7 +86,7 @@ struct Shared {
     access: Access,
     overwrite: Overwrite,
     state: Mutex<State>,
-    /// Number of syncs of the current segment.
+    /// Number of times that the current log segment has been synced.
     syncs: AtomicU32,
     traffic: WritesInFlight,
     closed: AtomicBool,
@@ -94,12 +94,12 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Spare files that have been written before: recycled or zero-filled.
+    /// Spare segment files whose blocks have all been written before, because they are recycled or zero-filled.
     ready: Vec<PathBuf>,
     /// A spare file that is preallocated but has never been written.
     reserved: Option<PathBuf>,
     next: u64,
-    /// Until this time, up to `SPARES_IN_DEMAND_MAX` spares are kept.
+    /// End of the period of high demand, during which up to `SPARES_IN_DEMAND_MAX` spare segment files are kept.
     demand_ends: Option<Instant>,
 }
 
@@ -202,7 +202,7 @@ impl Spares {
     }
 
     fn wake(&self) {
-        // If the thread has exited, the only consequence is fewer spares.
+        // Ignore a failed send: if the background thread has exited, there are merely fewer spare segments.
         let _ = self.wake.as_ref().map(|wake| wake.send(()));
     }
 
@@ -219,7 +219,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Deletes one spare to free its space.
+    /// Deletes one spare segment file to free its disk space.
     pub(super) fn release_one(&self) -> io::Result<()> {
         self.take().map_or(Ok(()), fs::remove_file)
     }
@@ -230,7 +230,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the path for a new spare, or `None` if there are already `enough` spares.
+    /// Returns the path for a new spare segment file, or `None` if there are already `enough` spares.
     fn next_path(&self, enough: usize, extension: &str) -> Option<PathBuf> {
         let mut state = self.state();
         if state.count() >= enough {
@@ -242,7 +242,8 @@ impl Shared {
 
     fn run(&self, woken: &Receiver<()>) {
         while self.wait_for_request(woken) {
-            // If another segment is created within this time, the log grows too fast for preparation to pay off.
+            // Prepare a spare only if no new segment is created within `PREPARE_AFTER`; with faster log growth it
+            // doesn't pay off.
             let is_slow = loop {
                 match woken.recv_timeout(PREPARE_AFTER) {
                     Ok(()) => {}
@@ -384,7 +385,7 @@ mod tests {
         let removed = dir.path().join("removed");
         fs::write(&removed, b"was written").unwrap();
         spares.keep(&removed).unwrap();
-        // With a recycled spare available, no zero-filling is needed, however frequent the syncs.
+        // With a recycled spare segment available, no new one is zero-filled, however frequent the syncs.
         spares.shared.syncs.store(SYNCS_MANY, Ordering::Relaxed);
         spares.shared.prepare().unwrap();
         assert!(spares.shared.state().reserved.is_some());

@@ -48,10 +48,10 @@ pub struct Activation {
     phase: Phase,
     /// Members that proved unusable and must be removed from the in-sync set.
     unusable: BTreeSet<StoreId>,
-    /// For a reclaim: whether a member had not promised the handed-over epoch, which proves that the epoch was never
-    /// active.
+    /// When taking a volume back after a handover: whether some in-sync replica had not promised the handover's epoch,
+    /// which proves that this epoch was never active.
     was_never_active: bool,
-    /// Snapshot lineage of the member with the longest tail, which all members share once they are extended.
+    /// Snapshot lineage of the in-sync replica with the most writes, which all others share once they have caught up.
     lineage: Lineage,
 }
 
@@ -59,17 +59,17 @@ pub struct Activation {
 enum Phase {
     /// Waiting for members to attach; those that don't are removed from the in-sync set.
     Gathering,
-    /// Copying missing writes to the members that are behind.
+    /// Copying missing writes to the in-sync replicas whose tails are behind the longest one.
     Extending { source: (StoreId, Generation), longest: Tail, behind: BTreeMap<StoreId, Extension> },
     /// Recording the start of the epoch in the pool state.
     Recording { last: Sequence },
 }
 
-/// Progress of extending one member to the longest tail.
+/// Progress of copying missing writes to a lagging in-sync replica during activation.
 #[derive(Debug)]
 struct Extension {
     generation: Generation,
-    /// Sequence of the last write requested from the source.
+    /// Sequence number of the last write requested from the replica with the longest tail.
     fetched: Sequence,
     /// Fetched writes that can't be sent yet because an earlier one is missing.
     waiting: BTreeMap<Sequence, (Tail, Request, Bytes)>,
@@ -93,8 +93,8 @@ impl Owner {
         let reclaims = matches!(start, ActivationStart::Reclaim { .. }) && config.epoch > epoch;
         let refused = match &self.state {
             State::Inactive => None,
-            // A reclaim is allowed if the volume has been drained since the handover, or was fenced by the handed-over
-            // epoch or by the epoch at which it is being given back, which is the owner's own.
+            // A migration source may reclaim the volume if it has stayed drained since the handover, or was fenced by
+            // the handed-over epoch or by this owner's own new epoch.
             State::Active(active) if reclaims && active.drain == Drain::Done => None,
             State::Fenced(of) if reclaims && *of <= config.epoch => None,
             State::Fenced(epoch) => Some(ActivateError::Fenced { epoch: *epoch }),
@@ -108,7 +108,7 @@ impl Owner {
         if matches!(self.state, State::Active(_)) {
             self.end(State::Inactive, &VolumeError::Draining, &ActivateError::Closed);
         }
-        // Drop attachments left from an earlier attempt, possibly at another epoch.
+        // Drop replica attachments left from an earlier activation attempt, which may have used another epoch.
         for store in self.peers.keys().copied().collect::<Vec<_>>() {
             if self.peers.get(&store).is_some_and(|peer| !matches!(peer.state, PeerState::Idle)) {
                 self.drop_connection(store);
@@ -217,7 +217,8 @@ impl Owner {
         isr.iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
-    /// Fails the activation if every member has reported an incomplete replica, regardless of its incarnation.
+    /// Fails the volume's activation if every in-sync replica has reported that it is incomplete, regardless of its
+    /// incarnation.
     fn refuse_if_lost(&mut self) {
         let State::Activating(activation) = &self.state else { return };
         let isr = &activation.view.isr;
@@ -247,8 +248,8 @@ impl Owner {
 
     fn gather(&mut self) {
         let State::Activating(activation) = &self.state else { return };
-        // Wait for extension writes from an earlier plan: until they are answered, a member may be ahead of its
-        // reported tail.
+        // Wait for the catch-up writes of an earlier recovery plan: until they are answered, a replica may be ahead of
+        // its reported position.
         if self.peers.values().any(Peer::is_being_extended) {
             return;
         }
@@ -326,7 +327,8 @@ impl Owner {
         })
     }
 
-    /// Fetches the next missing writes from the source; returns to gathering if a member is lost.
+    /// Fetches the next writes that lagging members lack from the member with the longest log. Goes back to the
+    /// `Gathering` phase if one of these members disconnects.
     fn extend(&mut self) {
         let State::Activating(activation) = &mut self.state else { return };
         let Phase::Extending { source, longest, behind } = &mut activation.phase else { return };
@@ -361,7 +363,8 @@ impl Owner {
         }
     }
 
-    /// Handles a write fetched from the source, and forwards it in order to the member that lacks it.
+    /// Handles a write fetched from the replica with the longest tail, and forwards it in order to the member that
+    /// lacks it.
     pub(super) fn write_fetched(
         &mut self,
         store: StoreId,
@@ -389,8 +392,8 @@ impl Owner {
                 (tail, Request::ExtendOp { id: RequestId(0), tail, op }, Bytes::new())
             }
             answer => {
-                // If the source can't supply the write, the lagging member can't stay in the set. If the source is
-                // damaged, drop the source instead: writes that only it holds were never acknowledged.
+                // If the source replica can't supply the write, drop the lagging member from the in-sync set. If the
+                // source is damaged, drop it instead: writes that only it holds were never acknowledged.
                 let unusable = if matches!(answer, Answer::Damaged) { store } else { target };
                 activation.unusable.insert(unusable);
                 activation.phase = Phase::Gathering;
@@ -412,7 +415,7 @@ impl Owner {
         }
     }
 
-    /// Handles a member's response to a write or operation that extends its tail.
+    /// Handles a replica's response to a write or operation that was sent to catch it up during activation.
     pub(super) fn extended(&mut self, store: StoreId, tail: Tail, op: Option<VolumeOp>, answer: &Answer) {
         if !matches!(answer, Answer::Done) {
             self.unexpected(store, answer);

@@ -47,13 +47,13 @@ impl Owner {
         }
     }
 
-    /// Handles a request that will never be answered.
+    /// Handles a request to a replica that will never be answered.
     fn request_lost(&mut self, store: StoreId, purpose: Purpose) {
         match purpose {
             Purpose::Propose => self.proposal_unanswered(),
             Purpose::Read(id) => self.read_unanswered(id, store),
             Purpose::Query(id) => self.query_unanswered(id),
-            // Requests other than repairs need no handling here: their users watch the connection state.
+            // Fail a lost repair. The requests below need no handling, since their senders watch the connection state.
             Purpose::Repair(id) => self.repair_failed(store, id),
             Purpose::Attach | Purpose::FetchWrite { .. } | Purpose::Extend { .. } | Purpose::Sync { .. } => {}
         }
@@ -163,8 +163,8 @@ impl Owner {
 
     fn attached(&mut self, store: StoreId, answer: Answer) {
         let (retry_at, epoch) = (self.now + RETRY, self.config.epoch);
-        // A replica that accepts this owner can't hold writes of a later epoch, and its sequence must leave space for
-        // further writes.
+        // Sanity-check the replica's tail: its epoch can't exceed this owner's, and its sequence number must be below
+        // the maximum, so that further writes can follow.
         let is_possible = |tail: Tail| tail.epoch <= epoch && tail.sequence < Sequence::MAX;
         let Some(peer) = self.peers.get_mut(&store) else { return };
         match answer {

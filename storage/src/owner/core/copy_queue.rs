@@ -54,7 +54,7 @@ pub struct FetchedBlocks {
 pub struct CopyQueue {
     waiting: VecDeque<BlockIndex>,
     in_flight: BTreeMap<BlockIndex, Step>,
-    /// Number of blocks listed so far, and number of blocks completed.
+    /// Number of blocks found to need copying so far (`listed`), and number of those completed (`settled`).
     listed: u64,
     settled: u64,
 }
@@ -70,7 +70,7 @@ impl CopyQueue {
         self.waiting.extend(blocks);
     }
 
-    /// Returns whether the queue is short enough to take another page of the block list.
+    /// Returns whether the queue is short enough to accept the next page of blocks to copy.
     pub fn wants_more(&self) -> bool {
         self.waiting.len() < BLOCKS_IN_FLIGHT
     }
@@ -80,7 +80,7 @@ impl CopyQueue {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Returns the number of blocks known to remain.
+    /// Returns the number of blocks that are known to still need copying.
     pub fn left(&self) -> u64 {
         self.listed.saturating_sub(self.settled)
     }
@@ -91,7 +91,7 @@ impl CopyQueue {
         let mut next: Option<BlockRun> = None;
         while let Some(block) = self.waiting.front().copied() {
             if self.in_flight.contains_key(&block) {
-                // The block was listed twice; the copy already in flight covers it.
+                // Skip a block that was queued twice; the fetch already in flight covers it.
                 self.waiting.pop_front();
                 self.settled += 1;
                 continue;
@@ -123,7 +123,7 @@ impl CopyQueue {
         self.in_flight.extend(blocks.blocks().map(|block| (BlockIndex(block), Step::SetAside)));
     }
 
-    /// Completes a set-aside block that needs no copy or was stored as damaged.
+    /// Completes a block that a resync source failed to read, once it needs no copy or was stored as damaged.
     pub fn settle_aside(&mut self, block: BlockIndex) {
         self.settle(BlockRun { first: block, count: 1 }.blocks(), Step::SetAside);
     }
@@ -164,13 +164,13 @@ impl CopyQueue {
         Ok((!stored.is_empty()).then_some(FetchedBlocks { runs: stored, checksums, data }))
     }
 
-    /// Completes the blocks of a run that were being stored, and returns their number.
+    /// Marks the blocks of a run as stored on the resync target, and returns how many of them were in flight.
     pub fn stored(&mut self, blocks: BlockRun) -> u64 {
         self.settle(blocks.blocks(), Step::Storing)
     }
 
-    /// Completes the blocks that are in state `from`, and returns their number. Other blocks are skipped: one that
-    /// needed no storing may have been listed again.
+    /// Completes the blocks that are in state `from`, and returns their number. Other blocks are skipped, because a
+    /// block that needed no write may have been queued again.
     fn settle(&mut self, blocks: Range<u64>, from: Step) -> u64 {
         let before = self.in_flight.len();
         for block in blocks.map(BlockIndex) {

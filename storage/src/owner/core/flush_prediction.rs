@@ -4,10 +4,10 @@
 //! replicas to sync together with the write, so that each commit takes one round trip instead of two. The prediction
 //! affects only timing: flush guarantees are unchanged, and a wrong guess costs one extra sync.
 
-/// Number of consecutive flushes after an equal number of writes that enables the prediction.
+/// Flush prediction starts after this many consecutive flushes that each follow the same number of writes.
 const STREAK_MIN: u32 = 4;
 
-/// Maximum number of writes between flushes for the prediction; with more, the flush is a small part of the cost.
+/// Maximum writes between flushes for which flushes are predicted; with more, the flush is a small part of the cost.
 const WRITES_MAX: u32 = 8;
 
 /// Predicts a guest's next flush from its recent pattern of writes and flushes.

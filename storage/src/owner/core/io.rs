@@ -89,7 +89,7 @@ pub enum Output {
     Connect { store: StoreId, route: ReplicaRoute },
     /// Closes the connection to a replica and stops reconnecting.
     Disconnect { store: StoreId },
-    /// Closes this connection; the link then reconnects.
+    /// Closes the current connection to a replica; the link then reconnects.
     Drop { store: StoreId, generation: Generation },
     /// Sends a frame to a replica.
     Send { store: StoreId, generation: Generation, request: Request, data: Bytes },

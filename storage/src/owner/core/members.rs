@@ -37,8 +37,8 @@ const BACKOFF: Duration = Duration::from_secs(2);
 /// Delay before an unanswered or refused proposal is retried.
 const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 
-/// Time for which the pool may refuse a replica before it stops joining. Brief refusals are normal, because its host
-/// may not have reported it yet.
+/// How long the pool may refuse to add a replica to the in-sync set before the owner gives up. Brief refusals are
+/// normal, because the replica's host may not have reported it yet.
 const REFUSED_MAX: Duration = Duration::from_secs(3);
 
 /// Response timeout for a proposal; longer than the pool's own timeout.
@@ -47,12 +47,11 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time for which a proposal may still reach the pool after the owner has stopped waiting for its response.
 const PROPOSAL_LIFE: Duration = Duration::from_secs(30);
 
-/// Initial delay before the view is re-read after an unanswered proposal. It doubles until no attempt can still be in
-/// flight.
+/// Initial delay before the volume's state is re-read from the pool after an unanswered proposal. It doubles until no
+/// attempt can still be in flight.
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Maximum lag, in bytes of write cost, of a replica that writes don't wait for. Beyond it, the replica's resync
-/// restarts.
+/// Maximum backlog of a replica that writes don't wait for, in bytes of write cost. Beyond it, its resync restarts.
 pub const LAG_BYTES_MAX: usize = 2 * crate::limits::WINDOW_BYTES;
 
 /// A proposed change of the volume's state that is in progress.
@@ -62,15 +61,16 @@ pub struct Proposal {
     /// The replica that is currently forwarding the proposal to the pool.
     via: Option<(StoreId, Generation)>,
     tried: BTreeSet<StoreId>,
-    /// Whether an unanswered attempt may still be committed.
+    /// Whether an earlier attempt to submit this proposal got no response and may still be committed.
     is_unknown: bool,
 }
 
-/// Schedule for re-reading the view after an unanswered proposal, since the view may be older than the committed state.
+/// Schedule for re-reading the volume's pool state after an unanswered proposal, since the owner's view may be older
+/// than the committed state.
 #[derive(Debug, Clone, Copy)]
 pub struct Unsettled {
     pause: Duration,
-    /// Time of the next re-read of the view.
+    /// Time at which the owner next re-reads its view of the volume from the pool.
     at: Duration,
 }
 
@@ -110,7 +110,7 @@ impl Owner {
     fn must_leave(&self, member: &IsrMember) -> bool {
         let Some(peer) = self.peers.get(&member.store) else { return true };
         let other_life = peer.connection.as_ref().is_some_and(|here| here.incarnation != member.incarnation);
-        // A member that attached but did not resume streaming lacks acknowledged writes.
+        // A member that has attached but is not streaming again lacks acknowledged writes, so it must be evicted.
         let lacks = matches!(peer.state, PeerState::Attached(_) | PeerState::Syncing(_));
         let away = !peer.is_streaming() && self.now >= peer.away_since + EVICT_AFTER;
         other_life || lacks || away || self.is_stuck(member.store) || self.is_slow(member.store)
@@ -142,11 +142,11 @@ impl Owner {
         }
         let joined = self.peers.iter().filter_map(|(store, peer)| {
             let joining = peer.joining.as_ref()?;
-            // Without a connection, only repeat an earlier attempt, whose outcome must be determined. A connected
-            // replica must first have written everything that was acknowledged before it became required.
+            // Propose a connected replica only once it has every acknowledged write. Without a connection, only repeat
+            // an earlier proposal, whose outcome must be determined.
             let has_all = peer.progress.written >= active.acknowledged.written;
             let may = (peer.is_streaming() && has_all) || joining.proposed_at.is_some();
-            // A refused replica goes to the back of the queue.
+            // Try a replica that the pool has refused only after the other joining replicas.
             let refused = joining.refused.as_ref().filter(|_| Rule::FormerReplicasStopJoining.holds());
             may.then(|| (refused.map(|refused| *refused.end()), *store, joining.incarnation.clone()))
         });
@@ -159,7 +159,8 @@ impl Owner {
         let is_outdated = self.config.isr_version > isr_version
             && !active.view.isr.iter().all(|member| is_member(member.store));
         if is_outdated || self.unsettled.is_some_and(|unsettled| unsettled.at <= self.now) {
-            // The start is already recorded, so this proposal is a no-op that returns the current view.
+            // The epoch's start is already recorded, so this proposal only fetches the pool's current view of the
+            // volume.
             self.propose(VolumeProposal::RecordStart { volume, epoch, start: active.start });
         }
     }
@@ -185,8 +186,8 @@ impl Owner {
         let next = self.nearest_first().into_iter().find(can);
         let Some((store, peer)) = next.and_then(|store| self.peers.get(&store).map(|peer| (store, peer)))
         else {
-            // No replica is left to try, and the outcome may be unknown. The next proposal is derived from the current
-            // state.
+            // No replica is left to forward the proposal, so give up, although its outcome may be unknown. The next
+            // proposal is derived from the current state.
             return self.end_proposal();
         };
         let Some(generation) = peer.generation() else { return };
@@ -213,8 +214,8 @@ impl Owner {
         }
     }
 
-    /// Doubles the delay until the next re-read of the view, or stops once no unanswered proposal can still be
-    /// committed.
+    /// Doubles the delay until the volume's pool state is read again, or stops re-reading once no unanswered proposal
+    /// can still be committed.
     fn view_was_read(&mut self) {
         let Some(Unsettled { pause, .. }) = self.unsettled else { return };
         let pause = pause * 2;
@@ -237,7 +238,7 @@ impl Owner {
             other => Err(ProposalError::Unavailable { cause: format!("{other:?}") }),
         };
         match result {
-            // The set version has advanced, which voids earlier attempts of this proposal.
+            // In both cases the in-sync set's version has advanced, so earlier attempts of this proposal can't apply.
             Ok(view) | Err(ProposalError::Conflict { view }) => {
                 self.proposal = None;
                 self.adopt(view);
@@ -267,7 +268,7 @@ impl Owner {
         let since = joining.refused.as_ref().map_or(now, |refused| *refused.start());
         joining.refused = Some(since..=now);
         peer.obstacle = Some(ResyncObstacle::Refused);
-        // An earlier attempt may still reach the pool, but only within `PROPOSAL_LIFE`.
+        // An earlier attempt to add the replica to the in-sync set may still commit until `PROPOSAL_LIFE` has passed.
         let is_void = joining.proposed_at.is_none_or(|at| now >= at + PROPOSAL_LIFE);
         if !is_unknown || is_void {
             joining.proposed_at = None;
@@ -300,7 +301,8 @@ impl Owner {
                     let is_member = active.view.isr.iter().any(|member| member.store == *store);
                     match &mut peer.joining {
                         Some(_) if is_member => (peer.joining, peer.obstacle) = (None, None),
-                        // The replica was proposed for an older set version, so that proposal can never be committed.
+                        // Propose the replica again: its proposal named an older version of the in-sync set and can
+                        // never be committed.
                         Some(joining) if matches!(peer.state, PeerState::Streaming) => {
                             joining.proposed_at = None
                         }
@@ -349,7 +351,7 @@ impl Owner {
 
     /// Disconnects replicas that the pool has removed from the volume, once they are out of the in-sync set.
     fn forget_former_replicas(&mut self) {
-        // Dropping a replica raises the version of the set, which voids every earlier proposal of it.
+        // Dropping a replica raises the in-sync set's version, which voids every earlier proposal to add that replica.
         let is_void = |store: &StoreId| {
             let is_joining = self.peers[store].joining.as_ref().is_some_and(|it| it.proposed_at.is_none());
             is_joining && self.unsettled.is_none() && Rule::FormerReplicasStopJoining.holds()

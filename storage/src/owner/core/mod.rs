@@ -73,11 +73,11 @@ pub struct Owner {
     repairs: RepairCounts,
     unreadable: Unreadable,
     proposal: Option<Proposal>,
-    /// Earliest time at which the next change may be proposed.
+    /// Earliest time at which the owner may send its next proposal to the pool.
     propose_from: Duration,
     unsettled: Option<Unsettled>,
     next_request: u64,
-    /// Last issued write and the acknowledged progress; preserved after the owner is fenced or closed.
+    /// The last write issued, and how far writes are acknowledged; preserved after the owner is fenced or closed.
     reached: (Sequence, Progress),
     now: Duration,
     out: Vec<Output>,
@@ -182,7 +182,8 @@ impl Owner {
                 .replicas
                 .iter()
                 .any(|old| old.store == replica.store && old.route == replica.route);
-            // A fenced owner that reclaims its volume has dropped all its peers and must reconnect them.
+            // Skip only unchanged replicas that still have a peer: a fenced owner that reclaims its volume has dropped
+            // all its peers and must reconnect them.
             if known && self.peers.contains_key(&replica.store) {
                 continue;
             }
@@ -193,7 +194,7 @@ impl Owner {
         self.config = config;
     }
 
-    /// Performs all work that the current state calls for.
+    /// Advances all of the owner's pending work: attachments, activation, writes, flushes, resyncs and reads.
     fn advance(&mut self) {
         self.attach_peers();
         self.advance_activation();

@@ -25,7 +25,7 @@ use types::{Incarnation, Sequence, StoreId};
 pub enum PeerState {
     /// The replica is not attached; it may or may not be connected.
     Idle,
-    /// An attach request is pending.
+    /// The owner has sent the replica an attach request and awaits the response.
     Attaching,
     /// The replica is attached but receives no writes yet.
     Attached(AttachedState),
@@ -42,11 +42,11 @@ pub enum Purpose {
     Attach,
     /// Forward a proposal to the pool.
     Propose,
-    /// Serve a read.
+    /// Read blocks for the given command.
     Read(CommandId),
     /// Run a block query.
     Query(CommandId),
-    /// Repair damaged blocks; holds the waiting command, if any.
+    /// Repair damaged blocks. The value is the command that waits for the repair, if any.
     Repair(Option<CommandId>),
     /// Fetch the write that follows `after` from the source, to extend `target` to the longest tail.
     FetchWrite { target: StoreId, after: Sequence },
@@ -103,13 +103,13 @@ pub struct Joining {
 pub struct Peer {
     pub connection: Option<Connection>,
     pub state: PeerState,
-    /// Progress that the replica has confirmed, on this or the previous connection.
+    /// The write progress that the replica has confirmed, on this or the previous connection.
     pub progress: Progress,
     pub full: bool,
-    /// The replica's snapshots at attachment, updated by the operations that extended its tail since.
+    /// The replica's snapshot lineage: as reported at attachment, plus the snapshot operations it has applied since.
     pub lineage: Lineage,
     pub joining: Option<Joining>,
-    /// Time at which the replica stopped streaming.
+    /// Time at which the replica stopped receiving the owner's write stream.
     pub away_since: Duration,
     /// Earliest time for the next attachment or resync attempt.
     pub retry_at: Duration,
@@ -216,7 +216,7 @@ impl Peer {
 }
 
 impl Connection {
-    /// Records a write that was sent on this connection.
+    /// Records a sent write as awaiting the replica's confirmation.
     pub fn sent_write(&mut self, sequence: Sequence, cost: usize, now: Duration) {
         if self.unconfirmed.is_empty() {
             self.progressed_at = now;
@@ -225,7 +225,7 @@ impl Connection {
         self.unconfirmed_bytes += cost;
     }
 
-    /// Removes the writes up to `written` from the unconfirmed queue.
+    /// Removes the writes that the replica has confirmed, up to sequence `written`, from the unconfirmed queue.
     pub fn confirmed(&mut self, written: Sequence) {
         while let Some(write) = self.unconfirmed.pop_front_if(|write| write.sequence <= written) {
             self.unconfirmed_bytes -= write.cost;

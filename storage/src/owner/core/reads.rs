@@ -27,20 +27,20 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a read is retried on members that have already failed it.
 const READ_RETRY: Duration = Duration::from_millis(50);
 
-/// A read in progress.
+/// A volume read that the owner has not completed yet.
 #[derive(Debug)]
 pub struct PendingRead {
     view: View,
     first: BlockIndex,
     count: u32,
     state: ReadState,
-    /// Members that failed to serve the read.
+    /// In-sync replicas that failed to serve this read.
     failed: BTreeSet<StoreId>,
     /// Members that failed the read because their data is damaged.
     damaged: BTreeSet<StoreId>,
     /// Number of attempts of this read that got no response.
     unanswered: u32,
-    /// Data collected so far, when the read is repeated block by block.
+    /// Data collected so far, if this read is being retried block by block.
     gathered: Option<BytesMut>,
 }
 
@@ -60,7 +60,7 @@ impl PendingRead {
         (gathered.len() == self.count as usize * BLOCK_BYTES).then(|| gathered.split().freeze())
     }
 
-    /// Clears the failures, so that any member may serve the next part of the read.
+    /// Clears the record of failed replicas, so that any in-sync replica may serve the next part of the read.
     fn begin_part(&mut self, now: Duration) {
         self.failed.clear();
         self.damaged.clear();
@@ -70,11 +70,11 @@ impl PendingRead {
 
 #[derive(Debug)]
 enum ReadState {
-    /// The read is waiting to be sent to a member.
+    /// The read is waiting to be sent to an in-sync replica.
     Idle { retry_at: Duration },
-    /// A request to a member is pending.
+    /// The read was sent to an in-sync replica, which has not responded yet.
     Asked,
-    /// The data has arrived, but may include writes up to `upto`, which must be acknowledged first.
+    /// The data has arrived but is held back until the writes up to `upto`, which it may include, are acknowledged.
     Held { data: Bytes, upto: Sequence },
 }
 
@@ -99,7 +99,8 @@ impl Owner {
         stores
     }
 
-    /// Sends idle reads to members, and completes held reads whose writes are acknowledged.
+    /// Sends the reads that are not in flight to in-sync replicas, and completes the held reads once the writes that
+    /// they depend on are acknowledged.
     pub(super) fn advance_reads(&mut self) {
         let State::Active(active) = &self.state else { return };
         let acknowledged = active.acknowledged.written;
@@ -187,7 +188,7 @@ impl Owner {
             return None;
         }
         let touches = |write: &Write| {
-            // Operations overlap every block, because a revert can change any of them.
+            // Treat a volume operation as overlapping every block, because a revert can change any of them.
             matches!(write.kind, WriteKind::Op(_))
                 || write.first.0 < blocks.end && blocks.start < write.first.0 + u64::from(write.count)
         };
@@ -195,7 +196,7 @@ impl Owner {
         latest_first.find(|(_, write)| touches(write)).map(|(sequence, _)| *sequence)
     }
 
-    /// Handles a read that timed out or whose member disconnected.
+    /// Handles a read that timed out, or whose replica disconnected before answering.
     pub(super) fn read_unanswered(&mut self, id: CommandId, store: StoreId) {
         if let Some(read) = self.reads.get_mut(&id) {
             read.unanswered = read.unanswered.saturating_add(1);

@@ -11,11 +11,11 @@ use super::{Owner, TICK};
 use std::time::Duration;
 use types::StoreId;
 
-/// Age at which an unconfirmed write that others have confirmed marks a member as behind: ten times the latency of a
-/// busy disk.
+/// A replica is behind if it leaves a write unconfirmed for this long that others have confirmed: ten times the latency
+/// of a busy disk.
 const BEHIND_AFTER: Duration = Duration::from_millis(250);
 
-/// Net time that a member must be behind to count as slow; time spent keeping up is subtracted.
+/// Net time that a replica must lag to count as slow; time spent keeping up is subtracted.
 const SLOW_AFTER: Duration = Duration::from_secs(15);
 
 /// Initial delay before a replica that was evicted as slow is resynced.
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Maximum resync delay for a slow replica, so that a replaced disk is noticed within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(16 * 60);
 
-/// Time without lag after which a member's backoff is reset.
+/// A replica's eviction backoff is reset after it has not lagged for this long.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// Tracks how long one replica has lagged and how often it was evicted as slow.
@@ -38,7 +38,7 @@ pub struct Slowness {
 
 impl Slowness {
     fn sample(&mut self, now: Duration, is_behind: bool) {
-        // Cap the interval, so that time during which the owner itself was stopped doesn't count against a replica.
+        // Cap the elapsed time, so that a pause of the owner itself doesn't count as the replica's lag.
         let passed = now.saturating_sub(self.sampled_at).min(2 * TICK);
         self.sampled_at = now;
         if is_behind {
@@ -89,7 +89,7 @@ impl Owner {
         self.peers.values().any(|peer| peer.is_streaming() && peer.progress.written >= oldest.sequence)
     }
 
-    /// Returns whether a member delays every write and the in-sync set is large enough without it.
+    /// Returns whether the replica in `store` delays every write and the in-sync set is large enough without it.
     pub(super) fn is_slow(&self, store: StoreId) -> bool {
         let members = self.view().map_or(0, |view| view.isr.len());
         let is_slow = self.peers.get(&store).is_some_and(|peer| peer.slowness.is_slow());

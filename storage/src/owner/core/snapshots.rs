@@ -25,12 +25,12 @@ pub struct RepairCounts {
     pub repaired: u64,
 }
 
-/// A block query in progress.
+/// A query about a volume's blocks that is waiting for a replica's answer.
 #[derive(Debug)]
 pub struct PendingQuery {
     look: BlockQuery,
     is_asked: bool,
-    /// Members that failed the query. A member that only timed out is tried again after the others.
+    /// In-sync replicas that failed the query. One that only timed out is tried again after the others.
     failed: BTreeSet<StoreId>,
     /// Number of attempts of this query that got no response.
     unanswered: u32,
@@ -75,7 +75,7 @@ impl Owner {
             .insert(id, PendingQuery { look, is_asked: false, failed: BTreeSet::new(), unanswered: 0 });
     }
 
-    /// Sends each idle block query to a member.
+    /// Sends each pending block query that has no request in flight to a readable replica.
     pub(super) fn advance_queries(&mut self) {
         let idle = self.queries.iter().filter(|(_, look)| !look.is_asked).map(|(id, _)| *id);
         let idle: Vec<CommandId> = idle.collect();
@@ -94,7 +94,7 @@ impl Owner {
             let Some(store) = next else {
                 let error = match wanted {
                     Some(store) if may.next().is_none() => VolumeError::NoReplica { store },
-                    // No member is readable now; keep the query pending until one returns.
+                    // No replica is readable now; keep the query pending until one is.
                     None if readable.is_empty() => continue,
                     _ => VolumeError::Damaged { block: from.0 },
                 };
@@ -122,7 +122,7 @@ impl Owner {
         }
     }
 
-    /// Handles a query that timed out or whose member disconnected.
+    /// Marks a block query for a retry after it timed out or the queried replica disconnected.
     pub(super) fn query_unanswered(&mut self, id: CommandId) {
         if let Some(look) = self.queries.get_mut(&id) {
             look.unanswered = look.unanswered.saturating_add(1);

@@ -34,8 +34,8 @@ impl Owner {
                 full.push(store);
                 continue;
             }
-            // A store bases a new clone replica on its origin from the pool state alone. Trust that base only if the
-            // in-sync members also record the volume as a clone.
+            // A store bases a clone's new replica on the origin volume using only the pool state. Trust that base only
+            // if the in-sync replicas also record the volume as a clone; otherwise resync in full.
             let is_assumed = standing.incomplete && standing.tail.sequence == Sequence(1);
             let is_unconfirmed =
                 is_assumed && peer.lineage.cloned_at.is_some() && active.lineage.cloned_at.is_none();
@@ -80,7 +80,8 @@ impl Owner {
     fn next_request(&mut self, target: StoreId, issued: Tail) -> Option<(Generation, SyncRequest)> {
         let (generation, resync) = self.syncing(target)?;
         if let Some(begin) = resync.begin(issued) {
-            // The begin request is ordered before the live writes that follow on the same stream.
+            // Track the replica's progress from here on: the resync's begin request precedes the live writes on the
+            // same stream.
             if let Some(peer) = self.peers.get_mut(&target) {
                 peer.progress = Self::initial_progress(issued.sequence);
             }

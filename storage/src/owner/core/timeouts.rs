@@ -15,7 +15,7 @@ pub fn request_timeout(first: Duration, unanswered: u32, members: usize) -> Dura
         Ok(members @ 2..) => {
             first.saturating_mul(2_u32.saturating_pow(unanswered / members)).min(TIMEOUT_MAX)
         }
-        // There is no other member to fail over to.
+        // With a single replica there is none to fail over to, so use the longest timeout.
         _ => TIMEOUT_MAX,
     }
 }

@@ -15,7 +15,7 @@ const REMEMBERED_MAX: usize = 4096;
 /// Maximum number of offsets of unreadable blocks in a fault report.
 const OFFSETS_MAX: usize = 8;
 
-/// The known unreadable blocks of all views.
+/// The known unreadable blocks of a volume's live content and of its snapshots.
 #[derive(Debug, Default)]
 pub struct Unreadable {
     blocks: BTreeSet<(View, u64)>,
@@ -31,7 +31,7 @@ impl Unreadable {
         }
     }
 
-    /// Removes blocks from the list after they were read successfully or overwritten.
+    /// Removes blocks from the list of unreadable blocks, after they were read successfully or overwritten.
     pub fn forget(&mut self, view: View, first: BlockIndex, count: u32) {
         self.forget_range(view, first.0, first.0.saturating_add(u64::from(count)));
     }
@@ -43,7 +43,7 @@ impl Unreadable {
         }
     }
 
-    /// Removes the blocks that an acknowledged write or operation has replaced.
+    /// Forgets the unreadable blocks that an acknowledged write or operation has replaced.
     pub fn forget_replaced(&mut self, write: &Write) {
         match write.kind {
             WriteKind::Data(_) | WriteKind::Zeros => self.forget(View::Live, write.first, write.count),

@@ -93,7 +93,7 @@ pub struct Active {
     pub waiting: VecDeque<Write>,
     pub flushes: VecDeque<(Sequence, CommandId)>,
     flush_predictor: FlushPredictor,
-    /// Sequence of the last write that a flush is predicted to follow.
+    /// Sequence number of the latest write after which the guest is predicted to flush.
     predicted_flush: Sequence,
     /// Operations that are written but not yet durable.
     pub ops: Vec<(Tail, CommandId)>,
@@ -114,9 +114,9 @@ pub enum Drain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Space {
     Enough,
-    /// A member is full, but a pending change of the in-sync set will resolve that.
+    /// An in-sync replica's disk is full, but a pending change of the in-sync set will resolve that.
     Soon,
-    /// A member is full and can't be removed from the in-sync set.
+    /// An in-sync replica's disk is full, and that replica can't be removed from the in-sync set.
     None,
 }
 
@@ -178,7 +178,7 @@ impl Owner {
         let State::Active(active) = &mut self.state else {
             return self.reply(id, Reply::Done(Err(refusal.unwrap_or(VolumeError::NotActive))));
         };
-        // Queued writes have not been acknowledged, so the flush need not cover them.
+        // The flush covers only issued writes; queued writes have not been acknowledged, so it need not wait for them.
         active.flushes.push_back((active.issued, id));
         active.flush_predictor.flushed();
     }

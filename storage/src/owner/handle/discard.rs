@@ -70,7 +70,8 @@ impl VolumeHandle {
     }
 }
 
-/// Returns the block ranges to zero for the listed blocks before `end`, and the block at which the next list starts.
+/// Merges a page of listed `blocks` below `end` into ranges to zero. Also returns the block at which the next page
+/// starts.
 fn runs_of(blocks: &[BlockIndex], is_full: bool, end: u64) -> (Vec<Range<u64>>, u64) {
     let mut runs: Vec<Range<u64>> = Vec::new();
     for &BlockIndex(block) in blocks.iter().take_while(|block| block.0 < end) {

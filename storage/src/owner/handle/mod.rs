@@ -99,11 +99,11 @@ impl VolumeHandle {
     /// Updates the replicas, their addresses or the volume's size within the same epoch.
     pub async fn update(&self, config: VolumeConfig) {
         self.size.fetch_max(config.size.0, Ordering::Relaxed);
-        // A closed volume needs no update.
+        // Sending fails only if the volume is closed, and then it needs no update.
         let _ = self.messages.send(Message::Update { config }).await;
     }
 
-    /// Size in bytes.
+    /// Returns the volume's size in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size.load(Ordering::Relaxed)
@@ -174,7 +174,7 @@ impl VolumeHandle {
             return Ok(Bytes::new());
         }
         if end - first <= FRAME_BLOCKS {
-            // The read fits in one frame, so no data needs to be concatenated.
+            // Fast path: the read fits in one protocol frame, so no data needs to be concatenated.
             let blocks = self.read_blocks(view, BlockIndex(first), end - first).await?;
             return Ok(blocks.slice(skip..skip + len));
         }
@@ -227,7 +227,7 @@ impl VolumeHandle {
         let before = usize::try_from(bytes.start % BLOCK).expect("less than a block");
         let behind =
             usize::try_from(bytes.end.next_multiple_of(BLOCK) - bytes.end).expect("less than a block");
-        // A single block that is partial at both ends is read only once.
+        // If the write lies within one block, that block was read only once and supplies both ends.
         let last = if last.is_empty() { &first } else { &last };
         let mut blocks = aligned(before + data.len() + behind);
         blocks.extend_from_slice(&first[..before]);
@@ -331,7 +331,7 @@ impl VolumeHandle {
 
     /// Accepts writes again after `drain`.
     pub async fn resume(&self) {
-        // Ignore a send error: a closed volume can't be resumed.
+        // Ignore a send error: it means that the volume is closed, so there is nothing to resume.
         let _ = self.messages.send(Message::Resume).await;
     }
 
@@ -339,7 +339,7 @@ impl VolumeHandle {
     pub async fn close(&self) {
         let (closed, is_closed) = oneshot::channel();
         if self.messages.send(Message::Close { closed }).await.is_ok() {
-            // An error means that the volume is already closed.
+            // Ignore a receive error: it means that the volume is already closed.
             let _ = is_closed.await;
         }
     }

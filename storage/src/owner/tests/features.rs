@@ -18,7 +18,7 @@ impl Cluster {
             let file =
                 std::fs::OpenOptions::new().read(true).write(true).open(entry.unwrap().path()).unwrap();
             let mut block = vec![0; BLOCK_BYTES];
-            // These tests write so little that all data lies at the start of a segment.
+            // Scan only the first 64 blocks of each segment, since these tests write no more than that.
             for offset in (0..64 * BLOCK_BYTES as u64).step_by(BLOCK_BYTES) {
                 if file.read_exact_at(&mut block, offset).is_ok() && block == content {
                     file.write_all_at(&[content[9] ^ 1], offset + 9).unwrap();
@@ -47,7 +47,7 @@ async fn snapshots_are_kept_by_all_replicas_and_by_those_that_were_away() {
     volume.write(at(1), block(4)).await.unwrap();
     cluster.up(2).await;
     cluster.wait_isr(3).await;
-    // Leave only the replica that was resynced.
+    // Stop the other two replicas, so that reads come from the one that was resynced.
     cluster.down(0).await;
     cluster.down(1).await;
     cluster.wait_isr(1).await;

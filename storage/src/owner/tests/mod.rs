@@ -39,7 +39,7 @@ impl Pool {
         self.view.lock().unwrap().clone()
     }
 
-    /// Starts the next epoch for a new owner.
+    /// Advances the volume's epoch, as the pool does when a new owner takes over.
     fn take_over(&self) {
         let mut view = self.view.lock().unwrap();
         view.epoch = view.epoch.next();
@@ -480,7 +480,7 @@ async fn a_volume_that_was_emptied_behind_all_servers_is_not_opened_as_an_empty_
             std::fs::remove_dir_all(cluster.dir.path().join(format!("{index}/{folder}"))).unwrap();
         }
     };
-    // One complete replica is enough to open the volume.
+    // Empty one replica's store: the volume still opens, since one complete replica is enough.
     cluster.down(0).await;
     empty(&cluster, 0);
     cluster.up(0).await;
@@ -542,7 +542,7 @@ async fn a_folder_has_one_store_at_a_time_and_is_free_after_the_shutdown() {
     };
     assert!(ReplicaServer::open(options(), cluster.pool.clone()).is_err(), "two stores on one log");
     let volume = cluster.own().await;
-    // Neither a leftover server handle nor an owner's connection may keep the store open.
+    // Restart a store repeatedly: neither a leftover server handle nor an owner's connection may keep it open.
     let handle = cluster.servers[1].clone();
     for _ in 0..5 {
         volume.write(at(1), block(1)).await.unwrap();

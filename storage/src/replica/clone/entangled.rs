@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use types::{SnapshotId, VolumeId};
 
 impl Catalog {
-    /// Invalidates all replicas and snapshots that may depend on a mixed layer. Returns whether there were any.
+    /// Invalidates all replicas and snapshots that may depend on a layer that is wrongly listed twice or by another
+    /// volume. Returns whether there were any.
     pub fn invalidate_entangled(&mut self) -> bool {
         let lost = self.forget_snapshots_of_tops();
         self.layers.break_self_loops();

@@ -25,9 +25,9 @@ pub(crate) struct Clones {
 pub(crate) struct NewClone {
     pub(crate) kin: RelatedVolumes,
     pub(crate) wait: OriginWait,
-    /// Present while the current attachment fills an unverified replica.
+    /// State of the comparison of copied blocks with the base; set while this attachment fills an unverified replica.
     pub(crate) comparison: Option<Comparison>,
-    /// Masking the blocks that differ from the related volume took too long.
+    /// Whether masking the blocks that differ from the related volume took too long.
     pub(crate) is_too_different: bool,
 }
 
@@ -39,12 +39,12 @@ pub(crate) struct OriginWait {
     copies_seen: u64,
 }
 
-/// The progress of comparing a clone with its base.
+/// Progress of a resync in comparing a clone's blocks with its base layer.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// All blocks of the base before this index have been matched or masked.
+    /// All blocks of the base before this index have been found equal in the clone, or masked.
     cursor: u64,
-    /// Runs received beyond the cursor, keyed by first block. Each has its end and whether it equals the base.
+    /// Block runs received ahead of the comparison cursor: first block to (end, whether the run equals the base).
     pub(crate) runs: BTreeMap<u64, (u64, bool)>,
 }
 
@@ -63,7 +63,8 @@ impl Clones {
 }
 
 impl OriginWait {
-    /// Counts an attach attempt and returns whether to refuse it. Once the wait has ended it never restarts.
+    /// Counts an attempt to attach a clone that waits for its origin, and returns whether to refuse it. Once the wait
+    /// has ended it never restarts.
     pub(crate) fn keep_waiting(&mut self, copies: u64) -> bool {
         if self.idle_attempts >= IDLE_ATTEMPTS_MAX || self.attempts >= ATTEMPTS_MAX {
             return false;
@@ -76,7 +77,8 @@ impl OriginWait {
 }
 
 impl Comparison {
-    /// Advances the cursor past all but `keep` runs, and returns the ranges passed that didn't match the base.
+    /// Advances the cursor past all but the last `keep` runs, and returns the block ranges behind it that were not
+    /// found to match the base.
     pub(crate) fn advance(&mut self, keep: usize) -> Vec<Range<u64>> {
         let mut unmatched: Vec<Range<u64>> = Vec::new();
         while self.runs.len() > keep
@@ -93,8 +95,8 @@ impl Comparison {
         unmatched
     }
 
-    /// Returns the remaining unmatched ranges, up to the maximum volume size, because the clone may be resized beyond
-    /// the related volume's blocks.
+    /// Ends the comparison and returns the remaining unmatched block ranges. They extend to the maximum volume size,
+    /// because the clone may be resized beyond the related volume's blocks.
     pub(crate) fn finish(mut self) -> Vec<Range<u64>> {
         let mut unmatched = self.advance(0);
         unmatched.push(self.cursor..BLOCKS_MAX);

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::Sequence;
 
 impl Catalog {
-    /// Finds a layer to compare with the ancestors that only it needs. `above` holds each layer's children; `named`
-    /// holds the top layers and snapshot layers.
+    /// Finds a layer to scan for blocks that it shadows in ancestors that only it needs. `above` holds each layer's
+    /// children; `named` holds the top layers and snapshot layers.
     pub fn next_shadowed(
         &self,
         above: &BTreeMap<TreeId, Vec<TreeId>>,
@@ -43,11 +43,12 @@ impl Catalog {
     fn is_to_compare(&self, above: TreeId, layers: usize) -> bool {
         let Some(before) = self.compared.get(&above) else { return layers > 0 };
         let written = self.written_to(above).0.saturating_sub(before.written.0);
-        // Repeat the search after about as many writes as it has leaves to visit.
+        // Compare again if the layer has more ancestors now, or after about as many writes as its map has leaves.
         layers > before.layers || (layers > 0 && written > self.maps.held(above) / LEAF_BLOCKS)
     }
 
-    /// Returns the last write of the volume whose top layer is `tree`, or 0 for other layers, which don't change.
+    /// Returns the sequence of the last write to `tree` if it is a volume's top layer; other layers don't change and
+    /// yield 0.
     fn written_to(&self, tree: TreeId) -> Sequence {
         let volume = self.layers.get(tree).and_then(|layer| self.volumes.get(&layer.volume));
         let volume = volume.filter(|volume| volume.top == tree);
@@ -72,7 +73,7 @@ impl Catalog {
         match self.maps.release_shadowed(pages, above, &below, from, leaves) {
             Ok(Some(from)) => return Some(LayerWork::Compare { above, layers, from }),
             Ok(None) => {}
-            // The corruption is handled when a read hits the page.
+            // Only warn here: the damaged map page is handled when a read hits it.
             Err(error) => {
                 tracing::warn!(%error, "blocks that a clone has overwritten can't be freed: a map is damaged")
             }

@@ -39,7 +39,7 @@ mod tests;
 /// Space that garbage collection frees, as a percentage of the data written meanwhile. Above 100 so that it catches up.
 const PACE_PERCENT: u64 = 125;
 
-/// Number of victim blocks examined by a commit that writes nothing.
+/// Number of blocks that garbage collection scans in its victim segment during a commit that writes nothing.
 const SCAN_BLOCKS_MIN: usize = 64;
 
 /// Garbage collection starts when the live share of the log falls below the disk's usage percentage, clamped to this
@@ -47,7 +47,7 @@ const SCAN_BLOCKS_MIN: usize = 64;
 /// garbage, which matters less on an emptier disk.
 const LIVE_PERCENT: RangeInclusive<u64> = 50..=70;
 
-/// Maximum live percentage of a victim; above it, collection frees almost nothing.
+/// Maximum percentage of live data in a segment chosen for garbage collection; above it, almost nothing is freed.
 const VICTIM_PERCENT_MAX: u64 = 95;
 
 /// A log with at most this many segments in use is not collected unless the disk is short of space.
@@ -141,7 +141,7 @@ impl<T> Engine<T> {
             Err(LogError::NoSpace) => {
                 self.gc.no_space_at = self.log.segment();
                 if self.is_full() {
-                    // Abandon this victim; one with less live data may still fit.
+                    // Stop collecting this segment; one with less live data may still fit.
                     (self.gc.cursor, self.gc.found_victim) = (None, false);
                 }
                 Ok(())
@@ -150,7 +150,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether one more victim is likely to free space. Only a disk that is short of space frees each victim at once.
+    /// Whether collecting one more segment is likely to free space. Only a disk that is short of space frees each
+    /// collected segment at once.
     fn is_worth_collecting(&mut self) -> bool {
         let data_blocks =
             self.reader.look(|catalog| catalog.maps.held_total() + catalog.recent_segments.total());
@@ -276,7 +277,7 @@ impl<T> Engine<T> {
             let rewritten =
                 self.reader.look_up(|catalog, pages| catalog.maps.rewrite_page(pages, *key, place));
             if let Err(error) = rewritten {
-                // The replica is invalidated later, when an operation needs this page.
+                // Only log the damage; the replica is invalidated later, when an operation needs this map page.
                 tracing::error!(%error, "a page of the map is damaged");
             }
         }
@@ -342,7 +343,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Returns the segments before `behind` that hold no live data.
+    /// Returns the log segments older than segment `behind` that hold no live data.
     pub(super) fn dead_before(&self, catalog: &Catalog, behind: SegmentId) -> Vec<SegmentId> {
         self.segments.range(..behind).copied().filter(|segment| !catalog.needs(*segment)).collect()
     }
@@ -353,7 +354,8 @@ impl<T> Engine<T> {
             self.segments.remove(&segment);
             self.dead_segments.push_back(segment);
         }
-        // A segment that was fully processed but still has live blocks is corrupt.
+        // A segment that garbage collection fully processed but that still has live blocks is corrupt; mark it as
+        // stuck.
         let cleaned = std::mem::take(&mut self.gc.cleaned);
         for segment in cleaned.into_iter().filter(|segment| self.segments.contains(segment)) {
             let live = self.reader.look(|catalog| catalog.live_of(segment));
@@ -375,8 +377,8 @@ impl<T> Engine<T> {
         let all = share.is_idle || self.is_short_of_space();
         let count = if all { self.dead_segments.len() } else { 1 };
         for segment in self.dead_segments.drain(..count) {
-            // The catalog no longer refers to this segment. A reader with an old address gets an error or a checksum
-            // mismatch and repeats its lookup.
+            // Removal is safe during reads: one with a stale address gets an error or a checksum mismatch and repeats
+            // its lookup.
             if let Err(error) = self.reader.disk().remove(segment) {
                 tracing::warn!(%error, segment = segment.0, "a dead segment can't be removed");
                 // Keep tracking the segment, so that the next checkpoint retries the removal.
@@ -393,7 +395,8 @@ impl Catalog {
         self.maps.live().get(&segment).copied().unwrap_or(0) + self.recent_segments.count(segment)
     }
 
-    /// Whether a record must be relocated unchanged, because it is one of its volume's recent operations.
+    /// Returns whether garbage collection must relocate a record unchanged, because it is one of its volume's recent
+    /// operations.
     fn keeps_whole(&self, record: &Record, segment: SegmentId) -> bool {
         let tail = Tail { epoch: record.epoch, sequence: record.sequence };
         let is_operation =

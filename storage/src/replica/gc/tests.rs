@@ -15,8 +15,8 @@ use types::{BlockIndex, Sequence, VolumeId};
 /// Number of eight-block writes: several times the window of a volume's recent writes.
 const ROUNDS: u64 = 2_000;
 
-/// Bound on the segment count: twice the recent writes and the map, plus the current segment and those awaiting a
-/// checkpoint.
+/// Upper bound on the segment count: twice the size of the recent writes and the block map, plus the current segment
+/// and those awaiting a checkpoint.
 const SEGMENTS_MAX: usize = 2 * (WINDOW_BYTES / BLOCK_BYTES + 100) / SEGMENT_BLOCKS + 24;
 
 #[test]
@@ -132,7 +132,8 @@ proptest! {
             model.extend((first..first + u64::from(count)).map(|block| ((volume, block), fill)));
         }
         let needed = model.values().filter(|fill| fill.is_some()).count();
-        // The bound is twice the live data, tombstones and recent writes, plus the segments being written.
+        // The segment count stays within twice the live data, tombstones and recent writes, plus the segments being
+        // written.
         prop_assert!(store.segments() <= 2 * (needed + model.len() + 3 * WINDOW_BYTES / BLOCK_BYTES) / SEGMENT_BLOCKS + 24, "{} segments for {needed}", store.segments());
         for _ in 0..2 {
             for ((volume, block), fill) in &model {

@@ -27,15 +27,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, VolumeId};
 
-/// Maximum number of times that a read waits for map pages. It needs five rounds per layer and normally visits few
-/// layers. Beyond the limit the waiter finishes the read, because a disk that completes synchronously would nest all
-/// rounds on the stack.
+/// Maximum number of times that an asynchronous read waits for map pages. It waits five times per layer and normally
+/// visits few layers. Beyond the limit the requester finishes the read, because a disk that completes synchronously
+/// would nest all callbacks on the stack.
 const ROUNDS_MAX: u32 = 100;
 
 /// The result of a read. The outer error means that the owner was refused; the inner error is an I/O failure.
 pub type ReadResult = Result<io::Result<Blocks>, WriteRefused>;
 
-/// The blocks returned by a read.
+/// The blocks that a read from a replica returns.
 #[derive(Debug)]
 pub struct Blocks {
     /// The contents of all blocks, concatenated.
@@ -50,15 +50,15 @@ pub enum ReadMode {
     Data,
     /// Data that won't be read again, so the read bypasses the page cache.
     DataOnce,
-    /// Data, plus the version of each block.
+    /// Read the data and also return the version of each block.
     Versions,
 }
 
-/// The outcome of an asynchronous read, which the waiter finishes with `verified`.
+/// The outcome of an asynchronous read. The requester turns it into the final result by calling `verified`.
 pub enum ReadOutcome {
-    /// The final result, which needs no verification.
+    /// The read's final result, which needs no checksum verification.
     Ready(ReadResult),
-    /// The read couldn't be done without the catalog lock and must be repeated under it.
+    /// The asynchronous read needs the catalog lock, and must be repeated while holding it.
     Retry(AsyncRead),
     /// Blocks from the disk whose checksums have yet to be verified.
     Unverified(Unverified),
@@ -103,7 +103,7 @@ pub struct AsyncRead {
 /// The result of looking up the addresses of a read's blocks.
 enum AddressLookup {
     Known(Vec<Run>),
-    /// These map pages must be loaded first.
+    /// The lookup needs the listed map pages, which must be loaded first.
     Missing(Vec<MissingPage>),
     /// The blocks can't be read without the catalog lock.
     Unclear,
@@ -118,16 +118,16 @@ struct Run {
     checksums: Vec<u64>,
 }
 
-/// Assembles the runs of one read as they complete.
+/// Assembles the result of one volume read from its disk reads as they complete.
 struct Gathering(Mutex<GatheringState>);
 
 struct GatheringState {
     data: BytesMut,
-    /// The runs that have been read so far.
+    /// The runs of blocks that have been read so far.
     runs: Vec<Run>,
     missing: usize,
     failed: bool,
-    /// The read and its callback, taken when the last run completes.
+    /// The read request and its completion callback, taken when the last run of blocks has been read.
     end: Option<(AsyncRead, Done)>,
 }
 
@@ -174,7 +174,7 @@ impl AsyncRead {
             return done(ReadOutcome::Ready(Ok(Ok(Blocks { data, versions }))));
         }
         let is_one = runs.len() == 1 && runs[0].checksums.len() * BLOCK_BYTES == len;
-        // A single run's buffer is used directly; several runs are copied into one buffer.
+        // If one run of blocks covers the whole read, use its buffer directly; otherwise copy the runs into one buffer.
         let mut data = BytesMut::new();
         if !is_one {
             data = aligned(len);
@@ -250,7 +250,7 @@ impl AsyncRead {
         Ok(Ok(Blocks { data: data.freeze(), versions }))
     }
 
-    /// Returns a run's byte range within the read's buffer.
+    /// Returns the byte range that a run of contiguous blocks occupies in this read's buffer.
     fn range(&self, run: &Run) -> Range<usize> {
         let at = (run.first - self.asked.blocks.start.0) as usize * BLOCK_BYTES;
         at..at + run.checksums.len() * BLOCK_BYTES
@@ -274,7 +274,7 @@ impl Run {
 }
 
 impl Gathering {
-    /// Stores a completed run, and calls the read's callback after the last one.
+    /// Stores the result of one disk read, and calls the volume read's callback after the last one.
     fn take(&self, run: Run, result: io::Result<BytesMut>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let GatheringState { data, runs, missing, failed, end } = &mut *state;

@@ -87,7 +87,8 @@ impl Reader {
             let mut found = Vec::new();
             for block in blocks {
                 let seen = catalog.resolve(pages, volume, top, *block, Precision::Content)?;
-                // Owners skip holes when they discard, so a block whose content is lost must not look like a hole.
+                // Count a block whose content is lost as data, not as a hole, because a volume's owner skips holes when
+                // it discards.
                 found.extend((seen.content != Content::Zero).then_some(*block));
             }
             Ok(found)

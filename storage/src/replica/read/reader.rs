@@ -34,7 +34,7 @@ const YIELDS_MAX: usize = 200;
 pub struct Usage {
     /// Used space in bytes.
     pub used: u64,
-    /// Total capacity in bytes.
+    /// Total capacity of the store's disk, in bytes.
     pub capacity: u64,
 }
 
@@ -59,7 +59,7 @@ enum Medium {
 /// The result of scrubbing part of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScrubResult {
-    /// Number of blocks checked.
+    /// Number of blocks that the scrub has verified.
     pub checked: u64,
     /// The blocks found to be corrupt.
     pub damaged: Vec<BlockIndex>,
@@ -78,9 +78,9 @@ pub(crate) struct ViewRead {
 
 /// The result of looking up a range of blocks.
 pub(crate) enum BlockLookup {
-    /// The result for each block of the range.
+    /// The lookup result for each block of the requested range.
     Resolved(Vec<io::Result<ResolvedBlock>>),
-    /// Map pages that must be loaded first.
+    /// The map pages that must be loaded before the lookup can succeed.
     Missing(Vec<MissingPage>),
 }
 
@@ -148,7 +148,7 @@ impl Reader {
         change(&mut catalog)
     }
 
-    /// Like `change`, but first yields to waiting threads. For callers that take the lock repeatedly.
+    /// Like `change`, but first yields to threads that wait for the catalog lock. For callers that take it repeatedly.
     pub(crate) fn change_after_yield<R>(&self, change: impl FnOnce(&mut Catalog) -> R) -> R {
         self.yield_to_waiters();
         self.change(change)
@@ -268,7 +268,7 @@ impl Reader {
     ) -> Result<Vec<io::Result<ReadBlock>>, WriteRefused> {
         let precision = match medium {
             Medium::Cache => Precision::Quick,
-            // A scrub must check the address in the layer's own map, not a possibly stale one.
+            // A scrub must look up each block's address in the layer's own map, because a merged map may be stale.
             Medium::Device => Precision::Exact,
         };
         let asked = ViewRead { volume, epoch, view, blocks };
@@ -384,7 +384,7 @@ impl Reader {
             if run.len() == 1 {
                 return read.push(Err(error));
             }
-            // Retry block by block, since only some of the run may be unreadable.
+            // Retry block by block, since only some blocks of the run may be unreadable.
             for (block, one) in (first.0..).zip(run) {
                 if let Ok(ResolvedBlock { content: Content::Data { place, .. }, .. }) = one {
                     self.read_run(medium, (BlockIndex(block), *place), std::slice::from_ref(one), read);
@@ -454,7 +454,7 @@ impl Reader {
         let Some(write) = next()? else { return Ok(Ok(None)) };
         Ok(match read(write) {
             Ok(found) => Ok(Some(found)),
-            // Garbage collection may have relocated the write, so look it up again.
+            // After a failed read, look the write up again, since garbage collection may have relocated its data.
             Err(_) => match next()? {
                 Some(write) => read(write).map(Some),
                 None => Ok(None),

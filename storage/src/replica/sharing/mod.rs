@@ -36,14 +36,15 @@ use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 #[cfg(test)]
 mod tests;
 
-/// The version of inherited blocks and masks. It is the lowest possible, so every copied block replaces them.
+/// Version of the blocks that a clone inherits or masks. It is the lowest possible, so any block that a resync copies
+/// replaces them.
 const INHERITED: Tail = Tail { epoch: Epoch(1), sequence: Sequence(1) };
 
-/// Sentinel for `cloned_at` that marks a replica as started on a base. No owner has epoch 0.
+/// Value of `cloned_at` that marks a replica whose resync started from shared base data. No owner has epoch 0.
 const ON_BASE: Tail = Tail { epoch: Epoch(0), ..INHERITED };
 
-/// Number of copied runs that are remembered before the base is masked up to them. Copies arrive only roughly in order;
-/// a run that is overtaken by more runs than this is stored instead of shared.
+/// Number of copied block runs that a resync buffers before it masks the base layer up to them. Runs arrive only
+/// roughly in order; one that is overtaken by more runs than this is stored instead of shared.
 const RUNS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// Number of blocks that are listed and masked in one batch.
@@ -53,7 +54,7 @@ const MASK_BLOCKS: usize = 512;
 /// this, the clone gets a full copy.
 const MASKED_MAX: usize = if cfg!(test) { 4096 } else { 1 << 20 };
 
-/// Extra cost of each run of masks, in blocks, since a run may dirty a map page of its own.
+/// Extra cost of each run of masked blocks, counted in blocks, since a run may dirty a map page of its own.
 const RUN_COST: usize = 64;
 
 /// The result of a step: the outer error is fatal to the store, the inner error fails only the operation.
@@ -84,8 +85,8 @@ impl Catalog {
         }
     }
 
-    /// Whether the chain from `base` contains no layer of the clone's former replica in this store. The new replica
-    /// would mistake such layers for its own.
+    /// Returns whether the layer chain from `base` is free of layers of the clone's former replica in this store. The
+    /// new replica would mistake such layers for its own.
     fn is_foreign(&self, clone: VolumeId, base: TreeId) -> bool {
         self.layers.chain(base).all(|(_, layer)| layer.volume != clone)
     }
@@ -95,15 +96,15 @@ impl Catalog {
         base.is_some_and(|base| self.is_foreign(clone, base))
     }
 
-    /// Returns the position of a related volume, if its current content can serve as a base.
+    /// Returns a related volume's last write position, if the clone's resync can share that volume's current content.
     fn position_of(&self, clone: VolumeId, relative: Relative) -> Option<Tail> {
         let volume = self.volumes.get(&relative.volume).filter(|it| self.is_foreign(clone, it.top))?;
         let is_settled = volume.snapshots.keys().next_back().copied() <= relative.newest_snapshot;
         (is_settled && !volume.replica.is_incomplete()).then(|| volume.replica.tail())
     }
 
-    /// Applies [`RecordKind::Share`]. Only a snapshot or current content can be a base, because replay may find the
-    /// layers below them in another state.
+    /// Applies [`RecordKind::Share`], which layers a replica on a related volume. Only a snapshot or the live content
+    /// can be the base, because replay may find the layers below them in another state.
     pub(super) fn share(&mut self, record: &Record, relative: VolumeId, snapshot: Option<SnapshotId>) {
         let (id, at) = (record.volume, Tail { epoch: record.epoch, sequence: record.sequence });
         let top = self.volume(id).top;
@@ -121,7 +122,7 @@ impl Catalog {
         self.is_restructured = true;
     }
 
-    /// Whether a replica sits on a base that may still expose another volume's blocks.
+    /// Returns whether a replica is layered on a shared base that may still expose another volume's blocks.
     pub(super) fn is_unverified(&self, id: VolumeId) -> bool {
         self.volumes.get(&id).is_some_and(|volume| {
             volume.replica.tail().sequence == Sequence(0)
@@ -130,7 +131,7 @@ impl Catalog {
         })
     }
 
-    /// Whether a clone may have void blocks.
+    /// Returns whether a clone may have blocks whose writes a resync has voided.
     fn has_inherited_voids(&self, id: VolumeId) -> bool {
         self.volumes.get(&id).filter(|volume| volume.cloned_at.is_some()).is_some_and(|volume| {
             let layers = self.since_snapshot(id, volume.top);
@@ -168,21 +169,21 @@ impl<T> Engine<T> {
         }
         let mut steps = Vec::new();
         if origin.is_some() || replica.is_none() {
-            // A clone is never empty, so without its origin the whole replica needs a resync.
+            // Truncate the replica first. A clone is never empty, so if its origin isn't here it needs a full resync.
             steps.push((Tail::default(), RecordKind::Truncate));
         }
         if let Some(Origin { volume: origin, snapshot, at, cloned_in, oldest_epoch }) = origin {
             let first_in = |epoch| Tail { epoch, sequence: Sequence(1) };
             let op = VolumeOp::Clone { origin, snapshot, at };
             steps.push((cloned_in.map_or(INHERITED, first_in), RecordKind::Op(op)));
-            // The owner trusts a position only if its epoch is in the volume's epoch history.
+            // Truncate to a position in an epoch from the volume's epoch history, because the owner trusts no other.
             steps.push((first_in(cloned_in.unwrap_or(oldest_epoch)), RecordKind::Truncate));
         }
         self.write_steps(volume, steps)
     }
 
-    /// Puts a clone's replica on a base, if one is available, after an operation that [starts
-    /// empty](OpKind::starts_empty).
+    /// Bases a clone's replica on its origin or a related volume in this store, if there is one, after an operation
+    /// that [starts empty](OpKind::starts_empty).
     pub(super) fn start_on_relative(&mut self, volume: VolumeId) -> Result<(), LogError> {
         let Some(clone) = self.clones.all.get_mut(&volume) else { return Ok(()) };
         clone.comparison = None;
@@ -213,7 +214,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Restricts an unverified replica to operations that lead to its verification or discard its base.
+    /// Rejects operations on a clone's unverified replica, except those that help verify it or discard its base.
     pub(super) fn check_unverified(
         &self,
         volume: VolumeId,
@@ -238,7 +239,8 @@ impl<T> Engine<T> {
         if is_allowed { Ok(()) } else { Err(WriteRefused::Superseded) }
     }
 
-    /// Drops copied blocks that equal the base, and masks the rest of the base before the replica becomes complete.
+    /// For a clone's resync, drops copied blocks that equal those of its shared base, and masks the base's other blocks
+    /// before the replica becomes complete.
     pub(super) fn compare_with_base(&mut self, volume: VolumeId, kind: OpKind) -> Outcome<OpKind> {
         match kind {
             OpKind::Copy { runs } => {
@@ -246,7 +248,8 @@ impl<T> Engine<T> {
                 if !self.clones.is_comparing(volume) {
                     return Ok(Ok(OpKind::Copy { runs }));
                 }
-                // If masking fails, the comparison is dropped and the resync starts over.
+                // Take the comparison out of the clone's state, so that if masking fails it is dropped and the resync
+                // restarts.
                 let mut comparison = self.clones.comparison(volume).take().unwrap_or_default();
                 let runs = runs.iter().flat_map(|run| self.differing(volume, run, &mut comparison)).collect();
                 let unmatched = match comparison.runs.len() > 2 * RUNS_MAX {
@@ -270,11 +273,12 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Returns the parts of a run that differ from the base and so must be stored.
+    /// Returns the parts of a copied block run that differ from the clone's base layer and so must be stored.
     fn differing(&self, volume: VolumeId, run: &CopiedRun, comparison: &mut Comparison) -> Vec<CopiedRun> {
         let matches = |index: usize| {
             let block = BlockIndex(run.first.0 + index as u64);
-            // Only inherited blocks can be shared; a block that the clone wrote keeps its own version.
+            // Compare only blocks inherited from the origin; a block that the clone wrote has its own version and isn't
+            // shared.
             let content = run.content.as_ref().filter(|_| run.version.sequence == INHERITED.sequence)?;
             let (of, checksum) = self.inherited(volume, block).ok()??;
             Some(block_checksum(of, block, &content.data()[index * BLOCK_BYTES..][..BLOCK_BYTES]) == checksum)
@@ -306,7 +310,8 @@ impl<T> Engine<T> {
         }))
     }
 
-    /// Masks the base's data in `ranges`. A base that is too different or unreadable is not used again.
+    /// Hides the data that a clone would inherit from its base in `ranges`. If the base is too different or unreadable,
+    /// the clone stops sharing its blocks.
     fn mask_base(&mut self, volume: VolumeId, ranges: Vec<Range<u64>>) -> Outcome<()> {
         let masked = self.try_mask_base(volume, ranges)?;
         if let Err(OpError::Failed { cause }) = &masked {
@@ -335,8 +340,8 @@ impl<T> Engine<T> {
         Ok(Ok(()))
     }
 
-    /// Returns a batch of blocks in `range` for which the base's data is still visible. Pushes the rest of the range to
-    /// `left`.
+    /// Returns a batch of the blocks in `range` that still read from the volume's base layer. Pushes the part of the
+    /// range that was not examined to `left`.
     fn visible_base_blocks(
         &self,
         volume: VolumeId,
@@ -356,8 +361,8 @@ impl<T> Engine<T> {
         listed.into_iter().filter_map(shown).collect()
     }
 
-    /// Masks the blocks that are still void at the end of a resync, which were never written. Removing their entries
-    /// could expose the base, since the voided write may have replaced a mask.
+    /// Masks the blocks whose writes were voided and not replaced by the end of a resync; they count as never written.
+    /// Removing their entries could expose the clone's base, since a voided write may have replaced a mask.
     fn mask_voids(&mut self, volume: VolumeId) -> Outcome<()> {
         let mut from = self.reader.look(|catalog| catalog.has_inherited_voids(volume)).then_some(0);
         while let Some(first) = from {

@@ -25,7 +25,7 @@ fn attach_clone(store: &mut Store) -> Session {
         .unwrap()
 }
 
-/// Whether the store accepts an operation on the clone.
+/// Submits an operation on the clone, and returns whether the store accepts it.
 fn takes(store: &mut Store, session: Session, kind: OpKind) -> bool {
     let mut is_taken = false;
     let mut tell = |(), completion| {
@@ -46,7 +46,7 @@ fn copy(block: u64, fill: u8) -> OpKind {
     OpKind::Copy { runs: vec![CopiedRun { first, count: 1, version, content }] }
 }
 
-/// Creates a related volume with 40 blocks, and a clone whose resync has just started on it.
+/// Creates a volume with 40 blocks, and a clone replica that is based on it and has just started its resync.
 fn unverified() -> (Store, Session) {
     let mut store = Store::new();
     store.write(RELATIVE, 0, 40, Some(7));
@@ -66,7 +66,7 @@ fn used_blocks(store: &Store) -> u64 {
 #[test]
 fn only_blocks_that_the_owner_has_sent_show_through_whatever_their_order() {
     let (mut store, session) = unverified();
-    // Block 0 arrives after that part of the base was masked.
+    // Send block 0 out of order, after the clone has already masked that range of its base.
     for block in (1..20).chain([0, 31, 30]) {
         assert!(takes(&mut store, session, copy(block, if block == 5 { 8 } else { 7 })));
     }

@@ -17,7 +17,7 @@ fn a_clone_takes_what_is_copied_to_it_however_late_its_origin_was_written() {
     (1..=5).for_each(|fill| store.write(VOLUME, 3, 1, Some(fill)));
     let at = store.operate(VOLUME, snapshot(5));
     let cut = store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(5), at });
-    // The replica was offline while the clone was written.
+    // Simulate the resync of a replica that was offline while the clone was written.
     store.op(clone, OpKind::Truncate { cut });
     let tail = store.next_tail(clone);
     let (first, version) = (BlockIndex(3), BlockVersion { epoch: tail.epoch, sequence: tail.sequence });
@@ -34,7 +34,7 @@ fn a_snapshot_of_a_clone_can_be_copied_from_a_replica_whose_present_content_was_
     let at = store.operate(VOLUME, snapshot(5));
     store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(5), at });
     let tail = store.operate(clone, snapshot(6));
-    // While this replica was offline, the clone was reverted to a snapshot that has since been deleted.
+    // Resync the replica as if the clone had been reverted, while the replica was offline, to a since-deleted snapshot.
     store.op(clone, OpKind::Truncate { cut: tail });
     store.op(clone, OpKind::Rebase { parent: None, begun: Sequence(5) });
     let tail = Tail { sequence: Sequence(7), ..tail };
@@ -63,7 +63,7 @@ fn a_clone_of_a_snapshot_that_a_hole_in_the_log_has_damaged_is_copied_from_elsew
     let (mut store, clone) = (Store::new(), VolumeId(2));
     store.write(VOLUME, 0, 1, Some(1));
     store.engine.checkpoint().unwrap();
-    // Write more than one segment, because the log resumes at the next segment after the gap.
+    // Write more than one segment, because log replay resumes at the next segment after the damaged batch.
     for block in 1..SEGMENT_BLOCKS as u64 {
         store.write(VOLUME, block, 1, Some(1));
         store.op(VOLUME, OpKind::Flush);
@@ -83,7 +83,7 @@ fn a_clone_of_a_snapshot_that_a_hole_in_the_log_has_damaged_is_copied_from_elsew
     assert!(cloned.is_err(), "it counts as whole, and lacks blocks {:?}", lacks.collect::<Vec<_>>());
 }
 
-/// A resync first deletes the snapshots after its cut, so only the clone still needs the snapshot's layer.
+/// A resync deletes the snapshots after its truncation point, but must keep a snapshot layer that a clone still needs.
 #[test]
 fn a_resync_from_before_a_snapshot_leaves_alone_what_a_clone_lies_on() {
     let (mut store, clone) = (Store::new(), VolumeId(2));
@@ -107,7 +107,7 @@ fn a_resync_from_before_a_snapshot_leaves_alone_what_a_clone_lies_on() {
 
 #[test]
 fn a_damaged_layer_that_only_a_clone_needs_leaves_the_new_replica_of_its_origin_alone() {
-    // With two layers, the store also tries to merge them.
+    // Test with one and two snapshot layers; with two, the store also tries to merge them.
     for layers in [1, 2] {
         let (mut store, clone) = (Store::new(), VolumeId(2));
         let mut at = Tail::default();

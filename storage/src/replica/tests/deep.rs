@@ -13,7 +13,7 @@ use types::{BlockIndex, SnapshotId, VolumeId};
 /// The greatest clone depth that release 0.1 could read.
 const GENERATIONS: u64 = 127;
 
-/// Number of blocks in each volume; they span two leaves.
+/// Number of blocks in each volume, enough to span two leaves of the block map.
 const BLOCKS: u64 = 200;
 
 const BASE: u8 = 250;
@@ -92,7 +92,7 @@ fn a_clone_at_depth_127_is_read_through_a_few_maps_and_takes_snapshots() {
         settle(&mut store);
         assert!(most_looks(&store, last) <= 4, "{} maps", most_looks(&store, last));
         holds(&store, last, &content);
-        // Clones in the middle of the chain need few maps too.
+        // A read of a clone in the middle of the chain also consults at most four block maps.
         let middle = VolumeId(GENERATIONS / 2);
         assert!(most_looks(&store, middle) <= 4, "{} maps", most_looks(&store, middle));
         assert_eq!(store.read(middle, 7 * (GENERATIONS / 2 + 1) % BLOCKS), Some(BASE), "of a later one");
@@ -131,7 +131,7 @@ fn clones_share_one_merged_map_and_nothing_of_it_is_left_behind() {
         assert!(most_looks(&store, *clone) <= 4);
         holds(&store, *clone, &content);
     }
-    // The live counts in a checkpoint exclude the pages of merged maps.
+    // Reopen the store first, to check that a checkpoint's counts of live blocks exclude the pages of merged maps.
     store.reopen();
     for volume in (1..=41).map(VolumeId).chain(clones) {
         store.engine.delete(volume, (), &mut |(), _| {}).unwrap();
@@ -271,8 +271,8 @@ fn a_snapshot_in_the_middle_of_many_goes_and_a_revert_brings_others_back() {
     }
 }
 
-/// Garbage collection relocates blocks without updating merged maps. The first read detects the stale address and
-/// corrects it for the next.
+/// Garbage collection relocates blocks without updating merged maps. The first read of such a block detects the stale
+/// address and corrects it for later reads.
 #[test]
 fn a_clone_reads_what_cleaning_has_moved_below_it() {
     let mut store = Store::on(RamDisk::with_segments(1024));
@@ -287,7 +287,7 @@ fn a_clone_reads_what_cleaning_has_moved_below_it() {
             .content
     };
     let before = place(&store, Precision::Quick);
-    // Other volumes leave many segments nearly dead, until garbage collection relocates the remaining blocks.
+    // Fill many segments with mostly dead blocks of other volumes, so that garbage collection relocates the live ones.
     let (busy, kept) = (VolumeId(1_000), VolumeId(1_001));
     for round in 0..400_u64 {
         store.write(busy, round % 7 * 64, 64, Some(round as u8 | 1));

@@ -143,8 +143,8 @@ fn nearly_full_segment() -> Store {
 #[test]
 fn a_disk_that_promised_space_and_has_none_is_full_and_loses_nothing() {
     const BLOCKS: u32 = 6;
-    // Cut off a write batch, or a synced snapshot, after every possible number of blocks. In the last round it fits
-    // completely.
+    // Run out of disk space after every possible number of blocks of a write batch or a synced snapshot. In the last
+    // iteration the operation fits completely.
     for room in 0..=u64::from(BLOCKS) + 1 {
         for is_snapshot in [false, true] {
             let mut store = nearly_full_segment();
@@ -167,7 +167,7 @@ fn a_disk_that_promised_space_and_has_none_is_full_and_loses_nothing() {
                 }
                 Ok(()) => assert!(room > u64::from(!is_snapshot) * u64::from(BLOCKS), "{room}"),
             }
-            // Continue writing into the next segment.
+            // With space available again, write enough to continue into the next segment.
             store.write(VOLUME, 20, 16, Some(3));
             store.write(VOLUME, 40, 1, Some(4));
             store.op(VOLUME, OpKind::Flush);

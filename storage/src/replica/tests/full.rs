@@ -47,7 +47,7 @@ fn fill_log(dir: &Path) {
     write(&mut engine, SMALL, 1);
     while engine.segments().len() < 3 || engine.log.blocks_left() > 0 {
         let left = if engine.segments().len() < 3 { 256 } else { engine.log.blocks_left() };
-        // A header takes one block, so never leave exactly one block free.
+        // A batch header takes one block, so never leave exactly one block free in the segment.
         let count = if left > 258 {
             256
         } else if left > 130 {

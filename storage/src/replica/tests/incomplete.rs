@@ -108,8 +108,7 @@ fn what_is_copied_from_it_is_all_that_it_holds() {
     let copy = survey(&store, VOLUME).unwrap();
     assert_eq!((copy.condition, copy.whole_to, copy.last), (Condition::Partial, cut, cut), "no write came");
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenIncomplete));
-    // The next owner copies all writes up to the last write to the other replicas, so that position must cover every
-    // block.
+    // The replica's last-write position must cover every block, because the next owner copies only the writes up to it.
     for _ in 0..2 {
         let last = survey(&store, VOLUME).unwrap().last.sequence;
         let (written, range) = (Sequence(1)..=last, BlockIndex(0)..BlockIndex(9));
@@ -155,7 +154,7 @@ fn a_store_to_which_nothing_has_come_never_counts_however_often_an_owner_asks() 
     let (replaced, begun) = (VolumeId(7), VolumeId(8));
     let mut store = Store::new();
     store.op(begun, OpKind::Truncate { cut: Tail::default() });
-    // This replica was about to be resynced, but its owner has only attached.
+    // Create a third empty replica, to which an owner has attached without starting the resync.
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::Blank));
     for _ in 0..3 {
         assert_eq!(survey(&store, VOLUME), None);

@@ -91,8 +91,7 @@ fn checkpoint_of(volumes: &[(VolumeId, u64)], last: u64) -> Catalog {
 
 #[test]
 fn volumes_in_a_log_of_the_first_release_keep_apart() {
-    // The volume has unnamed layer 1 and the blank volume unnamed layer 2; the volume's snapshots then create layers 3
-    // and 4.
+    // `VOLUME` starts on unnamed layer 1 and `BLANK` on unnamed layer 2; snapshots of `VOLUME` create layers 3 and 4.
     let log = [
         block(VOLUME, 1, 1),
         snapshot_record(VOLUME, 2, 3),
@@ -125,8 +124,8 @@ fn what_the_first_release_adds_to_a_store_of_ours_keeps_apart() {
     store.write(VOLUME, 7, 1, Some(1));
     store.engine.checkpoint().unwrap();
     let (end, next) = (store.engine.log.end(), store.engine.log.next_segment());
-    // Release 0.1 continues after the highest id that it finds: the blank volume gets the next id, and the snapshot the
-    // one after.
+    // Write records as release 0.1 would. It continues after the highest layer id that it finds: the blank volume gets
+    // the next id, and the snapshot the one after.
     let highest = store.engine.reader().look(|catalog| catalog.layers.iter().map(|(tree, _)| tree.0).max());
     let highest = highest.unwrap();
     let mut writer = LogWriter::new(store.disk.clone(), end, next);

@@ -159,7 +159,7 @@ fn a_damaged_promise_takes_one_replica_out_and_no_other() {
     assert!(store.attach(VOLUME).incomplete);
     assert_eq!(store.attach(VOLUME).tail, Tail::default());
     assert!(!store.attach(other).incomplete);
-    // The new promise has replaced the corrupt file, but the invalidation must survive a restart.
+    // The attach rewrote the corrupt promise file, but the replica must still be incomplete after a restart.
     store.reopen();
     assert!(store.attach(VOLUME).incomplete);
     assert_eq!(store.read(other, 0), Some(2));
@@ -192,7 +192,7 @@ fn nothing_counts_of_a_replica_whose_resync_began_in_a_hole_of_the_log() {
     while store.engine.log.segment() == hole.segment {
         store.write(other, 0, 8, Some(3));
     }
-    // If the start of the resync is lost, this record would turn later writes into the snapshot.
+    // If the resync's `Truncate` record is lost, this `Freeze` would wrongly put later writes into the snapshot.
     store.op(VOLUME, OpKind::Freeze { snapshot: SnapshotId(5), tail });
     store.op(other, OpKind::Flush);
     store.disk.tamper(hole.segment.unwrap(), |bytes| bytes[usize::try_from(hole.offset).unwrap() + 60] ^= 1);
@@ -316,7 +316,7 @@ fn a_block_that_two_layers_have_is_repaired_in_both() {
     store.write(VOLUME, 3, 1, Some(7));
     let cut = store.operate(VOLUME, snapshot(5));
     store.write(VOLUME, 3, 1, Some(8));
-    // A resync voids the block and copies the version from before the snapshot.
+    // Simulate a resync that voids the block and copies its pre-snapshot version, so that two layers hold it.
     store.op(VOLUME, OpKind::Truncate { cut });
     let version = BlockVersion { epoch: EPOCH, sequence: Sequence(1) };
     let block = BlockIndex(3);
@@ -351,12 +351,12 @@ fn every_way_back_from_a_full_disk_works() {
     assert!(full.contains("full: true"), "{full}");
     assert!(block as usize > 30 * SEGMENT_BLOCKS, "most of it can be used");
     *store.sequences.get_mut(&VOLUME).unwrap() -= 1;
-    // Discards are still accepted, and free space.
+    // A full disk still accepts discards, which free space.
     for first in (0..block).step_by(64) {
         store.write(VOLUME, first, 64, None);
     }
     store.settle();
-    // The volume's recent writes stay live for a while, since other replicas may need them.
+    // Not all segments are freed yet: the volume's recent writes stay live, since other replicas may need them.
     assert!(store.segments() < 40);
     store.engine.delete(VOLUME, (), &mut |(), _| {}).unwrap();
     store.settle();

@@ -1,4 +1,4 @@
-//! Tombstones exist only where they hide data or tell a resync about it.
+//! Tests that tombstones are stored only where they hide older data or where a resync needs to see the discard.
 
 use super::{VOLUME, delete, snapshot};
 use crate::hashed::HashedBlocks;
@@ -79,7 +79,8 @@ fn a_discard_during_a_resync_hides_a_late_copy_and_is_passed_on() {
     store.op(VOLUME, OpKind::Complete { tail: last });
     for _ in 0..2 {
         assert_eq!(store.read(VOLUME, 3), None);
-        // Block 4 is never copied here but still needs a tombstone, since a third replica may have its data.
+        // The resync never copies the discarded block 4, but it still needs a tombstone: a third replica may have its
+        // data.
         assert_eq!(changed(&store, VOLUME, 9), [3, 4]);
         store.reopen();
     }

@@ -34,7 +34,7 @@ const INLINE_OPS_MAX: usize = 2;
 /// Latency above which an inline write counts as slow, since it blocks all other work on the connection's thread.
 const INLINE_LATENCY_MAX: Duration = Duration::from_millis(1);
 
-/// Number of submissions that go to the store's thread after a slow inline write.
+/// Number of submissions that are handed to the store's thread, instead of running inline, after a slow inline write.
 const AFTER_SLOW: u32 = 64;
 
 /// Number of blocks written inline after which the store's thread is woken for background work. For fewer, it wakes on
@@ -68,7 +68,7 @@ impl Completer {
                     None => self.marks.push((sink, mark)),
                 }
             }
-            // The connection may have closed, so ignore send errors.
+            // The waiter's connection may have closed, so ignore send errors.
             (OpWaiter::Done(done), OpCompletion::Done(result)) => drop(done.send(result)),
             (OpWaiter::Done(done), OpCompletion::Mark(mark)) => drop(done.send(mark.into_result())),
             (OpWaiter::Sink(_), OpCompletion::Done(_)) => unreachable!("only writes and flushes are marked"),
@@ -83,23 +83,24 @@ impl Completer {
     }
 }
 
-/// The engine, with the state that coordinates the threads that use it.
+/// The block store's engine, with the state that coordinates inline writers and the store's thread.
 pub(super) struct EngineState {
     pub(super) engine: Engine<OpWaiter>,
-    /// Background work that is due for inline writes.
+    /// Background work that has accrued from inline writes and is still to be done.
     owed: UpkeepBudget,
-    /// The store's thread is waiting for a message without a timeout.
+    /// Whether the store's thread is waiting for a message without a timeout.
     is_asleep: bool,
     /// A wakeup has already been sent to the store's thread.
     wake_pending: bool,
     /// Latency above which an inline write is slow: [`INLINE_LATENCY_MAX`], unless a test overrides it.
     latency_max: Duration,
-    /// Number of submissions that must still go to the store's thread after a slow write.
+    /// Number of submissions that must still go to the store's thread instead of running inline, after a slow write.
     after_slow: u32,
 }
 
 impl EngineState {
-    /// Marks the store's thread as awake and returns the background work owed for inline writes, if any.
+    /// Marks the store's thread as awake and returns the budget for background work that inline writes have deferred,
+    /// if any.
     pub(super) fn mark_awake(&mut self) -> Option<UpkeepBudget> {
         (self.is_asleep, self.wake_pending) = (false, false);
         let owed = std::mem::take(&mut self.owed);
@@ -136,7 +137,7 @@ enum EngineSlot {
     Closed,
 }
 
-/// The engine, shared by the store's thread and the connections.
+/// The block store's engine, shared by the store's thread and the replica connections.
 pub(super) struct Worker {
     slot: Mutex<EngineSlot>,
     /// Number of messages that the store's thread has not finished processing.
@@ -147,7 +148,7 @@ pub(super) struct Worker {
 pub(super) enum InlineWrite {
     /// The operations were handled inline. `call` says whether to wake the store's thread.
     Written { call: bool },
-    /// The operations must be queued for the store's thread.
+    /// The inline write was declined, so the returned operations must be queued for the store's thread.
     Declined(Vec<Op<OpWaiter>>),
 }
 
@@ -191,7 +192,7 @@ impl Worker {
             OpKind::Write { first, count, .. } => desk.engine.reader().is_prepared(op.volume, *first, *count),
             _ => true,
         };
-        // Decline if a map page must be loaded first, which takes as long as a slow write.
+        // Don't write inline if a map page must be loaded first, because that takes as long as a slow write.
         if desk.after_slow > 0
             || desk.engine.pressure() >= Pressure::Throttled
             || !ops.iter().all(is_prepared)
@@ -263,7 +264,7 @@ fn is_small(ops: &[Op<OpWaiter>]) -> bool {
     let bytes = |op: &Op<OpWaiter>| match &op.kind {
         OpKind::Write { content, .. } => content.as_ref().map_or(0, |content| content.data().len()),
         OpKind::Flush => 0,
-        // Other operations are never inline: they need a batch of their own, or no guest waits for them.
+        // Other operations never run inline: they need a batch of their own, or no guest waits for them.
         _ => SMALL_BYTES + 1,
     };
     ops.len() <= INLINE_OPS_MAX && ops.iter().map(bytes).sum::<usize>() <= SMALL_BYTES

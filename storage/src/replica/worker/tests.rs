@@ -165,7 +165,7 @@ async fn the_thread_cleans_behind_what_others_write() {
         let write = pair.write(index % 64, 1);
         pair.submit(vec![write]).await;
         if index % 32 == 0 {
-            // All queued writes form one batch, which must fit into one of these small segments.
+            // Wait regularly, because all queued writes form one batch, which must fit into a small test segment.
             pair.written().await;
         }
     }

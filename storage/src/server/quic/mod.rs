@@ -50,9 +50,8 @@ pub(super) fn server_name(fingerprint: &CertificateFingerprint) -> String {
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("no connection to the replica at {address}: {cause}")]
 pub struct QuicError {
-    /// Address of the replica server.
     pub address: SocketAddr,
-    /// Description of the failure.
+    /// Description of why the connection failed.
     pub cause: String,
 }
 

@@ -47,7 +47,7 @@ fn a_store_that_was_made_anew_does_not_take_the_place_of_one_that_comes_late() {
     end(false).unwrap();
     let without = Rule::MemberKeepsItsLog.taken_out(|| end(true)).unwrap_err();
     assert!(without.contains("holds 0 in block 3"), "{without}");
-    // A current replica server detects the empty store even if the pool doesn't.
+    // A replica server of the current release detects the empty store even with the pool's rule disabled.
     Rule::MemberKeepsItsLog.taken_out(|| end(false)).unwrap();
 }
 
@@ -62,7 +62,7 @@ fn a_store_that_has_nothing_of_its_volume_is_no_empty_one() {
         [other, emptied].into_iter().for_each(|store| lab.stop(store));
         lab.stores.get_mut(&emptied).unwrap().disk = SimDisk::default();
         lab.start(emptied);
-        // The activation must also fail on a second attempt.
+        // Activate twice with only the emptied store up: both attempts must fail.
         let alone = [(); 2].map(|()| lab.do_step(Step::NewOwner { volume: 0 }).err().unwrap_or_default());
         lab.start(other);
         lab.do_step(Step::NewOwner { volume: 0 })?;
@@ -76,7 +76,7 @@ fn a_store_that_has_nothing_of_its_volume_is_no_empty_one() {
     assert!(without.contains("holds 0 in block 3"), "{without}");
 }
 
-/// The clone is written while one host is down, and the blocks inherited from its origin have higher versions than that
+/// Covers a clone that is written while one host is down, when its inherited blocks have higher versions than that
 /// write.
 #[test]
 fn a_replica_of_a_clone_that_was_away_gets_what_was_written_meanwhile() {
@@ -96,7 +96,7 @@ fn a_replica_of_a_clone_that_was_away_gets_what_was_written_meanwhile() {
     check(steps);
 }
 
-/// The template is cloned while it is closed, and one of its replicas has an undetected loss in its log.
+/// Clones a closed template, one of whose replicas has undetected damage in its log.
 #[test]
 fn clones_of_a_template_are_whole_also_where_its_log_is_damaged() {
     for seed in 0..40 {
@@ -142,7 +142,8 @@ fn a_new_replica_of_a_clone_gets_its_snapshots_whole() {
     check(steps);
 }
 
-/// The clone's origin was reverted before the cloning, at a higher sequence than any write of the clone.
+/// Covers a clone whose origin was reverted before the cloning, at a higher sequence number than any write of the
+/// clone.
 #[test]
 fn a_replica_of_a_clone_keeps_what_it_has_when_the_snapshot_below_is_deleted() {
     let write = |volume, first| Step::Write { volume, first, count: 3, zero: false };

@@ -78,7 +78,7 @@ impl Lab {
         self.compare(&what, id, view, &found).map_err(|error| format!("{error}; {replica:?}"))
     }
 
-    /// Returns whether another host's replica has a longer tail.
+    /// Returns whether another host's replica of the volume has later writes than `replica`.
     fn is_behind(&self, id: VolumeId, replica: Replica) -> bool {
         let engines = self.stores.values().filter_map(|store| store.engine.as_ref());
         engines.map(|engine| engine.reader().position(id).0.tail()).any(|tail| tail > replica.tail())

@@ -10,8 +10,8 @@ use std::time::Duration;
 use types::{SnapshotId, StoreId, VolumeId};
 
 impl Lab {
-    /// Creates divergent tails: sends operations to all members except `lacking`, stops those members, and lets
-    /// `lacking` continue alone.
+    /// Makes the replicas' logs diverge: sends operations to all in-sync members except `lacking`, stops those members,
+    /// and lets `lacking` continue alone.
     pub(super) fn diverge(&mut self, id: VolumeId, lacking: StoreId, mut ops: u64) -> Result<(), String> {
         if self.volumes[&id].is_closed {
             self.own(id)?;
@@ -40,14 +40,14 @@ impl Lab {
         self.start(lacking);
         self.own(id)?;
         self.check_owner(id)?;
-        // Wait until all other volumes are down to one member as well.
+        // Wait until the in-sync sets of all other volumes have shrunk to one replica too.
         self.wait(Duration::from_secs(3));
         others.iter().for_each(|store| self.start(*store));
         Ok(())
     }
 
-    /// Returns a write or an operation on the `known` snapshots. `own` tracks the snapshots that only some members
-    /// have.
+    /// Returns a random write or snapshot operation; reverts and deletions use the `known` snapshots. `own` tracks the
+    /// snapshots that only some replicas have.
     fn any_command(
         &mut self,
         id: VolumeId,
@@ -102,7 +102,7 @@ impl Lab {
                 store.disk.cut_power(&mut self.random);
             }
         }
-        // All hosts report to the pool; then the late host is unreachable for a while.
+        // Start all hosts so that they report to the pool; then keep the host `late` unreachable for a while.
         for id in self.stores.keys().copied().collect::<Vec<_>>() {
             self.start(id);
         }

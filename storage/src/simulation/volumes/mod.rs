@@ -29,13 +29,13 @@ const BLOCKS: u64 = 24;
 /// Number of hosts; each holds a replica of every volume.
 const HOSTS: u64 = 3;
 
-/// Timeout that exceeds the duration of any operation.
+/// Timeout for any simulated operation, long enough that none should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Number of seeds in a normal test run, which takes a few seconds.
 const SEEDS: u64 = 250;
 
-/// Maximum number of steps in a run, beyond the first ten.
+/// Upper bound on the random number of steps that a simulation run adds to its minimum of ten.
 const STEPS: u64 = 80;
 
 /// The number of the last write to each block; 0 means zeros.

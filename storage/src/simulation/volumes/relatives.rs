@@ -45,7 +45,7 @@ impl Lab {
         }
     }
 
-    /// Returns the number of data blocks in the third store, once all replicas are in sync and verified.
+    /// Returns the number of data blocks in store 3, once all replicas are in sync and verified.
     fn blocks_at_the_end(mut self) -> u64 {
         self.finish().unwrap();
         self.do_steps(&[Step::Idle { store: 3 }]);

@@ -14,7 +14,7 @@ use types::{Epoch, StoreId, VolumeId};
 /// The map page cache is dropped before one in this many reads, to force reading the pages from disk.
 const CACHE_DROP_INTERVAL: u64 = 4;
 
-/// The waiter for the completion of a store operation.
+/// The connection to notify when a store operation completes, and the kind of response to send.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiter {
     pub conn: Generation,

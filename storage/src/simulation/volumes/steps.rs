@@ -107,7 +107,7 @@ pub(super) enum Step {
     Wait,
 }
 
-/// Returns a random step.
+/// Returns a random operation or fault for the volume simulation.
 pub(super) fn any_step(random: &mut Random) -> Step {
     let (volume, snapshot) = (random.below(60) as usize, random.below(60) as usize);
     let store = 1 + random.below(HOSTS);

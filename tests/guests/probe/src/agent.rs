@@ -28,9 +28,9 @@ const CONTROL_TRANSMIT: usize = 3;
 const BUFFER: usize = 4096;
 /// The control messages that announce, in order, that the device is ready, the port is ready, and the port is open.
 const READY: [u8; 3] = [0, 3, 6];
-/// Number of consecutive empty polls that end a turn, since the next request often follows a reply at once.
+/// Number of consecutive empty polls after which the agent yields; the next request often follows a reply at once.
 const LOOKS: u32 = 4;
-/// Number of thaw requests that a hanging agent ignores.
+/// Number of file system thaw requests that the guest agent ignores when it simulates a hang.
 const IGNORED_THAWS: u64 = 2;
 const EXIT_PORT: u16 = 0xf4;
 
@@ -157,7 +157,7 @@ impl Agent {
     /// Makes a buffer available to the device.
     fn give(&mut self, queue: usize, entry: usize, len: usize) {
         let flags = if queue == RECEIVE || queue == CONTROL_RECEIVE { WRITE } else { 0 };
-        // SAFETY: the device doesn't own this entry at the moment.
+        // SAFETY: the device doesn't own this descriptor or its buffer until they are published in the available ring.
         unsafe {
             let ring = &raw mut RINGS[queue];
             let address = &raw const BUFFERS[queue].0[entry] as u64;
@@ -217,7 +217,7 @@ impl Agent {
             };
             looks = 0;
             for at in 0..len {
-                // SAFETY: the device has returned this entry.
+                // SAFETY: the device has returned this queue entry, so it no longer writes to the entry's buffer.
                 let byte = unsafe { (*(&raw const BUFFERS[RECEIVE])).0[entry][at] };
                 match byte {
                     // A 0xff byte resets the parser and discards any partial request.

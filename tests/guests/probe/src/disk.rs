@@ -7,7 +7,7 @@
 use crate::serial::say;
 use crate::virtio::{BLOCK, Device, Kind, TRANSFER};
 
-/// Maximum number of blocks in the ring (4 MiB).
+/// Maximum number of blocks in the disk journal's ring (4 MiB).
 const RING_MAX: u64 = 1024;
 /// Number of blocks written between two flushes.
 const GROUP: u64 = 8;
@@ -63,12 +63,13 @@ fn content(block: &[u8]) -> Content {
 }
 
 impl Journal {
-    /// Reads and verifies the whole ring at boot.
+    /// Reads and verifies the journal's whole ring of disk blocks at boot.
     pub fn recover(device: &mut Device, errors: &mut u64) -> Result<Self, u8> {
         let ring = device.blocks().min(RING_MAX) / BLOCKS_PER_READ * BLOCKS_PER_READ;
         let mut newest = 0;
         let mut oldest_ok = true;
-        // Read the ring twice, because the newest counter must be known before a block can be verified.
+        // Read the ring of journal blocks twice: the first pass finds the newest counter, which the second needs to
+        // verify the blocks.
         for round in 0..2 {
             for first in (0..ring).step_by(BLOCKS_PER_READ as usize) {
                 device.transfer(Kind::Read, first, TRANSFER)?;
@@ -85,7 +86,7 @@ impl Journal {
         Ok(Self { ring, counter: newest, verified })
     }
 
-    /// Returns the newest counter that is known to be durable.
+    /// Returns the newest write counter that is known to be durable on the disk.
     pub fn counter(&self) -> u64 {
         self.counter
     }
@@ -95,7 +96,7 @@ impl Journal {
         self.verified
     }
 
-    /// Writes and flushes one group, reads one of its blocks back, and returns the acknowledged counter.
+    /// Writes and flushes one group of journal blocks, reads one of them back, and returns the acknowledged counter.
     pub fn turn(&mut self, device: &mut Device, errors: &mut u64) -> Result<u64, u8> {
         if self.ring == 0 {
             return Ok(0);
@@ -117,7 +118,7 @@ impl Journal {
     }
 }
 
-/// Writes, flushes and reads back the last block of a resized disk, if that block lies beyond the ring.
+/// Writes, flushes and reads back the last block of a resized disk, unless it lies in the workload's ring of blocks.
 pub fn check_edge(device: &mut Device, errors: &mut u64) -> Result<(), u8> {
     let last = device.blocks().saturating_sub(1);
     if last < RING_MAX {

@@ -46,7 +46,7 @@ static mut BUFFERS: Buffers = Buffers([[0; BLOCK]; DEPTH]);
 /// Runs the benchmark forever.
 pub fn run(kind: Kind) -> ! {
     let rings = &raw mut RINGS;
-    // SAFETY: only addresses are taken; nothing else uses this static.
+    // SAFETY: only field addresses are taken, and nothing else uses `RINGS`.
     let places = unsafe {
         [
             &raw const (*rings).descriptors as u64,
@@ -80,7 +80,7 @@ pub fn run(kind: Kind) -> ! {
         fence(Ordering::SeqCst);
         while seen != index {
             let entry = usize::from(seen) % ENTRIES;
-            // SAFETY: entries below the index are complete.
+            // SAFETY: the device has finished writing the used ring's entries below the used index.
             let head = unsafe { ptr::read_volatile(&raw const (*rings).used[1 + 2 * entry]) } as usize;
             let slot = head / PARTS % DEPTH;
             // SAFETY: the request has completed, so the device has written its status.
@@ -100,7 +100,7 @@ fn set_up(kind: Kind) {
     let rings = &raw mut RINGS;
     let (code, data_flags) = if kind == Kind::Read { (0_u64, virtio::WRITE) } else { (1, 0) };
     for slot in 0..DEPTH {
-        // SAFETY: nothing is in flight yet.
+        // SAFETY: no request is in flight yet, so the device accesses neither the rings nor the buffers.
         unsafe {
             // Make the block non-zero, since the store writes zero blocks at no cost in space or time.
             ptr::write_bytes(&raw mut BUFFERS.0[slot], slot as u8 + 1, 1);
@@ -122,7 +122,7 @@ fn set_up(kind: Kind) {
 /// Puts a request on the ring; the device sees it at the next kick.
 fn issue(slot: usize, block: u64, issued: &mut u16) {
     let rings = &raw mut RINGS;
-    // SAFETY: the slot's previous request has completed.
+    // SAFETY: the previous request in this slot has completed, so the device no longer uses its header and status.
     unsafe {
         ptr::write_volatile(&raw mut (*rings).headers[slot][1], block * SECTORS);
         ptr::write_volatile(&raw mut (*rings).status[slot], 0xff);

@@ -53,7 +53,7 @@ use serial::say;
 
 global_asm!(include_str!("entry.s"), options(att_syntax));
 
-/// Maximum number of pages walked per turn, so that a turn takes well under a second even on an emulated CPU.
+/// Maximum number of pages walked per main loop iteration, to keep it well under a second even on an emulated CPU.
 const PAGES_PER_TURN: u64 = 4096;
 
 /// I/O port that stops the VM: writing 0 powers it off, and any other value signals a crash.

@@ -14,13 +14,13 @@ const PAGE: u64 = 4096;
 const START: u64 = 16 << 20;
 /// Address of the progress marker and counter: above the program and its stack, below the working set.
 const PROGRESS: u64 = 15 << 20;
-/// Magic value by which the harness finds the progress counter. Must match the harness's `guest_memory.rs`.
+/// Magic value by which the harness finds the progress counter. Must match the harness's `guest/memory.rs`.
 const PROGRESS_MARK: u64 = 0x7072_6f62_6520_7761;
 /// Space left unused at the end of memory, where a loader may have placed data.
 const RESERVE: u64 = 1 << 20;
-/// Assumed TSC frequency for the rate limit.
+/// Assumed TSC frequency, for limiting the rate at which pages are walked.
 const TICKS_PER_SECOND: u64 = 2_000_000_000;
-/// Number of pages between two checks of the clock.
+/// Number of pages that the rate-limited walker visits between two checks of the clock.
 const PACE_PAGES: u64 = 64;
 /// Number of pages that a sweep visits between two updates of the progress counter.
 const SWEEP_PAGES: u64 = 256;
@@ -28,21 +28,21 @@ const SWEEP_PAGES: u64 = 256;
 /// it full period.
 const SCATTER_FACTOR: u64 = 0x5851_f42d_4c95_7f2d;
 const SCATTER_STEP: u64 = 0x1405_7b7e_f767_814f;
-/// Offset of a second copy of the stamp, so that a half-stale page is detected too.
+/// Offset in each page of a second copy of its stamp, so that a half-stale page is detected too.
 const SECOND: u64 = PAGE - 24;
 
 /// The memory ranges available for the working set.
 pub struct Place {
     start: u64,
     end: u64,
-    /// Start and end of the range in high memory.
+    /// Start and end address of the part of high memory that is available for the working set.
     high: (u64, u64),
-    /// Whether the pages are zero before the first pass.
+    /// Whether the pages are zero before the workload's first pass over them.
     is_zero: bool,
 }
 
 impl Place {
-    /// Selects untouched memory: the rest of low memory, then high memory.
+    /// Selects the guest's unused memory: the free part of low memory, then high memory.
     pub fn free(memory_end: u64, high: (u64, u64)) -> Self {
         Self { start: START, end: memory_end.saturating_sub(RESERVE), high, is_zero: true }
     }
@@ -53,50 +53,50 @@ impl Place {
     }
 }
 
-/// The order in which a pass visits its pages.
+/// The order in which the probe guest visits the pages of its working set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// In ascending order of address.
+    /// Pages are visited in ascending order of address.
     Ascending,
-    /// In pseudo-random order, visiting each page once per pass.
+    /// Pages are visited in pseudo-random order, each once per pass.
     Scattered,
 }
 
-/// How much of a page a step writes and checks.
+/// How much of each page the probe guest writes and checks per visit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// One stamp at the start of the page and one near its end.
+    /// Two marker values, one at the start of the page and one near its end.
     Stamps,
-    /// One word at the start of the page, to dirty as many pages per second as possible.
+    /// Write one word at the start of each page, to dirty as many pages per second as possible.
     Word,
-    /// Like `Word`, with the same word in every page of a pass, so that otherwise empty pages are duplicates.
+    /// Like `Word`, but writes the same word to every page in a pass, so that otherwise empty pages are duplicates.
     Alike,
-    /// The whole page, filled with noise that a migration can neither skip nor compress.
+    /// Fills the whole page with noise that a migration can neither skip nor compress.
     Noise,
-    /// One word at the start of the page, written by the first pass and only read by later ones. Pages are read in
-    /// order and with so few instructions that even an emulated CPU is bound by memory access.
+    /// One word at the start of each page, written by the workload's first pass and only read by later passes. Pages
+    /// are read in order and with so few instructions that even an emulated CPU is bound by memory access.
     Sweep,
 }
 
-/// Walks the working set in repeated passes.
+/// Memory load that accesses the pages of the guest's working set in repeated passes.
 pub struct Walker {
     step: Step,
     order: Order,
     start: u64,
-    /// Number of pages that begin at `start`; the rest begin at `high_start`.
+    /// Number of working set pages in the region at `start`; the remaining pages are in the region at `high_start`.
     low_pages: u64,
     high_start: u64,
-    /// Whether the pages are zero before the first pass.
+    /// Whether the pages are zero before the workload's first pass over them.
     is_zero: bool,
     pages: u64,
     next: u64,
-    /// Number of pages done in the current pass.
+    /// Number of pages visited in the current pass over the working set.
     done: u64,
     pass: u64,
     walked: u64,
 }
 
-/// Hashes a page number and a pass into a stamp, so that neither a wrong page nor a wrong pass can look right.
+/// Hashes a page number and a write pass number into a stamp, which detects both misplaced and stale pages.
 fn seal(page: u64, pass: u64) -> u64 {
     (page ^ pass.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xff51_afd7_ed55_8ccd)
 }
@@ -109,7 +109,7 @@ fn next_of(mut number: u64) -> u64 {
 }
 
 impl Walker {
-    /// Creates a walker over `bytes` of memory, or over as much as fits.
+    /// Creates a workload that sweeps over `bytes` of memory, or over as much as fits.
     pub fn new(step: Step, order: Order, place: &Place, bytes: u64) -> Self {
         let Place { start, end, high: (high_start, high_end), is_zero } = *place;
         let low_pages = end.saturating_sub(start) / PAGE;
@@ -117,7 +117,7 @@ impl Walker {
         if pages * PAGE < bytes {
             say!("PROBE note working set cut to pages=", pages);
         }
-        // SAFETY: nothing else uses this address.
+        // SAFETY: nothing else uses the memory at `PROGRESS`.
         unsafe { ptr::write_volatile(PROGRESS as *mut u64, PROGRESS_MARK) };
         Self {
             step,
@@ -142,12 +142,12 @@ impl Walker {
         }
     }
 
-    /// Returns the number of completed passes.
+    /// Returns the number of completed passes over the working set.
     pub fn pass(&self) -> u64 {
         self.pass
     }
 
-    /// Walks up to `pages_max` further pages at the given rate.
+    /// Visits the next pages of the working set, at most `pages_max`, at the given rate.
     pub fn turn(&mut self, pages_max: u64, rate: u64, errors: &mut u64) {
         let started = sleep::ticks();
         for walked in 0..pages_max.min(self.pages) {
@@ -167,7 +167,7 @@ impl Walker {
         }
     }
 
-    /// Checks and rewrites the first word of the next page, which combines `mark` with the pass number.
+    /// Checks and rewrites the first word of the next page. The word combines `mark` with the pass number.
     fn word(&mut self, mark: u64, errors: &mut u64) {
         let (page, pass) = (self.next, self.pass);
         let at = self.address(page) as *mut u64;
@@ -207,7 +207,7 @@ impl Walker {
         });
     }
 
-    /// Runs a whole pass, calling `act` with the address range of each run of contiguous pages.
+    /// Makes one pass over the working set, calling `act` with the address range of each run of contiguous pages.
     fn each_stretch(&mut self, mut act: impl FnMut(Range<u64>)) {
         let mut page = 0;
         while page < self.pages {

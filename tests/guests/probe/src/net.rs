@@ -146,7 +146,7 @@ impl Net {
         for queue in [RECEIVE, TRANSMIT] {
             registers.write(0x30, queue as u32);
             registers.write(0x38, ENTRIES as u32);
-            // SAFETY: only addresses are taken; the device is not running yet.
+            // SAFETY: the device is not running yet, so nothing else accesses the static rings.
             unsafe {
                 let ring = &raw mut RINGS[queue];
                 registers.write_address(0x80, &raw const (*ring).descriptors as u64);
@@ -321,7 +321,7 @@ impl Net {
     }
 
     fn receive_tcp(&mut self, frame: &[u8], len: usize, errors: &mut u64) {
-        // An Ethernet frame may be longer than the packet in it.
+        // Use the IP header's length, because an Ethernet frame may be longer than the packet in it.
         let end = (IP + usize::from(u16_at(frame, IP + 2))).min(len);
         let data = UDP + usize::from(frame[UDP + 12] >> 4) * 4;
         if !is_at(frame, IP + 16, &self.ip)

@@ -28,7 +28,7 @@ pub struct Params {
     pub peer: [u8; 4],
     /// Number of main loop iterations before the guest powers off; 0 means never.
     pub turns: u64,
-    /// Whether to crash instead of powering off after `turns` iterations.
+    /// Whether the guest crashes instead of powering off once its main loop has run `turns` iterations.
     pub crash: bool,
     /// Disk-only load mode: 1 for random reads, 2 for random writes, 0 for off.
     pub load: u64,

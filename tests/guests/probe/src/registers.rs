@@ -84,7 +84,7 @@ impl Registers {
 
     fn in_window(kind: u32, windows: Range<u64>) -> Option<Self> {
         let mut starts = windows.map(|window| WINDOWS_START + window * WINDOW);
-        // SAFETY: an MMIO window without a device reads as all ones.
+        // SAFETY: any MMIO window can be read; one without a device reads as all ones.
         let word = |address: u64| unsafe { ptr::read_volatile(address as *const u32) };
         let start = starts.find(|start| word(*start) == MAGIC && word(*start + 8) == kind)?;
         Some(Self { common: start, kick: start + 0x50, config: start + 0x100, on_pci: false })
@@ -135,7 +135,7 @@ impl Registers {
     pub fn write(&self, register: u64, value: u32) {
         let (at, bytes) = if self.on_pci { Self::place(register) } else { (register, 4) };
         let address = self.common + at;
-        // SAFETY: the registers are mapped; the device writes only where the rings point.
+        // SAFETY: the registers are mapped, and the device writes only to buffers that the virtqueues point to.
         unsafe {
             match bytes {
                 1 => ptr::write_volatile(address as *mut u8, value as u8),
@@ -165,7 +165,7 @@ impl Registers {
 
     /// Reads 32 bits of the device-specific configuration.
     pub fn config(&self, at: u64) -> u32 {
-        // SAFETY: the configuration is mapped, and reading it is harmless.
+        // SAFETY: the device's configuration space is mapped, and reading it is harmless.
         unsafe { ptr::read_volatile((self.config + at) as *const u32) }
     }
 

@@ -32,7 +32,7 @@ const SAMPLE_TICKS: u64 = 500_000;
 const TRIAL_TICKS_MAX: u64 = 500_000_000;
 /// The timer rate is measured in counts per `1 << SPEED_SHIFT` TSC ticks.
 const SPEED_SHIFT: u32 = 20;
-/// Timer counts between two polls of a device.
+/// Sleep between two polls of a device, in timer counts.
 const MOMENT: u32 = 50_000;
 /// Waits shorter than this many timer counts spin instead of halting.
 const COUNTS_MIN: u64 = 20_000;

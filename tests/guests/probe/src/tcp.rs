@@ -25,12 +25,12 @@ pub struct Tcp {
     /// Whether the peer has acknowledged the server's SYN.
     is_known: bool,
     next_in: u32,
-    /// Oldest unacknowledged sequence number.
+    /// Oldest unacknowledged TCP sequence number.
     first_out: u32,
     piece: [u8; PIECE],
     len: usize,
     starts: u32,
-    /// Number of bytes that were echoed and acknowledged.
+    /// Number of bytes that were echoed back to the TCP peer and acknowledged by it.
     pub echoed: u64,
 }
 

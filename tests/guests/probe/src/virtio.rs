@@ -168,7 +168,7 @@ impl Device {
             ptr::write_volatile(&raw mut (*rings).available[1], self.issued);
             fence(Ordering::SeqCst);
             self.registers.kick(0);
-            // The used index is the upper half of the used ring's first word.
+            // Poll the used ring's index, which is the upper half of the ring's first 32-bit word.
             while (ptr::read_volatile(&raw const (*rings).used[0]) >> 16) as u16 != self.issued {
                 sleep::moment();
             }

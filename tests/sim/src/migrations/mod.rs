@@ -41,7 +41,7 @@ use types::{Epoch, HostId, MemoryPages, MigrationId};
 /// Number of page streams. A round is complete when it has ended on every stream.
 const STREAMS: u8 = 2;
 
-/// Duration of a local action on the source or target.
+/// Simulated duration of a local action on a migration's source or target.
 const STEP: Duration = Duration::from_millis(1);
 
 /// Range of message latencies in milliseconds. The network is slow so that many events overlap with a migration.
@@ -64,7 +64,7 @@ fn expect_ok<T>(result: Result<T, VmError>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The page batches of a round, each with its stream number.
+/// The page batches of a pre-copy round, each with its stream number.
 struct Batches(Vec<(u8, Bytes)>);
 
 impl BatchSink for Batches {
@@ -266,8 +266,8 @@ impl World {
                 self.taken_back += 1;
                 return;
             }
-            // Not needed in the simulation: the guest dirties few pages, rounds take no time, and migrations are never
-            // cancelled.
+            // The simulation ignores these commands: its guest dirties few pages, rounds take no time, and migrations
+            // are never cancelled.
             SourceCommand::Throttle(_)
             | SourceCommand::CancelWork
             | SourceCommand::AnswerCommitProposed(_)
@@ -297,7 +297,7 @@ impl World {
             true => SourceEvent::Connected(WireVersion::NEWEST),
             false => SourceEvent::LinkLost { error: "nobody answers".to_owned() },
         };
-        // A new connection tells the target that the previous one is lost.
+        // A new connection makes the target notice at once that the previous connection is lost.
         let notice = if link.is_up { link.notice.take() } else { None };
         self.agenda.plan(self.now + delay, (id, Event::AtSource(event)));
         if let Some((_, lost)) = notice.and_then(|notice| self.agenda.cancel(notice)) {

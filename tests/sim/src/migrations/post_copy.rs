@@ -25,7 +25,7 @@ impl World {
         self.completed
     }
 
-    /// Returns a VM that is stalled on missing pages. Called after all hosts have had time to return.
+    /// Returns a VM that is stalled on missing post-copy pages. Called after all hosts have had time to come back up.
     pub(crate) fn starved_vm(&self) -> Option<VmId> {
         let mut machines = self.machines.iter();
         machines.find_map(|((vm, _), machine)| machine.is_starved().then_some(*vm))
@@ -48,7 +48,7 @@ impl World {
         self.machines.get_mut(&key)?.outgoing(id)
     }
 
-    /// Sends one of the remaining pages and schedules the next background push.
+    /// Sends one of the remaining post-copy pages and schedules sending the next.
     pub(super) fn push(&mut self, id: MigrationId) {
         let Some(unsent) = self.sender(id).map(|part| &part.unsent) else { return };
         let runs = unsent.runs(0..unsent.words().len());

@@ -32,7 +32,7 @@ const MIGRATION_MESSAGES: u64 = 20;
 /// Approximate number of messages between source and target in a post-copy migration.
 const POST_COPY_MESSAGES: u64 = 35;
 
-/// Number of Raft entries that most operations take.
+/// Number of Raft entries within which most simulated operations complete.
 const OPERATION_ENTRIES: u64 = 6;
 
 /// Choices for how many times one step overwrites a whole volume. Writes are far more frequent than any other volume
@@ -49,7 +49,7 @@ const CONTINUE_WORKFLOW_PERCENT: [u64; 3] = [50, 75, 95];
 /// Choices for the probability, in percent, of injecting a fault into a workflow.
 const FAULT_PERCENT: [u64; 4] = [0, 0, 50, 90];
 
-/// Choices for the factor by which a history scales the weight of a step kind or workflow.
+/// Factors from which a simulation run picks to scale the weight of each step kind and workflow.
 const WEIGHT_FACTORS: [u64; 4] = [0, 1, 1, 4];
 
 /// Choices for the percentage of host faults that hit the same host.
@@ -58,7 +58,7 @@ const SAME_HOST_PERCENT: [u64; 3] = [0, 60, 95];
 /// Percentage of histories in which the first volume is a template and the workload uses its clones.
 const TEMPLATE_PERCENT: u64 = 50;
 
-/// Percentage of workflows that use the history's main volume.
+/// Percentage of generated workflows that operate on the run's main volume.
 const USUAL_VOLUME_PERCENT: u64 = 70;
 
 /// Selector of the oldest volume. Odd selectors count up from the oldest volume, so they keep referring to the same
@@ -68,7 +68,7 @@ const OLDEST: usize = 1;
 /// Generator of a random step of one kind.
 type StepGenerator = fn(&mut Random) -> Step;
 
-/// Step generators with their weights.
+/// A weighted table of generators for random simulation steps.
 type Kinds = &'static [(u64, StepGenerator)];
 
 /// Volume operations with their weights.
@@ -164,10 +164,10 @@ static RECOVERIES: [(u64, StepGenerator); 4] = [
     (2, recover),
 ];
 
-/// Percentage of histories in which each optional group of steps is enabled.
+/// Percentage of simulation runs in which each optional group of steps is enabled.
 const SOMETIMES_PERCENT: u64 = 50;
 
-/// Optional groups of steps, each with its related workflows.
+/// Groups of step kinds that only some simulation runs enable, each with its related workflows.
 static SOMETIMES: [(Kinds, &[Workflow]); 8] = [
     (&VMS, &[]),
     (&POWER, &[]),
@@ -228,7 +228,7 @@ pub fn any_step(random: &mut Random) -> Step {
     any_of(&all, random)
 }
 
-/// Redirects a host fault to `host`; returns other steps unchanged.
+/// Retargets a step that injects a host fault at `host`; returns other steps unchanged.
 fn at_host(step: Step, host: u64) -> Step {
     match step {
         Step::Stop { steps, .. } => Step::Stop { host, steps },
@@ -255,7 +255,7 @@ impl StepMix {
         let mishaps: Vec<Kinds> = groups.chain([&HOST_STEPS[..]]).collect();
         let kinds = VOLUMES[1..].iter().chain(mishaps.iter().copied().flatten());
         let kinds = kinds.map(|(often, any)| (often * random.pick(&WEIGHT_FACTORS), *any));
-        // Every history includes writes.
+        // Always include the first step kind, writes, so that every simulation run writes data.
         let kinds = [VOLUMES[0]].into_iter().chain(kinds).collect();
         let habits = WORKFLOWS.iter().chain(present.iter().flat_map(|(_, habits)| *habits));
         let habits = habits.map(|habit| (*random.pick(&WEIGHT_FACTORS), *habit)).collect();

@@ -9,10 +9,10 @@ use storage::simulation::random::Random;
 /// Maximum number of steps for which a host is down during an upgrade.
 const UPGRADE_STEPS: u64 = 20;
 
-/// Percentage of the work between two given steps that is a workflow; the rest consists of single steps.
+/// Probability in percent that the next generated work item is a whole workflow instead of a single step.
 const WORKFLOW_PERCENT: u64 = 75;
 
-/// Selector of the most recently used volume.
+/// The volume selector that picks the most recently used volume.
 const LAST_USED: usize = 0;
 
 /// Generator of a multi-step operator workflow on one volume.
@@ -44,7 +44,7 @@ pub static WORKFLOWS: [Workflow; 6] = [
             Step::DeleteSnapshot { volume, snapshot: 1 },
         ]
     },
-    // Temporarily reduce the replica count to save space.
+    // Workflow: reduce the replica count, as an operator would to save space, then restore it.
     |random, volume| {
         let replicas = 1 + random.below(2) as u32;
         vec![
@@ -89,7 +89,7 @@ pub static WEAR_WORKFLOWS: [Workflow; 2] = [
             (Step::SetReplicas { volume, replicas: 2 }, Step::SetReplicas { volume, replicas: 3 });
         vec![fill(random, |_| volume), fewer, Step::Wait { long: false }, bad_block(random, |_| volume), more]
     },
-    // Keep working while a disk is full.
+    // Run a workload on the volume while a disk is full.
     |random, volume| {
         let fill = Step::FillDisk { disk: any(random) };
         around_work(random, volume, fill, &[fill])
@@ -137,7 +137,7 @@ pub static RECOVERY_WORKFLOWS: [Workflow; 3] = [
     },
 ];
 
-/// Returns `before`, then random work on a volume, then `after`.
+/// Returns the step `before`, then random steps on `volume`, then the steps `after`.
 fn around_work(random: &mut Random, volume: usize, before: Step, after: &[Step]) -> Vec<Step> {
     let work = match random.percent(WORKFLOW_PERCENT) {
         true => random.pick(&WORKFLOWS)(random, volume),

@@ -81,7 +81,7 @@ fn a_paused_vm_moves_and_stays_paused() -> Result<()> {
     assert_eq!((pool.vm_host("web")?.as_str(), &pool.vm("web")?["state"]), ("h2", &"paused".into()));
     let process = pool.vm_process("web")?;
     let used = process.vcpu_time()?;
-    // Wait long enough on the target that any automatic resume would have happened.
+    // Wait long enough after the migration that the VM would have resumed if it wrongly did so by itself.
     let rested = std::time::Instant::now() + Duration::from_secs(3);
     wait_for(PATIENCE, "three seconds at the target", || Ok(std::time::Instant::now() > rested))?;
     assert!(process.vcpu_time()? - used < Duration::from_millis(5), "it runs although it is paused");
@@ -191,7 +191,7 @@ fn what_is_typed_reaches_the_guest_also_after_it_has_moved() -> Result<()> {
             Ok(heard.contains(words))
         })
     };
-    // The input is longer than the serial port's FIFO.
+    // Type more text than fits into the serial port's FIFO.
     heard("the quick brown fox jumps over the lazy dog")?;
     pool.poolctl(&["vm", "migrate", "web", "--to", "h1"])?.ok()?;
     heard("and over the next one")?;
@@ -205,7 +205,7 @@ fn what_is_typed_reaches_the_guest_also_after_it_has_moved() -> Result<()> {
 fn whoever_follows_a_console_misses_nothing_of_a_vm_that_moves() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
-    // The guest prints many times per second, so it also prints while the follower reconnects.
+    // The guest prints many times per second, so it also prints while the console reader reconnects.
     pool.start_probe("web", "64MiB", "wss=64K rate=2M disk=1", Some("h1"))?;
     let follower = Follower::open(&pool, "web")?;
     for to in ["h2", "h3", "h1", "h2"] {

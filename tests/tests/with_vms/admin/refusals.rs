@@ -9,7 +9,7 @@ use tests::vms::PROBE_LIGHT;
 use tests::wait::PATIENCE;
 use tests::{Pool, VmSpec, in_turn, pool::Timing};
 
-/// Volume fields that change with the guest's I/O.
+/// JSON fields of a volume that change with the guest's I/O.
 const MEASURED: [&str; 3] = ["io", "used_bytes", "physical_bytes"];
 
 /// Removes the revision and the I/O-dependent fields from an object's JSON.
@@ -84,7 +84,7 @@ fn impossible_requests_have_exit_codes_and_change_nothing() -> Result<()> {
         assert!(output.stderr.contains(named), "{arguments:?} doesn't name `{named}`: {}", output.stderr);
         assert_eq!(objects(&pool)?, before, "{arguments:?} changed something");
     }
-    // A request for the current state is idempotent: it succeeds and changes nothing.
+    // Requesting the state that a VM is already in must succeed and change nothing.
     for arguments in [&["vm", "migrate", "small", "--to", "h1"][..], &["vm", "start", "small", "big"]] {
         let told = pool.poolctl(arguments)?.ok()?.stdout;
         assert!(told.contains("small is already") && told.contains("h1"), "{told}");
@@ -115,7 +115,7 @@ fn garbage_on_the_ports_disturbs_nothing() -> Result<()> {
             socket.send_to(&bytes[..bytes.len().min(1400)], host.address())?;
         }
     }
-    // Idle connections must not exhaust the listener either.
+    // Open many idle connections, which must not exhaust the listener.
     let _silent: Vec<TcpStream> = (0..200)
         .filter_map(|_| TcpStream::connect_timeout(&pool.host(0).address(), Duration::from_secs(1)).ok())
         .collect();

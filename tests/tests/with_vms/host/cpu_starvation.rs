@@ -32,8 +32,8 @@ fn a_host_without_a_processor_for_ten_seconds_is_not_taken_for_dead_and_its_vms_
         Ok((pool.vm_process(vm)?, pool.vm(vm)?["epoch"].clone(), pool.vm_host(vm)?))
     };
     let before = (placed("web")?, placed("other")?);
-    // Starve a follower first, then the leader. The new leader must not mistake the other hosts' silence for their
-    // failure.
+    // Deny CPU time to a follower, then to the leader. The new leader must not declare hosts down because it has not
+    // heard from them.
     for host in [starved, leader] {
         // Stop the daemon together with its VM process, as if another workload took all CPUs.
         host.stop_all()?;

@@ -103,7 +103,7 @@ fn a_disk_breaks_alone_and_is_replaced() -> Result<()> {
     wait_up(&pool, &name)?;
     pool.wait_in_sync("data", 3, PATIENCE)?;
     check_hosts(&pool, "data")?;
-    // The failed disk's replica may have been rebuilt on the host's other disk, so test with a new volume.
+    // Check the new disk with a new volume: the failed disk's replica may have been rebuilt on the host's other disk.
     pool.create_volume("later", "16MiB", 3)?;
     ensure!(replicas(&pool, &name)? >= 1, "nothing comes to the new disk");
     qemu_io(&uri, &["read -P 0x5a 0 16M", "read -P 0x5b 16M 16M"]).map(drop)
@@ -151,7 +151,7 @@ fn a_disk_that_is_not_mounted_or_another_one_is_named_and_never_served() -> Resu
     wait_problem(&pool, name, "no disk is mounted")?;
     export()?.expect_code(4)?;
     ensure!(is_empty(point)?, "a mount point was filled");
-    // Mount another host's disk in its place.
+    // Mount another host's disk at the missing disk's mount point.
     wrong.mount_at(point)?;
     wait_problem(&pool, name, "another one: it belongs to disk h")?;
     export()?.expect_code(4)?;

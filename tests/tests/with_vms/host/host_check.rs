@@ -96,7 +96,7 @@ fn stuck_kernel() -> Result<String> {
 /// Checks the findings expected for this machine's KVM, whose speed the test can't control. Returns the checks that
 /// fail because of it.
 fn expect_kvm(report: &Report) -> Result<&'static [&'static str]> {
-    // Only these KVM modules use hardware virtualization.
+    // Without `kvm_intel` or `kvm_amd`, KVM lacks hardware virtualization and the check must report it as too slow.
     if !["kvm_intel", "kvm_amd"].iter().any(|module| Path::new("/sys/module").join(module).exists()) {
         report.has(("kvm", ""), "failed", "too slow to run Linux")?;
         report.has(("boot", "Linux"), "skipped", "too slow")?;

@@ -32,7 +32,7 @@ impl Watch {
     fn seen(&self) -> Result<Vec<(u64, u64, String)>> {
         let text = std::fs::read_to_string(&self.path)?;
         let events = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
-        // The last event in the file may be incomplete.
+        // Stop at the first parse error, since the last event in the file may be incomplete.
         let events = events.map_while(Result::ok);
         let place = |event: &Value, key: &str| event[key].as_u64().context("a number");
         events

@@ -21,9 +21,9 @@ const VOLUME_BYTES: usize = 96 << 20;
 /// The reason why an export client stops receiving data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stall {
-    /// The client's output is not read, but the client runs and answers keepalives.
+    /// Nothing reads the client's output, but the client still runs and answers keepalives.
     Unread,
-    /// The client is stopped with SIGSTOP.
+    /// The export client is suspended with SIGSTOP.
     Stopped,
 }
 
@@ -103,7 +103,7 @@ fn exports_stand_still(still: Stall, time: Duration) -> Result<()> {
 
 #[test]
 fn clients_that_do_not_read_their_exports_cost_no_lease_and_no_election() -> Result<()> {
-    // Stall for longer than a lease period.
+    // Stall the exports for longer than a lease period.
     exports_stand_still(Stall::Unread, Duration::from_secs(15))
 }
 
@@ -131,7 +131,7 @@ fn disks_that_take_a_second_for_a_sync_cost_no_lease_and_no_election() -> Result
     let (begun, mut changes) = (Instant::now(), 0);
     while begun.elapsed() < Duration::from_secs(15) || (changes < 2 && begun.elapsed() < PATIENCE) {
         let changed = pool.poolctl(&["host", "label", "h1", &format!("seen={changes}")])?;
-        // A change waits for a local and a remote sync, so the client may time out (exit code 6).
+        // A label change waits for a local and a remote disk sync, so `poolctl` may time out (exit code 6).
         if changed.code != 6 {
             changed.ok()?;
             changes += 1;

@@ -18,7 +18,7 @@ fn in_sync(pool: &Pool, volume: &str) -> Result<Vec<String>> {
 fn a_host_is_removed_without_ever_having_fewer_copies() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(4).timing(Timing::Fast).start()?;
-    // Use one volume that a VM writes to, and one that will have no owner.
+    // Create two volumes: one that a VM writes to, and one that has no owner when the host is removed.
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h1"))?;
     pool.wait_probe("web", PATIENCE, "writes", |now| now.acked >= 10)?;
     pool.json(&["volume", "create", "data", "--size", "128MiB"])?;

@@ -31,7 +31,7 @@ fn an_old_copy_of_a_data_folder_is_refused_until_the_newest_one_is_back() -> Res
 
     copy_folder(&old, host.data_dir())?;
     let data = host.data_dir().to_string_lossy().into_owned();
-    // The stale data directory is rejected on every attempt.
+    // The daemon must refuse the stale data directory on every start attempt.
     for _ in 0..3 {
         let refused = pool.poold_at(2, &["serve", "--data", &data])?.expect_code(4)?;
         ensure!(

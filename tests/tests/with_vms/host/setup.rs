@@ -17,7 +17,7 @@ const SOON: Duration = Duration::from_secs(120);
 #[test]
 fn vms_go_where_the_program_is_that_runs_them() -> Result<()> {
     let _turn = in_turn();
-    // This directory's path is too long for any Unix socket below it.
+    // Use a data root whose path is too long for any Unix socket below it.
     let root = Path::new(RUNS_DIR)
         .join("a-folder-as-long-as-those-of-people-who-sort-their-machines-by-site-and-by-rack");
     let pool = Pool::builder().timing(Timing::Fast).data_root(&root).start()?;

@@ -59,7 +59,7 @@ fn two_hosts_with_a_witness_survive_the_loss_of_any_one() -> Result<()> {
         })?;
         pool.host(dead).start_daemon()?;
         pool.wait_host_state(pool.host(dead).name(), "up", SOON)?;
-        // Until the resync completes, only the surviving host has the writes made since the failure.
+        // Wait for the resync before killing the other host, which until then is the only one with the latest writes.
         pool.wait_in_sync("web-disk", 2, SOON)?;
     }
     pool.host(index).kill9_daemon()?;

@@ -227,7 +227,7 @@ fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_
     assert_ne!(record["outcome"], "done", "{record}");
     target.start_daemon()?;
     pool.wait_hosts_up()?;
-    // The VM can still be migrated afterwards.
+    // After returning to its source, the VM can still be migrated.
     assert_eq!(pool.json(&["vm", "migrate", "web", "--to", target.name()])?["outcome"], "done");
     pool.wait_beats("web", 3, PATIENCE)?;
     wait_one_process(&pool)

@@ -68,7 +68,7 @@ fn guests_on_two_hosts_talk_and_go_on_while_either_moves() -> Result<()> {
         wait_for(PATIENCE, "the stream goes on", || Ok(stream.echoed()? >= before + 4))?;
     }
     drop(stream);
-    // VM `one` has migrated twice, and the switch must have seen an announcement each time.
+    // VM `one` has migrated twice, so the switch must have seen at least two RARP announcements from it.
     let mut announced = 0;
     wait_for(PATIENCE, "the switch is told where the VM is", || {
         while let Some(frame) = switch.next()? {

@@ -63,7 +63,7 @@ impl Lab {
 
     fn import(&self, name: &str) -> Result<tests::Output> {
         let catalogue = self.catalogue.to_str().context("the path is text")?;
-        // The test images contain no kernel.
+        // Pass `--kernel`, because the test images contain no kernel.
         self.pool.poolctl(&["template", "import", name, "--catalogue", catalogue, "--kernel", "probe"])
     }
 }
@@ -109,7 +109,7 @@ fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()
     assert_eq!(template["versions"][0]["user"], "me", "{template}");
     assert!(!pool.host(0).data_dir().join("downloads/small").exists(), "the image is a volume now");
 
-    // Update three times: with no new image, with a new image, and with an image whose download fails.
+    // Update the template three times: with no new image, with a new image, and with an image whose download fails.
     let update = || pool.poolctl(&["template", "update", "small"]);
     let _ = web.asked();
     let same = update()?.ok()?;
@@ -122,7 +122,7 @@ fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()
     web.answer("/small/disk.raw", &[Answer::File(image(3))]);
     let newer = update()?.ok()?;
     assert!(newer.stdout.contains("small@2 created"), "{}", newer.stdout);
-    // The entry's CPU level survives the update and reaches the template's VMs.
+    // The catalogue entry's CPU level survives the template update and is passed on to the template's VMs.
     pool.json(&["vm", "create", "web", "--from", "small", "--no-start"])?;
     assert_eq!(pool.json(&["vm", "show", "web"])?["spec"]["cpu_level"], "x86-64-v2");
     pool.json(&["vm", "set", "web", "--cpu-level", "none"])?;

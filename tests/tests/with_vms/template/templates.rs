@@ -110,8 +110,8 @@ fn a_template_or_a_vm_is_whole_or_not_there_whoever_dies() -> Result<()> {
         client.kill()?;
         client.wait()?;
         wait_for(PATIENCE, "nothing goes on", || Ok(!has_task(&pool, |task| task["state"] == "running")?))?;
-        // Once it has all data, the pool finishes without the client. That may also happen in the first case, if the
-        // client was fast.
+        // Once it has all data, the pool finishes the template without the client. A fast client may have sent it all
+        // even when killed during the import.
         let is_made = !pool.items(&["template", "list"])?.is_empty();
         ensure!(is_made || name == "broken", "the template was not made");
         if is_made {
@@ -149,7 +149,7 @@ fn a_vm_whose_disk_does_not_boot_becomes_no_template() -> Result<()> {
     let refused = pool.poolctl(&["template", "create", "golden", "--from-vm", "bare"])?.expect_code(4)?;
     ensure!(refused.stderr.contains("no VM can boot from this disk: the disk is empty"), "{refused:?}");
     ensure!(pool.items(&["template", "list"])?.is_empty());
-    // The resize shows that the volume is no longer held open.
+    // A successful resize shows that the rejected command did not leave the volume open.
     pool.json(&["volume", "resize", "bare-disk", "2MiB"])?;
     Ok(())
 }

@@ -56,8 +56,8 @@ fn a_full_clone_shares_nothing_and_is_made_whoever_dies() -> Result<()> {
         assert_eq!(full["replicas"].as_array().map(Vec::len), Some(2), "{full}");
         assert_eq!((&full["origin"], &full["size_bytes"]), (&"".into(), &(256 << 20).into()), "{full}");
     }
-    // Kill the copying daemon, and then the whole copying host. The copy restarts each time and leaves no partial
-    // volume.
+    // During a full clone, kill the daemon that copies the data, and then its whole host. The copy restarts each time
+    // and leaves no partial volume.
     let task = pool.json(&["volume", "clone", "data@gold", "third", "--full", "--async"])?;
     let task = task["id"].as_str().context("a task")?.to_owned();
     let executor = |task: &str| -> Result<String> {

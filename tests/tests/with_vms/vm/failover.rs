@@ -99,7 +99,7 @@ fn a_paused_old_owner_neither_runs_nor_writes_when_it_comes_back() -> Result<()>
         !old.dir.exists() || wait_for(PATIENCE, "its directory is gone", || Ok(!old.dir.exists())).is_ok()
     );
 
-    // The old instance must not have written to the disk. A reboot verifies every block.
+    // Check that the fenced VM process did not write to the disk: on reboot, the guest verifies every block.
     let last = pool.wait_beats("web", 3, PATIENCE)?;
     assert_eq!(last.boots, 1, "{last:?}");
     pool.json(&["vm", "stop", "web"])?;

@@ -26,7 +26,7 @@ fn a_running_guest_uses_the_space_that_its_disk_gains_also_after_a_move() -> Res
     wait_guest_sees_size(&pool, 48)?;
     let last = pool.wait_beats("web", 3, PATIENCE)?;
     ensure!(last.errors.is_empty() && last.boots == 1, "{last:?}");
-    // The guest has written the last block of each intermediate size, and the block before it is still zero.
+    // Check that after each resize the guest wrote the disk's new last block and left the block before it zero.
     pool.json(&["vm", "stop", "web"])?;
     let uri = pool.serve_nbd("web-disk", "h3")?;
     for mib in [32_u64, 48] {
@@ -49,7 +49,7 @@ fn a_volume_belongs_to_its_vm_or_to_its_clients() -> Result<()> {
     assert!(refused.stderr.contains("poolctl vm stop web"), "{}", refused.stderr);
     pool.json(&["vm", "stop", "web"])?;
     pool.json(&serve)?;
-    // Serving the volume again is idempotent.
+    // Check that repeating `volume nbd` succeeds.
     pool.json(&serve)?;
     let refused = pool.poolctl(&["vm", "start", "web"])?.expect_code(4)?;
     assert!(refused.stderr.contains("--stop"), "{}", refused.stderr);

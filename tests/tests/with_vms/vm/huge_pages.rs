@@ -25,7 +25,7 @@ fn wait_huge_memory(pool: &Pool, bytes: u64) -> Result<()> {
 #[test]
 fn memory_in_huge_pages_is_had_where_hosts_keep_some_and_moves() -> Result<()> {
     let _turn = alone();
-    // All hosts run on this machine, so they share its huge pages, first come, first served.
+    // All test hosts run on this machine, so they compete for its huge pages.
     let mut pages = HugePages::add(0)?;
     let before = pages.count;
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;

@@ -42,7 +42,8 @@ fn a_guest_that_crashes_is_started_again_ever_later_and_given_up_at_last() -> Re
     wait_for(SOON, "three restarts are counted", || {
         let why = pool.json(&["vm", "explain", "web"])?.to_string();
         if why.contains("given up after") {
-            // On a busy machine, polling can miss the two-second window, so start the VM again.
+            // On a busy machine, polling can miss the two-second back-off before the pool gives up, so start the VM
+            // again.
             pool.start_vm("web", None)?;
         }
         Ok((3..=4).any(|times| why.contains(&format!("consecutive failures after start: {times}"))))
@@ -55,7 +56,7 @@ fn a_guest_that_crashes_is_started_again_ever_later_and_given_up_at_last() -> Re
 #[test]
 fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room() -> Result<()> {
     let _turn = in_turn();
-    // Each host has memory for two of these VMs.
+    // Give each host enough memory for two of the test's VMs.
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
     pool.import_probe()?;
     for (name, priority, host) in [("low", "1", "h2"), ("high", "200", "h2"), ("filler", "100", "h1")] {
@@ -77,11 +78,11 @@ fn the_vm_of_higher_priority_comes_back_first_and_the_other_when_there_is_room()
 #[test]
 fn the_plan_for_two_dead_hosts_is_what_happens_when_they_die() -> Result<()> {
     let _turn = in_turn();
-    // Each host has memory for two of these VMs.
+    // Give each host enough memory for two of the test's VMs.
     let pool = Pool::builder().hosts(5).timing(Timing::Fast).vm_memory_bytes(130 << 20).start()?;
     pool.import_probe()?;
     for host in pool.hosts() {
-        // A VM can't restart if only failed hosts hold its kernel image.
+        // Wait until every host has the kernel image: a VM can't restart if only failed hosts hold it.
         wait_for(SOON, "every host holds the kernel", || {
             let images = pool.items(&["image", "list"])?;
             Ok(images[0]["hosts"].as_array().is_some_and(|holders| holders.contains(&host.name().into())))

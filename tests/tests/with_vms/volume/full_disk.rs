@@ -59,7 +59,7 @@ fn an_image_that_does_not_fit_is_refused_and_leaves_nothing() -> Result<()> {
     let output = pool.poolctl(&["volume", "create", "late", "--size", "1MiB"])?.expect_code(4)?;
     assert!(output.stderr.contains("hosts with free space"), "{}", output.stderr);
     assert!(pool.items(&["volume", "list"])?.is_empty());
-    // After space is freed, the same commands succeed.
+    // After space is freed, the image import and the creation of a VM succeed.
     ballasts.iter().try_for_each(fs::remove_file)?;
     pool.poolctl(&["image", "import", "large", &path])?.ok()?;
     wait_disk_usage(&pool, |percent| percent < 85)?;
@@ -117,7 +117,7 @@ fn a_guest_without_space_is_paused_and_sees_no_error() -> Result<()> {
     pool.start_vm("web", None)?;
     let patience = Duration::from_secs(240);
     wait_for(patience, "the guest writes", || Ok(answered(&pool, "web")?.0 > 0))?;
-    // Leave too little space for a new log segment. An emulated guest takes a while to fill the current one.
+    // Fill the disk so that no new log segment fits. An emulated guest takes a while to fill the current segment.
     let ballast = fill(pool.host(0).data_dir(), 48 << 20)?;
     let has_space = |wanted: bool| {
         wait_for(patience, "the VM says whether it has space", || {

@@ -24,7 +24,7 @@ fn a_volume_goes_on_with_the_copy_that_an_operator_chooses_and_with_none_before(
     let (good, behind) = (pool.host_named(name(0)?)?, pool.host_named(name(1)?)?);
     behind.kill9_host()?;
     pool.wait_host_state(behind.name(), "lost", PATIENCE)?;
-    // The snapshot puts the surviving replica ahead of the one whose host is down.
+    // Take a snapshot, so that the surviving replica is ahead of the one whose host is down.
     pool.json(&["volume", "snapshot", "data", "later"])?;
     for more in [&[][..], &["--yes"]] {
         let recover = ["volume", "recover", "data", "--from", behind.name()];
@@ -44,7 +44,7 @@ fn a_volume_goes_on_with_the_copy_that_an_operator_chooses_and_with_none_before(
     pool.poolctl(&absent)?.expect_code(4)?;
 
     behind.start_daemon()?;
-    // The host determines the replica's last write time shortly after it starts.
+    // Poll, because the host determines the replica's last write time only shortly after it starts.
     wait_for(PATIENCE, "its copy is described", || {
         let described = copy(&pool.json(&["volume", "recover", "data"])?, behind.name());
         Ok(described["state"] == "whole" && described["written_ms"].as_u64().is_some_and(|ms| ms > 0))

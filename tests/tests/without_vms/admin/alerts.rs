@@ -57,8 +57,8 @@ fn a_lost_host_is_told_once_with_its_end_though_the_leader_changes() -> Result<(
     one.kill9_host()?;
     other.kill9_host()?;
     wait_for(SOON, "the program is told of both", || Ok(told(one).is_some() && told(other).is_some()))?;
-    // The second call starts only after the pool has recorded the delivery of the first, so the first alert is known to
-    // be delivered.
+    // The alert program is called for the second host only after the pool has recorded the first delivery, so the first
+    // host's alert is known to be delivered.
     let (lost, back) = if told(one) < told(other) { (one, other) } else { (other, one) };
     let alerts = pool.items(&["alert", "list"])?;
     let alert = alerts.iter().find(|alert| alert["alert"] == "host-lost").context("it is listed")?;
@@ -71,7 +71,7 @@ fn a_lost_host_is_told_once_with_its_end_though_the_leader_changes() -> Result<(
 
     let leader = pool.leader()?;
     leader.kill9_host()?;
-    // Alerts are delivered oldest first, so a duplicate from the new leader would arrive before this one.
+    // Wait for the alert about the old leader. Alerts are delivered oldest first, so any duplicate would precede it.
     wait_for(SOON, "the next leader tells of the last one", || Ok(told(leader).is_some()))?;
     assert_eq!((count(lost, "raised"), count(lost, "ended")), (1, 0), "{:?}", calls(&log));
     lost.start_daemon()?;

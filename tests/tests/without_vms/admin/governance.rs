@@ -94,7 +94,7 @@ fn authority(pool: &Pool, token: &str) -> Result<()> {
     let old = fs::read(pool.admin_config())?;
     pool.json(&["user", "renew"])?;
     pool.json(&["pool", "ca", "finish"])?;
-    // Finishing the rotation is idempotent.
+    // Check that finishing the CA rotation a second time succeeds.
     pool.json(&["pool", "ca", "finish"])?;
     let after = pool.json(&["pool", "show"])?;
     assert!(after["ca_rotating"] == false && after["ca_fingerprint"] != before, "{after}");

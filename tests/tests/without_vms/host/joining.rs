@@ -69,7 +69,7 @@ fn a_host_with_a_bad_token_is_refused_and_changes_nothing() -> Result<()> {
         Ok(tokens.iter().any(|token| token["state"] == "expired"))
     })?;
     refuse(&short, 7, "an expired token")?;
-    // The failed attempts have not consumed the valid token.
+    // The valid token still works, so the failed join attempts have not consumed it.
     pool.join(2, &good)?.ok()?;
     Ok(())
 }

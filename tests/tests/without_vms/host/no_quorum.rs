@@ -66,7 +66,7 @@ fn the_last_host_shows_the_last_state_with_its_time_and_exit_code_5() -> Result<
 fn a_host_that_is_cut_off_is_passed_over_while_others_have_the_pool() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
-    // Only the first host is a voter, so the second host alone has only stale state.
+    // Kill the only voter, which leaves the second host without a quorum and with stale state.
     pool.host(0).kill9_host()?;
     let alone = pool.poolctl(&["host", "list"])?.expect_code(5)?;
     assert!(alone.stdout.starts_with("as of 2"), "{}", alone.stdout);

@@ -21,11 +21,11 @@ fn the_script_of_the_manual_keeps_a_copy_of_each_volume_for_seven_days() -> Resu
     for day in 1..=8 {
         fs::create_dir_all(dir.join(format!("2001-01-0{day}")))?;
     }
-    // The last two names resemble those of the pool's internal volumes.
+    // Create four volumes, the last two with names that resemble those of the pool's internal volumes.
     for name in ["data", "logs", "memory-1", "wiki-template-2-disk0"] {
         pool.json(&["volume", "create", name, "--size", "16MiB"])?;
     }
-    // Add a template, whose disk must not get a snapshot because it could not be deleted again.
+    // Add a template. The export script must not snapshot its disk, because that snapshot could not be deleted.
     let image = pool.dir().join("image.raw");
     fs::File::create(&image)?.set_len(16 << 20)?;
     pool.import_probe()?;

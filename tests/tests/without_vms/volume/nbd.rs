@@ -131,7 +131,7 @@ fn what_was_written_is_served_by_another_host_when_process_and_host_are_killed()
     assert!(fs::read(&first)? == fs::read(&second)?, "the bytes differ");
     qemu_io(&uri, &["write -P 0x44 0 1M", "flush"])?;
 
-    // After its restart, the first host no longer owns the export and removes its directory and socket.
+    // After its restart, h1 no longer owns the NBD export, and removes the export's process directory and socket.
     host.start_daemon()?;
     pool.wait_host_state("h1", "up", PATIENCE)?;
     wait_for(PATIENCE, "the first host has no process and no socket", || {
@@ -254,7 +254,7 @@ fn a_replica_that_stays_away_is_made_anew_with_and_without_an_owner() -> Result<
         Ok(pool.json(&["volume", "show", "data"])?["owner"] == "")
     })?;
     pool.poolctl(&["volume", "health"])?.ok()?;
-    // Both original replica hosts are gone; the data must be unchanged.
+    // Check that the data is unchanged, although both hosts of the original replicas are gone.
     let uri = pool.serve_nbd("data", &replicas(&pool)?[0])?;
     let after = pool.dir().join("after");
     copy_out(&uri, &after)?;

@@ -16,7 +16,7 @@ pub fn store_of(host: &Host) -> PathBuf {
 /// Returns the path and contents of each segment of a block store.
 pub fn segments(store: &Path) -> Result<impl Iterator<Item = (PathBuf, Vec<u8>)> + use<>> {
     let files = fs::read_dir(store.join("segments"))?.collect::<Result<Vec<_>, _>>()?;
-    // A new or spare segment may have been renamed since the directory was listed.
+    // Skip unreadable files: a new or spare segment may have been renamed since the directory was listed.
     Ok(files.into_iter().filter_map(|file| Some((file.path(), fs::read(file.path()).ok()?))))
 }
 

@@ -76,8 +76,8 @@ fn snapshots_hold_what_was_there_and_go_in_any_order() -> Result<()> {
 /// Number of blocks that the writer cycles through.
 const ROUND: u64 = 16;
 
-/// Writes the blocks in a cycle, with a new pattern in each round. A snapshot's contents therefore show how many writes
-/// it includes and whether any is missing.
+/// Background writer that cycles through a volume's blocks, with a new pattern in each cycle. A snapshot's contents
+/// therefore show how many writes it includes and whether any is missing.
 struct Writer {
     acked: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,

@@ -44,7 +44,7 @@ fn images_come_in_and_go_out_as_they_are() -> Result<()> {
     let volume = pool.json(&["volume", "import", "from-raw", &text(&raw)])?;
     assert_eq!(volume["size_bytes"], (48 << 20) + 4096, "{volume}");
     pool.json(&["volume", "import", "from-qcow2", &text(&packed), "--format", "qcow2"])?;
-    // An imported volume stays busy until its owner has closed it.
+    // Wait before exporting, because an imported volume stays busy until its owner has closed it.
     let closed = || {
         wait_for(PATIENCE, "both volumes are closed", || {
             Ok(pool.items(&["volume", "list"])?.iter().all(|volume| volume["owner"] == ""))
@@ -151,7 +151,7 @@ fn what_was_exported_comes_back_and_other_files_are_named() -> Result<()> {
         let refused = pool.poolctl(arguments)?.expect_code(code)?;
         assert!(refused.stderr.contains(remedy), "{}", refused.stderr);
     }
-    // A cloud-init seed image is smaller than the minimum volume size, so the size is rounded up.
+    // A cloud-init seed image is smaller than the minimum volume size, so its import is rounded up to 1 MiB.
     fs::File::create(file("seed.img"))?.set_len(374_784)?;
     assert_eq!(pool.json(&["volume", "import", "seed", &file("seed.img")])?["size_bytes"], 1 << 20);
     Ok(())
@@ -204,7 +204,7 @@ fn an_export_that_a_signal_ends_leaves_neither_a_file_nor_a_lock() -> Result<()>
 fn an_import_that_breaks_off_leaves_nothing() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
-    // The image is large enough that the import can't finish before it is throttled.
+    // Use an image so large that the import can't finish before the test limits its bandwidth.
     let size = 256_u64 << 20;
     let image = noise(pool.dir(), size)?;
     let begin = |name: &str| -> Result<std::process::Child> {

@@ -175,7 +175,8 @@ impl Processor {
         check(self.is_amd() || self.leaf(0x8000_0021, 0) == [0; 4], "AMD's mitigations on Intel");
         check(shown & 1 << 1 == 0 || has("spec-ctrl"), "enhanced IBRS without IBRS");
         check(shown & (1 << 17 | 1 << 28) == 0 || has("md-clear"), "cleared buffers without VERW");
-        // TSX_CTRL, MISC_PACKAGE_CTLS, DOITM, FB_CLEAR_CTRL, XAPIC_DISABLE and GDS_CTRL announce further MSRs.
+        // TSX_CTRL, MISC_PACKAGE_CTLS, DOITM, FB_CLEAR_CTRL, XAPIC_DISABLE and GDS_CTRL must be clear, since they
+        // announce MSRs that are not migrated.
         check(
             shown & (1 << 7 | 1 << 10 | 1 << 12 | 1 << 18 | 1 << 21 | 1 << 25) == 0,
             "an MSR that does not migrate",

@@ -50,7 +50,8 @@ fn emulated_flags() -> BTreeSet<String> {
 fn cpu_option(guest: &Processor, emulated: &BTreeSet<String>) -> (String, String) {
     let vendor = if guest.is_amd() { "AuthenticAMD" } else { "GenuineIntel" };
     let mut flags = guest.flags();
-    // QEMU's emulation refuses CR4.OSXSAVE if leaf 0xd.1 is empty (`cr4_reserved_bits`), as it is with x86-64-v3. KVM looks at leaf 1.
+    // Add XSAVEOPT, because QEMU's emulation refuses CR4.OSXSAVE if CPUID leaf 0xd.1 is empty (`cr4_reserved_bits`), as
+    // it is with x86-64-v3. KVM checks leaf 1 instead.
     if flags.contains("xsave") {
         flags.insert("xsaveopt".to_owned());
     }

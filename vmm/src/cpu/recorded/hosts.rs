@@ -5,7 +5,8 @@ use crate::cpu::register;
 use kvm_bindings::{CpuId, kvm_cpuid_entry2};
 use types::cpu::Register::{self, Eax, Ebx, Ecx, Edx};
 
-/// Leaf, subleaf and register of each column of a recording. An additional last column holds `ARCH_CAPABILITIES`.
+/// CPUID leaf, subleaf and register of each column in the recorded host CPUs. An additional last column holds
+/// `ARCH_CAPABILITIES`.
 #[rustfmt::skip]
 const COLUMNS: [(u32, u32, Register); 21] = [
     (0, 0, Eax), (1, 0, Eax), (1, 0, Ecx), (1, 0, Edx), (7, 0, Eax), (7, 0, Ebx), (7, 0, Ecx), (7, 0, Edx),
@@ -117,7 +118,7 @@ impl Host {
         for ((leaf, index, at), word) in COLUMNS.into_iter().zip(words).filter(|(_, word)| *word != 0) {
             *host.word(leaf, index, at) = u32::try_from(word).unwrap();
         }
-        // KVM lists every leaf up to the maximum, including empty ones.
+        // Add an entry for every CPUID leaf up to the maximum, because KVM lists empty leaves too.
         for first in [0, 0x8000_0000] {
             for leaf in first..=*host.word(first, 0, Eax) {
                 host.word(leaf, 0, Eax);
@@ -160,7 +161,8 @@ impl Host {
             *self.word(0x8000_0001, 0, Ecx) |= 1 << 2;
             *self.word(7, 0, Edx) |= 1 << 29;
         } else {
-            // Add VMX and PDCM; SGX and processor trace; WAITPKG and SGX launch control.
+            // Add these Intel features, one CPUID register per line: VMX and PDCM; SGX and processor trace; WAITPKG and
+            // SGX launch control.
             *self.word(1, 0, Ecx) |= 1 << 5 | 1 << 15;
             *self.word(7, 0, Ebx) = *self.word(7, 0, Ebx) & !(1 << 6 | 1 << 13) | 1 << 2 | 1 << 25;
             *self.word(7, 0, Ecx) |= 1 << 5 | 1 << 30;

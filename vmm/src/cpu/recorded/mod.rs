@@ -36,7 +36,7 @@ fn reported(host: &Host, version: MachineVersion) -> CpuFeatures {
     }
 }
 
-/// The features that the pool chooses for a guest on `host`, in a cluster with `other`.
+/// Returns the CPU features that the pool chooses for a guest on `host`, in a cluster with `other`.
 fn chosen(host: &Host, other: &Host, profile: CpuProfile, version: MachineVersion) -> CpuFeatures {
     let here = reported(host, version);
     let common = here.common(&reported(other, version));

@@ -51,7 +51,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Combines a PCI function with its worker thread, if it needs one.
+    /// Creates a slot from a PCI function and its worker thread, if it has one.
     pub fn new(function: VirtioFunction, worker: Option<Worker>) -> Self {
         Self { function, _worker: worker }
     }
@@ -89,7 +89,7 @@ pub struct PciBus {
 /// The reason why a device can't be inserted into a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SlotError {
-    /// The slot is occupied.
+    /// The PCI slot is already occupied.
     #[error("slot {slot} is taken")]
     Taken { slot: u8 },
     /// The slot number is out of range.
@@ -399,7 +399,7 @@ impl PciBus {
         let HotplugEvents { changed, asked, leaving, ending } = *self.hotplug();
         PciState {
             address: self.address.load(Ordering::SeqCst),
-            // The devices are drained, so the force-removed ones count as changed now.
+            // Save the slots of force-removed devices as changed, since their requests have been drained.
             changed: changed | ending,
             asked,
             leaving,

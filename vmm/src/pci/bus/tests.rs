@@ -67,7 +67,7 @@ fn a_guest_finds_the_bridge_and_what_is_in_the_slots() {
     let found: Vec<u32> = (0..32).filter(|slot| config(&bus, *slot, 0) != u32::MAX).collect();
     assert_eq!(found, [0, 7]);
     assert_eq!(config(&bus, 0, 8) >> 16, 0x0600);
-    // Nothing responds on another bus or function, or while the address port is disabled.
+    // Config reads find no device on another bus or function, or while the address port is disabled.
     for address in [1 << 16 | 7 << 11, 7 << 11 | 1 << 8] {
         write(&bus, CONFIG_ADDRESS, ADDRESS_ENABLED | address);
         assert_eq!(read(&bus, CONFIG_DATA), u32::MAX);
@@ -186,7 +186,7 @@ fn no_access_harms_whatever_its_width_and_place() {
         (state >> 33) % below
     };
     for _ in 0..20_000 {
-        // Use the access sizes of ordinary instructions and of repeated string instructions.
+        // Pick an access width of an ordinary instruction (1 to 8 bytes) or of a repeated string instruction (12).
         let mut data = vec![0; [1, 2, 4, 8, 12][next(5) as usize]];
         data.iter_mut().for_each(|byte| *byte = [0, 1, 0xff, next(256) as u8][next(4) as usize]);
         let port = [CONFIG_ADDRESS, CONFIG_DATA, PLUG_CHANGED, PLUG_EJECT][next(4) as usize] + next(4) as u16;

@@ -152,7 +152,7 @@ impl Config {
         {
             space.add_capability(CAPABILITY_VENDOR, &structure(kind, offset, bytes, &[]));
         }
-        // A notify multiplier of 0 puts all queues at one address.
+        // The notify capability's offset multiplier is 0, so all queues share one notification address.
         space.add_capability(CAPABILITY_VENDOR, &structure(NOTIFY_CFG, KICK, 4, &[0; 4]));
         let access = space.add_capability(CAPABILITY_VENDOR, &structure(PCI_CFG, 0, 0, &[0; 4]));
         space.allow(access + ACCESS_OFFSET, &[0xff; 8]);
@@ -349,7 +349,8 @@ impl VirtioFunction {
         self.registers.restore(&state.device).map_err(|error| error.to_string())?;
         let mut config = self.config();
         let (access, msix) = (config.access, config.msix);
-        // Apply the values as guest writes, so that a peer can change only guest-writable bits.
+        // Restore the config space through guest-style writes, so that a saved state can change only guest-writable
+        // bits.
         config.space.write(COMMAND, &state.command.to_le_bytes());
         config.space.write(BAR0, &state.window.to_le_bytes());
         config.space.write(access + ACCESS_OFFSET, &state.access.offset.to_le_bytes());

@@ -242,7 +242,7 @@ fn a_device_that_works_for_the_configuration_space_holds_nobody_who_looks_for_a_
     assert!(is_free);
 }
 
-/// A doorbell that blocks the thread that moves it until the test releases it.
+/// A test doorbell that blocks the thread that changes its address, until the test releases it.
 struct Heavy {
     enter: Sender<()>,
     told: Receiver<()>,

@@ -37,7 +37,7 @@ const UNKNOWN_NAMED_MAX: usize = 3;
 pub enum StateVersion {
     /// Positional encoding, the only one that release 0.1 supports.
     V4,
-    /// MessagePack with named fields.
+    /// The state is encoded as MessagePack with named fields.
     V5,
 }
 
@@ -121,7 +121,7 @@ fn read_named(content: &[u8]) -> Result<MachineState, StateError> {
     match read {
         Ok(state) if unknown.is_empty() => Ok(state),
         Ok(_) => Err(StateError::unknown(format!("field {}", unknown.join(", ")))),
-        // A `Syntax` error means well-formed content with a device or value that the types don't know.
+        // A `Syntax` error means that the saved state is well-formed but has a device or value unknown to this release.
         Err(rmp_serde::decode::Error::Syntax(cause)) => Err(StateError::unknown(cause)),
         Err(error) => Err(StateError::decode(error)),
     }

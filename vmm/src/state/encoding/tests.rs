@@ -116,7 +116,7 @@ fn an_error_repeats_little_of_what_a_peer_has_sent() {
     }
 }
 
-/// Selects a list within a decoded state.
+/// A function that selects a list within a decoded VM state.
 type Place = fn(&mut Value) -> &mut Value;
 
 /// Kernel structures are zero-padded on decoding, so 4 MiB of empty entries would expand to gigabytes.

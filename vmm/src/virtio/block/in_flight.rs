@@ -37,7 +37,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// Resets the device with new queues; requests in flight become stale and get no completion.
+    /// Resets the device with new virtqueues; requests in flight become stale and are never completed.
     pub fn reset(&mut self, queues: Vec<Queue>) {
         self.queues = queues;
         self.generation += 1;

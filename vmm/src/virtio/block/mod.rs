@@ -112,7 +112,7 @@ pub struct Ticket {
     writes: bool,
 }
 
-/// Permit for one in-flight chunk beyond a request's first, released on drop.
+/// Permit for a disk request to have one more chunk in flight, in addition to its first. Released on drop.
 pub struct Spare(Arc<Shared>);
 
 impl Drop for Spare {
@@ -313,7 +313,8 @@ impl BlockDevice {
             }
             Err(error) => {
                 if ticket.writes {
-                    // Clear the out-of-space condition, because the guest must run to receive this error.
+                    // Clear the out-of-space condition, because a guest that it has paused must run to receive this I/O
+                    // error.
                     self.core().lacks_space = false;
                 }
                 tracing::debug!(%error, "a guest's disk request failed");
@@ -362,7 +363,7 @@ impl Requester for BlockDevice {
             return Ok(());
         }
         let mut writer = ticket.chain.clone().writer(&*self.shared.ram).map_err(changed)?;
-        // The last writable byte is reserved for the status.
+        // Keep the chain's last writable byte free for the request's status.
         let room = writer.available_bytes().saturating_sub(at + 1);
         let mut writer = writer.split_at(at).map_err(changed)?;
         writer.write_all(&data[..data.len().min(room)]).map_err(changed)

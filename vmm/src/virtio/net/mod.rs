@@ -98,7 +98,6 @@ pub struct NetDevice {
     mtu: AtomicU16,
     /// Eventfd that wakes the worker when the set of descriptors to poll changes.
     wake: EventFd,
-    /// Whether the link is up.
     is_link_up: AtomicBool,
     /// Number of threads waiting for the worker to release the `core` lock.
     waiting: AtomicU32,
@@ -210,7 +209,7 @@ impl NetDevice {
     }
 }
 
-/// Mutable borrows of the device state, except its queues.
+/// Mutable borrows of the network device's state, except its queues.
 struct DataPath<'a> {
     device: &'a NetDevice,
     features: u64,
@@ -361,7 +360,7 @@ impl VirtioDevice for NetDevice {
         let mut config = self.config.mac.0.to_vec();
         config.extend(STATUS_LINK_UP.to_le_bytes());
         if let Some(mtu) = self.mtu() {
-            // The MTU field follows the number of queue pairs.
+            // `max_virtqueue_pairs` precedes the MTU in the configuration space, so it must be filled in too.
             config.extend(1_u16.to_le_bytes());
             config.extend(mtu.get().to_le_bytes());
         }
@@ -430,7 +429,7 @@ impl VirtioDevice for NetDevice {
     }
 
     fn drain(&self, _: Instant) -> bool {
-        // Frames are processed under the lock, so none is in flight once it is acquired.
+        // Taking the device lock is enough to drain: frames are processed under it, so none is in flight afterwards.
         drop(self.core_preempting());
         true
     }
@@ -462,14 +461,14 @@ impl VirtioDevice for NetDevice {
     }
 
     fn set_link(&self, state: LinkState) {
-        // Clear the flag before the carrier goes off, so that no frame is sent to a tap without carrier.
+        // Clear `is_link_up` before the carrier goes off, so that no frame is sent to a tap without carrier.
         self.is_link_up.fetch_and(state == LinkState::Up, Ordering::SeqCst);
         if let Err(error) = self.tap.set_link(state) {
             tracing::error!(%error, ?state, "the tap's carrier can't be changed");
         }
         self.is_link_up.store(state == LinkState::Up, Ordering::SeqCst);
         self.wake_worker();
-        // The announcement is skipped if the link is down.
+        // Announce the NIC's location to the network; this does nothing if the link is down.
         self.announce();
     }
 

@@ -77,7 +77,7 @@ struct Core {
     messages: VecDeque<PortMessage>,
 }
 
-/// Whether a queue may have more work.
+/// Whether a virtqueue may have more buffers to process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MoreWork {
     None,
@@ -89,7 +89,7 @@ impl PortDevice {
     pub fn new(ram: Arc<GuestRam>, interrupt: Interrupt, link: Arc<PortLink>, wake: EventFd) -> Self {
         match wake.try_clone() {
             Ok(wake) => link.connect(wake),
-            // Without the eventfd, data is still delivered at the guest's next notification.
+            // Not fatal: without the eventfd, data for the guest is still delivered at its next queue notification.
             Err(error) => tracing::warn!(%error, "messages to the guest agent may be delayed"),
         }
         Self { core: Mutex::default(), ram, interrupt, link, wake }
@@ -153,7 +153,7 @@ impl PortDevice {
         Ok(MoreWork::None)
     }
 
-    /// Moves data that the guest has written into the link.
+    /// Moves data from the guest's transmit queue to the port's host-side link.
     fn read_data(&self, queue: &mut Queue) -> Result<MoreWork, String> {
         for _ in 0..BURST {
             // Backpressure: stop if the link is full. The device is woken again when the host reads or the port opens.
@@ -313,7 +313,7 @@ impl VirtioDevice for PortDevice {
     }
 
     fn drain(&self, _: Instant) -> bool {
-        // Requests are processed under the lock, so none is in flight once it is acquired.
+        // Taking the device lock is enough to drain: requests are processed under it, so none is in flight afterwards.
         drop(self.core());
         true
     }

@@ -115,7 +115,7 @@ impl Guest {
         self.add(CONTROL_TRANSMIT, Ok(&bytes));
     }
 
-    /// Opens the port as Linux and the guest agent do.
+    /// Opens the virtio-console port with the messages that Linux and the guest agent send.
     fn open(&mut self) {
         for _ in 0..4 {
             self.add(CONTROL_RECEIVE, Err(BUFFER as u32));

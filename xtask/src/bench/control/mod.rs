@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Divisor for the number of commits measured under guest write load, where each commit takes longer.
+/// Under guest write load, commits take longer, so the number of commits to measure is divided by this.
 const UNDER_LOAD_DIVISOR: usize = 5;
 
 /// Number of VMs in the pool's state while list latency and memory use are measured.

@@ -84,7 +84,7 @@ impl Bench {
             self.pool.json(&["vm", "migrate", &name, "--to", "h3"])?;
             self.pool.wait_in_sync(&format!("{name}-disk"), 3, PATIENCE)?;
         }
-        // The host that joined last is not the leader.
+        // Use the host that joined last as the flapping voter, because it is not the leader.
         let flapping = self.pool.host(4).daemon().context("the last host runs")?;
         self.pool.host(2).kill9_host()?;
         let start = Instant::now();

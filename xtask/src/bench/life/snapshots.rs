@@ -172,7 +172,7 @@ mod tests {
             }
             Ok(())
         };
-        // Part of the 20 ms may pass before the polling thread starts.
+        // The measured wait may be below 20 ms, because part of that time may pass before the polling thread starts.
         let longest = longest_wait(&|| Ok(7), some_time).unwrap();
         assert!(longest > 0.0 && longest <= began.elapsed().as_secs_f64());
         assert!(longest_wait(&|| Ok(7), || Err(anyhow!("refused"))).is_err());

@@ -35,7 +35,8 @@ pub struct BaselineCost {
 /// allocated on the target.
 pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Result<BaselineCost> {
     let bytes = content.len() + written_bytes;
-    // Keep both mappings until the end; otherwise the second would reuse memory that the first has faulted in.
+    // Keep both target buffers mapped until the end; otherwise the second would reuse memory that the first has faulted
+    // in.
     let mut targets = [MmapMut::map_anon(bytes)?, MmapMut::map_anon(bytes)?];
     let mut least = BaselineCost { total_ms: f64::MAX, cpu_s: f64::MAX };
     memory.prepare(2 * bytes)?;

@@ -46,8 +46,8 @@ const FEW_RUNS: usize = 2;
 /// Bandwidth limit in the non-converging case, as a fraction of the guest's dirty rate.
 const LINK_SHARE: f64 = 0.75;
 
-/// Bandwidth limit in the post-copy case. It is below the guest's walk rate, so the guest faults on pages long before
-/// the background transfer sends them.
+/// Bandwidth limit in the post-copy case. It is below the rate at which the guest touches its memory, so the guest
+/// faults on pages long before the background transfer sends them.
 const PUSH_LINK: &str = "48MiB";
 
 /// Number of hosts in the pool for the comparison with qemu; all are voters.
@@ -217,7 +217,7 @@ impl<'a> Bench<'a> {
             let mut turns = Vec::new();
             for turn in 1..=pairs {
                 println!("turn {turn} of {pairs}");
-                // Alternate which side runs first.
+                // Alternate whether qemu's migration or ours runs first.
                 let (theirs, (there, back)) = if turn % 2 == 0 {
                     let theirs = self.by_qemu(&guest, mode)?;
                     (theirs, self.by_ours(&mut stage, &guest)?)

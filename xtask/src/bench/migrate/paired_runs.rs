@@ -27,7 +27,7 @@ const DOWNTIME_MS: f64 = 100.0;
 pub struct PairedRun {
     /// Metrics of qemu's migration.
     pub qemu: MigrationMetrics,
-    /// Our first migration, to a host without cached pages of the guest, as in qemu's case.
+    /// Metrics of poold's first migration, to a host without cached pages of the guest, as in qemu's case.
     pub first: MigrationMetrics,
     /// Our return migration to the guest's original host.
     pub back: MigrationMetrics,
@@ -35,10 +35,10 @@ pub struct PairedRun {
     pub baseline: BaselineCost,
 }
 
-/// A compared ratio: its label, the function that computes it, and its goal.
+/// A ratio that compares two migrations of a paired run: its label, the function that computes it, and its goal.
 type Ratio = (&'static str, fn(&PairedRun) -> f64, f64);
 
-/// The label and accessor of one migration in a paired run.
+/// A result table row: its label, and a function that selects one migration's metrics from a paired run.
 type MigrationRow = (&'static str, fn(&PairedRun) -> MigrationMetrics);
 
 /// Prints the medians and ratios of the paired runs, and adds those with a goal to `report`.
@@ -104,7 +104,8 @@ mod tests {
             cpu_s: total_ms / 1e3,
             lost_share: 0.0,
         };
-        // The machine was busy during the second run: the ratio of the medians would be 0.9.
+        // Noise slows both sides of the second pair. The median of the ratios is 0.5; the ratio of the medians would be
+        // 0.9.
         let turn = |there, theirs| PairedRun {
             qemu: figures(theirs),
             first: figures(there),

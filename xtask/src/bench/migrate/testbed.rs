@@ -40,7 +40,8 @@ impl Testbed {
         let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("a path is text");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
         pool.json(&["image", "import", "random", &path(guest.initrd)?])?;
-        // As under qemu, the guest writes to no disk, but handing over this volume is part of each downtime.
+        // The guest writes to no disk, as under qemu, but the handover of this volume still counts towards the
+        // downtime.
         pool.create_volume("data", "64MiB", u32::try_from(hosts.min(3))?)?;
         Ok(Self { pool, hosts, at: 0, working_set_pages: guest.working_set_pages })
     }

@@ -50,7 +50,7 @@ pub struct JobMetrics {
     pub iops: f64,
     /// Throughput in bytes per second.
     pub bytes_per_s: f64,
-    /// Total number of requests in the job.
+    /// Total number of I/O requests in the fio job.
     pub requests: f64,
     /// 99th percentile of the request latency, in microseconds.
     pub p99_us: f64,

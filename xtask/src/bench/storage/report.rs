@@ -7,9 +7,9 @@ use comfy_table::{Table, presets};
 /// The goal for the ratio of a result to its reference.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
-    /// A lower bound for the ratio; higher is better.
+    /// A lower bound for the ratio of result to reference; higher is better.
     AtLeast(f64),
-    /// An upper bound for the ratio; lower is better.
+    /// The ratio of the result to its reference must not exceed this value; lower is better.
     AtMost(f64),
 }
 
@@ -42,12 +42,12 @@ impl Row {
         Self { job, unit, reference_name, measured, reference, ratio, goal, latencies: None }
     }
 
-    /// Sets the results of a row whose ratio must be at least `ratio`.
+    /// Sets the row's measured and reference values, with the goal that their ratio is at least `ratio`.
     pub fn at_least(self, measured: f64, reference: f64, ratio: f64) -> Self {
         Self { measured, reference, ratio: measured / reference, goal: Goal::AtLeast(ratio), ..self }
     }
 
-    /// Sets the results of a row whose ratio must be at most `ratio`.
+    /// Sets a benchmark row's results, with the goal that `measured / reference` is at most `ratio`.
     pub fn at_most(self, measured: f64, reference: f64, ratio: f64) -> Self {
         Self { measured, reference, ratio: measured / reference, goal: Goal::AtMost(ratio), ..self }
     }
@@ -145,7 +145,7 @@ mod tests {
             reference: JobMetrics { iops: reference, ..JobMetrics::default() },
             cpu_us: 7.0,
         };
-        // The machine was busy during the second pair.
+        // The second pair of measurements simulates a busy machine, which slows down both sides.
         let pairs = [pair(60.0, 300.0), pair(10.0, 60.0), pair(80.0, 300.0)];
         let row =
             Row::new("job", "IOPS", "raw").of_pairs(&pairs, |one| one.iops, 1.0 / 3.0, Goal::AtLeast(0.6));

@@ -18,13 +18,14 @@ enum Target {
 type Followed = BTreeSet<(usize, String)>;
 
 impl Crate {
-    /// Records each use of an item as a tie between the two sibling modules that contain the user and the item.
+    /// Records each use of an item as a dependency between the two sibling modules that contain the user and the item.
     pub fn collect_dependencies(&self, ties: &mut FileDependencies) {
         for (id, ModuleNode { module, .. }) in self.modules.iter().enumerate() {
             for target in module.uses.iter().flat_map(|path| self.resolve(id, path, &mut Followed::new())) {
                 let Target::Item(module, name) = target else { continue };
                 let (from, to) = (self.files_from_root(id), self.files_from_root(module));
-                // If one file is an ancestor of the other, there is no such pair.
+                // Record the dependency where the two modules' ancestries diverge. Skip it if one file is an ancestor
+                // of the other.
                 if let Some((from, to)) = from.into_iter().zip(to).find(|(from, to)| from != to) {
                     ties.entry((from.clone(), to.clone())).or_default().insert(name);
                 }
@@ -53,7 +54,8 @@ impl Crate {
                         "super" => next.extend(self.modules[id].parent.map(Target::Module)),
                         name => next.extend(self.look_up(id, name, followed)),
                     },
-                    // Further segments name an enum variant or associated item, which belongs to the same item.
+                    // Path segments after an item name its enum variant or associated item, so they resolve to the item
+                    // itself.
                     item @ Target::Item(..) => next.extend([item]),
                 }
             }
@@ -77,7 +79,7 @@ impl Crate {
         if found.is_empty() {
             for path in &module.globs {
                 for target in self.resolve(id, path, followed) {
-                    // Globs of enum variants need no lookup, because the import itself already uses the enum.
+                    // Follow only globs of modules: a glob import of enum variants already counts as a use of the enum.
                     if let Target::Module(other) = target {
                         found.extend(self.look_up(other, name, followed));
                     }

@@ -54,7 +54,7 @@ fn a_parent_works_with_its_children_and_they_with_what_it_defines() {
     let brother = ("other.rs", "use super::Child; pub struct Other(Child);");
     let ties = ["child.rs uses Other of a/src/other.rs", "other.rs uses Child of a/src/child.rs"];
     assert_circle(&[("lib.rs", parent), child, brother, stranger], &ties);
-    // A module outside the parent is not part of it, so a dependency through that module forms a cycle.
+    // A child that uses an outside module, which in turn uses the child's parent, forms a dependency cycle.
     let (root, user) = ("mod stranger; mod parent;", "use crate::parent::make; pub struct Stranger;");
     let parent = "mod child; pub fn make() { child::make(); }";
     let child = "pub fn make() -> crate::stranger::Stranger {}";

@@ -85,7 +85,8 @@ impl BlockMap {
         for at in (1..=entries).map(|entry| entry * 12) {
             if depth == 0 {
                 let start = u64::from(word(at + 8)) | u64::from(half(at + 6)) << 32;
-                // Journals are initialised at creation, so they have no unwritten extents.
+                // Take the extent's length as is: journals are initialised at creation, so they have no unwritten
+                // extents.
                 self.add(Run { first: word(at).into(), blocks: half(at + 4).into(), start })?;
                 continue;
             }
@@ -110,7 +111,7 @@ impl BlockMap {
             return Ok(());
         }
         if block == 0 {
-            // A journal has no holes.
+            // Block number 0 denotes a hole, which a valid journal never has.
             return Err(damaged());
         }
         if depth == 0 {

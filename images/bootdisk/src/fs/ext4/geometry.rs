@@ -44,7 +44,7 @@ const METADATA_CSUM: u32 = 0x400;
 /// bytes; until 2021, mke2fs used them on file systems below 512 MiB, such as a separate `/boot`.
 const INODE_WITH_CHECKSUM_BYTES: u16 = 0x84;
 
-/// Incompatible features that the library supports.
+/// The ext4 `INCOMPAT` feature flags that the ext4 library supports.
 const SUPPORTED: u32 = FILETYPE | EXTENTS | BITS_64 | FLEX_BG | CSUM_SEED | ENCRYPT;
 /// Incompatible features that are hidden from the library, because they don't affect reading or this module handles
 /// them.
@@ -62,7 +62,7 @@ const REFUSED: [(u32, &str); 4] = [
 pub enum Recovery {
     /// The file system has no journal, or the journal is clean.
     NotNeeded,
-    /// The journal in this inode must be replayed.
+    /// The journal, stored in the inode with the given number, must be replayed.
     Inode(u32),
     /// The journal is on an external device.
     ExternalJournal,
@@ -88,9 +88,9 @@ pub struct Geometry {
 #[derive(Debug, Clone, Copy)]
 enum BackupGroups {
     Everywhere,
-    /// Groups 0, 1 and the powers of 3, 5 and 7 (`sparse_super`).
+    /// Superblock backups are in block groups 0, 1 and the powers of 3, 5 and 7 (`sparse_super`).
     Sparse,
-    /// Group 0 and these two groups (`sparse_super2`).
+    /// Block group 0 and the two given groups hold a superblock (`sparse_super2`).
     Two([u32; 2]),
 }
 

@@ -59,7 +59,7 @@ pub struct JournaledBlock {
 /// Checksum of a journaled data block, over the sequence number and the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DataChecksum {
-    /// CRC state after the sequence number.
+    /// CRC of the transaction's sequence number, which seeds the CRC of the block content.
     start: u32,
     /// Bits to compare: checksum version 2 stores only the low 16 bits.
     mask: u32,

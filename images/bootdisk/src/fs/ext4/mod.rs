@@ -22,7 +22,7 @@ struct CleanView {
     geometry: Geometry,
     replayed: ReplayedBlocks,
     superblock: [u8; SUPERBLOCK_BYTES],
-    /// True until the library has loaded the group descriptors, which it reads first.
+    /// True until the ext4 library has loaded the block group descriptors, which it reads first.
     is_loading: Rc<Cell<bool>>,
 }
 

@@ -56,7 +56,7 @@ fn file_systems_of_all_ages_are_read() {
         assert_eq!(kernel.as_deref(), Some("kernel 1 ".repeat(30_000).as_bytes()), "{name}");
         assert_eq!(system.names("/boot").unwrap().len(), 2, "{name}");
         assert_eq!(system.find("/boot/grub").unwrap(), Some(PathKind::Directory), "{name}");
-        // debugfs gives the expected location of the environment block.
+        // Ask debugfs for the expected disk location of GRUB's environment block.
         let block = run(&["debugfs", "-R", "blocks /boot/grub/grubenv", image.path().to_str().unwrap()]);
         let bytes = if name.starts_with("small") || name.starts_with("groups") {
             1024
@@ -191,7 +191,7 @@ fn after_a_power_cut_everything_is_there_that_was_synced() {
             let copy = tempfile::NamedTempFile::new().unwrap();
             fs::write(copy.path(), kernel).unwrap();
             let sum = run(&["sha256sum", copy.path().to_str().unwrap()]);
-            // The last file may exist only in a fast commit, which the reader ignores.
+            // `/boot/sum`, written last, may exist only in an ext4 fast commit, which the reader ignores.
             if let Some(expected) = system.read("/boot/sum", 100).unwrap() {
                 assert_eq!(sum.as_bytes()[..64], expected[..64], "{name}, {mode}");
             } else {
@@ -215,7 +215,7 @@ fn what_can_not_be_read_is_named() {
     assert!(refused(inline.path()).contains("inline_data"));
     let bare = make(&["-t", "ext2", "-O", "none"]);
     assert!(refused(bare.path()).contains("tune2fs -O filetype"));
-    // An external journal matters only if it needs recovery.
+    // A file system with an external journal is rejected only if the journal needs recovery.
     let image = make(&["-t", "ext4", "-O", "^has_journal,^metadata_csum"]);
     assert!(open(image.path()).find("/boot").unwrap().is_some());
     run(&["debugfs", "-w", "-R", "feature has_journal needs_recovery", image.path().to_str().unwrap()]);

@@ -79,7 +79,7 @@ struct EchoGuard;
 
 impl Drop for EchoGuard {
     fn drop(&mut self) {
-        // This does nothing if the terminal is not in raw mode.
+        // Leaving raw mode is a no-op if the terminal is not in raw mode.
         let _ = crossterm::terminal::disable_raw_mode();
     }
 }

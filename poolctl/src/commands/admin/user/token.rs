@@ -78,7 +78,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
     match command {
         UserTokenCommand::Create { user, role, ttl, restricted, out } => {
             let role = reference::word(role);
-            // Create the file before the token, so that a bad path is reported first.
+            // Create the output file before the token, so that a bad path fails before a token is issued.
             let file = out.as_deref().map(|out| NewFile::create(out)?.reserve_space()).transpose()?;
             let request = CreateAccessTokenRequest {
                 meta: new_meta(),

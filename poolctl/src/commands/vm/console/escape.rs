@@ -25,7 +25,7 @@ impl Escape {
     }
 }
 
-/// Defaults to Ctrl-], like telnet and virsh.
+/// The console's default escape key is Ctrl-], as in telnet and virsh.
 impl Default for Escape {
     fn default() -> Self {
         Self(b']')

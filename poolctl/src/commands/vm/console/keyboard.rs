@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 /// Size of one read from standard input, equal to the pool's limit for one request.
 const PIECE_BYTES: usize = 4 << 10;
 
-/// Number of pieces to read ahead. A larger paste gets backpressure from the guest.
+/// Number of reads from standard input that are buffered. A larger paste gets backpressure from the guest.
 const PIECES_AHEAD: usize = 4;
 
 /// Pause before resending bytes that did not fit into the guest's input buffer.

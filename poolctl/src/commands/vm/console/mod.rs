@@ -71,7 +71,7 @@ async fn serial(vm: String, escape: Escape, session: &mut Session) -> Result<(),
     let log = call!(session.client, ConsoleServiceClient, log, request).await?;
     let seen = Cursor { end: log.offset + log.data.len() as u64, ..Cursor::default() };
     let keyboard = Keyboard::open(&vm, escape)?;
-    // Both futures share the client; only the one that follows the output needs `output` mutably.
+    // Destructure the session, so that both futures can share the client while `follow` borrows `output` mutably.
     let Session { client, output, .. } = session;
     let typing = pin!(keyboard.type_into(&vm, client));
     let following = pin!(follow(vm.clone(), client, output, seen));
@@ -132,7 +132,7 @@ async fn follow(
             Some(piece) => print(piece).map(ControlFlow::Continue),
             None => Ok(ControlFlow::Break(())),
         };
-        // The loop reopens a stream that ended or skipped output.
+        // If the console stream ends or skips output, the next iteration reopens it.
         let _ended = client.read(&mut stream, each).await?;
     }
 }
@@ -144,7 +144,7 @@ struct Cursor {
     end: u64,
     /// Whether the live output may still repeat the end of the log.
     overlaps: bool,
-    /// Whether the stream's initial start marker is still expected.
+    /// Whether the empty message that marks the start of the console stream is still expected.
     begins: bool,
 }
 
@@ -160,9 +160,9 @@ impl Cursor {
         self.cut(log)
     }
 
-    /// Returns the unprinted part of a live piece, or `None` if there is a gap that must be filled from the log. An
-    /// empty piece marks where a process's output starts: once when the stream opens, and again after each migration or
-    /// restart.
+    /// Returns the unprinted part of a chunk of live console output, or `None` if there is a gap that must be filled
+    /// from the log. An empty chunk marks where a process's output starts: once when the stream opens, and again after
+    /// each migration or restart.
     fn unseen_of_stream(&mut self, piece: ConsoleLogResponse) -> Option<ConsoleLogResponse> {
         let is_mark = piece.data.is_empty();
         if is_mark && std::mem::take(&mut self.begins) {

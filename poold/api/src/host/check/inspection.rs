@@ -43,7 +43,7 @@ struct Offset {
     error_ms: u64,
 }
 
-/// Runs the tests that need no VM and reports their findings.
+/// Runs the parts of a host check that need no VM, and reports their findings.
 pub async fn run(run: &Run) -> InspectionSummary {
     let mut survey = InspectionSummary::default();
     membership(run).into_iter().for_each(|finding| run.report(finding));
@@ -64,7 +64,8 @@ pub async fn run(run: &Run) -> InspectionSummary {
     run.send(HostCheck { findings, ..system });
     let own = offset(run, run.host.id).await;
     if own.as_ref().is_ok() {
-        // The host answers small requests, so only the large response was lost; the path tests will explain why.
+        // The host answered a small request, so only the large inspection response was lost; the path tests will show
+        // why.
         survey.is_isolated = false;
     } else if survey.is_isolated {
         return survey;
@@ -199,7 +200,7 @@ fn clock(topic: &Topic, own: Offset, theirs: Offset) -> CheckFinding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Traffic {
     Control,
-    /// Control and storage traffic share one address and port.
+    /// Both control and storage traffic, when they share one address and port.
     ControlAndStorage,
     Storage,
     Migration,
@@ -262,7 +263,7 @@ fn judge_paths(topic: &Topic, (from, to): (&Host, &Host), paths: &[(Traffic, Pat
         match mtu::verdict(path) {
             _ if has_tcp && path.tcp_bytes == 0 => problems.push(blocked("TCP")),
             Verdict::Carries => working.push(format!("{kind}: MTU {}", path.carried_bytes)),
-            // Control traffic needs no UDP.
+            // Unanswered UDP probes are not a problem here, because control traffic uses only TCP.
             Verdict::Silent if *traffic == Traffic::Control => {
                 working.push(format!("{kind}: MTU not measured, no UDP"))
             }

@@ -1,7 +1,7 @@
 //! `poolctl host check`: tests a host as it is installed.
 //!
 //! ```text
-//!  client ──Run──▶ coordinator (any host) ─┬─ survey    the host inspects itself; clocks and paths to each other host
+//!  client ──Run──▶ coordinator (any host) ─┬─ inspect   the host inspects itself; clocks and paths to each other host
 //!         ◀─findings─┘                     ├─ trial     a temporary VM boots, and migrates to each other host and back
 //!                                          └─ cleanup   the VM and its images are deleted
 //! ```

@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 const WITHIN_DEFAULT: Duration = Duration::from_secs(50);
 const WITHIN: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
 
-/// The report waits for the cleanup for this fraction of the check's time budget, but at least `CLEANUP_TIME_MIN`.
+/// A host check waits for its cleanup for its time budget divided by this number, but at least `CLEANUP_TIME_MIN`.
 const CLEANUP_DIVISOR: u32 = 10;
 const CLEANUP_TIME_MIN: Duration = Duration::from_secs(5);
 

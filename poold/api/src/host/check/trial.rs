@@ -30,8 +30,8 @@ const SMALL_MEMORY: ByteCount = ByteCount(64 << 20);
 /// A second vCPU tests SMP startup and inter-processor interrupts.
 const LINUX_VCPUS: u32 = 2;
 
-/// Shares of the check's time budget for the two boots and for one migration. No migration starts with less than
-/// `RESERVE_SHARE` left.
+/// Fractions of the host check's time budget for each of the two test boots and for one migration. No migration starts
+/// with less than `RESERVE_SHARE` left.
 const BOOT_SHARE: f64 = 0.4;
 const SMALL_BOOT_SHARE: f64 = 0.2;
 const MIGRATION_SHARE: f64 = 0.3;
@@ -234,7 +234,7 @@ fn silent(topic: &Topic, context: &str, silence: GuestFailure, remedy: &str) -> 
     }
 }
 
-/// Starts a VM on the checked host. Returns it if its guest runs.
+/// Creates and starts a test VM on the host being checked. Returns the VM's ID if its guest runs.
 async fn boot(
     run: &Run,
     topic: &Topic,
@@ -313,8 +313,8 @@ async fn try_migration(
         return Err(too_late().into());
     }
     let deadline = Instant::now() + limit;
-    // The check tests correctness, not speed. With the default policy, a slow host would abort to keep the downtime
-    // short.
+    // Use `must-finish`, since the host check tests correctness, not speed. With the default policy, a slow host would
+    // abort the migration to keep the downtime short.
     let options = MigrationOptions { policy: MigrationPolicy::MustFinish, ..MigrationOptions::default() };
     let start = MigrationCommand::StartMigration { vm, target: Some(to.id), options };
     let started = timeout(limit, change(run, Command::Migration(start))).await;
@@ -373,8 +373,8 @@ fn migrated(topic: &Topic, migration: &Migration, survey: &InspectionSummary) ->
     let Some(record) = migration.record.as_ref().filter(|record| record.memory_proved) else {
         return topic.finding(Grade::Failed, "the guest resumed, but its memory was not verified", REPORT_IT);
     };
-    // A source on an older release does not recognise a check's VM, and verifies only as much memory as its poold.toml
-    // specifies.
+    // A source on an older release does not recognise the host check's test VM, so it verifies only as much memory as
+    // its poold.toml specifies.
     let verified =
         if survey.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
     let (total_ms, downtime_ms) = (record.total_ms, record.blackout_ms);

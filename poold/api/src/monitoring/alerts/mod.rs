@@ -152,7 +152,7 @@ struct ConditionTracker {
     /// The Raft term in which this host is leader, and the time at which it first noticed that.
     leads: Option<(u64, u64)>,
     since_ms: BTreeMap<String, u64>,
-    /// The current message of each condition, and the time of its last update.
+    /// The current message of each alert condition, and the time of its last update.
     texts: BTreeMap<String, (String, u64)>,
 }
 
@@ -160,7 +160,7 @@ impl ConditionTracker {
     /// Returns whether this host has been leader long enough to evaluate alert conditions.
     fn may_evaluate(&mut self, term: Option<u64>, now_ms: u64) -> bool {
         match (term, self.leads) {
-            // If the clock was stepped back, the grace period restarts.
+            // Continue the leader's grace period only within the same term; restart it if the clock was stepped back.
             (Some(term), Some((other, since_ms))) if term == other && since_ms <= now_ms => {
                 now_ms >= since_ms + LEADER_GRACE_MS
             }
@@ -171,7 +171,8 @@ impl ConditionTracker {
         }
     }
 
-    /// Returns the conditions that have lasted long enough or already are alerts, each with its start time.
+    /// Returns the alert conditions that have lasted long enough to raise or are already raised, each with its start
+    /// time.
     fn settled(&mut self, found: Vec<Condition>, state: &PoolState, now_ms: u64) -> Vec<(Condition, u64)> {
         let keys: BTreeSet<String> = found.iter().map(Condition::key).collect();
         self.since_ms.retain(|key, _| keys.contains(key));
@@ -238,7 +239,7 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
         let mut found = conditions(&state, &view);
         found.extend(certificates::conditions(&state));
         let own_clock = stepped_clock(&state, context.host, now_ms.abs_diff(unix_ms()));
-        // If other hosts already report this host's clock as wrong, their condition takes precedence.
+        // Don't duplicate an alert condition that already reports this host's clock as differing from the other hosts'.
         let own_clock = own_clock.filter(|own| found.iter().all(|other| other.key() != own.key()));
         found.extend(own_clock);
         found.extend(program.and_then(Program::problem).map(|problem| {
@@ -336,7 +337,8 @@ mod tests {
         set(&mut state, ended.clone());
         assert_eq!(next_notification(&state).map(|(_, alert)| alert), Some(ended.clone()));
         assert_eq!(after_notification(&ended, Some(&ended), 10), None);
-        // The alert ends while its start is being delivered, and recurs while its end is being delivered.
+        // Check an alert that ends while its start notification is in flight, then one that recurs while its end
+        // notification is.
         assert_eq!(after_notification(&raised, None, 11).and_then(|alert| alert.ended_ms), Some(11));
         let back = alert(Some(12), None, true);
         assert!(!after_notification(&ended, Some(&back), 13).unwrap().is_told);

@@ -47,7 +47,7 @@ const PIECES_MAX: usize = 8;
 /// Timeout for receiving one chunk, after which its slot is freed; 60 KB/s is fast enough.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Progress messages queued for a slow client.
+/// Maximum number of progress messages queued for a slow client.
 const QUEUED_PARTS: usize = 4;
 
 /// Maps an upload error to a gRPC status with a reason code and a remedy.

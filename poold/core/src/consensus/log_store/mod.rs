@@ -96,13 +96,13 @@ pub enum LogOpenError {
         term: u64,
         /// Index of the last entry that the host had acknowledged.
         acknowledged: u64,
-        /// Term of the last vote that the host had cast.
+        /// Raft term of the last vote that the host had cast.
         voted: u64,
     },
     /// The log belongs to another host or pool.
     #[error("the Raft log belongs to {} of pool {}, not to {} of pool {}", found.host, found.pool_id, wanted.host, wanted.pool_id)]
     Foreign {
-        /// The owner recorded in the log.
+        /// The host and pool that the Raft log records as its owner.
         found: LogOwner,
         /// The host that is trying to open the log.
         wanted: LogOwner,
@@ -218,7 +218,7 @@ impl LogStore {
     async fn sync(&self) -> io::Result<()> {
         let (done, durable) = tokio::sync::oneshot::channel();
         self.shared.flusher.when_durable(Box::new(move |result| {
-            // The waiting task may have been cancelled.
+            // Ignore a send error: the task that waits for the sync may have been cancelled.
             let _ = done.send(result);
         }));
         durable.await.map_err(|_| io::Error::other("the flusher has stopped"))?
@@ -268,7 +268,7 @@ impl LogStore {
     /// The entry can't be read.
     pub fn last(&self) -> io::Result<Option<LogId<u64>>> {
         let Some((last, _)) = self.shared.log.last().map_err(io::Error::other)? else { return Ok(None) };
-        // The last key may be only one piece of the entry, so read from the entry's index on.
+        // The last key may hold only the final piece of a split entry, so read all keys from that entry's index on.
         let index = last.first_chunk::<8>().copied().unwrap_or_default();
         let whole = Reassembler::of(self.shared.log.range(index..)).next().transpose()?;
         whole.map(|bytes| Ok(open::<Entry<TypeConfig>>(&bytes)?.log_id)).transpose()
@@ -411,8 +411,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>> {
         let read = || -> io::Result<_> {
             let committed = self.get::<Option<LogId<u64>>>(COMMITTED)?.flatten();
-            // Clamp to the end of the log: on a sole voter, the commit index may have survived a crash that its
-            // unpublished entry did not.
+            // Clamp the commit index to the end of the log: on a sole voter, the index may have survived a crash in
+            // which its entry, not yet published, was lost.
             Ok(committed.min(self.last()?.max(self.purged()?)))
         };
         read().map_err(|e| failed(ErrorSubject::Store, ErrorVerb::Read, &e))
@@ -437,8 +437,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
-        // Don't capture the whole store: dropping its last reference on the flusher thread would make that thread wait
-        // for itself.
+        // The callback must not capture the whole log store: dropping its last reference on the flusher thread would
+        // make that thread wait for itself.
         let (reached, durability) = (self.shared.reached.clone(), self.shared.durability.clone());
         let written = Instant::now();
         self.shared.flusher.when_durable(Box::new(move |result| {
@@ -448,7 +448,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 Err(error) => durability.failed(&error),
             }
         }));
-        // Report completion now; operations that expose these entries to others wait for the disk (see `durability`).
+        // Report the append as complete before it is durable; operations that expose these entries to others wait for
+        // the disk (see `durability`).
         callback.log_io_completed(Ok(()));
         Ok(())
     }
@@ -466,7 +467,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
-        // Persist the purge mark first: a log that starts later than its mark would have a gap.
+        // Persist the last purged log ID before removing entries; otherwise a crash could leave a gap after that ID.
         let marked = match self.put(PURGED, &log_id) {
             Ok(()) => self.sync().await,
             Err(error) => Err(error),

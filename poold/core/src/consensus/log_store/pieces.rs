@@ -21,18 +21,20 @@ use std::iter::Peekable;
 /// Length of a log index as a key, in bytes.
 const INDEX_BYTES: usize = 8;
 
-/// Maximum size of a piece. A tree page can hold 31 such values before sled moves it to a separate file.
+/// Maximum size of one piece of a split Raft log entry. A sled tree page can hold 31 such values before sled moves it
+/// to a separate file.
 const PIECE_BYTES: usize = 4 << 10;
 
-// Piece numbers must fit in 16 bits; the factor 2 amply covers the entry's encoding overhead.
+// The pieces of a split Raft entry must be numbered in 16 bits; the factor 2 amply covers encoding overhead.
 const _: () = assert!(2 * RAFT_ENTRY_BYTES_MAX / PIECE_BYTES < u16::MAX as usize);
 
-/// Returns whether an entry may be split, because every daemon that may open this log can read pieces.
+/// Returns whether a Raft entry may be stored in pieces, which requires that every daemon that may open this log can
+/// read them.
 fn may_split(entry: &Entry<TypeConfig>) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(entry) if entry.form == EntryForm::Names)
 }
 
-/// Adds an encoded entry to a batch, split into pieces if it is large.
+/// Adds an encoded Raft log entry to a sled batch, split into several values if it is large.
 pub fn insert(batch: &mut sled::Batch, entry: &Entry<TypeConfig>, sealed: Vec<u8>) {
     let key = entry.log_id.index.to_be_bytes();
     if sealed.len() <= PIECE_BYTES || !may_split(entry) {

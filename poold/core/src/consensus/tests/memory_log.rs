@@ -89,7 +89,7 @@ impl MemoryLog {
         TestRuntime::sleep_until(end)
     }
 
-    /// Completes a write, unless the node has crashed since.
+    /// Marks an in-flight log write as durable, unless the node has crashed since it was issued.
     fn written(&self, write: u64, took: Duration) {
         let mut data = self.data();
         let last = data.in_flight.remove(&write);

@@ -68,7 +68,7 @@ pub fn simulate<T: 'static>(seed: u64, history: impl Future<Output = T> + 'stati
         });
         next.flatten().expect("a history goes on until its end").wake();
     };
-    // The remaining tasks are dropped with the executor, after the simulation; they don't need it.
+    // Drop the simulation state first. Unfinished tasks are dropped later with the executor, and don't need it.
     drop(SIMULATION.take());
     end
 }
@@ -134,7 +134,8 @@ impl Future for TestSleep {
         match self.get_mut() {
             Self::Machine(sleep) => sleep.as_mut().poll(context),
             Self::Simulated { deadline, set } => {
-                // Return the old waker, so that it is dropped after the simulation's borrow ends.
+                // Return the replaced timer's waker from the closure, so that it is dropped after the borrow of the
+                // simulation ends.
                 let looked = simulated(|simulation| {
                     let before = set.take().and_then(|old| simulation.timers.cancel(old));
                     if simulation.now >= *deadline {
@@ -259,7 +260,7 @@ impl AsyncRuntime for TestRuntime {
             Some(spawner) => {
                 let (done, end) = oneshot::channel();
                 let task = async move {
-                    // The join handle may have been dropped.
+                    // Ignore a send error: the task's join handle may have been dropped.
                     let _ = done.send(future.await);
                 };
                 spawner.spawn_local(task).expect("the simulation goes on");

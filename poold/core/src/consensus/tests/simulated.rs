@@ -224,10 +224,10 @@ pub(super) struct World {
 /// The observations that the invariant checkers have collected.
 #[derive(Default)]
 pub(super) struct Checks {
-    /// The state at each revision, from the first node that applied it.
+    /// The pool state at each revision, as seen on the first node that applied that revision.
     states: BTreeMap<u64, Arc<PoolState>>,
     pub(super) leaders: BTreeMap<u64, u64>,
-    /// Numbers of the acknowledged changes.
+    /// Identifying numbers of the state changes that were acknowledged to clients.
     answered: BTreeSet<u64>,
     pub(super) changes: usize,
     reads: usize,
@@ -258,7 +258,7 @@ fn name(number: u64) -> String {
     format!("g{number}")
 }
 
-/// Returns the first of these changes that is missing from the state.
+/// Returns the first number in `changes` whose group is missing from the pool state.
 fn unknown(state: &PoolState, changes: &BTreeSet<u64>) -> Option<u64> {
     let known: BTreeSet<&str> = state.groups.values().map(|group| group.name.as_str()).collect();
     changes.iter().copied().find(|number| !known.contains(name(*number).as_str()))
@@ -286,7 +286,7 @@ impl World {
         }
         let members: BTreeMap<u64, BasicNode> = (1..=NODES).map(|id| (id, BasicNode::default())).collect();
         world.raft(1).unwrap().initialize(members).await.unwrap();
-        // The pool may be initialised even if the proposal timed out.
+        // Also check the hosts' state, because the pool may have been initialised even if the proposal timed out.
         let is_founded =
             |host: &Host| host.state.as_ref().is_some_and(|it| it.borrow().settings.is_initialised());
         let founded = async || world.change(founding()).await || world.hosts.values().any(is_founded);
@@ -338,7 +338,7 @@ impl World {
             match answer {
                 Ok(Ok(answer)) => return matches!(answer.data, Applied::Entry(Ok(_))),
                 Ok(Err(error)) if error.forward_to_leader().is_some() => {}
-                // The outcome is unknown, and a retry might apply the change twice.
+                // Give up: the proposal's outcome is unknown, and a retry might apply the change twice.
                 _ => return false,
             }
         }
@@ -518,7 +518,7 @@ struct RunSummary {
     changes: usize,
     reads: usize,
     leaders: BTreeMap<u64, u64>,
-    /// The revisions at which some node published a state.
+    /// The revisions of all pool states that any node published during the run.
     seen: Vec<u64>,
     last: Arc<PoolState>,
 }

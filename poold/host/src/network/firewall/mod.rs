@@ -69,18 +69,19 @@ impl FirewallInputs {
     }
 }
 
-/// The result of a firewall pass.
+/// The result of one reconciliation of the host's firewall rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
     /// Networks whose rules can't be set.
     pub problems: BTreeMap<NetworkId, Problem>,
-    /// Networks whose packets another program's chain drops, with the remedy.
+    /// Networks whose packets are dropped by another program's firewall chain, each with the remedy.
     pub drops: BTreeMap<NetworkId, String>,
-    /// Whether the pool's table restricts forwarding, which requires passes even when there are no networks.
+    /// Whether the pool's nftables table restricts forwarding, which must be reconciled even when there are no
+    /// networks.
     pub is_limiting: bool,
 }
 
-/// The pool's part of the host's packet filter.
+/// Manages the rules that the pool adds to the host's packet filter.
 pub struct Firewall {
     routing: Routing,
     changes: Changes,
@@ -93,7 +94,7 @@ impl Firewall {
         Self { routing, changes: Changes::of_ruleset(), last: None }
     }
 
-    /// Sets the rules, unless they are known to be in place.
+    /// Installs the firewall rules, unless they are known to be in place.
     pub fn apply(&mut self, needs: FirewallInputs) -> Findings {
         let has_changed = self.changes.any() || (needs.has_nat() && !routing::is_on());
         if let Some((last, at, findings)) = &self.last
@@ -108,7 +109,8 @@ impl Firewall {
         let (opened, has_edited) = open_shared_chains(&needs, ruleset.as_ref());
         let mut is_settled = table.is_ok();
         if has_edited || table == Ok(true) {
-            // Discard the notifications of these edits. The new listing shows any concurrent changes by other programs.
+            // Discard the change notifications caused by our own rule edits. Listing the ruleset again shows any
+            // concurrent changes by other programs.
             self.changes.any();
             ruleset = list();
             let is_flushed = ruleset.as_ref().is_some_and(|it| !it.has_chain(&needs.table, "forward"));
@@ -128,7 +130,7 @@ impl Firewall {
         findings
     }
 
-    /// Sets the pool's table and the forwarding sysctl. Returns whether the ruleset was modified.
+    /// Updates the pool's nftables table and the IP forwarding sysctl. Returns whether the ruleset was modified.
     fn set_table(&mut self, needs: &FirewallInputs, ruleset: Option<&Ruleset>) -> Result<bool, Problem> {
         let switch_failed = |error: io::Error| Problem::Failed(format!("{}: {error}", routing::SWITCH));
         self.routing.review(needs.has_nat(), ruleset.unwrap_or(&Ruleset::default()), &needs.table);
@@ -143,7 +145,7 @@ impl Firewall {
         let loaded =
             programs::run("nft", &["-f", "-"], &needs.nat.script(&needs.table, &needs.own_dns, limit));
         if loaded.is_err() && !routing::is_on() {
-            // Drop the claim on forwarding, since another program may enable it before the next attempt.
+            // Forget that the pool enables IP forwarding, since another program may enable it before the next attempt.
             self.routing.forget();
         }
         match loaded {
@@ -156,7 +158,8 @@ impl Firewall {
             Err(error) => return Err(Problem::Failed(error.to_string())),
         }
         if needs.has_nat() && !routing::is_on() {
-            // Forwarding may have been disabled since the review, and must not be re-enabled without the restriction.
+            // IP forwarding may have been disabled since it was last checked. Enable it only with a table that
+            // restricts it to the pool's links.
             if limit.is_none() {
                 return self.set_table(needs, ruleset);
             }
@@ -188,7 +191,7 @@ fn open_shared_chains(needs: &FirewallInputs, ruleset: Option<&Ruleset>) -> (Vec
                 has_edited |= is_edited;
                 opened.extend(chain.name());
             }
-            // The later evaluation of the ruleset reports this chain if it drops packets.
+            // Log only at debug level: the later evaluation of the ruleset reports this chain if it drops packets.
             Err(error) if chain.name().is_some() => tracing::debug!(%error, "can't open the FORWARD chain"),
             Err(error) => tracing::warn!(%error, chain.program, "can't open the FORWARD chain"),
         }

@@ -215,14 +215,15 @@ fn a_host_that_is_meant_to_route_keeps_routing() {
     in_namespace(|| {
         let mut host = Host::new();
         host.pass();
-        // After a reboot, another program has enabled forwarding.
+        // Simulate a reboot after which another program has enabled IP forwarding.
         nft("flush ruleset");
         host.restart("boot-2");
         host.pass();
         assert!(host.routes_lan_to_storage() && !host.lan.reaches(&guest(7, 2), "10.7.0.2:7"));
         fs::write(routing::SWITCH, "0").unwrap();
         assert!(host.pass().is_limiting && routing::is_on());
-        // The administrator configures the host as a router.
+        // Once the administrator configures the host as a router, it keeps routing after its last NAT network is
+        // deleted.
         host.configure_forwarding();
         host.wanted = wanted(&[]);
         host.pass();
@@ -308,7 +309,7 @@ fn the_forward_chain_of_docker_and_ufw_is_opened_and_another_one_is_reported() {
                 sh(&format!("{iptables} {change}"));
                 assert!(!works(&host), "{iptables} {change}");
                 if iptables == "iptables-legacy" {
-                    // The legacy backend sends no notification, so force a recheck.
+                    // iptables-legacy sends no change notification, so force the firewall to be checked again.
                     host.firewall.last = None;
                 }
                 assert_eq!(host.pass().drops, BTreeMap::new());

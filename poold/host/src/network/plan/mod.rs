@@ -47,14 +47,14 @@ pub enum Problem {
         "{subnet} contains {address}, which this host needs for itself ({what}); give the network another subnet"
     )]
     SubnetInUse {
-        /// The guests' subnet.
+        /// The guest subnet that contains `address`.
         subnet: Ipv4Subnet,
-        /// The conflicting address.
+        /// The address within the subnet that the host itself needs.
         address: Ipv4Addr,
-        /// The role of that address for the host.
+        /// What the host uses the conflicting address for.
         what: String,
     },
-    /// A configuration step has failed.
+    /// A step of the host's network configuration failed.
     #[error("{0}")]
     Failed(String),
 }
@@ -63,11 +63,11 @@ pub enum Problem {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredNetworks {
     bridges: BTreeMap<NetworkId, Bridge>,
-    /// Taps by name.
+    /// The tap devices that should exist, by interface name.
     taps: BTreeMap<String, Tap>,
     /// Addresses of the pool's hosts.
     hosts: BTreeSet<Ipv4Addr>,
-    /// The rules of NAT networks.
+    /// The firewall rules for the pool's NAT networks.
     pub nat: NatPolicy,
 }
 
@@ -196,7 +196,8 @@ pub struct LinkPlan {
 }
 
 impl LinkPlan {
-    /// Records a failed step. Its network is not ready unless the next pass finds the step done.
+    /// Records that a link configuration step failed. Its network is not ready unless the next reconciliation pass
+    /// finds the step done.
     pub fn note_failure(&mut self, step: &Step, cause: &str) {
         let network = match step {
             Step::AddBridge { network, .. }
@@ -288,7 +289,8 @@ fn reconcile_bridge(
             // The VLAN interface is kept as long as the network exists, even if its uplink is missing.
             let port = seen.named(link);
             if let Some(uplink) = seen.named(uplink) {
-                // Check first, so that on a conflict the existing port is removed and the host gets its frames back.
+                // Check for a VLAN conflict before keeping the existing port, so that a conflict removes the port and
+                // the host receives that VLAN's frames again.
                 check_vlan_is_free(seen, uplink, *vlan, link)?;
             }
             steps.extend(
@@ -311,7 +313,7 @@ fn reconcile_bridge(
             let present =
                 present.map(|&(address, prefix_len)| Step::RemoveAddress { link, address, prefix_len });
             if let Err(problem) = check_subnet_is_free(seen, wanted, *subnet) {
-                // The conflict may have arisen after the network was created, so remove the bridge's addresses.
+                // The subnet conflict may have arisen after the network was created, so remove the bridge's addresses.
                 steps.extend(present);
                 return Err(problem);
             }
@@ -394,7 +396,7 @@ fn reconcile_tap(tap: &Link, desired: Tap, bridge: &Link) -> Vec<Step> {
     let (Tap { network, address }, mtu) = (desired, bridge.mtu.min(MTU_MAX));
     let is_set_up = tap.mac == Some(address) && tap.mtu == mtu;
     if tap.master.is_none() && !is_set_up {
-        // The next pass attaches the tap, once it finds these settings applied.
+        // Set the tap's MAC address and MTU first. The next reconciler pass attaches it to the bridge.
         return vec![Step::SetUpTap { network, link: tap.index, address, mtu }];
     }
     reconcile_port(network, tap, bridge)

@@ -119,7 +119,7 @@ fn a_network_that_is_changed_has_nothing_of_before() {
         let gateway = subnet.hosts().next().unwrap();
         assert_eq!(named(&links, "pnet7").addresses, [(gateway, subnet.prefix_len())]);
     }
-    // An address that an operator adds is kept.
+    // Reconciliation keeps an address that an operator has added to the bridge.
     let other = (Ipv4Addr::new(10, 99, 0, 1), 24);
     links[0].addresses.push(other);
     assert!(converge(&wanted_in(NetworkLink::Nat, "10.8.0.0/23"), &mut links).is_empty());
@@ -204,8 +204,8 @@ fn a_network_behind_nat_never_takes_what_the_host_needs() {
         let mut links = vec![uplink.clone()];
         assert!(matches!(converge(&nat, &mut links)[&LAN], Problem::SubnetInUse { .. }));
         assert_eq!(links, std::slice::from_ref(&uplink), "nothing is made");
-        // The host joins such a subnet later through DHCP: the bridge loses its address, and regains it when the
-        // conflict is gone.
+        // The host later joins a conflicting subnet through DHCP: the NAT bridge loses its address until the conflict
+        // is gone.
         let mut links = vec![link(2, "eth0")];
         assert!(converge(&nat, &mut links).is_empty());
         links[0] = uplink;
@@ -228,7 +228,7 @@ fn a_vlan_never_takes_the_frames_of_the_host() {
         let own = Link { vlan: Some(Vlan { uplink: carrier, tag: 20 }), ..link(50, "mgmt") };
         let mut links = vec![port.clone(), bond.clone(), bridge(4, "br0")];
         assert!(converge(&vlan(20), &mut links).is_empty());
-        // The host's VLAN interface appears later, or an earlier release has created the port.
+        // Add the host's own VLAN interface after the network's port exists, as can also happen after an upgrade.
         links.push(own);
         let problem = converge(&vlan(20), &mut links).remove(&LAN).unwrap();
         assert!(problem.to_string().contains("the frames of this host's interface mgmt"), "{problem}");

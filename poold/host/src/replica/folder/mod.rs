@@ -32,7 +32,7 @@ const RECORD_VERSION: &str = "pool-disk-starts 1";
 /// Subdirectory of the data directory that holds the start records.
 const RECORDS: &str = "disks";
 
-/// The directory that even an empty file system has in its root.
+/// Name of the directory that even an empty file system has in its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The entries of a store's directory, except the label, which is deleted last.
@@ -67,7 +67,7 @@ pub enum FolderError {
     /// A disk is mounted, but holds no store.
     #[error("the disk at {path} is empty")]
     Empty { path: PathBuf },
-    /// The directory holds other files.
+    /// The disk's directory holds files that don't belong to a block store.
     #[error("{path} holds `{example}`")]
     NotEmpty { path: PathBuf, example: String },
     /// The disk has too little free space for a block store.
@@ -76,7 +76,7 @@ pub enum FolderError {
     /// The disk's label names another pool, host or store.
     #[error("the disk at {path} is another one: it belongs to {owner}")]
     Another { path: PathBuf, owner: String },
-    /// The disk was used by this store earlier, but has since been replaced.
+    /// The disk at this path once backed this store, but has since been replaced by another disk.
     #[error("the disk at {path} was used here earlier, but has since been replaced")]
     Earlier { path: PathBuf },
     /// Another disk is now mounted in place of the removed one.
@@ -85,7 +85,7 @@ pub enum FolderError {
     /// The disk is a copy that was made before the store's last start.
     #[error("the disk at {path} is an older copy: it was started {found} times, the original {known} times")]
     OlderCopy { path: PathBuf, found: u64, known: u64 },
-    /// The disk is being served, so there is nothing to replace.
+    /// The disk can't be replaced, because it is in use and healthy.
     #[error("the disk at {path} is in use and works")]
     InUse { path: PathBuf },
     /// The disk label or the start record is corrupt.
@@ -117,7 +117,7 @@ impl FolderError {
         }
     }
 
-    /// Returns the remedy for a disk that the daemon keeps retrying.
+    /// Returns the operator's remedy for a disk that the daemon keeps trying to open.
     pub fn remedy(&self) -> String {
         match self {
             Self::Missing { .. } | Self::NotMounted { .. } => "mount the disk there; it is then used automatically",
@@ -188,8 +188,8 @@ impl DiskFolder {
         Self { path: path.to_owned(), data_dir: data_dir.to_owned(), others: Vec::new(), free_min: 0 }
     }
 
-    /// Sets the directories of the host's other disks. Two stores on one disk would fail together and count its space
-    /// twice.
+    /// Sets the directories of the host's other disks, so that a shared disk is detected. Two stores on one disk would
+    /// fail together and count its space twice.
     pub fn beside(self, others: Vec<PathBuf>) -> Self {
         Self { others, ..self }
     }
@@ -224,7 +224,7 @@ impl DiskFolder {
         let is_new = self.make()?;
         let prepared = self.mark(owner, (store, is_new), name);
         if is_new && prepared.is_err() {
-            // Leave no directory behind after a mistyped path.
+            // Remove the directory that was just created, so that a mistyped path leaves nothing behind.
             fs::remove_dir(&self.path).ok();
         }
         prepared
@@ -358,7 +358,7 @@ impl DiskFolder {
             }
         }
         if owns_folder {
-            // The directory stays if it holds other files by now.
+            // Ignore the error: the directory must stay if it holds other files by now.
             fs::remove_dir(&self.path).ok();
         }
         match fs::remove_file(Record::path(&self.data_dir, store)) {
@@ -440,7 +440,6 @@ impl DiskFolder {
 
 /// Generates a unique disk id.
 fn new_disk() -> io::Result<String> {
-    // Use the kernel's UUID generator.
     Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned())
 }
 
@@ -471,12 +470,12 @@ fn words_of<'a>(text: &'a str, version: &str) -> Option<Vec<(&'a str, &'a str)>>
     lines(text, version)?.map(|line| line.split_once(' ')).collect()
 }
 
-/// The host's start record of the disks that a store has had, kept in the data directory.
+/// Record of the disks that a store has had and how often each was started, kept in the host's data directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Record {
-    /// Id of the disk that was started last.
+    /// ID of the disk on which the store was last started.
     last: Option<String>,
-    /// Start count by disk id.
+    /// Number of times that each disk was started, by disk id.
     starts: BTreeMap<String, u64>,
 }
 
@@ -505,7 +504,7 @@ impl Record {
 
     fn text(&self) -> String {
         let mut text = format!("{RECORD_VERSION}\n");
-        // Writing to a string does not fail.
+        // Ignore the results, since writing to a `String` can't fail.
         for (disk, starts) in &self.starts {
             let _ = writeln!(text, "{disk} {starts}");
         }

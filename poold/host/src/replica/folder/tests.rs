@@ -30,7 +30,7 @@ impl Host {
         DiskFolder::new(&self.other.path().join("pool"), self.data.path())
     }
 
-    /// Creates a host whose disk has been started once.
+    /// Creates a host whose extra disk has been prepared and opened once.
     fn started() -> Self {
         let host = Self::new();
         host.folder().prepare(&owner(1), None, unknown).unwrap();
@@ -114,7 +114,7 @@ fn a_disk_is_replaced_when_an_operator_says_so_and_may_come_back_the_same_way() 
     fs::remove_file(folder.path.join(LABEL)).unwrap();
     assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Empty { .. })));
     folder.prepare(&owner(1), Some(DISK), unknown).unwrap();
-    // The disk was prepared for this very store, so its host can start it.
+    // The replacement disk was prepared for this store, so the host accepts it at startup.
     folder.claim(&owner(1), DISK, unknown).unwrap();
     host.restore(&first);
     assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Earlier { .. })));

@@ -99,7 +99,7 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
     })
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that introduced a `Govern` command.
 pub(crate) fn governance_feature(command: &Govern) -> Feature {
     match command {
         Govern::WarnOfEnd { .. } => Feature::CertificateEnds,

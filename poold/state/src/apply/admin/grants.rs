@@ -52,8 +52,8 @@ impl PoolState {
     pub fn origins_of(&self, principal: &str) -> BTreeSet<TokenId> {
         let Some((user, token)) = parse_principal(principal) else { return BTreeSet::new() };
         let token = token.filter(|id| self.access_tokens.get(id).is_some_and(|token| !token.is_session()));
-        // A token inherits the origins of its creator. A certificate or a session inherits the origins of the grants to
-        // its user.
+        // An access token derives from the same tokens as its creator. A certificate or a session derives from the
+        // tokens behind the grants to its user.
         let enables = |grant: &&Grant| match (token, &grant.granted) {
             (Some(_), Granted::Key(_) | Granted::Password(_)) => false,
             (Some(token), Granted::AccessToken(created)) => token == *created,
@@ -124,7 +124,7 @@ impl Change<'_> {
         {
             return Err(Rejection::NotFound { kind: ObjectKind::Token, text: token.to_string() });
         }
-        // Drop stale grants before the command runs, because it may reuse the name of a deleted object.
+        // Drop stale grants before the command runs, because the command may reuse the name of a deleted object.
         self.drop_ended_grants();
         Ok(Some(Grant { granted, origins: self.state.origins_of(self.principal).into_iter().collect() }))
     }
@@ -135,7 +135,8 @@ impl Change<'_> {
         let earlier = self.state.grants.iter().find(|(_, it)| is_same(&it.granted, &granted));
         if let Some((index, earlier)) = earlier.map(|(index, it)| (*index, it.clone())) {
             self.state.grants.remove(&index);
-            // A new key or password replaces the earlier grant. For all other kinds of access, the origins accumulate.
+            // A new key or password replaces the earlier grant. For other kinds of access, the grant also keeps its
+            // earlier origins.
             if !matches!(granted, Granted::Key(_) | Granted::Password(_)) {
                 origins.extend(earlier.origins);
                 granted = earlier.granted;
@@ -166,7 +167,7 @@ impl Change<'_> {
             self.delete_access_token(token)?;
         }
         for granted in &grants {
-            // Deleting a user also ends its other grants.
+            // Skip grants that have already ended: deleting a user also ends that user's other grants.
             if self.state.is_in_force(granted, self.time_ms) {
                 self.undo(granted)?;
             }

@@ -1,10 +1,10 @@
 //! Host disks, which store replicas: adding, failure, draining and removal.
 //!
 //! ```text
-//!  AddDisk ─▶ its host makes the store ── DiskServes ─▶ up ⇄ failed
+//!  AddDisk ─▶ host creates the store ──── DiskServes ─▶ up ⇄ failed
 //!                                                        │ RemoveDisk
 //!                                                        ▼
-//!                 leaving: each replica: one more elsewhere ─▶ in sync ─▶ this one is dropped ─▶ removed
+//!                 draining, per replica: add one elsewhere ─▶ in sync ─▶ drop the old replica ─▶ removed
 //! ```
 //! The replacement replica may be on another disk of the same host. The volume then has two replicas on that host until
 //! the new one is in sync.
@@ -277,7 +277,8 @@ impl Change<'_> {
         };
         let here = self.state.volumes.values().filter(|volume| volume.replicas.contains(&id));
         for (volume, goes) in here.filter_map(twin).collect::<Vec<_>>() {
-            // After a recovery, either replica may be the only one with the data.
+            // Drop neither of the host's two replicas during a recovery's replica inventory: either may be the only one
+            // with the data.
             if self.state.awaits_inventory(volume) && self.state.has_feature(Feature::RecoveredOperations) {
                 self.state.check_available(self.state.volume(volume)?)?;
             }

@@ -154,7 +154,7 @@ impl Change<'_> {
         host.replica_fingerprint = Some(update.replica_fingerprint);
         host.boot_id.clone_from(&update.boot_id);
         host.address.clone_from(&update.address);
-        // Never record less memory than the host's VMs reserved while the host had more.
+        // If the host now has less memory, still record at least as much as its VMs have reserved.
         host.vm_memory = update.vm_memory.max(reserved);
         if host.state == HostState::Joining {
             host.state = HostState::Up;
@@ -237,7 +237,8 @@ impl Change<'_> {
             (_, Desired::Stopped) if !vm.is_lease_exempt() => return self.finish_stop_of_lost(id),
             (HaPolicy::Restart, _) => {}
             (HaPolicy::None, _) => {
-                // Keep the old wording at feature level 4, so that the state is identical on old and new hosts.
+                // Feature level 4 keeps the older message text, so that the pool state is identical on old and new
+                // hosts.
                 let why = match self.state.has_feature(Feature::NamedEntries) {
                     true => "automatic restart is disabled for this VM",
                     false => "the VM has ha none",
@@ -403,8 +404,8 @@ impl Change<'_> {
             .collect();
         for volume_id in affected {
             let volume = self.state.volume(volume_id)?;
-            // An operator who confirms a host dead accepts the loss of any writes that only this host had, beyond those
-            // that the other replicas had flushed.
+            // An operator who confirms a host dead accepts the loss of writes that the other replicas had not flushed
+            // and that only this host still had.
             let is_dead = mode == RemoveMode::ConfirmDead && self.state.has_feature(Feature::ProvedCopies);
             // After a pool recovery, the replica inventory determines what the other replicas hold, regardless of the
             // in-sync set.

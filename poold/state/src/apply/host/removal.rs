@@ -1,8 +1,8 @@
 //! Graceful host removal: a host's VMs and replicas are relocated before it leaves the pool.
 //!
 //! ```text
-//!  RetireHost ─▶ Draining: VMs move away; each replica: one more elsewhere ─▶ in sync ─▶ this one is dropped ─▶ removed
-//!                   └── cancelled, too late ─▶ what has moved stays where it is; a replica too many goes
+//!  RetireHost ─▶ Draining: VMs migrate; per replica: add one elsewhere ─▶ in sync ─▶ drop the old replica ─▶ removed
+//!                   └── cancelled, timed out ─▶ migrated VMs and replicas stay; surplus replicas are dropped
 //! ```
 //! A volume never has fewer replicas than before, unless the operator has allowed it.
 
@@ -68,8 +68,7 @@ impl PoolState {
         let enough_without = |id: StoreId, counts: &dyn Fn(StoreId) -> bool| {
             serving.iter().filter(|other| **other != id && counts(**other)).count() >= needed.max(1)
         };
-        // If several stores are being removed, their replicas still count for each other, so they are dropped one at a
-        // time.
+        // Replicas on other stores that are being removed still count as in sync, so they are dropped one at a time.
         let goes = |id: &StoreId| !stays(*id) && enough_without(*id, &|_| true);
         let leaving = volume.replicas.iter().copied().find(goes);
         let too_many = self.staying_replicas(volume).len() > volume.replicas_wanted as usize;

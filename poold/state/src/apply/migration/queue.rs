@@ -77,7 +77,7 @@ impl Change<'_> {
                     format!("its target is now host {name}"),
                 );
                 self.event(EventKind::Migration, format!("migration {id}"), message);
-                // The migration may have to wait for the new target too, but keeps its position in the queue.
+                // If the migration must also wait for its new target, leave it queued at its current position.
                 if self.state.waits_for(self.state.migration(id)?).is_some() {
                     return self.migration_outcome(id);
                 }

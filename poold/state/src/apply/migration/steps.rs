@@ -19,7 +19,8 @@ impl Migration {
     /// be kept paused for it.
     #[must_use]
     pub fn is_permanent_commit_rejection(refused: &Rejection) -> bool {
-        // The report of the copying phase may still be in flight, and a migration that has ended needs no abort.
+        // `WrongPhase` is transient, as the source's report of its copy phase may still be in flight. A migration that
+        // has ended needs no abort.
         !matches!(refused, Rejection::WrongPhase { .. } | Rejection::MigrationEnded { .. })
     }
 }
@@ -336,7 +337,7 @@ fn check_sequences(id: MigrationId, vm: &Vm, last_sequences: &[LastSequence]) ->
             return Err(mismatch(*disk));
         }
     }
-    // The next sequence number must not overflow. No real writer comes near the 64-bit limit.
+    // Reject a sequence number so high that the next could overflow. No real writer comes near the 64-bit limit.
     let wrong = |last: &&LastSequence| !disks.contains(&last.volume) || last.sequence > Sequence::MAX;
     match last_sequences.iter().find(wrong) {
         Some(last) => Err(mismatch(last.volume)),

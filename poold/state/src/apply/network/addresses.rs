@@ -138,7 +138,7 @@ impl Change<'_> {
     ) -> Applied {
         let vm = self.placed_at(vm, epoch)?.clone();
         let mut network = self.state.network(id)?.clone();
-        // The network may have lost its addressing since the host probed it.
+        // The network's IP configuration may have been removed since the host probed for address conflicts.
         let Some(addressing) = network.addressing.clone() else { return Ok(Outcome::Network(id)) };
         let found: BTreeMap<Ipv4Addr, Neighbour> = found
             .iter()
@@ -157,8 +157,8 @@ impl Change<'_> {
         let mut free = self.state.free_addresses(&network, &addressing, self.state.allocated_addresses(id));
         let mut others = BTreeMap::new();
         for ip in lost {
-            // With no free address left, the VM keeps the conflicting one: the other machine may go away soon, and
-            // keeping the VM down is worse.
+            // With no free IP address left, the VM keeps the conflicting one: the outside machine that uses it may go
+            // away soon, and keeping the VM down is worse.
             let Some(other) = free.next() else { break };
             let (mac, name) = (found[&ip].mac, &vm.name);
             let message = format!("{ip} belongs to {mac}, outside the pool; vm {name} gets {other}");

@@ -228,7 +228,7 @@ fn on_the_hosts_own_lan_vms_get_what_no_host_has_or_needs() {
     let ips =
         |pool: &Pool, vm| nics(pool, vm).iter().map(|nic| nic.ip.unwrap().octets()[3]).collect::<Vec<_>>();
     assert_eq!(ips(&pool, web), [10, 11]);
-    // New NICs get addresses from the range; existing NICs keep theirs.
+    // After an address range is set, new NICs get addresses from it, while existing NICs keep theirs.
     let range = Some(NewRange::Of("192.168.1.200-192.168.1.201".parse().unwrap()));
     pool.accept(NetworkCommand::SetNetwork(SetNetwork { range, ..SetNetwork::of(lan) }).into());
     assert_eq!(ips(&pool, web), [10, 11]);
@@ -294,7 +294,7 @@ fn vms_come_only_where_none_of_their_networks_is_missing() {
     let to = |pool: &Pool, host| pool.state.migration_blockers(web, Some(host)).len();
     assert_eq!((to(&pool, hosts[0]), to(&pool, hosts[1])), (1, 0));
     assert_eq!(pool.state.migration_target(web), Ok(hosts[1]), "better than none");
-    // A running VM stays on its host, and the failover capacity check takes missing networks into account.
+    // A network goes missing on another host: the VM stays where it runs, but now has no host to fail over to.
     report(&mut pool, hosts[1], unready(NetworkFault::Missing));
     assert_eq!(pool.host_of(web), Some(hosts[2]));
     let worst = crate::capacity::worst_case(&pool.state, &[], 1);

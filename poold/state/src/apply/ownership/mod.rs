@@ -90,7 +90,7 @@ impl Change<'_> {
             {
                 self.state.check_available(self.state.volume(volume)?)?;
             }
-            // The VM takes over any work that the volume's own process was doing.
+            // Drop the volume's dedicated process, if any; the VM's process takes over its work.
             self.drop_service(volume)?;
             let start = match beginning {
                 EpochStartKind::Cold(_) | EpochStartKind::Stored(_) => {
@@ -163,7 +163,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         vm.epoch = vm.epoch.next();
         for volume in volumes {
-            // The volume that held the VM's memory may have been deleted.
+            // Skip volumes that no longer exist: the one that held the VM's saved memory may have been deleted.
             if self.state.volumes.contains(&volume) {
                 self.raise_volume_epoch(volume, None, None)?;
             }
@@ -225,8 +225,8 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.begin_epoch(volume.epoch.next(), start_seq);
         if start_seq.is_some() {
-            // The new owner writes without first recording a start, so replicas that were left out are stale from now
-            // on.
+            // The epoch's start is already known, so the new owner may write at once; replicas that were left out of
+            // the in-sync set are stale from now on.
             volume.left_out.clear();
         }
         volume.secret = owner.map(|_| derive_secret(seed, id, volume.epoch));
@@ -246,8 +246,8 @@ impl Change<'_> {
         self.exclude_lost_replicas(id)
     }
 
-    /// Readmits the replicas that were left out of an epoch that never started. They have all the data that the in-sync
-    /// replicas have.
+    /// Returns to the in-sync set the replicas that were excluded from an epoch that never started. They have all the
+    /// data that the in-sync replicas have.
     fn readmit_left_out(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let members = self.state.admissible_members(self.state.volume(id)?);
         let volume = self.volume_mut(id)?;
@@ -335,8 +335,8 @@ impl Change<'_> {
         }
         let object = format!("volume {}", volume.name);
         let names: Vec<String> = lost.iter().map(|member| self.state.store_name(member.store)).collect();
-        // Remember the excluded members: a remaining member is known to still have its replica only once it has
-        // accepted the new owner.
+        // Remember the excluded replicas for readmission: until a remaining in-sync replica has accepted the new owner,
+        // it is not known to still hold the data.
         let may_return = self.state.has_feature(Feature::ProvedCopies);
         let volume = self.volume_mut(id)?;
         volume.left_out = if may_return { lost } else { Vec::new() };

@@ -34,7 +34,7 @@ enum MemberStatus {
     Away,
     /// The replica is unreachable and has lost power earlier, so it has at most the flushed writes.
     AwayFlushed,
-    /// The current store is not the one that held the replica.
+    /// The host's current store is not the one that held the replica, so the data is gone.
     Gone,
 }
 

@@ -48,7 +48,7 @@ fn begins(pool: &mut Pool, volume: VolumeId) {
     pool.accept(Command::Volume(VolumeCommand::RecordVolumeStart { volume, start }));
 }
 
-/// Marks a volume as written before, so that it has data to lose.
+/// Marks a volume as previously opened for writing, so that it has data to lose.
 fn was_opened(pool: &mut Pool, volume: VolumeId) -> VolumeId {
     let known = pool.state.volumes.get_mut(&volume).expect("it exists");
     known.epoch = Epoch(1);
@@ -92,7 +92,7 @@ fn after_a_loss_of_power_everywhere_a_store_that_was_made_anew_stays_out() {
     let (mut pool, hosts) = pool_of(2);
     let (vm, volume) = used_vm(&mut pool);
     serve(&mut pool, hosts[0], "second", "log-0");
-    // The second host reboots with a new disk.
+    // The second host reboots with a new, empty store, as its different log id shows.
     serve(&mut pool, hosts[1], "second", "log-9");
     pool.start(vm, Some(hosts[0]));
     assert_eq!(
@@ -128,7 +128,7 @@ fn without_any_of_its_stores_a_volume_is_not_opened_and_says_what_is_missing_unt
     );
     pool.plan();
     assert_eq!(pool.state.volume(volume).unwrap().owner, None, "the pool works on a volume without a copy");
-    // One host gets its original disk back.
+    // Return one host's original disk, which must make the volume available again.
     serve(&mut pool, hosts[1], "third", "log-1");
     assert_eq!(why(&pool, volume), "");
     pool.accept(export);
@@ -288,7 +288,8 @@ fn no_replica_is_made_where_a_host_holds_other_data_of_the_volume() {
     assert_eq!(pool.state.volume(volume).unwrap().replicas, replicas, "its data would be written over");
     let place = VolumeCommand::PlaceReplica { volume, store: other.into(), replaces: Some(replicas[2]) };
     assert_eq!(pool.reject(Command::Volume(place.clone())), "HOST_HAS_OTHER_DATA");
-    // The data was on another host's disk, which has been returned to that host.
+    // Let the store report again that it lacks the replica, as after a misplaced disk went back to its own host.
+    // Placement must now succeed.
     denies(&mut pool, volume, other).unwrap();
     pool.accept(Command::Volume(place));
 }
@@ -317,7 +318,7 @@ fn a_volume_that_nobody_has_opened_yet_opens_on_whatever_disks_its_hosts_have_no
     assert_eq!(why(&pool, volume), "");
     pool.accept(start(vm, hosts[0]));
     assert!(pool.state.is_current(&pool.disk(vm).isr[0]));
-    // Once an owner has started, the volume has data to lose.
+    // Once an owner has started, the volume holds data, so another disk swap makes it unavailable.
     begins(&mut pool, volume);
     pool.runs(vm);
     stop(&mut pool, vm);

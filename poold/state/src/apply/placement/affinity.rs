@@ -76,7 +76,8 @@ impl Change<'_> {
         if !is_about_hosts && hosts.is_none() {
             group.hosts.clear();
         }
-        // A host rule needs at least one host: restricting VMs to an empty set of hosts would keep them from starting.
+        // A host affinity rule needs at least one host: restricting VMs to an empty set of hosts would keep them from
+        // starting.
         if is_about_hosts && group.rule != before.rule {
             check_range(Field::GroupHosts, group.hosts.len() as u64, 1, GROUP_MEMBERS_MAX as u64)?;
         }

@@ -185,7 +185,8 @@ impl Change<'_> {
         }
         let vm = self.vm_mut(id)?;
         vm.spec.cluster = cluster;
-        // The VM must not return to the drained host it came from, which is in its previous cluster.
+        // Clear the home host: the VM must not return to the drained host it came from, which is in its previous
+        // cluster.
         vm.home = None;
         let (vm, cluster) = (vm.name.clone(), self.state.cluster_name(cluster));
         let message = format!("has VM {vm} now, by {}", self.principal);

@@ -21,7 +21,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that introduced a group command.
 pub(crate) fn group_feature(command: &GroupCommand) -> Feature {
     match command {
         GroupCommand::SetGroup(_) => Feature::Changes,

@@ -22,7 +22,7 @@ pub struct DrainBlocker {
     pub vm: VmId,
     /// The reason why the VM can't leave the host.
     pub obstacle: Rejection,
-    /// Whether the VM could leave once hosts that are currently down come back.
+    /// Whether the VM could leave the draining host once hosts that are currently down come back.
     pub is_transient: bool,
 }
 

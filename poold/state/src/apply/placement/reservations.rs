@@ -6,7 +6,7 @@ use types::ByteCount;
 /// Resources that VMs have reserved on a host, including VMs that are migrating to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reserved {
-    /// Reserved guest memory.
+    /// Total guest memory that VMs have reserved on the host.
     pub memory: ByteCount,
     /// The part of the reserved memory that is backed by huge pages.
     pub huge_memory: ByteCount,

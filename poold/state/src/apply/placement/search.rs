@@ -22,7 +22,7 @@ use types::{ByteCount, HostId, StoreId, VmId};
 /// The reason why a VM needs a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementPurpose {
-    /// The VM boots; it has no process to migrate.
+    /// The VM is to be cold-booted, so there is no running process to migrate.
     ColdStart,
     /// The VM resumes from saved memory.
     Resume {
@@ -37,7 +37,7 @@ pub enum PlacementPurpose {
 }
 
 impl PlacementPurpose {
-    /// Returns the purpose for a starting VM: a resume if it has saved memory, otherwise a cold start.
+    /// Returns the placement purpose of a starting VM: a resume if it has saved memory, otherwise a cold start.
     #[must_use]
     pub fn of_start(vm: &Vm) -> Self {
         vm.memory_to_load().map_or(Self::ColdStart, |memory| Self::Resume { from: memory.host })

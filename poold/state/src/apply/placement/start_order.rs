@@ -33,7 +33,7 @@ fn agent_is_silent(vm: &Vm) -> bool {
     vm.answered_ms != 0 && vm.answered_ms < vm.running_since_ms
 }
 
-/// Returns when the successor of a running VM may start, or `None` if the VM is not running.
+/// Returns the time at which the VM after `vm` in the start order may start, or `None` if `vm` is not running.
 fn ready_ms(vm: &Vm, delay_ms: u64) -> Option<u64> {
     let ms = match vm.answered_ms {
         0 => vm.running_since_ms.saturating_add(delay_ms),
@@ -125,7 +125,7 @@ impl Change<'_> {
         let vm = self.state.vm(id)?;
         let is_stopping = vm.desired == Desired::Stopped;
         let stopped = self.stop_vm(id, StopMode::Clean)?;
-        // A VM that is already stopping doesn't wait for its turn.
+        // A VM that is already stopping or stopped is not delayed by its group's start order.
         if is_stopping || self.state.vm(id)?.placement.is_none() {
             return Ok(stopped);
         }
@@ -135,7 +135,7 @@ impl Change<'_> {
         Ok(stopped)
     }
 
-    /// Makes a VM wait for its turn in the start order, and extends its task's deadline by `longest_ms`.
+    /// Makes a VM wait for the other VMs in its start order, and extends its task's deadline by `longest_ms`.
     fn wait_for_turn(&mut self, id: VmId, longest_ms: u64) -> Result<(), Rejection> {
         let time_ms = self.time_ms;
         let vm = self.vm_mut(id)?;

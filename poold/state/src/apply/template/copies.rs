@@ -175,7 +175,7 @@ impl Change<'_> {
     /// Delays the next attempt at a template copy, because the cause of the failure is unlikely to go away immediately.
     pub(crate) fn postpone_template_copy(&mut self, copy: &TemplateCopy) {
         let not_before_ms = self.time_ms.saturating_add(TEMPLATE_COPY_RETRY_MS);
-        // The copy may have failed because the template was deleted.
+        // Tolerate a missing version: the copy may have failed because the template was deleted.
         if let Ok(version) = self.version_mut(copy) {
             version.copy_not_before_ms = not_before_ms;
         }

@@ -26,7 +26,7 @@ enum DiskStep {
     SnapshotSource(VolumeId),
     /// Clone the source snapshot into a new volume.
     Clone(SnapshotId),
-    /// Take the template's snapshot of the new volume.
+    /// Snapshot the cloned volume to create the template's disk.
     SnapshotClone(VolumeId),
     /// Wait for the volume's owner to finish a snapshot or clone.
     Wait,
@@ -38,7 +38,7 @@ enum DiskStep {
 
 /// The next step of a provisioning task.
 enum Step {
-    /// Perform a step on the disk at this position.
+    /// Perform the given provisioning step on the disk with the given index.
     Disk(usize, DiskStep),
     /// Create the template or VM from the finished disks.
     Finish,

@@ -108,7 +108,7 @@ fn an_import_becomes_a_template_from_which_vms_start_at_any_size() {
     pool.accept(from_template(template, 1, large));
     assert_eq!(pool.reject(from_template(template, 1, new_vm(&pool, "small"))), "NAME_TAKEN");
     settle(&mut pool);
-    // A single task covers everything from the request until the guest runs.
+    // A single task covers the VM's creation from the request until the guest runs, so it is still running.
     assert_eq!(pool.task_state(small), "running");
     for (name, size) in [("small", GIB), ("large", 1024 * GIB)] {
         let vm = vm(&pool, name);
@@ -128,7 +128,7 @@ fn a_deleted_template_is_gone_at_once_and_its_vms_go_on() {
     let mut pool = Pool::new(3);
     let template = golden(&mut pool);
     let task = create_from(&mut pool, template, "web");
-    // The template is deleted before the VM's disk is cloned.
+    // Delete the template before the new VM's disk has been cloned from it.
     pool.accept(TemplateCommand::DeleteTemplate { template, version: None }.into());
     assert!(pool.state.resolve_template("golden").is_err());
     settle(&mut pool);
@@ -222,7 +222,7 @@ fn what_can_not_be_made_is_refused_before_anything_is_made() {
     assert_eq!(pool.reject(from_template(template, 2, new_vm(&pool, "new"))), "TEMPLATE_VERSION_NOT_FOUND");
     assert_eq!(pool.state.volumes.len(), before);
 
-    // At level 5 a clash of disk names is an error; from level 6 on, the disk gets another name.
+    // At feature level 5 a clash of disk names is an error; from level 6 on, the disk gets another name.
     let mut pool = Pool::at_level(3, 5);
     let template = golden(&mut pool);
     pool.volume("web-disk0");
@@ -333,7 +333,7 @@ fn what_is_refused_at_the_end_takes_the_disks_back() {
     let mut pool = Pool::new(3);
     let template = golden(&mut pool);
     let task = create_from(&mut pool, template, "web");
-    // Another request creates a VM with the same name in the meantime.
+    // Create a VM with the same name while the creation from the template is still running.
     let create = pool.create_vm("web", Vec::new(), HaPolicy::Restart);
     pool.accept(create);
     settle(&mut pool);
@@ -385,7 +385,7 @@ fn a_pool_of_six_hosts_has_each_template_on_all_of_them_and_vms_near_their_disks
         used.insert(disk.replicas.clone());
     }
     assert_eq!(used.len(), 2, "both copies are used");
-    // With the first set of hosts down, new VMs use the other template copy.
+    // With all hosts of the template's first copy down, new VMs use its second copy.
     for host in &sets[0] {
         pool.accept(Command::Host(HostCommand::HostLost { host: *host }));
     }
@@ -461,7 +461,7 @@ fn a_template_is_updated_once_a_week_by_one_leader() {
     let step = |step| Command::from(TemplateCommand::UpdateTemplate { template, step });
     pool.accept(step(UpdateStep::Begun));
     assert_eq!((due(&pool), pool.reject(step(UpdateStep::Begun))), (0, "TEMPLATE_UPDATE_NOT_DUE"));
-    // The leader that began the update has died, so its claim expires.
+    // Simulate a leader that dies during the update: after a timeout, the update can begin again.
     pool.now_ms += TEMPLATE_UPDATE_CLAIM_MS;
     pool.accept(step(UpdateStep::Begun));
     let problem = "https://example.org/disk.qcow2: no answer".to_owned();
@@ -476,7 +476,7 @@ fn a_template_is_updated_once_a_week_by_one_leader() {
     assert_eq!(due(&pool), 0);
     pool.now_ms += 1;
     assert_eq!(due(&pool), 1);
-    // A version that an operator imported disables automatic updates.
+    // Add a template version manually, which must disable automatic updates.
     golden(&mut pool);
     assert_eq!(due(&pool), 0);
     assert_eq!(pool.reject(step(UpdateStep::Begun)), "TEMPLATE_UPDATE_NOT_DUE");

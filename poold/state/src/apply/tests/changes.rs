@@ -73,7 +73,7 @@ fn more_replicas_come_one_after_the_other_while_a_vm_writes() {
         sizes.push((volume(&pool, id).replicas.len(), volume(&pool, id).min_isr()));
         assert!(resynced(&mut pool, id));
     }
-    // With three replicas, two must be in sync, which they are by the time the third is added.
+    // Three replicas require two in sync, and the first two are in sync by the time the third is added.
     assert_eq!(sizes, [(2, 1), (3, 2)]);
     settle(&mut pool, id);
     assert_eq!(volume(&pool, id).isr.len(), 3);
@@ -339,7 +339,7 @@ fn behind_nat_the_hosts_are_a_part_of_the_network() {
         "SUBNET_OF_HOST"
     );
     assert_eq!(pool.reject(set(SetNetwork { link: Some(bridge("br0")), ..nothing(lab) })), "NAT_IS_FOR_GOOD");
-    // The gateway is an address of the hosts, so it follows the subnet.
+    // On a NAT network the hosts are the gateway, so its address changes with the subnet.
     pool.accept(set(SetNetwork { subnet: subnet("10.8.0.0/24"), ..nothing(lab) }));
     let gateway = pool.state.network(lab).expect("it exists").addressing.as_ref().and_then(|it| it.gateway);
     assert_eq!(

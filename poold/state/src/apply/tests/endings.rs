@@ -112,7 +112,7 @@ fn snapshot(pool: &mut Pool, volume: VolumeId) -> SnapshotId {
 
 /// Creates a pool in which a task of the given kind is running.
 fn begin(kind: &str) -> (Pool, TaskId) {
-    // Templates are copied only in a pool with enough hosts.
+    // The `copy-template` task needs six hosts, because a small pool doesn't copy templates.
     let mut pool = Pool::new(if kind == "copy-template" { 6 } else { 3 });
     let host = FIRST_HOST;
     let running = |pool: &mut Pool| pool.running_vm("web", host, HaPolicy::Restart);

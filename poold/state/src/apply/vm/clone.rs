@@ -17,11 +17,11 @@ use types::{SnapshotId, TaskId, VmId, VolumeId};
 
 /// The next step of a VM clone.
 enum Step {
-    /// Take a snapshot of the disk at this position.
+    /// Take a snapshot of the source VM's disk with this index.
     Snapshot(usize),
-    /// Clone the snapshot of the disk at this position.
+    /// Clone the snapshot of the VM's disk with this index.
     Clone(usize),
-    /// Create the new VM with these volumes.
+    /// Create the new VM with the given cloned volumes as its disks.
     Create(Vec<VolumeId>),
     /// Wait for a volume's owner to finish a snapshot or clone.
     Wait,
@@ -158,7 +158,7 @@ impl Change<'_> {
         };
         match done {
             Ok(outcome) => Ok(outcome),
-            // The step was rejected before it changed any state, so the clone can be aborted cleanly.
+            // The rejected snapshot or clone command changed no state, so the VM clone can be aborted cleanly.
             Err(problem) => {
                 self.abort_vm_clone(task, TaskState::Failed { problem: self.state.rejection_text(&problem) })
             }
@@ -189,7 +189,8 @@ impl Change<'_> {
         let of_origin = cloning.spec.clone();
         let spec = VmSpec {
             disks: disks.iter().copied().map(DiskSpec::from).collect(),
-            // The source VM's cluster may have been deleted while the disks were cloned.
+            // Keep the source VM's cluster only if it still exists: it may have been deleted while the disks were
+            // cloned.
             cluster: of_origin.cluster.filter(|cluster| self.state.clusters.contains(cluster)),
             // The clone never inherits the source VM's identity, even if the source has been deleted in the meantime.
             hostname: None,

@@ -41,7 +41,7 @@ impl PoolState {
 }
 
 impl Vm {
-    /// Records a fact about the guest in its seed. The seed of the running configuration is updated too, so that no
+    /// Applies `note` to the VM's cloud-init settings. Those of the running configuration are updated too, so that no
     /// pending change appears.
     pub(crate) fn note_in_seed(&mut self, note: impl Fn(&mut GuestSeed)) {
         for spec in self.booted.as_deref_mut().into_iter().chain([&mut self.spec]) {

@@ -27,7 +27,7 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Records that these volumes were created with the VM that this entry creates.
+    /// Records that `disks` were created together with the VM that the current log entry creates.
     pub(crate) fn mark_own_disks(&mut self, disks: impl Iterator<Item = VolumeId>) -> Result<(), Rejection> {
         if self.state.has_feature(Feature::ReusableNames) {
             for disk in disks {

@@ -126,7 +126,8 @@ impl Change<'_> {
 
     pub(crate) fn vm_disk_released(&mut self, id: VmId, epoch: Epoch, volume: VolumeId) -> Applied {
         let vm = self.placed_at(id, epoch)?;
-        // Ignore the report during a migration, whose target expects the disk; the host reports again afterwards.
+        // Ignore the disk's release during a migration, whose target expects the disk; the host reports it again
+        // afterwards.
         if vm.intent.is_none() && !vm.is_stored() && vm.disks_to_release().any(|disk| disk == volume) {
             self.finish_disk_unplug(id, volume)?;
         }
@@ -191,8 +192,8 @@ impl Change<'_> {
             return Err(VmRejection::CannotPull { vm: vm.name.clone() }.into());
         }
         let mut machine = vm.running_spec().clone();
-        // The VM owns the volumes until they are closed, because a VM is stopped if one of its volumes has another
-        // owner.
+        // Keep the VM as the removed disks' owner until their volumes are closed, because a VM is stopped if one of its
+        // volumes has another owner.
         if let Some(bus) = &mut machine.pci {
             bus.disks.retain(|disk, _| !disks.contains(disk));
             bus.nics.retain(|nic, _| !nics.contains(nic));
@@ -201,8 +202,8 @@ impl Change<'_> {
         Ok(Outcome::Vm(id))
     }
 
-    /// Frees the disks that a migrating VM has released by the time of the commit. Returns the last sequence numbers of
-    /// the disks that it keeps.
+    /// At a migration's commit, frees the disks that the guest has already released for hot-unplug. Returns the last
+    /// write sequence numbers of the remaining disks.
     pub(crate) fn free_unplugged_at_commit(
         &mut self,
         id: VmId,
@@ -232,7 +233,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         let mut machine = vm.running_spec().clone();
         if let Some(bus) = &machine.pci {
-            // A NIC that was removed by force no longer has a PCI slot.
+            // Drop the NICs that no longer have a PCI slot, because they were removed by force.
             machine.nics.retain(|nic| nic.mac.is_none_or(|mac| bus.nics.contains_key(&mac)));
             vm.set_running_spec(machine);
         }

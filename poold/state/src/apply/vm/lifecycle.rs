@@ -211,7 +211,7 @@ impl Change<'_> {
         };
         let vm = self.vm_mut(id)?;
         vm.task = Some(task);
-        // A later clean reboot never downgrades a forced reboot.
+        // Don't let a later request for a clean reboot downgrade a pending forced reboot.
         if vm.reboot != Some(StopMode::Force) {
             vm.reboot = Some(mode);
         }

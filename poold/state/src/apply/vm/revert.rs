@@ -159,12 +159,12 @@ impl Change<'_> {
     pub(crate) fn undo_vm_revert(&mut self, rewriting: Rewriting, problem: &str) -> Result<bool, Rejection> {
         let task = rewriting.task;
         let Some(before) = self.state.vm_revert_of(task).cloned() else { return Ok(false) };
-        // Memory restored from the snapshot won't match the disks after the rollback.
+        // Drop the memory restored from the snapshot, because it won't match the disks after the rollback.
         self.drop_memory(before.vm, TaskState::Cancelled)?;
         self.end_task(task, TaskState::Failed { problem: truncate_text(problem) });
         let undoes = |part| rewriting.work == VolumeWork::Revert { snapshot: part };
         if before.parts().any(undoes) {
-            // The operation that failed was the rollback itself.
+            // The failed revert was itself the rollback, so report it and give up.
             let message = self.state.wording(
                 "a disk could not go back to it; look at each with `poolctl snapshot`",
                 "a disk could not be rolled back to it; check each disk with `poolctl snapshot`",

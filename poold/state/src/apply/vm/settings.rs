@@ -39,7 +39,7 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         vm.set_desired_spec(spec);
         if changes.iter().any(|(setting, _)| *setting == Setting::Cluster) {
-            // The VM must not return to the drained host it came from, which is in its previous cluster.
+            // Forget the drained host that the VM would return to, because that host is in the VM's previous cluster.
             vm.home = None;
         }
         let after = vm.clone();
@@ -95,7 +95,8 @@ impl Change<'_> {
                 return Err(Rejection::DuplicateDisk { volume: volume.name.clone() });
             }
             if volume.attached_to == Some(id) {
-                // The volume with the VM's saved memory is attached to it, too, and is deleted once it is used.
+                // The VM's saved-memory volume is also attached to the VM. Reject it as a disk, since it is deleted
+                // after use.
                 if self.state.has_feature(Feature::MemoryIsNoDisk) {
                     self.state.check_no_memory(*disk)?;
                 }
@@ -104,7 +105,7 @@ impl Change<'_> {
             self.check_no_transfer_session(*disk)?;
             self.check_not_template_disk(*disk)?;
             self.state.check_no_memory(*disk)?;
-            // An unfinished clone may still fail and be deleted.
+            // Refuse a volume that is being cloned or reverted: an unfinished clone may still fail and be deleted.
             self.check_not_rewriting(*disk)?;
             if let Some(vm) = volume.attached_to {
                 let vm = self.state.vm(vm)?.name.clone();
@@ -127,7 +128,7 @@ impl Change<'_> {
         let reserved = self.state.reserved();
         for host in self.state.occupies(before) {
             let host = self.state.host(host)?;
-            // Compute the other VMs' reservations; the total already includes this VM with its new settings.
+            // Subtract this VM from the host's reservations, which already include it with its new settings.
             let mut taken = reserved.get(&host.id).copied().unwrap_or_default();
             taken.memory.0 -= new.memory.0;
             taken.huge_memory.0 -= new.huge_memory.0;
@@ -184,7 +185,7 @@ impl Change<'_> {
 
 /// Describes for the event log which VM settings changed, and which of them take effect only at the next boot.
 fn describe(changes: &[(Setting, TakesEffect)], after: &Vm) -> String {
-    // Hot-plugged changes count as immediate; they emit their own events.
+    // Treat settings that can be hot-plugged as effective immediately; the hot-plug emits its own events.
     let follows = |setting: &Setting| match setting {
         Setting::Disks | Setting::Nics => true,
         Setting::Memory => after.memory_now() == after.spec.memory,

@@ -19,13 +19,13 @@ use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
 
 /// The next step of a VM snapshot.
 enum Step {
-    /// Request a snapshot of the disk at this position.
+    /// Request a snapshot of the VM's disk with this index.
     RequestSnapshot(usize),
-    /// Start a new attempt with fresh snapshots of all disks.
+    /// Retry the VM snapshot with fresh snapshots of all disks.
     Retry,
     /// Wait for the owners to take the disk snapshots.
     Wait,
-    /// Complete the VM snapshot; all disk snapshots are taken.
+    /// Complete the VM snapshot, because all disk snapshots have been taken.
     Finish,
     /// Abort the VM snapshot with this reason.
     Abort(&'static str),
@@ -161,7 +161,7 @@ impl Change<'_> {
     pub(crate) fn step_vm_snapshot(&mut self, task: TaskId) -> Applied {
         let id = VmSnapshotId(task.0);
         let snapshot = self.state.vm_snapshots.get(&id).cloned().ok_or(Rejection::TaskEnded { task })?;
-        // Once the snapshot is ready, any revert that follows is carried out by the volumes' owners.
+        // A finished snapshot has no more steps here: any revert that follows is carried out by the volumes' owners.
         let VmSnapshotState::Taking { attempt, run } = snapshot.state else {
             return Err(Rejection::TaskNotFinished { task });
         };
@@ -211,7 +211,7 @@ impl Change<'_> {
         let id = taken.snapshot;
         let snapshot = self.state.vm_snapshot(id)?.clone();
         let vm = self.placed_at(snapshot.vm, taken.epoch)?;
-        // Reject a report from an earlier attempt, whose disk snapshots are from a different instant.
+        // Reject the report of an earlier VM snapshot attempt, whose disk snapshots are from a different instant.
         if self.state.vm_snapshot_due(vm).is_none_or(|due| due.id != id) {
             return Err(Rejection::TaskEnded { task: snapshot.task() });
         }

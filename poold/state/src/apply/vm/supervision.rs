@@ -56,7 +56,7 @@ impl Change<'_> {
             return Ok(Outcome::Vm(id));
         }
         if vm.memory_to_load().is_some() {
-            // The saved memory is not marked as used yet, so running the VM now would allow it to be used twice.
+            // Reject the report until the saved memory is marked as used; otherwise the VM could resume from it twice.
             return Err(VmRejection::MemoryBusy { vm: vm.name.clone() }.into());
         }
         self.set_running(id)?;

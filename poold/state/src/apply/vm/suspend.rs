@@ -60,7 +60,7 @@ impl PoolState {
     /// Returns whether a volume holds the saved memory of a suspended VM or of a VM snapshot.
     #[must_use]
     pub fn holds_memory(&self, volume: &crate::state::Volume) -> bool {
-        // Only unattached volumes need the search among all snapshots.
+        // Search all VM snapshots only for a volume that is not attached to a VM.
         match volume.attached_to.and_then(|vm| self.vms.get(&vm)) {
             Some(vm) => vm.memory_volume() == Some(volume.id),
             None => self.snapshot_with_memory_in(volume.id).is_some(),
@@ -216,7 +216,7 @@ impl Change<'_> {
 
     /// Commits a suspend: from this entry on, the VM has no host and can continue only from its saved memory.
     fn commit_suspend(&mut self, id: VmId, disks: &[StoredDisk]) -> Result<(), Rejection> {
-        // The report may still list a disk that was removed by force just before.
+        // Ignore disks that were just removed by force; the VM process may still report them.
         let pulled = self.state.vm(id)?.pulled_disks();
         let disks = disks.iter().copied().filter(|disk| !pulled.contains(&disk.volume)).collect::<Vec<_>>();
         let reported: BTreeSet<VolumeId> = disks.iter().map(|disk| disk.volume).collect();

@@ -70,7 +70,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that introduced a volume command.
 pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
     match command {
         VolumeCommand::SetVolume(_) => Feature::Changes,

@@ -19,12 +19,13 @@ impl Change<'_> {
         let snapshots = volume.snapshots.iter().filter(|id| report.findings.snapshots.contains(id));
         let snapshots = snapshots.copied().collect();
         let mut findings = DamageFindings { snapshots, ..report.findings.clone() }.bounded();
-        // An owner that took over an incomplete list learns the other blocks only from a scrub.
+        // If the previous owner's list of damaged blocks overflowed, a new owner learns the full set only from a scrub.
         let knows_all =
             !before.findings.overflows() || before.counted_epoch == report.epoch || report.scrub.is_some();
         findings.is_partial |= !knows_all;
         let counted_epoch = if knows_all { report.epoch } else { before.counted_epoch };
-        // A scrub also fails when a repair does. The check then finds nothing, and the scrub's result stays in force.
+        // A scrub also fails if a repair fails. The damage check then finds nothing, so keep the previously recorded
+        // scrub.
         let scrub = report.scrub.filter(|_| !findings.is_empty()).or(before.scrub);
         let record = DamageRecord { findings, stamp: report.stamp, counted_epoch, scrub };
         self.volume_mut(report.volume)?.damage = Some(Box::new(record));

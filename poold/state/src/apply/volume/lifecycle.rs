@@ -159,7 +159,7 @@ impl Change<'_> {
         let volume = self.checked_volume(change)?;
         let leaving = IsrMember { store: change.store, incarnation: change.incarnation.clone() };
         if !volume.isr.contains(&leaving) {
-            // An owner never sends the `gone` incarnation; it marks a host's report about its own store.
+            // The special `gone` incarnation marks a host's report about its own store; a volume owner never sends it.
             let denies = leaving == IsrMember::gone(change.store)
                 && self.principal == self.state.host_of_store(change.store).to_string();
             let is_member = volume.isr_member(change.store).is_some();
@@ -172,7 +172,8 @@ impl Change<'_> {
             let host = self.state.store_name(change.store);
             return Err(Rejection::NotInIsr { volume: volume.name.clone(), host });
         }
-        // In-sync members that lost power don't count, because they may lack writes that the leaving member has.
+        // Require another in-sync member that has not lost power, since one that has may lack the leaving member's
+        // writes.
         if !volume.isr.iter().any(|member| *member != leaving && self.state.is_current(member)) {
             return Err(Rejection::IsrWouldBeEmpty { volume: volume.name.clone() });
         }
@@ -184,7 +185,8 @@ impl Change<'_> {
     /// Handles a host's report that its store no longer holds its replica of a volume.
     fn record_lost_replica(&mut self, change: &IsrChange) -> Applied {
         let volume = self.volume_mut(change.volume)?;
-        // Any remaining member has at least the flushed writes, which is all the data that still exists.
+        // Drop the lost replica. Any remaining in-sync member has at least the flushed writes, which is all the data
+        // that still exists.
         volume.isr.retain(|member| member.store != change.store);
         if volume.isr.is_empty() {
             volume.isr = std::mem::take(&mut volume.left_out);

@@ -18,7 +18,7 @@ use types::{ByteCount, HostId, StoreId, VolumeId};
 /// The deletion of lost-found data is announced when 1/`NOTICE_DIVISOR` of its retention period remains, e.g. one week of four.
 const NOTICE_DIVISOR: u64 = 4;
 
-/// The expiry step that is due for lost-found data.
+/// The next step in the expiry of lost-found data: announcing its deletion, or deleting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExpiryStep {
     Announcement,

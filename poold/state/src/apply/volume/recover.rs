@@ -143,7 +143,8 @@ impl Change<'_> {
         volume.isr = vec![IsrMember { store: *store, incarnation: incarnation.clone() }];
         volume.left_out.clear();
         volume.isr_version = volume.isr_version.next();
-        // A store with a diverged history may have promised a higher epoch than this pool has ever issued.
+        // Adopt the store's promised epoch: with a diverged history, it may be higher than any that this pool has
+        // issued.
         volume.epoch = volume.epoch.max(*promised);
         volume.epoch_history.clear();
         self.raise_volume_epoch(*id, None, None)?;
@@ -181,7 +182,8 @@ impl Change<'_> {
             let same = |it: &ChosenSnapshot| it.snapshot == snapshot.id && Some(it.at) == snapshot.taken_at();
             copy.snapshots.iter().any(same)
         };
-        // Snapshots that are still to be taken or deleted are left to the next owner.
+        // Remove the snapshots that the chosen replica lacks; those still to be taken or deleted are left to the next
+        // owner.
         let lost = self.state.snapshots_of(copy.volume).filter(|it| it.taken_at().is_some() && !has(it));
         for id in lost.map(|snapshot| snapshot.id).collect::<Vec<SnapshotId>>() {
             if let Some(user) = self.state.volume_using_snapshot(id) {

@@ -19,7 +19,7 @@ impl Volume {
 }
 
 impl PoolState {
-    /// The value of [`Volume::ancestors`] for a new clone of a volume.
+    /// Returns the value of [`Volume::ancestors`] for a new clone of `origin`.
     pub(crate) fn ancestors_of_clone(&self, origin: &Volume) -> Vec<VolumeId> {
         let all = std::iter::once(origin.id).chain(origin.ancestors.iter().copied());
         all.take(if self.has_feature(Feature::SharingResyncs) { ANCESTORS_MAX } else { 0 }).collect()

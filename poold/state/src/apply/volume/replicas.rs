@@ -53,7 +53,7 @@ impl PoolState {
     /// Returns the members of a volume's in-sync set that are reachable now.
     pub fn serving_members<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a IsrMember> {
         let up = |member: &&IsrMember| self.store(member.store).is_some_and(|store| store.is_up());
-        // During a replica inventory no member counts, because another replica may be more recent.
+        // No in-sync replica counts during a recovery's replica inventory, because another replica may be more recent.
         let is_known = !self.awaits_inventory(volume.id);
         volume.isr.iter().filter(move |member| is_known && up(member) && self.is_current(member))
     }
@@ -90,8 +90,8 @@ impl PoolState {
         is_found && !volume.unclaimed_at.contains(&store) && !volume.replicas.contains(&store)
     }
 
-    /// Returns the host of a volume's dedicated process if that process is stuck waiting for replica incarnations that
-    /// ended in a power loss.
+    /// Returns the host of a volume's dedicated owner process, if that process is stuck waiting for replicas that have
+    /// since lost power.
     #[must_use]
     pub fn stuck_service_host(&self, volume: &Volume) -> Option<HostId> {
         let service = volume.service.as_ref().filter(|service| service.wanted == ServiceWanted::Open)?;
@@ -130,7 +130,8 @@ impl Change<'_> {
             }
             None => true,
         };
-        // An owner supports only one replica beyond the maximum, however many hosts are being removed.
+        // Allow at most `REPLICAS_MAX` + 1 replicas, the most that an owner supports, however many hosts are being
+        // removed.
         let fits = present.len() <= REPLICAS_MAX as usize;
         // Add replicas one at a time: adding a third would stall writes until the second is in sync.
         let stalls = volume.would_stall(present.len() + 1, volume.replicas_wanted)

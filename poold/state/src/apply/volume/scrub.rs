@@ -108,8 +108,8 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.last_scrub = Some(ScrubRecord { task, ended_ms, counts });
         if counts.left() == 0 {
-            // Keep a damage record from this same scrub. It is more accurate, because a scrub skips a replica that
-            // leaves the in-sync set.
+            // Clear the damage record, unless this scrub created it: the counts omit a replica that left the in-sync
+            // set, so the record is more accurate.
             volume.damage.take_if(|record| record.scrub != Some(task));
         }
         if scrub.replica.is_none() {

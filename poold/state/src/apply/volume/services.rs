@@ -40,8 +40,8 @@ impl Change<'_> {
             }
             self.check_not_served(id)?;
         }
-        // The next epoch fences the previous owner, which is either background work or a process on a host that is
-        // down.
+        // Drop the previous owner, either background work or a process on a host that is down; the next epoch fences
+        // it.
         self.drop_service(id)?;
         let start_ms = self.state.settings.timing.vm_start_ms;
         let task = self.create_volume_task(TaskKind::VolumeServe { volume: id }, id, host, start_ms);
@@ -270,7 +270,7 @@ impl Change<'_> {
 
     /// Checks that no NBD client can write to any of several disks while they are snapshotted one at a time.
     pub(crate) fn check_none_served(&self, disks: &[VolumeId]) -> Result<(), Rejection> {
-        // Older versions don't make this check, so it applies only from the feature level of VM snapshots.
+        // Skip the check below the feature level of VM snapshots, because older releases don't make it.
         if disks.len() < 2 || !self.state.has_feature(Feature::VmSnapshots) {
             return Ok(());
         }
@@ -293,7 +293,7 @@ impl Change<'_> {
         }
     }
 
-    /// Checks that a report refers to the volume's current process.
+    /// Checks that a report comes from the current epoch of the volume's dedicated process.
     fn check_service_epoch(&self, id: VolumeId, epoch: Epoch) -> Result<(), Rejection> {
         let volume = self.state.volume(id)?;
         if volume.service.is_none() {

@@ -26,7 +26,7 @@ impl PoolState {
             present.len() + self.hosts_with(|store| is_other(store) && fits(store))
         };
         let (may, can) = (count(|store| store.may_have_replicas()), count(|store| store.takes_replicas()));
-        // Hosts that are drained or down also count: their replicas are added when they return.
+        // Count drained and down hosts as possible replica hosts too: their replicas are added when they return.
         let is_later = self.counts_absent_hosts() && wanted as usize <= self.replica_hosts().count();
         if can >= wanted as usize || is_later && can == may {
             return Ok(());

@@ -223,7 +223,8 @@ impl Change<'_> {
         let failed = || TaskState::Failed { problem: truncate_text(problem) };
         match work {
             VolumeWork::Snapshot { snapshot } => self.abort_snapshot(snapshot, failed())?,
-            // A snapshot that the store doesn't have is gone anyway, so remove it from the state.
+            // Remove the snapshot from the state even though its deletion failed: one that the store lacks is gone
+            // anyway.
             VolumeWork::DeleteSnapshot { snapshot } => {
                 self.end_snapshot_task(snapshot, failed())?;
                 self.remove_snapshot(snapshot)?;

@@ -22,7 +22,6 @@ use types::{ByteCount, HostId, SnapshotId, VolumeId};
 /// Whether a volume still exists after its transfer session has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VolumeAfterTransfer {
-    /// The volume still exists.
     Exists,
     /// The volume was deleted because its import or copy failed.
     Deleted,

@@ -14,7 +14,7 @@ impl PoolState {
     /// Returns the reason why a running task is blocked, as far as the state alone shows it.
     #[must_use]
     pub fn obstacle_of_task(&self, task: &Task) -> Option<String> {
-        // At the task's deadline, any wait for the start order of a group has long expired.
+        // Evaluate as of the task's deadline, when any wait for a group's start order has long expired.
         self.reported_obstacle(task, &OwnerReports::new(), task.deadline_ms)
     }
 
@@ -158,7 +158,7 @@ impl PoolState {
                 .or_else(|| self.placement_obstacle(volume))
         };
         volumes.iter().find_map(obstacle).or_else(|| {
-            // Volumes are resynced a few at a time. Waiting is an obstacle only if none of the task's volumes is being
+            // Only a few volumes are resynced at a time. Report that limit only if none of the task's volumes is being
             // copied.
             let is_copied = |volume: &&Volume| volume.owner.is_some() && self.has_work(volume);
             let waiting = volumes.iter().find_map(|volume| self.concurrency_obstacle(volume));

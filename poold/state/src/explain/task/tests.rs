@@ -46,7 +46,7 @@ fn a_snapshot_that_nobody_can_take_names_the_hosts_that_are_missing() {
     pool.hosts().into_iter().for_each(|host| lose(&mut pool, host));
     let told = obstacle(&pool, task);
     assert!(told.contains("data") && told.contains("h1") && told.contains("h2"), "{told}");
-    // The task's failure at its deadline also names the obstacle.
+    // When the task expires, its error message also names what blocked it.
     pool.now_ms = pool.state.task(task).unwrap().deadline_ms;
     pool.accept(PoolCommand::ExpireTask { task }.into());
     let state = &pool.state.task(task).unwrap().state;

@@ -95,7 +95,7 @@ impl World {
         Self::see(&self.log, host, now_ms);
         host.table.handle(now_ms, LeaseEvent::BecameLeader);
         host.leads = Some((term, now_ms));
-        // Uncommitted proposals of earlier terms are lost.
+        // Drop the uncommitted proposals of earlier Raft terms, as a leader change would.
         self.proposals.retain(|(proposed, ..)| *proposed == term);
     }
 
@@ -180,7 +180,7 @@ impl World {
             host.table.handle(now_ms, LeaseEvent::Tick { members, braked: false })
         });
         if renews.contains(&HostLeaseCommand::SendRenewal) {
-            // A partitioned leader still sends its renewals to itself.
+            // A partitioned leader still sends its lease renewals to itself.
             let to = if is_cut_off && self.hosts[&id].leads.is_some() { id } else { leader };
             self.send(Message::Renewal { from: id, to, sent_ms: now_ms });
         }
@@ -189,7 +189,7 @@ impl World {
                 && id == leader
                 && !is_cut_off
             {
-                // Proposals commit in order.
+                // Schedule the commit no earlier than the previous proposal's, since proposals commit in order.
                 let last_ms = self.proposals.last().map_or(0, |(_, at_ms, _)| *at_ms);
                 let at_ms = last_ms.max(now_ms) + self.random.below(3) * STEP_MS;
                 self.proposals.push((term, at_ms, command));
@@ -213,7 +213,7 @@ impl World {
                 };
                 self.send(Message::Answer { to: from, sent_ms, ttl_ms });
             }
-            // Answers may arrive late, and are delivered even across a partition.
+            // Responses to lease renewals may arrive late, and are delivered even across a partition.
             Message::Answer { to, sent_ms, ttl_ms } => {
                 let event = HostLeaseEvent::Answered { sent_ns: sent_ms * NS_PER_MS, ttl_ms };
                 self.hosts.get_mut(&to).unwrap().lease.handle(self.now_ms * NS_PER_MS, event);

@@ -107,7 +107,8 @@ impl Lab {
         self.members.push((HostId(host), state));
     }
 
-    /// Advances up to `count` seconds while the `alive` hosts renew, and returns the first proposals made.
+    /// Advances the clock by up to `count` seconds while the `alive` hosts renew their leases. Returns as soon as a
+    /// tick proposes commands.
     fn seconds(&mut self, count: u64, alive: &[u64]) -> Vec<Command> {
         for _ in 0..count {
             self.now_ms += 1_000;
@@ -211,7 +212,7 @@ fn a_joining_host_is_never_lost() {
 fn the_brake_comes_before_the_first_loss_when_more_than_half_vanish() {
     let mut lab = Lab::new(5);
     lab.seconds(5, &[1, 2, 3, 4, 5]);
-    // The three hosts fall silent within nine seconds of each other.
+    // Hosts 3, 4 and 5 stop renewing their leases within nine seconds of each other.
     lab.seconds(4, &[1, 2, 4, 5]);
     lab.seconds(4, &[1, 2, 5]);
     assert_eq!(lab.seconds(7, &[1, 2]), [Command::Pool(PoolCommand::SetBrake), lost(3)]);
@@ -264,7 +265,7 @@ fn a_leader_that_did_nothing_itself_takes_nobody_for_silent_because_of_it() {
     for asleep_ms in [5_000, 16_000, 3_600_000] {
         let mut lab = Lab::new(3);
         lab.seconds(5, &[1, 2, 3]);
-        // The third host falls silent four seconds before the leader stalls.
+        // Host 3 stops renewing its lease four seconds before the leader stalls.
         assert_eq!(lab.seconds(4, &[1, 2]), []);
         lab.now_ms += asleep_ms;
         assert_eq!(lab.tick(), [], "the renewals of {asleep_ms} ms have not been read yet");
@@ -273,7 +274,7 @@ fn a_leader_that_did_nothing_itself_takes_nobody_for_silent_because_of_it() {
     }
 }
 
-/// Ticks that `tick_delay_ms` allows to be skipped would have decided nothing.
+/// `tick_delay_ms` skips only those lease table ticks that would have produced no decision.
 #[test]
 fn a_calm_lasts_until_somebody_could_be_missing() {
     let timing = Timing::default();
@@ -290,7 +291,7 @@ fn a_calm_lasts_until_somebody_could_be_missing() {
     let with_lost = [&members[..], &[(HostId(4), HostState::Lost)]].concat();
     assert_eq!(table.tick_delay_ms(1_500, &with_lost, false), 0, "it may return");
 
-    // Two hosts keep renewing. Any decision about the third must come after the allowed delay.
+    // Two hosts keep renewing their leases. No decision about the third may fall within the delay from `tick_delay_ms`.
     let mut at_ms = 1_500;
     let mut calm_until_ms = 0;
     while at_ms < 30_000 {

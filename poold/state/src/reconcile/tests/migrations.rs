@@ -309,7 +309,7 @@ fn a_guest_whose_source_died_before_it_came_is_reported_and_starts_anew_at_once(
 #[test]
 fn a_target_that_returns_after_its_loss_activates_only_when_it_is_up_again() {
     let mut step = Move::committed();
-    // With the source down too, the VM can't be returned to it.
+    // Take the source host down first, so that the pool can't return the VM to it when the target fails.
     step.pool.accept(Command::Host(HostCommand::HostLost { host: step.source }));
     step.pool.accept(Command::Host(HostCommand::HostLost { host: step.target }));
     assert_eq!(step.at_target(step.receives(TargetPhase::Ready)), []);
@@ -370,7 +370,7 @@ fn a_target_that_dies_before_it_ran_gives_the_vm_back_to_its_source() {
         step.at_target(step.receives(TargetPhase::Ready)),
         step.destroyed(DestroyReason::MigrationEnded)
     );
-    // The VM restarts in a new epoch if the source fails to take it back or its process is gone.
+    // The VM restarts in a new epoch if the source fails to reclaim it or the source process is gone.
     let failed = ObservedProcess { state: Some(ProcessState::Failed), ..step.sends(SourcePhase::Committed) };
     assert!(matches!(report(&step.pool, step.source, &[failed]), Command::Vm(VmCommand::RestartVm { .. })));
     assert!(matches!(report(&step.pool, step.source, &[]), Command::Vm(VmCommand::RestartVm { .. })));

@@ -88,8 +88,8 @@ fn an_older_copy_is_ended_before_the_next_epoch_begins() {
     let (mut pool, host, vm) = with_vm(HaPolicy::Restart);
     let older = process(&pool, vm, ProcessState::Running);
     let elsewhere = pool.hosts()[1];
-    // The VM is recovered elsewhere and then back here, while its first process still exists because the host was
-    // silent throughout.
+    // The VM fails over to another host and back. Its first process still exists, because its host was unreachable
+    // throughout.
     for (lost, target) in [(host, elsewhere), (elsewhere, host)] {
         pool.accept(Command::Host(HostCommand::HostLost { host: lost }));
         let expect_epoch = pool.epoch(vm);

@@ -69,7 +69,7 @@ fn a_guest_that_stands_still_for_a_suspend_that_was_given_up_goes_on() {
     let saved = seen(&pool, vm, ProcessState::Paused, (memory, MemoryPhase::Saved));
     let end = HostAction::EndSave { process: key(&pool, vm) };
     assert_eq!(actions(&pool, host, std::slice::from_ref(&saved)), std::slice::from_ref(&end));
-    // The abandoned save is also ended if the next suspend has already begun.
+    // The cancelled suspend's memory save is ended even if the next suspend has already begun.
     pool.accept(VmCommand::SuspendVm { vm }.into());
     assert!(actions(&pool, host, &[saved]).contains(&end));
 }

@@ -151,8 +151,8 @@ fn a_recovery_is_past_all_that_an_earlier_one_from_the_same_backup_gave_out_whoe
     let volume = pool.volume("data");
     let hosts = pool.hosts();
     let mut newest = (0, Epoch(0));
-    // The recoveries don't know of each other. In between, the recovered pool appends entries at the highest plausible
-    // rate.
+    // Recover repeatedly from the same state, each time unaware of the earlier recoveries. In between, assume that the
+    // recovered pool appends log entries at the highest plausible rate.
     for (leader, at_s) in [(0, 0_u64), (1, 1), (2, 60), (0, 90_000)] {
         let now_ms = 1_798_000_000_000 + at_s * 1000;
         let survivors = &hosts[leader..=leader];
@@ -207,7 +207,7 @@ fn a_recovered_pool_counts_on_no_store_and_chooses_none_before_its_host_has_told
     let volume = pool.volume("data");
     let replicas = pool.state.volume(volume).unwrap().replicas.clone();
     assert_eq!(hosts_of(&replicas), hosts[..3]);
-    // The third host is gone. The fourth could take over its replica, but may hold newer data.
+    // The third host is lost. The fourth could take over the lost replica, but may hold newer data.
     let survivors = [hosts[0], hosts[1], hosts[3]];
     let (state, _) = recovered(&pool, &survivors).unwrap();
     assert_eq!(hosts_of(&state.volume(volume).unwrap().replicas), hosts[..2]);
@@ -330,7 +330,7 @@ fn a_volume_without_a_copy_stays_is_named_and_is_never_served_as_empty() {
     let data = pool.state.volume(volume).unwrap();
     assert!(pool.state.why_unavailable(data).is_some(), "{data:?}");
     pool.reject(Command::Vm(VmCommand::StartVm { vm, host: None }));
-    // A second recovery leaves the volume unavailable.
+    // Check that the lost volume is still unavailable after a second pool recovery.
     let (state, _) = recovered(&pool, &[lacking]).unwrap();
     assert!(state.why_unavailable(state.volume(volume).unwrap()).is_some());
 }
@@ -341,7 +341,7 @@ fn a_second_recovery_before_the_survivors_have_told_of_their_stores_gives_no_cop
     let hosts = pool.hosts();
     let volume = pool.volume("data");
     pool.state = recovered(&pool, &hosts[..2]).unwrap().0;
-    // The second survivor does not come back either.
+    // Recover again without the second surviving host, which has not come back either.
     let (state, losses) = recovered(&pool, &hosts[..1]).unwrap();
     assert_eq!((losses.lost_volumes, losses.stale_volumes), (vec![], vec![]));
     pool.state = state;

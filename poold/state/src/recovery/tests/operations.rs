@@ -141,7 +141,8 @@ fn transfers_that_finished_after_the_backup_are_neither_deleted_nor_repeated() {
     }
 }
 
-/// A newer state that still lists the transfers proves nothing, since it may come from a host that was down.
+/// A newer pool state that still lists the transfers doesn't prove them unfinished: it may come from a host that was
+/// down.
 #[test]
 fn transfers_whose_end_is_unknown_become_unclaimed_data() {
     for (level, knows) in (OLDEST..=NEWEST).flat_map(|level| [(level, false), (level, true)]) {
@@ -196,8 +197,8 @@ fn recover_from_every_step(pool: &mut Pool, check: impl Fn(&Pool, &PoolState, bo
         restore(pool, backup, knows.then_some(&newest), &[]);
         let first = pool.state.clone();
         resume(pool);
-        // No volume may disappear, because stores free volumes that the first recovered state lists and a later one
-        // does not.
+        // No volume may disappear after the recovery: stores free any volume that the first recovered state lists and a
+        // later state does not.
         assert!(first.volumes.keys().eq(pool.state.volumes.keys()), "revision {}", backup.revision);
         assert!(pool.state.volumes.values().all(|volume| volume.rewriting.is_none()));
         assert!(

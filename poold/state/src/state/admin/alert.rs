@@ -1,8 +1,8 @@
 //! Alerts as stored in the state, so that they survive a leader change. [`alerts`](crate::alerts) defines each kind.
 //!
 //! ```text
-//!  seen ── it lasts ─▶ raised ── over ─▶ ended ─▶ gone
-//!   └── over ─▶ gone      └── told ──────────┴── told
+//!  seen ── persists ─▶ raised (notified) ── resolved ─▶ ended (notified) ─▶ removed
+//!   └── resolved ─▶ removed
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -44,15 +44,15 @@ pub enum AlertKind {
     SnapshotsFull,
     /// Lost-found data will soon be deleted.
     UnclaimedEnds,
-    /// A drained host is switched off.
+    /// A host that was drained for maintenance is switched off.
     HostMaintenance,
     /// A volume has blocks that no replica can read.
     VolumeDamaged,
     /// The last scrub of a volume did not complete.
     ScrubFailed,
-    /// A task is blocked by an obstacle.
+    /// A task is waiting because something blocks its progress.
     TaskWaiting,
-    /// Volumes want fewer replicas than the default, although no operator chose their number.
+    /// Some volumes are configured with fewer replicas than the default, although no operator chose that count.
     ReplicasBelowDefault,
 }
 
@@ -64,11 +64,11 @@ impl AlertKind {
     }
 }
 
-/// A problem that is present, or whose end has not been notified yet.
+/// An alert: a problem that is still present, or whose end has not been notified yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
     pub kind: AlertKind,
-    /// The affected object, such as `host h2`.
+    /// The object that the alert concerns, such as `host h2`.
     pub object: String,
     /// One-sentence description of the problem.
     pub message: String,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The audit record of one accepted change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Log index of the change.
+    /// Raft log index of the audited change.
     pub revision: u64,
     /// Proposer's timestamp of the entry, in Unix milliseconds.
     pub time_ms: u64,
@@ -26,12 +26,12 @@ pub struct AuditRecord {
 pub struct AuditLog(Vector<AuditRecord>);
 
 impl AuditLog {
-    /// Returns the records of `revision` and later, oldest first.
+    /// Returns the audit records from state revision `revision` onwards, oldest first.
     pub fn since(&self, revision: u64) -> impl Iterator<Item = &AuditRecord> {
         self.0.iter().filter(move |record| record.revision >= revision)
     }
 
-    /// Returns the number of records kept.
+    /// Returns the number of records in the audit log.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()

@@ -7,13 +7,12 @@ use types::{TokenId, VmId, VolumeId};
 /// Lasting access that derives from access tokens, directly or through credentials that they created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The access that was granted.
     pub granted: Granted,
-    /// The tokens that the access derives from, oldest first. They may have expired or been revoked since.
+    /// The access tokens that this grant derives from, oldest first. They may have expired or been revoked since.
     pub origins: Vec<TokenId>,
 }
 
-/// A kind of lasting access, with its object.
+/// An action that granted lasting access, with the user, token or other object that it concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Granted {
     /// A user was created.

@@ -10,10 +10,10 @@ use types::{
 /// The addresses at which users with the role `operator` may serve NBD. Admins are not restricted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum NbdPolicy {
-    /// Any address is allowed.
+    /// Operators may serve NBD at any address.
     #[default]
     Any,
-    /// Only the given socket directory and port range are allowed.
+    /// Operators may serve NBD only in the given socket directory and TCP port range.
     Only {
         /// Directory for Unix sockets, without a trailing slash; `None` forbids Unix sockets.
         folder: Option<String>,

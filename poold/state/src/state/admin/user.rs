@@ -44,7 +44,7 @@ pub struct Login {
 pub struct Totp {
     /// The secret shared with the authenticator app.
     pub secret: Vec<u8>,
-    /// The 30-second step of the last code used; codes of that step and earlier ones are rejected.
+    /// The 30-second time step of the last TOTP code used; codes of that step and earlier ones are rejected.
     pub last_step: u64,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Debug for Login {
 }
 
 impl fmt::Debug for Totp {
-    /// Omits the secret, so that it can't reach a log.
+    /// Omits the TOTP secret from the `Debug` output, so that it can't reach a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Totp").field("last_step", &self.last_step).finish_non_exhaustive()
     }
@@ -103,11 +103,11 @@ impl AccessToken {
 /// A user's permissions. Each role includes those of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// May only read.
+    /// Has read-only access to the pool.
     Viewer,
     /// May manage VMs, volumes and host maintenance.
     Operator,
-    /// May also change the pool itself: members, users and backups.
+    /// May do everything that an operator may, and also change the pool itself: members, users and backups.
     Admin,
 }
 

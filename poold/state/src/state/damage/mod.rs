@@ -85,7 +85,7 @@ impl PoolState {
         let record = volume.damage.as_ref();
         let located = record.and_then(|record| record.scrub);
         let unlocated = volume.last_scrub.filter(|scrub| Some(scrub.task) != located);
-        // A scrub counts a block once for each replica.
+        // A scrub counts a damaged block once for each replica, so divide by the number of replicas.
         let left = unlocated.map_or(0, |it| it.counts.left().div_ceil(volume.replicas.len().max(1) as u64));
         if record.is_none() && left == 0 {
             return None;

@@ -1,7 +1,7 @@
 //! Disks of hosts, and the block store on each of them.
 //!
 //! ```text
-//!  host h1 ─┬─ first store: in its data folder, has the number of the host       facts: `Host`
+//!  host h1 ─┬─ first store: in its data directory, with the host's number        facts: `Host`
 //!           ├─ disk-45: /mnt/ssd2                                                facts: `HostDisk`
 //!           └─ disk-51: /mnt/ssd3
 //! ```
@@ -18,7 +18,7 @@ use types::{CertificateFingerprint, HostId, Incarnation, StoreId};
 pub struct HostDisk {
     /// Log index of the entry that added the disk.
     pub id: StoreId,
-    /// The host that has the disk.
+    /// The host in which the disk is installed.
     pub host: HostId,
     /// Directory of the disk's block store on the host.
     pub path: String,

@@ -20,7 +20,7 @@ pub struct Host {
     pub name: String,
     /// The host's `IP:PORT`: TCP for gRPC, UDP for the block store.
     pub address: String,
-    /// Memory that VMs may use.
+    /// Amount of the host's memory that VMs may use.
     pub vm_memory: ByteCount,
     /// The host's public key, as a DER SubjectPublicKeyInfo.
     pub public_key: Vec<u8>,
@@ -68,7 +68,7 @@ pub struct Host {
     /// an outdated copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub starts: u64,
-    /// Identifies the daemon run that counted the latest start; 0 if unknown.
+    /// Random ID of the daemon start that last raised `starts`; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start_attempt: u64,
     /// The host's own addresses and routes, and its readiness for the pool's networks. Empty at older feature levels.
@@ -90,21 +90,21 @@ pub struct HostAddresses {
     pub migration_ports: Option<(u16, u16)>,
 }
 
-/// Identifies which daemon counted a host's latest start, from the point of view of a daemon of that host.
+/// Which daemon instance counted a host's latest start, as seen by a daemon running on that host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartCountedBy {
-    /// This daemon counted the latest start.
+    /// The running daemon itself counted the host's latest start.
     Here,
-    /// An earlier daemon counted the latest start; the current start is not counted yet.
+    /// An earlier daemon process recorded the host's latest start; this daemon's start is not recorded yet.
     Before,
     /// A daemon with another copy of the data directory counted the latest start.
     Elsewhere,
 }
 
-/// The leader's record that a host has fallen silent. No leader has granted the host a lease since.
+/// The leader's record that a host has stopped renewing its lease. No leader has granted the host a lease since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silence {
-    /// Log index of the entry that recorded the silence.
+    /// Index of the Raft entry that recorded that the host had stopped renewing its lease.
     pub noted_at: u64,
     /// Time since the host's last lease renewal when the entry was proposed.
     pub silent_ms: u64,
@@ -187,7 +187,7 @@ impl HostMaintenance {
 /// A disk's administrative state.
 ///
 /// ```text
-///  Active ── remove ─▶ Leaving ── the last copy has gone ─▶ a further disk: removed; the first one of a host: Unused
+///  Active ── remove ─▶ Leaving ── last replica moved ────▶ additional disk: removed; the host's first disk: Unused
 ///    ▲                    │ cancelled                                                                         │ use
 ///    └────────────────────┴───────────────────────────────────────────────────────────────────────────────────┘
 /// ```
@@ -221,13 +221,13 @@ impl Host {
         self.labels.contains_key(Self::WITNESS_LABEL)
     }
 
-    /// Compares the host's latest recorded start with a daemon's own start count and attempt.
+    /// Compares a daemon's start count and attempt ID with the latest start that the pool has recorded for its host.
     #[must_use]
     pub fn counted(&self, start: u64, attempt: u64) -> StartCountedBy {
         match self.starts.cmp(&start) {
             Ordering::Less => StartCountedBy::Before,
             Ordering::Greater => StartCountedBy::Elsewhere,
-            // A recorded attempt of 0 comes from an older version that did not report attempts.
+            // Treat a recorded start attempt of 0 as a match: older versions did not report attempts.
             Ordering::Equal if [0, attempt].contains(&self.start_attempt) => StartCountedBy::Here,
             Ordering::Equal => StartCountedBy::Elsewhere,
         }
@@ -305,7 +305,7 @@ pub struct Token {
     pub secret_hash: [u8; 32],
     /// Unix time after which an unused token is no longer valid.
     pub expires_ms: u64,
-    /// Whether the token was used or revoked.
+    /// Whether the token is unused, used or revoked.
     pub state: TokenState,
     /// The member whose key the token may replace; `None` for a token that admits a new host.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -318,7 +318,7 @@ pub struct Token {
 /// The state of a join token: `Unused → Used | Revoked`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenState {
-    /// The token admits the first host that presents its secret.
+    /// The token is unused; it admits the first host that presents its secret.
     Unused,
     /// The token is bound to a host and stays valid for it, so that an interrupted join can be retried.
     Used {

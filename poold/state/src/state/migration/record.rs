@@ -43,7 +43,7 @@ pub struct Migration {
     pub source_process: Epoch,
     /// The state of each volume as the source handed it over in the commit.
     pub handed: Vec<HandedVolume>,
-    /// The latest phase reached.
+    /// The latest phase that the migration has reached.
     pub phase: MigrationPhase,
     /// Whether and how the migration ended.
     pub outcome: MigrationOutcome,
@@ -82,7 +82,7 @@ pub enum MigrationCause {
 /// The party that chooses a migration's target host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TargetChoice {
-    /// The caller named the target.
+    /// The caller specified the target host in the migration request.
     Caller,
     /// The pool chooses the target when the migration starts.
     Pool,
@@ -125,12 +125,12 @@ pub struct MigrationOptions {
 pub enum MigrationPolicy {
     /// Never throttles the guest, and aborts the migration instead.
     Gentle,
-    /// Throttles the guest within limits.
+    /// Throttles the guest's vCPUs, up to a limit, to make pre-copy converge.
     #[default]
     Default,
     /// Resumes the guest on the target and fetches the remaining pages on demand.
     PostCopy,
-    /// Accepts a longer downtime if necessary.
+    /// Always completes the migration, accepting a longer downtime if necessary.
     MustFinish,
 }
 

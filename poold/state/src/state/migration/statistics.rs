@@ -20,7 +20,7 @@ pub struct MigrationRecord {
     pub bytes_sent: u64,
     /// Number of pages sent, by encoding.
     pub pages: PageCounts,
-    /// Statistics of the last rounds, at most [`ROUNDS_MAX`](crate::limits::ROUNDS_MAX).
+    /// Statistics of the last pre-copy rounds, at most [`ROUNDS_MAX`](crate::limits::ROUNDS_MAX).
     pub per_round: Vec<RoundRecord>,
     /// Whether memory verification ran and the hashes of both sides matched.
     pub memory_proved: bool,
@@ -67,7 +67,7 @@ pub struct BlackoutParts {
 /// Numbers of pages sent by a migration, by encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PageCounts {
-    /// Pages that were all zero.
+    /// Number of pages that contained only zeros.
     pub zero: u64,
     /// Pages sent uncompressed.
     pub raw: u64,
@@ -84,13 +84,12 @@ pub struct PageCounts {
 /// Statistics of one pre-copy round.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct RoundRecord {
-    /// Number of the round.
     pub round: u32,
-    /// Bytes sent over the network in the round.
+    /// Bytes sent over the network in this pre-copy round.
     pub bytes: u64,
     /// Number of pages sent in the round, by encoding.
     pub pages: PageCounts,
-    /// Duration in milliseconds.
+    /// Duration of the round in milliseconds.
     pub ms: f64,
     /// Pages dirtied during the round.
     pub dirty_pages_after: u64,

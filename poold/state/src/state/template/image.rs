@@ -12,9 +12,9 @@ pub struct Image {
     pub id: ImageId,
     /// Name, unique among images.
     pub name: String,
-    /// Hash of the content.
+    /// BLAKE3 hash of the image file.
     pub blake3: ContentHash,
-    /// Size of the content.
+    /// Size of the image file.
     pub size: ByteCount,
     /// The distinct hosts that store the image durably.
     pub holders: Vec<HostId>,

@@ -1,13 +1,13 @@
 //! Templates, their volumes, and the provisioning of templates and of VMs from them.
 //!
 //! ```text
-//!  import or VM ──▶ making ──▶ version of a template ──▶ making ──▶ VM that runs
-//!                     └── failed, cancelled, too late ──────┴──▶ nothing
+//!  import or VM ──▶ provisioning ──▶ template version ──▶ provisioning ──▶ running VM
+//!                     └── failed, cancelled, timed out ─────────┴──▶ nothing
 //! ```
-//! Each arrow is a separate entry, because an entry creates only one object of a kind. The leader derives each from the
-//! state alone, so the next leader continues after any failure. A template's disks are volumes with one snapshot, of
-//! which VMs get linked clones. The leader deletes such a volume when no version or provisioning needs it; blocks
-//! shared with a clone stay in the stores as long as the clone exists.
+//! Each arrow is a separate Raft log entry, because an entry creates only one object of a kind. The leader derives each
+//! entry from the state alone, so the next leader continues after any failure. A template's disks are volumes with one
+//! snapshot, of which VMs get linked clones. The leader deletes such a volume when no version or provisioning needs it;
+//! blocks shared with a clone stay in the stores as long as the clone exists.
 
 use crate::form::is_default;
 use crate::state::VmSpec;
@@ -44,10 +44,10 @@ pub struct TemplateVersion {
     /// Independent full copies of `disks` on other hosts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub copies: Vec<Vec<SnapshotId>>,
-    /// Unix time before which no new copy is started, because the last attempt failed.
+    /// Unix time before which the template version is not copied again, because the last attempt failed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub copy_not_before_ms: u64,
-    /// The source of the version's image, if a host downloaded it.
+    /// Where the template version's image came from, if a host downloaded it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub source: Option<Box<TemplateSource>>,
 }
@@ -60,12 +60,12 @@ pub struct TemplateSource {
     /// The catalogue entry, if it is from the operator's own catalogue. If empty, the daemon's built-in entry applies,
     /// which a newer release may correct.
     pub entry: String,
-    /// The image's published checksum.
+    /// The checksum that the distributor published for the template's image.
     pub checksum: String,
 }
 
 impl TemplateVersion {
-    /// Returns the version's disks and each of their copies; a VM is cloned from one of these sets.
+    /// Returns the template version's set of disk snapshots and each copy of that set; a VM is cloned from one set.
     pub fn sets(&self) -> impl Iterator<Item = &[SnapshotId]> {
         std::iter::once(&self.disks).chain(&self.copies).map(Vec::as_slice)
     }
@@ -92,22 +92,21 @@ impl Template {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Making")]
 pub struct Provisioning {
-    /// The task that tracks the provisioning.
     pub task: TaskId,
-    /// The object being provisioned.
+    /// The template, VM or template copy that is being provisioned.
     pub product: Product,
     /// Progress of each disk, in device order.
     pub disks: Vec<DiskProvisioning>,
 }
 
-/// The object that a provisioning creates.
+/// The object that a provisioning task creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Product {
     /// The next version of a template, or a new template.
     Template(Box<NewTemplate>),
     /// A VM created from a template.
     Vm(Box<NewVm>),
-    /// A copy of a template's disks on more hosts.
+    /// A copy of a template's disks that places them on additional hosts.
     Copy(Box<TemplateCopy>),
 }
 
@@ -115,7 +114,7 @@ pub enum Product {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateCopy {
     pub template: TemplateId,
-    /// Number of the version being copied.
+    /// Number of the template version being copied.
     pub version: u32,
     /// The template's name, kept because the template may be deleted meanwhile.
     pub name: String,
@@ -126,11 +125,11 @@ pub struct TemplateCopy {
 pub struct NewTemplate {
     /// Name of the template.
     pub name: String,
-    /// See [`TemplateVersion::user`].
+    /// Name of the guest's login user; see [`TemplateVersion::user`].
     pub user: String,
-    /// See [`TemplateVersion::spec`].
+    /// VM settings of the new template; see [`TemplateVersion::spec`].
     pub spec: VmSpec,
-    /// See [`TemplateVersion::source`].
+    /// Origin of the template's image; see [`TemplateVersion::source`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub source: Option<Box<TemplateSource>>,
 }
@@ -162,9 +161,9 @@ pub struct NewVm {
 /// Whether a new VM starts once it is provisioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhenMade {
-    /// The VM starts.
+    /// The VM starts as soon as it is provisioned.
     Start,
-    /// The VM stays stopped.
+    /// The new VM stays stopped after provisioning.
     Stay,
 }
 
@@ -178,7 +177,7 @@ pub struct DiskProvisioning {
     /// The snapshot that the disk is cloned from; `None` for an import.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origin: Option<SnapshotId>,
-    /// The new volume, which may still be incomplete.
+    /// The volume created for the disk; its content may still be incomplete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volume: Option<VolumeId>,
     /// The new volume's snapshot, if the disk is for a template.

@@ -54,7 +54,8 @@ pub struct Vm {
     pub running_since_ms: u64,
     /// The reason why the current epoch was started.
     pub start_cause: StartCause,
-    /// The epoch of the VM's process if it is older than the placement's, which happens when a migration is reclaimed.
+    /// The epoch of the VM's process if it is older than the placement's epoch, which happens when a migration's source
+    /// takes the VM back.
     pub older_process: Option<Epoch>,
     /// Number of consecutive starts after which the VM did not stay up.
     pub failures: u32,
@@ -144,7 +145,7 @@ impl SeedUse {
 pub enum Desired {
     /// The VM should run.
     Running,
-    /// The VM should have no process.
+    /// The VM should be powered off, with no process.
     Stopped,
     /// The VM should have a process with paused vCPUs.
     Paused,
@@ -175,7 +176,7 @@ pub enum StartCause {
 }
 
 impl StartCause {
-    /// Returns whether the guest kept running instead of booting.
+    /// Returns whether this start cause keeps the guest running (a migration or reclaim) instead of booting it.
     #[must_use]
     pub fn is_live(self) -> bool {
         matches!(self, Self::Migration | Self::Reclaim)
@@ -185,7 +186,7 @@ impl StartCause {
 /// The lock that a migration holds on a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// The migration that holds the lock.
+    /// The migration that has locked the VM.
     pub migration: MigrationId,
 }
 
@@ -198,7 +199,7 @@ pub enum VmState {
     Running,
     /// The VM is being stopped.
     Stopping,
-    /// The VM has no process.
+    /// The VM is stopped and has no process.
     Stopped,
     /// The VM's vCPUs are paused.
     Paused,

@@ -32,13 +32,13 @@ pub struct VmSnapshot {
     /// Unix time at which the snapshot expires; 0 if it never does.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delete_ms: u64,
-    /// The pending revert, if this snapshot preserves the state before it.
+    /// For a snapshot taken to preserve the VM's state before a revert: that pending revert.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revert: Option<VmRevert>,
     /// Whether the snapshot includes the VM's memory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub with_memory: bool,
-    /// The saved memory, once the snapshot is complete.
+    /// The VM's saved memory; set once a snapshot that includes memory is complete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub memory: Option<SnapshotMemory>,
 }
@@ -56,9 +56,9 @@ pub struct VmSnapshotDisk {
 pub enum VmSnapshotState {
     /// The snapshot is being taken.
     Taking {
-        /// Number of the current attempt, starting at 1.
+        /// Number of the current attempt to take the snapshot, starting at 1.
         attempt: u32,
-        /// The run of the VM that this attempt's snapshots must belong to.
+        /// The VM's run during which all disk snapshots of this attempt must be taken.
         run: VmRun,
     },
     /// The snapshot is complete, with all disks from the same instant.
@@ -68,7 +68,7 @@ pub enum VmSnapshotState {
 /// One run of a VM, or the stopped period between two runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmRun {
-    /// Epoch of the VM.
+    /// The VM's placement epoch during this run or stopped period.
     pub epoch: Epoch,
     /// Whether the VM is placed on a host.
     pub is_placed: bool,
@@ -96,7 +96,7 @@ pub struct VmRevert {
 }
 
 impl VmRun {
-    /// Returns a VM's current run.
+    /// Returns the VM's current epoch and whether it is placed, which together identify its run.
     #[must_use]
     pub fn of(vm: &Vm) -> Self {
         Self { epoch: vm.epoch, is_placed: vm.placement.is_some() }

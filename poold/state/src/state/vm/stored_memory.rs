@@ -51,7 +51,7 @@ pub struct Processor {
 pub struct SnapshotMemory {
     /// The volume that holds the memory.
     pub volume: VolumeId,
-    /// The host on which the guest ran.
+    /// The host on which the guest ran when its memory was saved.
     pub host: HostId,
     /// The settings that the VM was running with.
     pub spec: Box<VmSpec>,
@@ -76,13 +76,13 @@ pub enum MemoryStage {
     Standing,
     /// The VM is suspended.
     Kept,
-    /// A VM process is loading the memory; the guest is not running yet.
+    /// A VM process is loading the saved memory; the guest is not running yet.
     Loading,
     /// The guest has resumed; some of its pages may still have to be read from the volume.
     Used,
 }
 
-/// The state of a disk that saved memory depends on.
+/// The write position of a disk, which a VM's saved memory depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredDisk {
     pub volume: VolumeId,

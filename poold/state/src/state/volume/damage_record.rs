@@ -10,9 +10,8 @@ pub const DAMAGED_RANGES_MAX: usize = 128;
 /// A range of consecutive 4 KiB blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRange {
-    /// Index of the first block.
+    /// Index of the first block of the range.
     pub first: u64,
-    /// Number of blocks.
     pub count: u64,
 }
 
@@ -34,13 +33,13 @@ pub struct DamageFindings {
 /// The record of a volume's last damage check.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DamageRecord {
-    /// The result of the check.
+    /// The findings of the last damage check.
     pub findings: DamageFindings,
     /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) before the check.
     pub stamp: u64,
     /// The last epoch whose owner knew all the damaged blocks that do not fit into the lists.
     pub counted_epoch: Epoch,
-    /// The scrub whose unrepaired blocks the checks have located.
+    /// The scrub task whose unrepaired blocks have been located by a damage check.
     pub scrub: Option<TaskId>,
 }
 
@@ -69,7 +68,8 @@ impl DamageFindings {
         self.ranges.is_empty() && self.snapshots.is_empty() && !self.overflows()
     }
 
-    /// Returns whether the lists are incomplete, so that a new owner could not find all damaged blocks from them.
+    /// Returns whether some damaged blocks may be unlisted, so that a new owner could not find them all from this
+    /// record.
     #[must_use]
     pub fn overflows(&self) -> bool {
         self.unlisted > 0 || self.is_partial

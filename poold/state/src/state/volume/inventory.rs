@@ -18,26 +18,27 @@ use types::{ByteCount, Epoch, HostId, Incarnation, SnapshotId, StoreId, VolumeId
 pub struct ReplicaInventory {
     /// The stores that the recovered pool started with, and any others that have reported.
     pub stores: Table<StoreId, InventoryStore>,
-    /// The volumes that wait for the inventory, and their reported replicas.
+    /// The volumes that wait for the replica inventory, each with the replicas reported so far.
     pub volumes: Table<VolumeId, Vec<InventoryReplica>>,
-    /// For each volume with a replica chosen by an operator, the first epoch that may have written to that replica. The
-    /// recovered state does not know whether one did.
+    /// For each volume recovered from an operator-chosen replica, the first epoch that may have written to that
+    /// replica. The recovered state does not record whether any such write happened.
     #[serde(default, skip_serializing_if = "is_default")]
     pub chosen: Table<VolumeId, Epoch>,
 }
 
-/// A recovery's knowledge about volumes before any store has reported.
+/// The initial knowledge about volumes in a pool recovery, before any store has reported its replicas.
 #[derive(Debug)]
 pub(crate) struct InventoryBaseline<'a> {
     /// Volumes with no surviving replica.
     pub(crate) lost: BTreeSet<VolumeId>,
     /// Volumes whose surviving replicas were all out of sync.
     pub(crate) stale: BTreeSet<VolumeId>,
-    /// Initial value of [`ReplicaInventory::chosen`].
+    /// For each volume recovered from an operator-chosen replica, the first epoch that may have written to it. Initial
+    /// value of [`ReplicaInventory::chosen`].
     pub(crate) chosen: Table<VolumeId, Epoch>,
-    /// The unfinished inventory of an earlier recovery.
+    /// The replica inventory that an earlier recovery left unfinished.
     pub(crate) before: &'a ReplicaInventory,
-    /// The recovered state before its stores' incarnations were cleared.
+    /// The recovered pool state as it was before the recovery cleared the stores' incarnations.
     pub(crate) named: &'a PoolState,
 }
 
@@ -45,7 +46,7 @@ pub(crate) struct InventoryBaseline<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreInventory {
     pub store: StoreId,
-    /// Identifies the store's log; the boot id in it is ignored.
+    /// The store's incarnation. Only its log ID matters; its boot ID is ignored.
     pub incarnation: Incarnation,
     /// The volumes for which the store has data.
     pub volumes: BTreeMap<VolumeId, StoredVolume>,
@@ -62,7 +63,7 @@ pub struct StoredVolume {
     pub contents: Option<CopyContents>,
 }
 
-/// The snapshots and the last write of a complete replica.
+/// The snapshots and last write position of a complete replica, as reported after a pool recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyContents {
     /// Position of the replica's last write or operation, read before its snapshots.
@@ -76,20 +77,21 @@ pub struct CopyContents {
 pub(crate) struct Evidence<'a> {
     /// Revision of the state being recovered.
     pub(crate) revision: u64,
-    /// A state at least as new as the recovered one, though not necessarily the latest.
+    /// A pool state at least as new as the one being recovered, though not necessarily the latest.
     pub(crate) newer: Option<&'a PoolState>,
-    /// Whether no recovery lies between the two states, so that an object missing from `newer` was deleted.
+    /// Whether no recovery lies between the recovered state and `newer`, so that an object missing from `newer` was
+    /// deleted.
     pub(crate) is_same_log: bool,
-    /// The recovering host's stores whose logs the pool knows.
+    /// Inventories of the recovering host's stores, limited to those whose log ID the pool knows.
     pub(crate) stores: Vec<&'a StoreInventory>,
     /// The hosts that stay in the pool.
     pub(crate) survivors: &'a [HostId],
-    /// The recovering host, unless it is a new machine.
+    /// The host that runs the recovery; `None` if it is a new machine.
     pub(crate) leader: Option<HostId>,
 }
 
 impl<'a> Evidence<'a> {
-    /// Returns the newer state, if it descends from the recovered one.
+    /// Returns the newer pool state known to the recovery, if it descends from the state being recovered.
     pub(crate) fn descendant(&self) -> Option<&'a PoolState> {
         self.newer.filter(|_| self.is_same_log)
     }
@@ -103,7 +105,8 @@ impl<'a> Evidence<'a> {
 /// Differences between a recovered state and what happened since, each as an object (`volume data`) and a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Differences {
-    /// Operations that were in progress or happened since, other than those on snapshots.
+    /// Operations that were in progress at the time of the recovered state or happened later, except snapshot
+    /// operations.
     pub operations: Vec<(String, String)>,
     /// Snapshots that were taken or deleted.
     pub snapshots: Vec<(String, String)>,
@@ -115,7 +118,8 @@ pub struct Differences {
 pub struct InventoryStore {
     /// The store's incarnation when it completed its report; `None` until then.
     pub incarnation: Option<Incarnation>,
-    /// Whether the store has been unreachable for so long that only volumes that list it still wait for it.
+    /// Whether the store has been unreachable for so long that only volumes with a replica listed on it still wait for
+    /// its report.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_given_up: bool,
     /// The store's incarnation in the state from which the pool was recovered.
@@ -144,7 +148,7 @@ pub struct InventoryReplica {
 /// The completeness of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyCondition {
-    /// The replica has everything up to its last write.
+    /// The replica holds all writes up to its last one, without gaps.
     Whole,
     /// The replica was being resynced, so some blocks are newer than others.
     Partial,

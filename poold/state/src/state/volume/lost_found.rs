@@ -23,18 +23,18 @@ pub struct UnclaimedData {
 /// An unclaimed replica in one store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnclaimedCopy {
-    /// The store that holds the data.
+    /// The store that holds the unclaimed replica.
     pub store: StoreId,
     /// The former volume's name as recorded by the host; empty if unknown.
     pub name: String,
     /// Disk space that the data uses.
     pub used: ByteCount,
-    /// Unix time at which the host reported the data.
+    /// Unix time at which the host reported the lost-found data.
     pub since_ms: u64,
     /// Unix time at which the upcoming deletion was announced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub announced_ms: Option<u64>,
-    /// Whether the data is marked for deletion.
+    /// Whether the lost-found data is marked for deletion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub leaves: bool,
 }

@@ -81,12 +81,12 @@ pub struct Volume {
     /// The volume's snapshots, sorted by id. That is oldest first, except for snapshots found in a chosen replica.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshots: Vec<SnapshotId>,
-    /// The volume's own process, which is its owner while it exists.
+    /// The volume's dedicated process, if any; while it exists, it is the volume's owner.
     pub service: Option<VolumeService>,
     /// The requested or running scrub.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scrub: Option<Scrub>,
-    /// The last completed scrub.
+    /// Record of the volume's last completed scrub.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_scrub: Option<ScrubRecord>,
     /// Unix time from which the scrub interval counts: the volume's creation, or the end of the last scrub of all
@@ -148,7 +148,7 @@ impl Volume {
 
     /// Advances the volume to a higher epoch and records it in the history.
     pub(crate) fn begin_epoch(&mut self, epoch: Epoch, start_seq: Option<Sequence>) {
-        // Drop the previous epoch if its owner recorded no start, since it never accepted a write.
+        // Drop the previous epoch if its owner recorded no start sequence, since that epoch never accepted a write.
         self.epoch_history.pop_if(|last| last.start_seq.is_none());
         self.epoch = epoch;
         self.epoch_history.push(EpochStart { epoch, start_seq });
@@ -180,8 +180,9 @@ pub struct IsrMember {
 const GONE: &str = ":";
 
 impl IsrMember {
-    /// Returns this member with the store's incarnation after a reboot, in which it has every flushed write. Returns
-    /// `None` if `present` is a recreated or different store, which holds nothing of this replica.
+    /// Returns this in-sync set member with the incarnation `present` that its store has after a reboot, which
+    /// preserves all flushed writes. Returns `None` if `present` is a recreated or different store, which holds nothing
+    /// of this replica.
     #[must_use]
     pub fn after_power_loss(&self, present: &Incarnation) -> Option<Self> {
         is_same_log(present, &self.incarnation)
@@ -218,7 +219,7 @@ pub struct EpochStart {
 pub struct VolumeOwner {
     /// Whether the owner is a VM process or the volume's own process.
     pub holder: Holder,
-    /// The host that runs the process.
+    /// The host that runs the owner process.
     pub host: HostId,
 }
 
@@ -227,7 +228,7 @@ pub struct VolumeOwner {
 pub enum Holder {
     /// The process of the given VM.
     Vm(VmId),
-    /// The volume's own process.
+    /// The volume's dedicated process, which serves it without a VM.
     Service,
 }
 

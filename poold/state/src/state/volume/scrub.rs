@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 use types::{StoreId, TaskId};
 
-/// A requested scrub.
+/// Parameters of a scrub that was requested for a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scrub {
     /// The task that tracks the scrub.
@@ -21,10 +21,10 @@ pub struct Scrub {
     pub bytes_per_s: Option<u64>,
 }
 
-/// The results of a scrub.
+/// The block counts that a scrub reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ScrubCounts {
-    /// Number of blocks read.
+    /// Number of blocks that the scrub has read.
     pub checked: u64,
     /// Number of damaged blocks found.
     pub damaged: u64,
@@ -35,7 +35,7 @@ pub struct ScrubCounts {
 /// The record of a completed scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubRecord {
-    /// The scrub's task.
+    /// The task that tracked the scrub.
     pub task: TaskId,
     /// Unix time at which the scrub ended.
     pub ended_ms: u64,

@@ -15,10 +15,10 @@
 use serde::{Deserialize, Serialize};
 use types::{Epoch, HostId, ListenAddress, SnapshotId, TaskId};
 
-/// The desired and reported state of a volume's own process.
+/// The desired and reported state of the process that serves a volume without a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeService {
-    /// The host that runs the process.
+    /// The host that runs the volume's own process.
     pub host: HostId,
     /// The NBD export that an operator requested, if any.
     pub nbd: Option<NbdExport>,
@@ -37,7 +37,7 @@ pub struct VolumeService {
     pub not_before_ms: u64,
     /// The reason why the process is not serving although it should.
     pub problem: Option<String>,
-    /// The task that is opening or closing the service.
+    /// The task that is starting or stopping the volume's process.
     pub task: Option<TaskId>,
 }
 
@@ -45,12 +45,10 @@ pub struct VolumeService {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Loan")]
 pub struct TransferSession {
-    /// The task that tracks the transfer.
     pub task: TaskId,
-    /// The kind of transfer.
     pub purpose: TransferPurpose,
-    /// Key that the daemon chose before its request, to recognise its own sessions; after a restart it recognises none.
-    /// A snapshot copy is not tied to a daemon run.
+    /// Key that the daemon chose before requesting the session, to recognise its own sessions; after a restart it
+    /// recognises none. A session that copies a snapshot is not tied to one run of the daemon.
     pub key: TransferKey,
 }
 
@@ -79,14 +77,14 @@ pub enum TransferPurpose {
 pub struct NbdExport {
     /// The listen address that the operator requested.
     pub listen: ListenAddress,
-    /// The URI that the process reported.
+    /// The NBD URI that the volume's process reported.
     pub uri: Option<String>,
 }
 
 /// The desired state of a volume service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceWanted {
-    /// The service should keep running.
+    /// The service's process should keep the volume open.
     Open,
     /// The service's process should close the volume and exit.
     Closed,

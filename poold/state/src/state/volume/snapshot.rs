@@ -40,14 +40,14 @@ pub enum SnapshotState {
         /// The task that waits for the snapshot.
         task: TaskId,
     },
-    /// The snapshot is taken and contains all writes up to its position.
+    /// The snapshot is taken and contains all writes up to position `at`.
     Ready {
         /// Position in the write order at which the snapshot was taken.
         at: Position,
     },
     /// The snapshot is being deleted.
     Deleting {
-        /// The task that waits for the deletion, if any.
+        /// The task that waits for the snapshot's deletion, if any.
         task: Option<TaskId>,
     },
 }
@@ -87,22 +87,22 @@ impl Snapshot {
 /// An operation that a volume's owner must perform in order with its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeWork {
-    /// Take a snapshot of everything written so far.
+    /// Take a snapshot that includes all of the volume's writes so far.
     Snapshot {
         /// Id of the new snapshot.
         snapshot: SnapshotId,
     },
-    /// Delete a snapshot.
+    /// Delete one of the volume's snapshots.
     DeleteSnapshot { snapshot: SnapshotId },
     /// Revert the volume to a snapshot.
     Revert { snapshot: SnapshotId },
     /// Initialise the volume as a linked clone of another volume's snapshot.
     Clone {
-        /// The origin volume.
+        /// The volume to clone from.
         origin: VolumeId,
-        /// The origin volume's snapshot.
+        /// The snapshot of the origin volume to clone.
         snapshot: SnapshotId,
-        /// Position at which the origin's snapshot was taken.
+        /// Position in the origin volume's write order at which the snapshot was taken.
         at: Position,
     },
 }
@@ -112,6 +112,6 @@ pub enum VolumeWork {
 pub struct Rewriting {
     /// The task that tracks the operation.
     pub task: TaskId,
-    /// The operation: a revert or a clone.
+    /// The operation that replaces the volume's content: a revert or a clone.
     pub work: VolumeWork,
 }

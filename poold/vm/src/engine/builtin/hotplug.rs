@@ -14,7 +14,7 @@ impl BuiltinEngine {
         self.machine.plugged()
     }
 
-    /// Adds a disk at a free position. Blocks.
+    /// Hot-plugs a disk at a free position. This call blocks.
     pub fn plug_disk(
         &self,
         position: u8,
@@ -29,7 +29,7 @@ impl BuiltinEngine {
         Ok(self.machine.plug_nic(position, config, tap)?)
     }
 
-    /// Asks the guest to release a device. An empty position is ignored.
+    /// Asks the guest to release the device at `position`. Does nothing if there is no device.
     pub fn request_unplug(&self, position: DevicePosition) -> Result<(), EngineError> {
         self.machine.request_unplug(position)?;
         Ok(())

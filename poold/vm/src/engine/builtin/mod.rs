@@ -57,7 +57,7 @@ impl BuiltinEngine {
         Ok(Arc::new(Self { machine: Arc::new(machine) }))
     }
 
-    /// Returns `engine` with its additional capabilities, or `None` if it is another kind of engine.
+    /// Downcasts `engine` to the built-in engine, which has additional capabilities. Returns `None` for other engines.
     pub fn downcast(engine: Arc<dyn Engine>) -> Option<Arc<Self>> {
         let engine: Arc<dyn Any + Send + Sync> = engine;
         engine.downcast().ok()

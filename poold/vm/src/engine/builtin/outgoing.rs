@@ -155,12 +155,13 @@ impl SourceVm for OutgoingVm {
     }
 
     async fn pause_and_drain(&self) -> Result<PausedVm, VmError> {
-        // Flush while the guest still runs, so that the drain during the downtime has little left to do.
+        // Flush the volumes while the guest still runs, so that draining them during the downtime has little left to
+        // do.
         let flushed = tokio::time::timeout(FLUSH_TIMEOUT, self.volumes.flush()).await;
         if let Ok(Err(error)) = flushed {
             tracing::debug!(%error, "can't flush a volume before the pause");
         }
-        // Wait for hot-unplugs in progress, because the target does not know those disks.
+        // Wait for hot-unplugs in progress, because the migration's target does not know the disks being removed.
         let bus = tokio::time::timeout(DRAIN_TIMEOUT, self.bus.lock()).await;
         let _bus = bus.map_err(|_| VmError::new("stop", "its devices are being changed"))?;
         let (machine, gate, is_over) = (self.machine.clone(), self.gate.clone(), self.is_over.clone());
@@ -185,7 +186,8 @@ impl SourceVm for OutgoingVm {
 
     fn resume(&self) -> Result<(), VmError> {
         {
-            // Set the flag under the gate lock, so that a concurrent pause has either finished or will see it.
+            // Set `is_over` under the run gate's lock, so that a concurrent pause has either finished or will see the
+            // flag.
             let _gate = lock(&self.gate);
             self.is_over.store(true, Ordering::SeqCst);
         }

@@ -62,7 +62,7 @@ impl<M: ThrottleVcpus + Send + Sync + 'static> Throttle<M> {
         }
         let percents = percents.iter().map(|percent| *percent.min(&PERCENT_MAX)).collect();
         match &*worker {
-            // The thread ends only when this sender is dropped.
+            // This send can't fail, because the throttling thread ends only when the sender is dropped.
             Some(worker) => drop(worker.percents.send(percents)),
             None => *worker = Some(Worker::spawn(self.machine.clone(), percents)?),
         }

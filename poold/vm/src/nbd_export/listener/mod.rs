@@ -67,8 +67,8 @@ pub fn check_address(listen: &ListenAddress, reserved: &[PathBuf]) -> Result<(),
             .contains(&address.port())
             .then(|| format!("ports below {UNPRIVILEGED_PORT_MIN} are reserved for system services")),
         ListenAddress::Unix(path) => {
-            // Compare inodes, which also sees through bind mounts. A directory that can't be resolved can't be bound in
-            // either.
+            // Compare inodes, which also sees through bind mounts. An unresolvable directory passes, since no socket
+            // can be created in it.
             let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
             let folder = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).unwrap_or_default();
             let above: Vec<_> = folder.ancestors().filter_map(inode).collect();

@@ -69,8 +69,7 @@ async fn what_was_taken_from_a_client_is_done_and_answered_before_the_end() {
     while path.exists() {
         tokio::task::yield_now().await;
     }
-    // This request arrives after the shutdown has begun. It is not accepted, and must not cost the client the reply to
-    // its first request.
+    // Send a second request after the shutdown has begun. It must be dropped without losing the first one's reply.
     client.write(8, 8192, &[2; 4096]).await;
     assert!(!end.is_finished(), "a request is under way");
     export.go_on.notify_one();

@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(typed(&mut keyboard, "a", 0, "root", 99), ("root".to_owned(), 4));
         assert_eq!(typed(&mut keyboard, "a", 0, "root", 99), (String::new(), 4));
         assert_eq!(typed(&mut keyboard, "a", 2, "ot\n", 99), ("\n".to_owned(), 5));
-        // Each session has its own offset.
+        // Each console input session has its own input offset.
         assert_eq!(typed(&mut keyboard, "b", 0, "ls", 99), ("ls".to_owned(), 2));
         assert_eq!(typed(&mut keyboard, "a", 5, "x", 99), ("x".to_owned(), 6));
     }

@@ -40,16 +40,16 @@ pub(crate) struct HotplugState {
     pending: PendingChanges,
     /// Disks whose volumes will be closed once the guest has released them.
     going: BTreeSet<VolumeId>,
-    /// Subset of `going` whose volumes are being closed.
+    /// Disks in `going` (being hot-unplugged) whose volumes are already being closed.
     closing: BTreeSet<VolumeId>,
 }
 
 /// Locks that serialise hot-plug work.
 #[derive(Clone, Default)]
 struct HotplugLocks {
-    /// Ensures that volumes are taken over one at a time.
+    /// Ensures that the volumes of hot-plugged disks are activated one at a time.
     volumes: Arc<Mutex<()>>,
-    /// Ensures that the bus is changed in request order.
+    /// Ensures that changes to the PCI bus are made in request order.
     bus: Arc<Mutex<()>>,
 }
 
@@ -218,7 +218,7 @@ impl Process {
         let leaving: Vec<_> = wanted.iter().filter(|disk| disk.is_leaving && is_here(disk)).collect();
         let nics = NicChanges::new(vm, &plugged, nics);
         let is_nothing = pulled.is_empty() && new.is_empty() && leaving.is_empty() && nics.is_empty();
-        // A disk whose volume is being closed can be plugged again only after that has finished.
+        // A disk can't be hot-plugged again while its volume is still being closed.
         let is_closing = |disk: &DesiredDisk| self.changes.closing.contains(&disk.attachment.volume);
         if is_moving && !is_nothing || new.iter().any(|disk| is_closing(disk)) {
             return Err(refusal);
@@ -256,8 +256,8 @@ impl Process {
 
     /// Closes the volumes of disks that the guest has released, and forgets those that are closed.
     pub(crate) fn release_disks(&mut self) {
-        // Don't close volumes now: a migration hands over every volume that its target expects, and saved memory refers
-        // to the VM's disks.
+        // Close no volume during a migration, which hands over every volume that its target expects, or while saved
+        // memory refers to the VM's disks.
         let is_moving = self.is_leaving() || self.is_stored();
         let Some(vm) = self.vm.as_mut().filter(|vm| vm.engine.is_some()) else { return };
         vm.forget_released_nics(&self.changes.pending.coming);
@@ -298,7 +298,7 @@ struct HotplugJob {
     /// Slots of the disks that are removed without asking the guest.
     pulled: Vec<DevicePosition>,
     nics: NicChanges,
-    /// Volumes of the new disks, with their slots.
+    /// Volumes of the disks to hot-plug, with their PCI slots.
     new: Result<Vec<(VolumeSet, u8)>, Refusal>,
 }
 
@@ -323,7 +323,7 @@ impl HotplugJob {
     }
 }
 
-/// Takes over a volume and hot-plugs its disk, unless an earlier request has done so.
+/// Activates a volume and hot-plugs it as a disk, skipping the steps that an earlier request has completed.
 async fn plug(
     engine: &Arc<BuiltinEngine>,
     bus: &Mutex<()>,

@@ -87,7 +87,7 @@ impl NicChanges {
         self.0.iter().filter_map(place)
     }
 
-    /// Executes the steps. May block, because the VM and its gate can be busy.
+    /// Applies the NIC hot-plug and hot-unplug steps. May block, because the VM and its I/O gate can be busy.
     ///
     /// # Errors
     /// A NIC's tap has not been received, or the VMM fails to make a change.
@@ -113,7 +113,8 @@ impl NicChanges {
                     };
                     let tap = taps.take(mac).ok_or_else(missing)?;
                     engine.plug_nic(nic.place, nic.config, tap).map_err(failed)?;
-                    // Keep the gate locked, so that the lease can't expire between reading and setting the link state.
+                    // Hold the gate's lock, so that the lease can't expire between reading the link state and raising
+                    // the link.
                     let gate = lock(gate);
                     if gate.link() == LinkState::Up {
                         engine.set_link(LinkState::Up);

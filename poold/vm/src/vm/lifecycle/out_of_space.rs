@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Interval between retries of the held-back writes.
+/// Interval between retries of the guest writes that wait for storage space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A blocking action on the engine or its run gate.

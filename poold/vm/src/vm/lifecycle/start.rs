@@ -32,7 +32,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     let mut cause = error.source();
     while let Some(error) = cause {
         let more = error.to_string();
-        // Some errors print their source themselves.
+        // Skip a cause that the message already includes, since some errors print their own source.
         if !text.contains(&more) {
             text = format!("{text}: {more}");
         }
@@ -62,7 +62,7 @@ impl Process {
     /// Returns the configuration from which the VM is built.
     pub(crate) fn engine_config(&self, action: &'static str) -> Result<EngineConfig, Refusal> {
         let failed = |error: io::Error| Refusal::Failed { action, cause: error.to_string() };
-        // Duplicate the taps, so that a failed attempt can be repeated.
+        // Duplicate the tap descriptors, so that building the VM can be retried after a failure.
         let taps = self.taps.iter().map(OwnedFd::try_clone).collect::<io::Result<_>>().map_err(failed)?;
         Ok(self.vm(action)?.engine_config(self.console.clone(), self.frame.events(), taps))
     }
@@ -75,7 +75,7 @@ impl Process {
         self.work_gate("Resume", reply, |gate| gate.release(Hold::Operator));
     }
 
-    /// Applies `work` to the gate and replies once the vCPUs have been paused or resumed.
+    /// Applies `work` to the run gate and replies once the vCPUs have been paused or resumed.
     fn work_gate(
         &self,
         action: &'static str,
@@ -105,8 +105,8 @@ impl Process {
         });
     }
 
-    /// Records the guest's exit once its volumes are drained. This can happen before its start or arrival has been
-    /// processed.
+    /// Records the guest's exit once its volumes are drained. This can happen before the completion of its start or
+    /// incoming migration has been handled.
     pub(crate) fn on_guest_quiesced(&mut self, exit: EngineExit) {
         let (exit, cause) = match exit {
             EngineExit::Poweroff => (GuestExit::Poweroff, String::new()),

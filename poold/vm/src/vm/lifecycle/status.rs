@@ -130,7 +130,7 @@ fn migration_state(part: &MigrationRole) -> v1::MigrationState {
                 (Stage::Receiving, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
                 (Stage::Receiving, phase) => (phase.name(), String::new()),
                 (Stage::Resumed, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
-                // It is not yet known whether post-copy pages are still missing.
+                // Report "activating" until it is known whether post-copy pages are still missing.
                 (Stage::Activating, _) | (Stage::Resumed, TargetPhase::Ready { .. }) => {
                     ("activating", String::new())
                 }

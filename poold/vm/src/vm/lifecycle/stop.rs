@@ -98,13 +98,14 @@ fn wake_for_shutdown(
     if has_button && gate.holds().iter().eq([&Hold::Operator]) {
         gate.release(Hold::Operator)?;
     }
-    // A guest that waits for storage space receives the request as soon as there is space.
+    // A guest that is paused only for lack of storage space counts as running: it gets the shutdown request once space
+    // is available.
     let runs = gate.holds().iter().all(|hold| *hold == Hold::Space);
     Ok(runs && (has_button || has_agent))
 }
 
-/// Keeps asking the agent and pressing the power button until the timeout; if the guest exits, the process ends
-/// earlier. Either method suffices, and using both is harmless.
+/// Repeats the shutdown request, through the guest agent and the power button, until the timeout or until the guest's
+/// exit ends the process. Either method suffices, and using both is harmless.
 async fn ask_guest(
     engine: Arc<dyn Engine>,
     agent: Option<GuestAgent>,
@@ -148,7 +149,7 @@ async fn quiesce_vm(gate: SharedGate<dyn Engine>, engine: Option<Arc<dyn Engine>
     let has_run = engine.is_some();
     volumes.lift_limits();
     let stop = move || {
-        // The hold also keeps a VM that is still starting from running.
+        // Holding the run gate also keeps a VM that is still starting from running.
         lock(&gate).hold(Hold::Shutdown)?;
         Ok(engine.is_none_or(|engine| engine.drain(Instant::now() + QUIESCE_TIMEOUT)))
     };

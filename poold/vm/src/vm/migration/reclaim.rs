@@ -41,7 +41,8 @@ impl Process {
         }
     }
 
-    /// Validates the request and returns what is needed to resume the VM, or `None` if it has already been taken back.
+    /// Validates a `TakeBack` request and returns what the source needs to resume the VM, or `None` if it has already
+    /// taken the VM back.
     fn begin_taking_back(
         &mut self,
         request: &v1::TakeBackRequest,
@@ -81,7 +82,7 @@ impl Process {
             }
             Err(refusal) => {
                 tracing::error!(%refusal, "the VM was returned to this host but can't resume; it has to be booted again");
-                // `fail` has no effect if the process was stopped in the meantime.
+                // Mark the process as failed; this has no effect if it was stopped in the meantime.
                 self.frame.fail(refusal.to_string());
                 Err(refusal)
             }

@@ -87,7 +87,7 @@ pub async fn keep(
         let Some(bytes) = handle.take_index().await else { return Ok(v1::KeepMemoryResponse::default()) };
         let mut file = File::from(memfd_create("page-index", MFdFlags::MFD_CLOEXEC)?);
         file.write_all(&bytes)?;
-        // If a concurrent request has already stored an index, keep that one.
+        // If a concurrent request has already stored a page hash index, keep that one.
         let _ = given.set(file);
     }
     let number = |fd: RawFd| u32::try_from(fd).map_err(io::Error::other);

@@ -8,9 +8,9 @@ use tokio::sync::watch;
 
 /// This process's role in its most recent migration, with that role's state.
 pub(crate) enum MigrationRole {
-    /// This process is the source.
+    /// This process is the migration's source.
     Outgoing(Outgoing),
-    /// This process is the target.
+    /// This process is the migration target.
     Incoming(Incoming),
 }
 
@@ -38,11 +38,11 @@ pub(crate) struct Incoming {
 /// Progress of an incoming migration as seen by this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The outcome is not known yet; the engine's phase has the details.
+    /// The migration is neither committed nor aborted yet; the migration engine's phase has the details.
     Receiving,
     /// The migration is committed and the volumes are being taken over.
     Activating,
-    /// The VM runs on this host, unless another hold pauses it.
+    /// The VM runs on this host, unless it is paused for another reason.
     Resumed,
     /// The migration is committed, but the VM can't run on this host.
     Failed { error: String },

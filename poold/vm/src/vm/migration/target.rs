@@ -29,7 +29,7 @@ use tokio::sync::watch;
 /// An incoming migration that is being prepared.
 pub(crate) struct Preparing {
     migration: MigrationId,
-    /// Callers waiting for the preparation to finish.
+    /// Callers waiting for the incoming migration to be prepared.
     waiting: Vec<Answer<v1::PrepareIncomingResponse>>,
 }
 
@@ -53,7 +53,8 @@ impl Process {
         answer: Answer<v1::PrepareIncomingResponse>,
     ) {
         let migration = MigrationId(request.migration_id);
-        // The daemon repeats the request if it missed the reply, so send errors can be ignored.
+        // Handle a repeated request, which the daemon sends if it missed the reply. Send errors can therefore be
+        // ignored.
         match (&mut self.preparing, &self.part) {
             (Some(preparing), _) if preparing.migration == migration => {
                 return preparing.waiting.push(answer);
@@ -123,7 +124,7 @@ impl Process {
         migration: MigrationId,
         PreparedTarget { engine, handle }: PreparedTarget,
     ) -> Result<v1::PrepareIncomingResponse, Refusal> {
-        // The process may have been stopped during the preparation.
+        // Refuse the migration if the process was stopped while the target was being prepared.
         if self.frame.phase() != ProcessPhase::Configured {
             return Err(self.wrong_state("PrepareIncoming"));
         }
@@ -259,7 +260,7 @@ async fn run_here(
     };
     with_gate(&gate, open).await.map_err(|error| error.to_string())?;
     let parts = ResumedParts { activate, resume: begun.elapsed() };
-    // Notify the source in the background: it may be gone, and the daemon waits only for this VM.
+    // Notify the source in the background: it may be gone, and the daemon needs only this VM to be running.
     tokio::spawn(async move { handle.send_resumed(parts).await });
     Ok(())
 }

@@ -83,7 +83,7 @@ pub enum LeaseNeed {
 }
 
 impl LeaseNeed {
-    /// Creates the matching lease guard.
+    /// Creates the lease guard that enforces this lease requirement.
     pub fn guard(self) -> LeaseGuard {
         match self {
             Self::Exempt => LeaseGuard::exempt(),

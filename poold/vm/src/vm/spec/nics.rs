@@ -39,7 +39,7 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     let gateway = if nic.gateway.is_empty() { None } else { Some(address("nics.gateway", &nic.gateway)?) };
     let dns = nic.dns.iter().map(|server| address("nics.dns", server)).collect::<Result<_, _>>()?;
     let ip = address("nics.ip", &nic.ip)?;
-    // A VM's name is not necessarily a valid host name.
+    // Convert the VM's name, which is not necessarily a valid host name.
     let host_name = if nic.host_name.is_empty() { String::new() } else { seed::host_name_of(&nic.host_name) };
     Ok(NetConfig { mac, addressing: Some(Addressing { ip, subnet, gateway, dns, host_name }), ipv6, mtu })
 }

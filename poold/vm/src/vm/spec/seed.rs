@@ -41,7 +41,7 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<See
     };
     let seed = Seed {
         instance_id: message.instance_id.clone(),
-        // The pool defaults to the VM's name, which is not necessarily a valid host name.
+        // Sanitize the host name: the pool defaults it to the VM's name, which is not necessarily a valid host name.
         host_name: host_name_of(&message.host_name),
         user: given(&message.user),
         ssh_keys: message.ssh_keys.clone(),

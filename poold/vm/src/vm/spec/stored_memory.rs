@@ -13,7 +13,7 @@ pub struct StoredMemory {
 }
 
 impl StoredMemory {
-    /// Validates and converts the message.
+    /// Validates and converts the API message that describes a VM's saved memory.
     ///
     /// # Errors
     /// A field is invalid.

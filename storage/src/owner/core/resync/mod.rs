@@ -43,7 +43,7 @@ pub enum SyncRequestKind {
     Begin,
     Voided,
     Changed,
-    /// Like `Changed`, but runs ahead of the copying, only to count the remaining blocks.
+    /// Lists changed blocks like `Changed`, but runs ahead of the copying, only to count the remaining blocks.
     Count,
     Fetch(BlockRun),
     Copy(BlockRun),
@@ -118,10 +118,10 @@ pub struct Resync {
     cut: Tail,
     forget: VecDeque<SnapshotId>,
     passes: VecDeque<ResyncPass>,
-    /// The current pass, which rebuilds one snapshot or the live volume.
+    /// The current resync pass, which rebuilds one snapshot or the live volume.
     pass: ResyncPass,
     stage: Stage,
-    /// Position after which the target receives live writes; everything up to it is copied.
+    /// Write stream position after which the resync target receives live writes; everything up to it is copied.
     last: Option<Tail>,
     source: Option<(StoreId, Generation)>,
     /// Sources that failed to list their blocks or sent an invalid response.
@@ -129,7 +129,7 @@ pub struct Resync {
     voided: ListCursor,
     changed: ListCursor,
     count: ListCursor,
-    /// Blocks to copy in the current pass.
+    /// Blocks to copy in the resync's current pass.
     copies: CopyQueue,
     /// Blocks that are fetched individually because a source hit damaged data.
     rescues: Rescues,
@@ -164,8 +164,8 @@ impl Resync {
         resync
     }
 
-    /// Selects the next obsolete snapshot to delete, or else the truncation. Deletion comes first, so that data written
-    /// on top of such a snapshot is not truncated with it.
+    /// Enters the next resync stage: deleting an obsolete snapshot, or else truncating the replica's divergent writes.
+    /// Deletion comes first, so that data written on top of such a snapshot is not truncated with it.
     fn forget_next(&mut self) {
         self.stage = match self.forget.front() {
             Some(_) => Stage::Forgetting { asked: false },
@@ -174,7 +174,7 @@ impl Resync {
         };
     }
 
-    /// Resets the block lists and starts the current pass.
+    /// Resets the block list cursors and the copy queue, and starts the current resync pass.
     fn begin_pass(&mut self) {
         self.voided = ListCursor::default();
         self.changed = ListCursor::default();
@@ -187,12 +187,13 @@ impl Resync {
         };
     }
 
-    /// Returns the sequence up to which the current pass copies.
+    /// Returns the write sequence up to which the current resync pass copies.
     fn upto(&self) -> Option<Sequence> {
         self.pass.tail.or(self.last).map(|tail| tail.sequence)
     }
 
-    /// Returns the current stage's request to the target, which must be answered before any other request is sent.
+    /// Returns the current resync stage's request to the target replica, which must be answered before any other is
+    /// sent.
     fn step(&mut self) -> Option<(SyncRequestKind, Request)> {
         let id = RequestId(0);
         let (asked, step) = match &mut self.stage {
@@ -222,7 +223,7 @@ impl Resync {
         (!std::mem::replace(asked, true)).then_some(step)
     }
 
-    /// Returns whether the target receives live writes.
+    /// Returns whether the replica being resynced already receives new writes directly.
     pub fn is_live(&self) -> bool {
         self.last.is_some()
     }
@@ -253,8 +254,8 @@ impl Resync {
         self.rescues.obstacle()
     }
 
-    /// Returns the request that starts live writes after `issued`, once the target is ready. The live writes must
-    /// follow it on the same stream.
+    /// Returns the request that makes the resync target accept live writes after `issued`, once it is ready. The live
+    /// writes must follow the request on the same stream.
     pub fn begin(&mut self, issued: Tail) -> Option<SyncRequest> {
         let Stage::Ready = self.stage else { return None };
         self.stage = Stage::Beginning;
@@ -268,7 +269,7 @@ impl Resync {
         })
     }
 
-    /// Returns the sequence up to which a source must hold all writes, or `None` if no source is needed now.
+    /// Returns the sequence up to which a resync source must hold all writes, or `None` if no source is needed now.
     pub fn needs_source(&self) -> Option<Sequence> {
         match self.stage {
             Stage::Copying => self.upto(),
@@ -286,7 +287,8 @@ impl Resync {
         !self.bad_sources.contains(&store)
     }
 
-    /// Switches to another source, or to none, and requeues the requests pending on the previous one.
+    /// Switches the resync to another source replica, or to none, and requeues the requests pending on the previous
+    /// one.
     pub fn set_source(&mut self, source: Option<(StoreId, Generation)>) {
         if source == self.source {
             return;
@@ -325,7 +327,7 @@ impl Resync {
             self.changed.asked = true;
             return Some(self.list_changed(whom, SyncRequestKind::Changed, self.changed.from));
         }
-        // Count separately only if the list has more than one page, because the remaining total is then unknown.
+        // Count the changed blocks separately only if their list spans several pages; otherwise the total is known.
         if self.changed.from > BlockIndex(0) && !self.count.done && !self.count.asked {
             self.count.asked = true;
             return Some(self.list_changed(whom, SyncRequestKind::Count, self.count.from));
@@ -363,7 +365,7 @@ impl Resync {
             return Ok(follows);
         }
         if from.is_some() && from != self.source {
-            // Ignore a response from an abandoned source: its requests have been requeued.
+            // Ignore a response from a former resync source: its requests have been requeued.
             return Ok(None);
         }
         let from_block = match ask {
@@ -398,7 +400,7 @@ impl Resync {
             }
             (SyncRequestKind::Changed, Answer::Blocks { blocks, full }) if is_list(&blocks) => {
                 if self.changed.from == BlockIndex(0) {
-                    // Count the first page here; the separate count continues after it.
+                    // Count the first page of changed blocks here; the `Count` requests continue after it.
                     self.copies.list(blocks.len());
                     self.count.take(blocks.clone(), full);
                 }
@@ -426,9 +428,9 @@ impl Resync {
         Ok(None)
     }
 
-    /// Returns a filter for the block versions that this pass copies. A block never written on the source is void or
-    /// unwritten on the target, and reads as zero either way. A block written since live writes began reaches the
-    /// target before the completion.
+    /// Returns a filter for the block versions that this resync pass copies. It skips blocks never written on the
+    /// source, which are void or unwritten on the target and read as zero either way. It also skips blocks written
+    /// since the target began to receive live writes, which reach it before the resync completes.
     fn wanted(&self) -> impl Fn(WireVersion) -> bool + use<> {
         let upto = self.upto().unwrap_or(Sequence::MAX);
         move |version| (Sequence(1)..=upto).contains(&version.sequence)

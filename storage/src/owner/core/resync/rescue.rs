@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::{BlockIndex, StoreId};
 
-/// Delay before retrying a block that could not be stored as damaged. In the meantime it may be overwritten, or the
-/// pool upgraded.
+/// Delay before a resync retries an unreadable block that it could not store as damaged. In the meantime the block may
+/// be overwritten, or the pool upgraded.
 const UPGRADE_RETRY: Duration = Duration::from_secs(5);
 
 type Source = (StoreId, Generation);
@@ -29,21 +29,22 @@ type Source = (StoreId, Generation);
 #[derive(Debug, Default)]
 pub struct Sources {
     pub usable: Vec<Source>,
-    /// Whether every member is usable. An unreachable or lagging member might still have the block.
+    /// Whether every in-sync replica is usable. If not, an unreachable or lagging one might still have the block
+    /// intact.
     pub are_all: bool,
     pub now: Duration,
 }
 
-/// Outcome of a block rescue that the owner must act on outside the resync.
+/// Outcome of re-reading a damaged block from other replicas during a resync, which the owner must then act on.
 #[derive(Debug)]
 pub enum RescueOutcome {
-    /// One member had the block intact; the members in `damaged_at` need a repair.
+    /// One in-sync replica had the block intact; the replicas in `damaged_at` need a repair.
     Intact { block: BlockIndex, data: Bytes, damaged_at: BTreeSet<StoreId> },
-    /// No member can read the block.
+    /// No member of the in-sync set can read the block.
     Unreadable { view: View, block: BlockIndex },
 }
 
-/// The blocks being rescued individually; bounded by the in-flight limit of the resync.
+/// The blocks that a resync couldn't read from its source and seeks on other replicas; bounded by its in-flight limit.
 #[derive(Debug, Default)]
 pub(super) struct Rescues {
     blocks: BTreeMap<BlockIndex, Rescue>,
@@ -54,9 +55,9 @@ pub(super) struct Rescues {
 #[derive(Debug, Default)]
 struct Rescue {
     damaged_at: BTreeSet<StoreId>,
-    /// The replica whose response is pending.
+    /// The replica that was asked to read or store the block and has not responded yet.
     asked: Option<Recipient>,
-    /// Time of the next attempt; set after a replica has refused to store the block as damaged.
+    /// Time at which to retry the block's rescue; set after a replica has refused to store the block as damaged.
     retry_at: Option<Duration>,
 }
 
@@ -71,7 +72,7 @@ impl Rescues {
 }
 
 impl Resync {
-    /// Sets the members that rescues may use. Requests pending on any other member are reissued.
+    /// Sets the members from which damaged blocks may be re-read. Requests pending on any other member are reissued.
     pub fn set_rescue_sources(&mut self, sources: Sources) {
         let is_gone = |whom: &mut Recipient| match *whom {
             Recipient::Source(store, generation) => !sources.usable.contains(&(store, generation)),
@@ -145,7 +146,7 @@ impl Resync {
                     Err(FetchMismatch) => self.give_up_source(from),
                 }
             }
-            // The block has been overwritten in the meantime and needs no copy.
+            // The block was overwritten in the meantime, so the resync needn't copy it.
             (SyncRequestKind::Inspect(_), Answer::Inspected { version, .. }, _) if !is_wanted(version) => {
                 self.end_rescue(block);
             }

@@ -39,14 +39,14 @@ fn what_is_left_is_known_when_all_pages_were_listed_and_each_copy_makes_it_less(
     resync.answered(SyncRequestKind::Changed, from, answer, data).unwrap();
     let status = resync.status(TARGET, Duration::from_secs(3));
     assert_eq!((status.left, status.counted, status.running), (100, false, Duration::from_secs(3)));
-    // Counting the blocks runs ahead of copying them.
+    // The resync counts the remaining blocks ahead of copying them.
     assert!(asks(&mut resync).contains(&SyncRequestKind::Count));
     let (from, answer, data) = page(100..150, false);
     resync.answered(SyncRequestKind::Count, from, answer, data).unwrap();
     let status = resync.status(TARGET, Duration::ZERO);
     assert_eq!((status.left, status.counted), (150, true));
     let asked = BlockRun { first: BlockIndex(0), count: 16 };
-    // Half of the blocks were written after the resync began, and arrive as live writes.
+    // Half of the fetched blocks were written after the resync began. They arrive as live writes and aren't copied.
     let runs = [(0, 9), (8, 10)].map(|(first, sequence)| {
         let version = WireVersion { epoch: LAST.epoch, sequence: Sequence(sequence) };
         WireRun { first: BlockIndex(first), count: 8, version, zero: true }

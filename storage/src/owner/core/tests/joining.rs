@@ -1,4 +1,4 @@
-//! Tests with resynced replicas that the pool refuses to admit.
+//! Tests of resynced replicas that the pool refuses to add to the in-sync set.
 
 use super::*;
 use crate::owner::faults::{ResyncObstacle, StalledResync};
@@ -6,7 +6,7 @@ use crate::owner::faults::{ResyncObstacle, StalledResync};
 const UNWANTED: StoreId = StoreId(1);
 const SUCCESSOR: StoreId = StoreId(3);
 
-/// Returns an idle volume with one member and two joining replicas, the first of which the pool refuses.
+/// Returns an idle volume with one in-sync replica and two joining replicas, the first of which the pool refuses.
 fn two_joining() -> Script {
     let mut script = Script::new(1);
     script.view.isr.retain(|member| member.store == StoreId(2));

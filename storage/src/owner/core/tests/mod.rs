@@ -32,7 +32,7 @@ struct Script {
     replied: Vec<CommandId>,
     /// Writes that failed for lack of space.
     refused: Vec<CommandId>,
-    /// Requests that are left for the test to answer.
+    /// Requests to replicas that the script doesn't answer automatically, left for the test to answer.
     asked: Vec<(Duration, StoreId, Generation, Request)>,
     /// Errors of failed reads and block queries.
     unread: Vec<VolumeError>,
@@ -40,7 +40,7 @@ struct Script {
     resynced: Option<StoreId>,
     /// A replica that the scripted pool refuses to add to the in-sync set.
     unwanted: Option<StoreId>,
-    /// The tail that attaching replicas report, and whether they are incomplete.
+    /// The last write position that attaching replicas report, and whether they report being incomplete.
     standing: (Tail, bool),
     activated: Option<Result<Sequence, ActivateError>>,
     generations: u64,
@@ -165,7 +165,7 @@ impl Script {
                         self.asked.push((self.now, store, generation, request));
                         return None;
                     }
-                    // Resync requests are left unanswered.
+                    // The scripted replicas don't answer resync requests.
                     _ => return None,
                 };
                 let id = match request {
@@ -361,8 +361,8 @@ fn a_resynced_replica_is_no_member_before_it_has_what_others_had_acknowledged() 
     let mut script = Script::new(2);
     let content = Some(HashedBlocks::new(VOLUME, BlockIndex(7), Bytes::from_static(&[0; BLOCK])));
     script.command(Command::Write { first: BlockIndex(7), count: 1, content });
-    // The third replica was just resynced and has a slow disk; the others confirmed the write before it became
-    // required.
+    // Replica 3 was just resynced and has a slow disk; the others confirmed the write before acknowledgements had to
+    // wait for replica 3.
     let (store, written) = (StoreId(3), Sequence(1));
     script.view.isr.retain(|member| member.store != store);
     let State::Active(active) = &mut script.owner.state else { panic!("it is active") };
@@ -379,8 +379,8 @@ fn a_resynced_replica_is_no_member_before_it_has_what_others_had_acknowledged() 
     assert_eq!(script.view.isr.len(), 3);
 }
 
-/// The pool may have admitted the replica while the response is still in flight. The replica could then serve reads, or
-/// be the only one that a later owner finds.
+/// The pool may have added a replica to the in-sync set before the owner receives the response. Writes must wait for
+/// that replica, since it could serve reads or be the only one that a later owner finds.
 #[test]
 fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
     let is_acknowledged_without_it = || {
@@ -395,7 +395,7 @@ fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
             refused: None,
         };
         script.owner.peers.get_mut(&store).unwrap().joining = Some(joining);
-        // The proposal gets no response and is not retried during the test.
+        // Leave the proposal to add the replica unanswered, and delay its retry beyond the end of the test.
         script.owner.propose_from = ms(60_000);
         let content = Some(HashedBlocks::new(VOLUME, BlockIndex(7), Bytes::from_static(&[0; BLOCK])));
         let write = script.command(Command::Write { first: BlockIndex(7), count: 1, content });
@@ -413,8 +413,8 @@ fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
     assert!(Rule::JoiningCounts.taken_out(is_acknowledged_without_it), "nothing else makes it wait");
 }
 
-/// The owner's daemon may refuse a proposal because of the new epoch before it tells the owner that the volume is being
-/// given back.
+/// An owner may be fenced by a new epoch, through a refused proposal, before its daemon tells it to reclaim the volume
+/// at that epoch.
 #[test]
 fn an_owner_that_has_heard_of_the_epoch_at_which_it_is_given_back_takes_it() {
     let mut script = Script::new(2);
@@ -428,7 +428,7 @@ fn an_owner_that_has_heard_of_the_epoch_at_which_it_is_given_back_takes_it() {
         start: ActivationStart::Reclaim { last: Sequence(0), never },
     });
     assert!(matches!(script.owner.state, State::Active(_)), "{}", script.owner.describe());
-    // An owner that has seen an even later epoch stays fenced.
+    // An owner that has seen an epoch later than the one it reclaims stays fenced.
     script.owner.fence(Epoch(4));
     script
         .command(Command::Activate { config, start: ActivationStart::Reclaim { last: Sequence(0), never } });

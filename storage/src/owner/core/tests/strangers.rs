@@ -16,7 +16,7 @@ use types::{
     AttachmentSecret, BlockIndex, ByteCount, Epoch, IsrVersion, Sequence, SnapshotId, StoreId, VolumeId,
 };
 
-/// Boundary values for answers; the last one is the largest that the decoder accepts.
+/// Boundary values for numeric fields in replica responses; the last is the largest that the decoder accepts.
 const EDGES: [u64; 9] = [0, 1, 2, 3, 15, 4096, u32::MAX as u64, 1 << 40, 1 << 63];
 
 const HOSTS: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];

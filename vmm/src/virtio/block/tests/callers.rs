@@ -26,7 +26,7 @@ fn how_a_disk_is_doing_is_told_while_it_writes_an_answer() {
     assert!(device.lacks_space() && device.is_idle());
     let registers = DeviceRegisters::new(Arc::new(device.clone()), interrupt);
     registers.write(Register::Status, 15);
-    // Hold the device lock, as a completion does while it waits for a missing page.
+    // Hold the device lock, as a request's completion does while it waits for a missing guest page.
     let _answers = device.core();
     let (tell, told) = channel();
     let other = device.clone();

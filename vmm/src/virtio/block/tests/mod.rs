@@ -44,7 +44,7 @@ enum Call {
     Free(u64, u64),
 }
 
-/// Deferred completions, oldest first.
+/// Completion callbacks of disk requests that the test holds back, oldest first.
 type Held = VecDeque<Box<dyn FnOnce() + Send>>;
 
 /// Fills each sector with a different byte value, repeating after `count` sectors.
@@ -279,7 +279,8 @@ impl Guest {
 fn a_request_of_any_length_is_read_and_written_in_pieces_that_the_backend_takes() {
     let mut guest = Guest::new();
     guest.set_up();
-    // Cases: Linux's default maximum size, that of Linux 6.17, and a request that starts and ends within a block.
+    // Cases include Linux's default maximum request size, the maximum of Linux 6.17, and a request that starts and ends
+    // within a block.
     for (sector, segments) in [
         (0, vec![1280 << 10]),
         (2048, vec![MIB; 4]),

@@ -39,7 +39,8 @@ pub enum QueueError {
 #[derive(Debug, Default)]
 pub struct Signal {
     added: bool,
-    /// Whether entries were added without the queue's own accounting, so that the guest must be notified in any case.
+    /// Whether used ring entries were added outside the virtqueue's own accounting, so the guest must be notified
+    /// unconditionally.
     certain: bool,
 }
 
@@ -92,7 +93,7 @@ pub enum RxOutcome {
     Whole,
     /// The frame can never fit in this guest's buffers.
     TooLarge,
-    /// Too few buffers are available; the guest will notify the device when it adds one.
+    /// The receive queue has too few buffers; the guest will notify the device when it adds one.
     NoBuffers,
 }
 

@@ -166,7 +166,7 @@ proptest! {
             rig.ram.write_obj(index, GuestAddress(AVAILABLE + 2)).unwrap();
             let mut signal = Signal::default();
             let mut buffer = frame(len);
-            // Loop as the device does, until the queue is broken or empty.
+            // Process the virtqueue as the NIC does, until it is broken or empty.
             for _ in 0..2 * ENTRIES {
                 let goes_on = if sends {
                     take(&mut rig.queue, &rig.ram, &mut buffer, &mut signal).map(|taken| taken != TxOutcome::Nothing)

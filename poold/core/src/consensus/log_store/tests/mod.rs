@@ -82,8 +82,8 @@ async fn a_disk_that_can_not_sync_ends_raft() {
 #[tokio::test]
 async fn an_interrupted_purge_is_finished_at_the_next_start() {
     let dir = tempfile::tempdir().unwrap();
-    // A snapshot up to 100 was installed over a log that ended at 50, and power was lost before the old entries were
-    // deleted.
+    // A Raft snapshot up to index 100 was installed over a log that ended at 50, and power was lost before the old
+    // entries were deleted.
     let mut store = log(dir.path(), 1..=50, Some(100)).await;
     let state = store.get_log_state().await.unwrap();
     assert_eq!(state.last_log_id, Some(log_id(100)));
@@ -138,7 +138,7 @@ async fn a_log_that_is_just_being_closed_is_waited_for() {
     let file = File::open(dir.path().join(DB_FILE)).unwrap();
     let held = Flock::lock(file, FlockArg::LockExclusive).unwrap();
     let owner = LogOwner { pool_id: "p".to_owned(), host: HostId(1) };
-    // `open` is polled first, so it finds the lock taken.
+    // Release the file lock while `open` waits for it: `join!` polls `open` first, so it finds the lock held.
     let (opened, ()) = tokio::join!(LogStore::open(dir.path(), &owner), async { drop(held) });
     assert_eq!(opened.unwrap().try_get_log_entries(..).await.unwrap().len(), 3);
 }
@@ -164,7 +164,7 @@ async fn a_log_that_ends_before_what_was_acknowledged_is_not_opened() {
         "{refused}"
     );
     assert!(refused.to_string().contains("poolctl host forget"), "{refused}");
-    // A snapshot installed over the log covers the missing entries.
+    // The log opens again once a Raft snapshot covers the missing entries.
     let store = LogStore::open_files(dir.path()).await.unwrap();
     store.put(PURGED, &log_id(100)).unwrap();
     store.sync().await.unwrap();

@@ -12,7 +12,8 @@ fn files_apart(dir: &Path) -> usize {
 async fn large_entries_are_stored_in_pieces_and_read_back_whole() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = log(dir.path(), 1..=1, None).await;
-    // Neighbouring entries share a page, so many medium-sized entries are as bad as one large entry.
+    // Include medium-sized entries: neighbours share a sled page, so together they can need a blob file like one large
+    // entry.
     let sizes = [10, 4_000, 4_096, 4_097, 9_000, 60_000, 127_000, 250_000];
     let entries = (2..).zip(sizes.into_iter().cycle().take(80));
     let entries: Vec<_> = entries.map(|(index, bytes)| entry(index, bytes, EntryForm::Names)).collect();
@@ -33,7 +34,7 @@ async fn large_entries_are_stored_in_pieces_and_read_back_whole() {
     let owner = LogOwner { pool_id: "p".to_owned(), host: HostId(1) };
     let mut store = LogStore::open(dir.path(), &owner).await.unwrap();
     assert_eq!(store.try_get_log_entries(..).await.unwrap(), read(66, 73));
-    // A missing piece must be detected.
+    // Delete one piece of a large log entry; reading the entry must then fail.
     store.shared.log.remove([&key(73)[..], &[0, 5]].concat()).unwrap();
     assert!(store.try_get_log_entries(73..).await.is_err());
 }

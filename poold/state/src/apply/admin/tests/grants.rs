@@ -77,7 +77,7 @@ fn deleted_links_and_an_expired_token_hide_nothing() {
     apply_as(&mut pool, &thief, new_user("bob", Role::Admin)).unwrap();
     let (mut last, mut principal) = token(&mut pool, "user-bob", "admin", HOUR_MS);
     apply_as(&mut pool, &principal, UserCommand::DeleteUser { name: "bob".into() }).unwrap();
-    // A new user with the same name doesn't derive from the leaked token.
+    // A new user who reuses the deleted user's name must not count as created through the leaked token.
     apply_as(&mut pool, "user-admin", new_user("bob", Role::Viewer)).unwrap();
     pool.now_ms += 2_000;
     for _ in 0..50 {

@@ -93,7 +93,7 @@ fn a_disk_that_could_never_hold_a_volume_comes_last_however_empty_it_is() {
         self::replicas(&pool, volume)
     };
     assert_eq!(create("fits", small, Some(1)), firsts(&hosts[..1]));
-    // The size exceeds the free space on every disk, which thin provisioning allows.
+    // Create volumes larger than the free space of any disk, which thin provisioning allows.
     assert_eq!(create("data", 90 * GIB, Some(3)), firsts(&hosts[1..]));
     assert_eq!(create("everywhere", 90 * GIB, Some(4)), firsts(&hosts));
     assert!(pool.state.outgrows(ByteCount(2 * GIB), hosts[0].into()));

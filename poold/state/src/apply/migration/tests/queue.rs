@@ -96,8 +96,8 @@ fn what_waits_holds_its_place_and_others_pass() {
     let (moving, queued) = crowd(&mut pool, (hosts[0], hosts[1]), 1);
     let [from_first, from_third, elsewhere] =
         [hosts[0], hosts[2], hosts[2]].map(|host| vms(&mut pool, 1, host)[0]);
-    // A queued migration needs a slot on both hosts. If newer ones could overtake it on one host while the other is
-    // full, it could starve.
+    // A queued migration needs a concurrency slot on both of its hosts. Newer migrations must not overtake it on one
+    // host while the other is full, or it could starve.
     let (young, _) = pool.start_migration(from_first, Some(hosts[3]));
     let (into, _) = pool.start_migration(from_third, Some(hosts[1]));
     assert_eq!((phase(&pool, young), phase(&pool, into)), ("queued", "queued"));
@@ -177,7 +177,7 @@ fn a_move_that_waits_ends_with_the_host_that_was_named_and_finds_another_one_els
     }
     pool.plan();
     assert_eq!((phase(&pool, chosen), pool.migration(chosen).target), ("intent", other));
-    // When the source host goes down, all its migrations end.
+    // Check that all migrations from a host end when that host goes down.
     let vm = vms(&mut pool, 1, hosts[0])[0];
     let _ = pool.apply(start(vm, Some(other)));
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
@@ -189,8 +189,8 @@ fn a_move_that_its_vm_has_left_behind_is_refused_and_ended() {
     let (mut pool, hosts) = roomy(3);
     let (moving, queued) = crowd(&mut pool, (hosts[0], hosts[1]), 1);
     pool.accept(Command::Migration(MigrationCommand::CancelMigration { migration: moving[0] }));
-    // No real entry produces this state, because a new epoch always ends the VM's migrations. The daemon must still not
-    // crash on it.
+    // Advance the VM's epoch by hand while its migration is queued. No real entry does this, because a new epoch always
+    // ends the VM's migrations, but the daemon must not crash on it.
     let vm = pool.migration(queued[0]).vm;
     let mut state = pool.state.clone();
     let left = state.vms.get_mut(&vm).unwrap();
@@ -230,7 +230,7 @@ fn a_pool_moves_a_bounded_number_of_vms_at_a_time_and_lets_a_bounded_number_wait
     let running = pool.migration(migration).clone();
     let last = vms(&mut pool, 1, hosts[2])[0];
     let insert = |pool: &mut Pool, number: u64, phase: MigrationPhase| {
-        // These migrations are between unrelated hosts.
+        // Give each filler migration its own source and target, so that only the pool-wide limit applies.
         let (source, target) = (HostId(9_000 + number), HostId(9_500 + number));
         let id = MigrationId(5_000 + number);
         pool.state.migrations.insert(id, Migration { id, source, target, phase, ..running.clone() });

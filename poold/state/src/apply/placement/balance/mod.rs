@@ -57,7 +57,7 @@ pub fn plan(state: &PoolState) -> Vec<PlannedMigration> {
     let mut moves = Vec::new();
     while moves.len() < BALANCE_MOVES_MAX {
         let Some(next) = fix_group_violation(&draft).or_else(|| even_load(&draft)) else { break };
-        // Updating the placement alone is enough, because the draft state is discarded.
+        // Update only the VM's placement; the draft state is discarded, so it need not be consistent otherwise.
         if let Some(vm) = draft.vms.get_mut(&next.vm) {
             vm.placement = Some(next.target);
         }

@@ -58,7 +58,7 @@ fn a_host_enters_a_cluster_only_when_it_supports_the_profile() {
     // A host that is still joining has not reported its CPU yet.
     let new = pool.join(5);
     assert_eq!(pool.reject(put_host(new, Some(cluster))), "HOST_CPU_UNKNOWN");
-    // A different TSC frequency would permanently prevent live migration.
+    // A host with a different TSC frequency can't join the cluster, since it would permanently prevent live migration.
     pool.accept(Command::Host(HostCommand::SetHostCpu {
         host: hosts[3],
         cpu: HostCpu { tsc_khz: 3_000_000, ..cpu(CpuProfile::Level3) },
@@ -113,7 +113,7 @@ fn vms_start_move_and_recover_within_their_cluster() {
 fn the_default_cluster_keeps_its_vms_and_what_their_guests_see() {
     let (mut pool, hosts, cluster) = pool(CpuProfile::Level3);
     let vm = pool.running_vm("web", hosts[0], HaPolicy::Restart);
-    // Hosts in one cluster don't limit the CPU features of guests in the other.
+    // Assigning a host to a different cluster doesn't limit the CPU features of guests in the default cluster.
     pool.accept(put_host(hosts[2], Some(cluster)));
     assert_eq!(codes(&pool.state.migration_blockers(vm, Some(hosts[2]))), ["OUTSIDE_CLUSTER"]);
     assert!(pool.state.migration_blockers(vm, Some(hosts[3])).is_empty());

@@ -105,7 +105,7 @@ fn after_a_power_cut_they_start_in_order_again() {
     restart(&mut pool, app);
     assert_eq!(awaited(&pool, app), None, "the others run");
     pool.runs(app);
-    // Hosts may report the restarts in any order.
+    // Restart the VMs in an order other than their start order, since hosts may report restarts in any order.
     for vm in [web, db, app] {
         restart(&mut pool, vm);
     }
@@ -184,7 +184,7 @@ fn members_that_fail_or_leave_hold_nobody_up() {
     assert_eq!(pool.state.group(group).unwrap().vms, [db, web]);
     pool.runs(web);
 
-    // Deleting the group also ends the wait.
+    // Deleting the start order group also ends a VM's wait for its predecessor.
     pool.accept(VmCommand::StopVmInTurn { vm: web }.into());
     ends(&mut pool, web);
     for vm in [db, web] {

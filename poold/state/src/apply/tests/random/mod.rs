@@ -381,7 +381,7 @@ fn run_out(pool: &mut Pool) {
         pool.now_ms += pool.state.settings.timing.migration_copy_ms;
         let view = LeaderView::at(pool.now_ms);
         let commands = plan(&pool.state, &view);
-        // A task that waits for something is ended by its deadline, some rounds from now.
+        // Keep advancing time while any task runs: a blocked task ends only when its deadline expires.
         let idle = pool.state.tasks.values().all(|task| !task.is_running());
         if commands.is_empty() && idle {
             break;

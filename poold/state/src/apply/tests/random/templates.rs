@@ -13,7 +13,7 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
     let state = &pool.state;
     let template = pick(&state.templates.keys().copied().collect::<Vec<_>>(), a, TemplateId(9_999));
     let spec = pool.spec();
-    // Use few names, so that some templates exceed the version limit.
+    // Use only three template names, so that some templates reach the limit on versions.
     let new = Box::new(NewTemplate {
         name: format!("t{}", b % 3),
         user: String::new(),

@@ -26,7 +26,7 @@ pub(crate) fn settle(pool: &mut Pool) {
     assert!(settle_for(pool, 40), "it does not come to rest");
 }
 
-/// Runs the leader and the volume owners for at most `rounds` rounds. Returns whether all work is done.
+/// Runs the leader's planner and the volume owners at most `rounds` times. Returns whether all work is done.
 pub(crate) fn settle_for(pool: &mut Pool, rounds: usize) -> bool {
     for _ in 0..rounds {
         let is_planned = !pool.plan().is_empty();
@@ -227,7 +227,7 @@ fn a_full_copy_goes_on_at_another_host_when_its_own_is_lost() {
     let Outcome::Task(task) = pool.accept(copy.into()) else { panic!("a task") };
     let [(first, full)] = copies(&pool)[..] else { panic!("one copy") };
     let epoch = pool.state.volume(full).unwrap().epoch;
-    // When the volume's process dies, the same host restarts the copy.
+    // When the volume's process dies, the same host restarts the full clone.
     let end = ServiceEnd::Died { problem: "killed".into() };
     pool.accept(VolumeCommand::VolumeServiceEnded { volume: full, epoch, end }.into());
     assert_eq!((copies(&pool), pool.task_state(task)), (vec![(first, full)], "running"));

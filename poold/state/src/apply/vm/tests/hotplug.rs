@@ -34,8 +34,8 @@ fn with_bus() -> (Pool, HostId, VmId) {
     (pool, host, vm)
 }
 
-/// Returns the VM's process as its host observes it, with the volumes `open`. `is_told` says whether the process has
-/// received its device list.
+/// Returns the VM's process as its host observes it, with `open` as its open volumes. `is_told` says whether the
+/// process has received its device list.
 fn seen(pool: &Pool, vm: VmId, open: &[VolumeId], is_told: bool) -> ObservedProcess {
     let (key, of_vm) = (ProcessKey::vm(vm, pool.epoch(vm)), pool.vm(vm));
     let volumes: Vec<_> = of_vm.open_volumes().collect();
@@ -100,7 +100,7 @@ fn a_disk_that_is_released_during_a_move_stays_until_that_is_over() {
     let released = next(&pool, host, seen(&pool, vm, &[], true));
     let target = pool.hosts()[1];
     pool.start_migration(vm, Some(target));
-    // The release report was already in flight when the migration started.
+    // Deliver the host's report that the guest released the disk, which was in flight when the migration started.
     accept(&mut pool, released);
     assert_eq!(volume(&pool, root).attached_to, Some(vm));
     assert_eq!(pool.vm(vm).running_spec().disks.len(), 1);
@@ -140,7 +140,7 @@ fn a_pulled_disk_that_is_wanted_again_comes_back_when_it_is_closed() {
 
 #[test]
 fn a_vm_moves_without_what_it_has_given_back() {
-    // The commit may still list a disk that was removed by force, because it was open when the migration started.
+    // A migration's commit may still list a force-removed disk, if it was open when the migration started.
     for (is_pulled, is_told) in [(false, false), (true, false), (true, true)] {
         let (mut pool, _, vm) = with_bus();
         let (root, target) = (pool.disk(vm).id, pool.hosts()[1]);
@@ -219,7 +219,7 @@ fn a_pulled_network_interface_takes_no_tap_of_another() {
         pool.vm(vm).running_spec().plugged_nics().map(|(number, _)| number).collect()
     };
     assert_eq!(numbers(&pool), [0, 1]);
-    // The second NIC becomes the first in the list while the removed NIC is still to be released.
+    // Remove the first NIC, so that the second becomes first in the list while the removed one awaits its release.
     let change = pool.set_vm(vm, |spec| {
         spec.nics.remove(0);
     });
@@ -268,7 +268,8 @@ fn a_machine_is_suspended_with_its_room_for_memory_and_gets_no_devices_meanwhile
     pool.accept(VmCommand::SuspendVm { vm }.into());
     let memory = pool.vm(vm).memory_volume().expect("it gets one");
     assert!(volume(&pool, memory).size.0 >= max.0 + STORED_STATE_BYTES);
-    // The process must receive its device list before it saves memory; the pending hot-plug is not performed.
+    // The VM process must get its device list before it saves its memory, and a pending hot-plug must not happen
+    // meanwhile.
     let step = |is_told| next(&pool, host, seen(&pool, vm, &[root], is_told));
     assert!(matches!(step(false), Some(HostAction::SetDevices { .. })));
     assert!(matches!(step(true), Some(HostAction::SaveMemory { .. })));
@@ -289,7 +290,7 @@ fn a_disk_that_the_guest_has_let_go_of_is_no_part_of_a_suspended_vm() {
     let change = pool.set_vm(vm, |spec| spec.disks.clear());
     pool.accept(change);
     pool.accept(VmCommand::SuspendVm { vm }.into());
-    // The disk's release was not reported before the memory was saved.
+    // Commit the saved memory without the removed disk, although the guest's release of it was never reported.
     let commit = saved(&pool, vm, &[]);
     pool.accept(commit);
     assert_eq!((pool.vm_state(vm), volume(&pool, root).attached_to), ("suspended", None));

@@ -77,7 +77,7 @@ fn the_process_of_a_running_vm_takes_all_disks_together() {
     assert!(due(&pool).is_empty(), "not before each disk's is wanted");
     pool.plan();
     assert_eq!(due(&pool), [id]);
-    // No disk snapshot is taken or listed on its own.
+    // The per-disk snapshots are neither taken nor listed separately from the VM snapshot.
     assert!(pool.hosts().into_iter().all(|host| reconcile_work(&pool.state, host).is_empty()));
     assert_eq!((pool.state.snapshots.len(), shown(&pool)), (2, 0));
     assert_eq!(pool.reject(VmCommand::DeleteVmSnapshot { snapshot: id }.into()), "SNAPSHOT_NOT_READY");
@@ -168,7 +168,7 @@ fn a_vm_that_stops_before_its_snapshot_is_taken_gets_another_one() {
     let (id, task) = take(&mut pool, vm, "before");
     pool.plan();
     assert_eq!(due(&pool), [id]);
-    // The VM's process is gone, so a new attempt uses a dedicated process for each disk.
+    // Stop the VM before its snapshot is taken. The retry must use a dedicated volume process for each disk.
     stop(&mut pool, vm);
     settle(&mut pool);
     assert_eq!((pool.task_state(task), pool.state.snapshots.len(), shown(&pool)), ("done", 2, 2));

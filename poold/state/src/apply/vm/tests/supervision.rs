@@ -104,7 +104,7 @@ fn a_vm_waits_for_the_hosts_of_its_disks_and_is_not_given_up() {
     let disk = pool.disk(vm).clone();
     let here = disk.isr_member(hosts[2].into()).map(|member| member.incarnation.clone());
     assert!(here.is_some(), "the start left the lost ones out");
-    // A real owner records the start of its epoch before it serves I/O.
+    // Record the start of the volume's epoch, as a real owner does before it serves I/O.
     let start = VolumeStart { epoch: pool.disk(vm).epoch, start_seq: Sequence(1) };
     pool.accept(VolumeCommand::RecordVolumeStart { volume: disk.id, start }.into());
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[0] }));

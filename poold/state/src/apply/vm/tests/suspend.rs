@@ -94,7 +94,7 @@ fn a_suspended_vm_has_no_host_and_goes_on_at_another_one() {
     assert_eq!(stage(&pool, vm), Some(MemoryStage::Loading));
     assert_eq!(pool.disk(vm).owner.map(|owner| owner.host), Some(hosts[1]));
     let epoch = pool.epoch(vm);
-    // No vCPU may run before the entry that marks the saved memory as used.
+    // The VM can't be reported as running before a Raft entry has marked its saved memory as used.
     assert_eq!(pool.reject(VmCommand::VmRunning { vm, epoch }.into()), "VM_MEMORY_BUSY");
     let loaded = step(&pool, vm, MemoryStep::Loaded);
     pool.accept(loaded.clone());
@@ -197,7 +197,8 @@ fn a_guest_does_not_stand_still_for_a_suspend_that_can_not_be_committed() {
     assert_eq!((pool.task_state(task), stage(&pool, vm), pool.vm_state(vm)), ("failed", None, "running"));
 }
 
-/// Saving memory may take an hour, while the guest runs. After that the guest is paused, so the timeout must be short.
+/// Saving memory may take an hour while the guest runs, but the disk snapshots that follow must time out quickly,
+/// because the guest is then paused.
 #[test]
 fn a_guest_whose_disks_can_not_be_kept_with_its_memory_goes_on_soon() {
     let mut pool = Pool::new(3);
@@ -228,7 +229,8 @@ fn disks_of_a_suspended_vm_stay_as_it_knows_them() {
     assert_eq!(pool.reject(take(memory).into()), "VOLUME_HOLDS_MEMORY");
     assert_eq!(pool.reject(VolumeCommand::DeleteVolume { volume: memory }.into()), "VOLUME_IN_USE");
     assert_eq!(pool.reject(VmCommand::DeleteVm { vm }.into()), "VM_SUSPENDED");
-    // A disk snapshot, as taken for a backup, uses a sequence number; the saved memory's disk position follows it.
+    // A disk snapshot, e.g. for a backup, consumes a sequence number, so the disk position recorded with the saved
+    // memory may advance.
     let before = pool.vm(vm).memory.clone().expect("it is suspended").disks[0].last;
     let snapshot = SnapshotId(begin_snapshot(&mut pool, take(volume)).0);
     settle(&mut pool);
@@ -236,7 +238,7 @@ fn disks_of_a_suspended_vm_stay_as_it_knows_them() {
     let after = pool.vm(vm).memory.clone().expect("it is suspended").disks[0].last;
     assert!(after >= before, "{before} {after}");
     assert_eq!(pool.reject(VolumeCommand::RevertVolume { snapshot }.into()), "VM_SUSPENDED");
-    // A VM snapshot works too, but lacks the data that the guest has not written yet.
+    // A suspended VM can be snapshotted too, but the snapshot lacks the data that the guest has not written yet.
     let task = begin(&mut pool, VmCommand::SnapshotVm { vm, name: "tuesday".into(), freeze: true });
     settle(&mut pool);
     let guest = pool.state.vm_snapshot(VmSnapshotId(task.0)).expect("it is taken").guest.clone();

@@ -21,9 +21,9 @@ use types::{Sequence, VmId, VolumeId};
 /// The reason why a suspended VM's disk is newer than the VM's saved memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskChange {
-    /// Only snapshots were taken, the last one at this sequence number. The guest sees no difference.
+    /// The disk was only snapshotted, most recently at the given sequence number; its content is unchanged.
     Snapshots(Sequence),
-    /// The disk may have been written to.
+    /// The disk may have been written to since the memory was saved.
     Writes,
 }
 
@@ -82,7 +82,7 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Adopts from a newer state which VMs are suspended.
+    /// Takes over each VM's suspended status and saved memory from the newer pool state, if there is one.
     pub(super) fn settle_suspended(&mut self) -> Result<(), Rejection> {
         let Some(newer) = self.evidence.descendant() else { return Ok(()) };
         for later in newer.vms.values() {

@@ -51,13 +51,13 @@ use types::{Epoch, Incarnation, Sequence, StoreId, VolumeId, limits::WRITES_APAR
 /// A reason why a volume's replica inventory is not complete yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InventoryObstacle {
-    /// The store has not reported.
+    /// The store has not reported its replicas yet.
     Unreported(StoreId),
     /// The store that held an in-sync replica has been replaced.
     Replaced(StoreId),
     /// The store has been replaced, and the volume may have been relocated to the original one.
     Unseen(StoreId),
-    /// More was written than any complete replica holds.
+    /// The volume has writes that no complete replica holds.
     Unfinished,
 }
 
@@ -108,7 +108,7 @@ impl PoolState {
         for volume in self.volumes.values().filter(|volume| volume.chosen.is_some()) {
             let since = |state: &&Self| {
                 let same = state.volumes.get(&volume.id).filter(|same| same.chosen == volume.chosen)?;
-                // If the pool was recovered again before the inventory completed, keep the epoch from that inventory.
+                // If an earlier recovery's replica inventory was still incomplete, keep the epoch that it recorded.
                 Some(state.survey.chosen.get(&volume.id).copied().unwrap_or(same.epoch))
             };
             choices.insert(volume.id, known.iter().find_map(since).unwrap_or_default());
@@ -125,11 +125,11 @@ impl PoolState {
         }
         let InventoryBaseline { lost, stale, chosen, before, named } = doubts;
         let mut survey = ReplicaInventory::default();
-        // A host that never finished joining doesn't block the inventory.
+        // Leave out witnesses and hosts that never finished joining, so that they don't block the replica inventory.
         let counts = self.stores().filter(|it| it.host.state != HostState::Joining && !it.host.is_witness());
         for store in counts {
-            // Prefer the incarnation from an earlier inventory: since that recovery, the state may have recorded a
-            // replacement disk.
+            // Prefer the store incarnation from an earlier inventory: since the recovery that started it, the state may
+            // have recorded a replacement disk.
             let earlier = before.stores.get(&store.id()).and_then(|it| it.known_as.as_ref());
             let known_as = earlier.or_else(|| named.store(store.id())?.incarnation()).cloned();
             survey.stores.insert(store.id(), InventoryStore { known_as, ..InventoryStore::default() });
@@ -141,7 +141,8 @@ impl PoolState {
         };
         if !survey.stores.is_empty() {
             for volume in self.volumes.values().filter(waits) {
-                // Keep earlier reports as evidence, because the disks may be replaced before the stores report again.
+                // Keep the stores' earlier replica reports as evidence, because their disks may be replaced before they
+                // report again.
                 let reported = before.volumes.get(&volume.id).into_iter().flatten();
                 let reported = reported.filter(|copy| survey.stores.contains(&copy.store));
                 survey.volumes.insert(volume.id, reported.cloned().map(as_evidence_only).collect());
@@ -152,8 +153,8 @@ impl PoolState {
         }
         for id in stale.iter().filter(|id| survey.volumes.contains(id)) {
             if let Some(volume) = self.volumes.get_mut(id) {
-                // These replicas were being resynced and may still be empty, so none is an in-sync member until it has
-                // reported.
+                // This volume's replicas were being resynced and may still be empty, so none counts as in sync until it
+                // has reported.
                 volume.isr.iter_mut().for_each(|member| *member = IsrMember::gone(member.store));
             }
         }
@@ -253,8 +254,9 @@ impl PoolState {
         let was_in_sync =
             |copy: &InventoryReplica| members.iter().any(|member| belongs_to_member(copy, member));
         let has_one = copies.iter().any(|copy| copy.condition == CopyCondition::Whole && was_in_sync(copy));
-        // Wait for a replaced store, because the original may come back. An additional disk is the exception if a
-        // complete replica exists: only an operator replaces it, and relies on the other replicas.
+        // Wait for an in-sync member whose store was replaced, because the original may come back. Don't wait for an
+        // additional disk if a complete replica exists: only an operator replaces such a disk, relying on the other
+        // replicas.
         let exchanged = members.iter().filter(|member| {
             self.store_was_replaced(member) && !(has_one && self.disks.contains(&member.store))
         });
@@ -275,13 +277,13 @@ impl PoolState {
         obstacles
     }
 
-    /// Returns whether the replica that an operator chose still stands, because all reported writes predate the choice.
+    /// Returns whether an operator's choice of a replica is still valid, because all reported writes predate it.
     fn stays_chosen(&self, volume: VolumeId, copies: &[InventoryReplica]) -> bool {
         let since = self.survey.chosen.get(&volume);
         since.is_some_and(|since| copies.iter().all(|copy| copy.last.epoch < *since))
     }
 
-    /// Returns whether an in-sync member's store has reported with a different log, which means that it was replaced.
+    /// Returns whether an in-sync member's store was replaced, i.e. now reports a different log ID.
     fn store_was_replaced(&self, member: &IsrMember) -> bool {
         let present =
             self.survey.stores.get(&member.store).and_then(|reported| reported.incarnation.as_ref());
@@ -298,8 +300,8 @@ impl PoolState {
         let (members, started) = (self.admissible_members(volume), last_started(volume));
         let was_in_sync =
             |copy: &InventoryReplica| members.iter().any(|member| belongs_to_member(copy, member));
-        // A replica that was out of sync and has no write of the last known epoch may hold writes that were never
-        // acknowledged.
+        // Rank a replica last if it was out of sync and has no write from the last known epoch or later: it may hold
+        // writes that were never acknowledged.
         let goes_on = |copy: &InventoryReplica| copy.last.epoch >= started || was_in_sync(copy);
         // A store that has only accepted an owner knows the volume but holds no data yet.
         let has_come = |copy: &InventoryReplica| {
@@ -388,7 +390,7 @@ impl Change<'_> {
         });
     }
 
-    /// Applies `change` to the reports of each volume that has a report matching `is_meant`.
+    /// Applies `change` to the replica reports of each volume that has a report matching the predicate `is_meant`.
     fn change_reports(
         &mut self,
         is_meant: impl Fn(&InventoryReplica) -> bool,
@@ -408,7 +410,7 @@ impl Change<'_> {
         self.end_inventory_of(id);
     }
 
-    /// Takes a volume out of the replica inventory, because an operator has chosen a replica or nothing is left to
+    /// Removes a volume from the replica inventory, because an operator has chosen a replica or nothing is left to
     /// decide.
     pub(crate) fn end_inventory_of(&mut self, id: VolumeId) {
         self.state.survey.chosen.remove(&id);
@@ -452,7 +454,7 @@ impl Change<'_> {
     fn settle_inventory(&mut self) -> Result<(), Rejection> {
         let is_awaited = |store: &InventoryStore| store.incarnation.is_none() && !store.is_given_up;
         if self.state.survey.stores.iter().any(|(_, store)| is_awaited(store)) {
-            // Every volume waits for a store that has neither reported nor been given up on.
+            // Complete no volume's inventory while any store has neither reported nor been given up on.
             return Ok(());
         }
         let is_known = |(id, copies): &(&VolumeId, &Vec<InventoryReplica>)| {
@@ -481,8 +483,8 @@ impl Change<'_> {
         let Some(last) = best.iter().map(|copy| copy.last).max() else { return Ok(()) };
         let members = |volume: &Volume| volume.isr.iter().map(|member| member.store).collect::<Vec<_>>();
         let (before, started, owner) = (members(volume), last_started(volume), volume.owner);
-        // Replicas that the state already lists come first, because the others may share a host with them or exceed the
-        // maximum.
+        // Prefer replicas that the state already lists; an unlisted one may share a host with them or exceed the
+        // replica limit.
         best.sort_by_key(|copy| !volume.replicas.contains(&copy.store));
         let mut isr: Vec<IsrMember> = Vec::new();
         for copy in &best {
@@ -505,18 +507,18 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.isr = isr;
         volume.left_out.clear();
-        // An operator's earlier choice is obsolete, because the volume has been written since.
+        // Forget the replica that an operator chose earlier, because the volume has been written since.
         (volume.chosen, volume.chosen_half_made) = (None, false);
         volume.isr_version = volume.isr_version.next();
         // The volume may have been resized after the backup; the old size would cut off the data beyond it.
         volume.size = volume.size.max(size.unwrap_or_default());
         volume.epoch = volume.epoch.max(promised);
         if last.epoch > started {
-            // There may have been unknown epochs between the known ones and this one. Replicas without a write of this
-            // epoch get a full resync, so its real start doesn't matter.
+            // The recovered state may lack epochs before that of the newest write, so restart the epoch history there.
+            // Replicas without a write of that epoch get a full resync, so its real start sequence doesn't matter.
             volume.epoch_history = vec![EpochStart { epoch: last.epoch, start_seq: Some(Sequence(1)) }];
         }
-        // Raise the epoch, because an owner that has started in the meantime knows a different in-sync set.
+        // Raise the volume's epoch, because an owner that has started in the meantime knows a different in-sync set.
         self.raise_volume_epoch(id, owner, None)?;
         let volume = self.state.volume(id)?;
         if members(volume) != before {

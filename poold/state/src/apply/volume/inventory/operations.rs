@@ -121,15 +121,15 @@ impl RecoveryReconciler<'_> {
         }
     }
 
-    /// Ends reverts of volumes and VMs, and leaves every disk as it is.
+    /// Ends the volume and VM reverts that are in progress, without changing any disk's contents.
     fn end_reverts(&mut self) -> Result<(), Rejection> {
         let is_revert = |work| matches!(work, VolumeWork::Revert { .. });
         for id in self.volumes_with(|volume| volume.rewriting.is_some_and(|it| is_revert(it.work))) {
             let volume = self.change.volume_mut(id)?;
             let Some(rewriting) = volume.rewriting.take() else { continue };
             let (object, vm) = (format!("volume {}", volume.name), volume.attached_to);
-            // Discard memory restored from the snapshot: it records each disk's position only when that disk's revert
-            // is reported.
+            // Discard the VM's memory restored from the snapshot: it records each disk's write position only once that
+            // disk's revert is reported.
             if let Some(vm) =
                 vm.filter(|vm| self.change.state.vms.get(vm).is_some_and(|vm| vm.is_suspended()))
             {
@@ -156,7 +156,7 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Ends imports, full clones and linked clones.
+    /// Ends the import, full clone and linked clone operations that are in progress.
     fn end_transfers(&mut self) -> Result<(), Rejection> {
         let is_transfer = |volume: &Volume| volume.is_being_filled() && Rule::RecoveryEndsTransfers.holds();
         for id in self.volumes_with(|volume| is_transfer(volume) || volume.rewriting.is_some()) {
@@ -196,8 +196,8 @@ impl RecoveryReconciler<'_> {
     fn quarantine_volume(&mut self, id: VolumeId) -> Result<String, Rejection> {
         let state = &*self.change.state;
         let volume = state.volume(id)?;
-        // Daemons of release 0.1 free every volume that the state doesn't list. Only the host that leads the recovery
-        // is known to run this version.
+        // Check whether unlisted data would be lost: daemons of release 0.1 free every volume that the state doesn't
+        // list, and only the host that leads the recovery is known to be newer.
         let survives = |store: &StoreId| self.evidence.survivors.contains(&state.host_of_store(*store));
         let leads = |store: &StoreId| self.evidence.leader == Some(state.host_of_store(*store));
         let may_be_freed = volume.replicas.iter().any(survives) && !volume.replicas.iter().any(leads);
@@ -231,7 +231,8 @@ impl RecoveryReconciler<'_> {
             DiskMaintenance::Leaving { task } => Some((task, format!("disk {}", store.name()))),
             DiskMaintenance::Active | DiskMaintenance::Unused => None,
         });
-        // A removal that times out drops the replicas on the other disks of the host, which may be the only ones by now.
+        // Extend the deadlines of disk removals: one that times out drops the replicas on the host's other disks, which
+        // may be the only ones by now.
         let deadline_ms = self.change.time_ms.saturating_add(UNCLAIMED_KEEP_MS);
         for (task, object) in leaving.collect::<Vec<_>>() {
             if let Some(task) = self.change.state.tasks.get_mut(&task) {

@@ -29,7 +29,7 @@ use types::{Epoch, IsrVersion, SnapshotId, VmSnapshotId, VolumeId};
 struct Mismatch {
     /// Snapshots that only the replica has.
     found: Vec<(SnapshotId, Position)>,
-    /// Snapshots that only the pool state has.
+    /// Snapshots that the pool state lists but the replica lacks.
     missing: Vec<SnapshotId>,
     /// Set if the replica is newer than the saved memory of the volume's suspended VM.
     ahead: Option<DiskChange>,
@@ -41,10 +41,12 @@ impl PoolState {
         self.mismatch(volume, contents, self.revision) != Mismatch::default()
     }
 
-    /// Compares a volume with an in-sync replica that was read after the state of revision `seen`.
+    /// Compares a volume's pool state with the contents of an in-sync replica, which were read after state revision
+    /// `seen`.
     fn mismatch(&self, volume: &Volume, contents: &CopyContents, seen: u64) -> Mismatch {
         let is_taking = |snapshot: &Snapshot| matches!(snapshot.state, SnapshotState::Taking { .. });
-        // The replica is ahead of the pool state until the owner reports its pending operation.
+        // Report no mismatch while an operation is pending: the replica is ahead of the pool state until the owner
+        // reports it.
         if self.work_for(volume).is_some() || self.snapshots_of(volume.id).any(is_taking) {
             return Mismatch::default();
         }
@@ -192,8 +194,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Ends the snapshots that were being taken. None is taken now, because it would hold later data than its name
-    /// suggests.
+    /// Resolves the snapshots that were in progress in the recovered state. A missing one is not taken now, because it
+    /// would hold later data than its name suggests.
     fn end_taking(&mut self) -> Result<(), Rejection> {
         let is_taking = |snapshot: &&Snapshot| matches!(snapshot.state, SnapshotState::Taking { .. });
         for snapshot in self.change.state.snapshots.values().filter(is_taking).cloned().collect::<Vec<_>>() {
@@ -222,8 +224,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Adds the snapshots in local stores that are newer than any known state. A replica that is out of sync may still have older ones that
-    /// the pool has deleted.
+    /// Adopts the snapshots in local stores that are newer than any known pool state. Older ones are skipped, since an
+    /// out-of-sync replica may still have snapshots that the pool has deleted.
     fn adopt_stored(&mut self) -> Result<(), Rejection> {
         let known = self.evidence.descendant().map_or(self.evidence.revision, |newer| newer.revision);
         for volume in self.change.state.volumes.keys().copied().collect::<Vec<_>>() {

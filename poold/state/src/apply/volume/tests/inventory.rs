@@ -47,7 +47,7 @@ fn pool() -> (Pool, Vec<HostId>, VolumeId) {
     pool_of(4, crate::features::NEWEST)
 }
 
-/// Recovers the pool from its current state, on a host that has no newer state.
+/// Runs a disaster recovery of the pool from its current state, with no newer state available.
 fn recovered(pool: &mut Pool, survivors: &[HostId]) {
     let (now_ms, seed) = (pool.now_ms, Seed([5; 32]));
     let recovery = Recovery { survivors, now_ms, seed, newest: None, newcomer: None, stores: &[] };
@@ -78,7 +78,7 @@ fn why(pool: &Pool, id: VolumeId) -> String {
 fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_waits_for_all() {
     let (mut pool, hosts, id) = pool();
     recovered(&mut pool, &hosts);
-    // The first replica missed later writes, although the backup lists it as in sync.
+    // The replica on the first host missed later writes, although the backup lists it as in sync.
     for (host, sequence) in [(0, 100), (1, 250), (2, 250)] {
         reports(&mut pool, hosts[host], vec![copy(id, 1, sequence)]);
         assert_ne!(why(&pool, id), "", "{host}");
@@ -91,7 +91,7 @@ fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_w
     assert_eq!(pool.state.survey, ReplicaInventory::default());
 }
 
-/// Without the wait, the volume would start empty or from a stale replica.
+/// If it did not wait for the unmounted disk, the volume would start empty or from a stale replica.
 #[test]
 fn a_volume_that_has_left_its_stores_since_the_backup_waits_for_a_disk_that_is_not_mounted() {
     for (old_copies, remedy) in
@@ -133,7 +133,8 @@ fn a_volume_that_has_moved_since_the_backup_goes_on_where_it_is() {
     recovered(&mut pool, &hosts);
     let epoch = volume(&pool, id).epoch;
     pool.state.volumes.get_mut(&id).unwrap().unclaimed_at = vec![hosts[3].into()];
-    // Two hosts have freed their replicas; the third was down when the volume was relocated and has a stale one.
+    // Of the volume's three former hosts, two have freed their replicas; the other was down during the relocation and
+    // has a stale one.
     reports(&mut pool, hosts[0], vec![copy(id, 1, 100)]);
     reports(&mut pool, hosts[1], Vec::new());
     reports(&mut pool, hosts[2], Vec::new());
@@ -160,7 +161,8 @@ fn reports_in_any_order_and_more_than_once_come_to_the_same() {
         pool.state = start.clone();
         for at in order {
             let host = hosts[at];
-            // An unfinished report from an earlier boot lists more writes than the disk has kept.
+            // First send an unfinished inventory report from an earlier boot, which lists more writes than the disk has
+            // kept.
             let (incarnation, copies) = (life(host, 0), vec![copy(id, 8, 900)]);
             let first = ReportCopies { store: host.into(), incarnation, copies, is_last: false };
             pool.accept(Command::Volume(VolumeCommand::ReportCopies(first)));
@@ -210,11 +212,11 @@ fn a_missing_host_with_a_copy_is_named_and_waited_for_until_an_operator_decides(
     assert_eq!(pool.reject(chosen(&pool, &[])), "COPY_MAY_RETURN");
     pool.accept(chosen(&pool, &hosts[2..3]));
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
-    // Alternatively, the missing host is removed as dead.
+    // The volume also stops waiting if the missing host is confirmed dead and removed.
     pool.state = waiting.clone();
     pool.accept(Command::Host(HostCommand::RemoveHost { host: hosts[2], mode: RemoveMode::ConfirmDead }));
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
-    // Alternatively, the missing host returns with newer data than the others.
+    // Third case: the missing host returns with newer data than the other hosts, and becomes the in-sync replica.
     pool.state = waiting;
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[2] }));
     reports(&mut pool, hosts[2], vec![copy(id, 1, 300)]);
@@ -346,14 +348,15 @@ fn newer_data_on_a_disk_that_was_taken_out_after_its_report_keeps_older_copies_f
         hosts[..3].iter().for_each(|host| reports(&mut pool, *host, vec![copy(id, 1, 100)]));
         reports(&mut pool, hosts[3], Vec::new());
         assert!(why(&pool, id).contains("on a disk that was taken out"), "{}", why(&pool, id));
-        // However often the disk is replaced, only the most recent report from earlier disks is kept.
+        // However often the disk is replaced, only the current disk's report and the earlier one with the newest data
+        // are kept.
         for disk in 0..5 {
             pool.report(hosts[0], Incarnation(format!("boot-2:other-{disk}")), vec![copy(id, 1, disk)]);
         }
         let reported = pool.state.survey.volumes.get(&id).unwrap();
         let of_first = reported.iter().filter(|copy| copy.store == hosts[0].into());
         assert_eq!(of_first.map(|copy| copy.last.sequence.0).collect::<Vec<_>>(), [300, 4]);
-        // The disk with the newest data returns, in another host.
+        // The disk with the newest data reappears, installed in another host.
         pool.report(hosts[0], life(hosts[0], 3), vec![copy(id, 1, 100)]);
         pool.report(hosts[3], stand_in(3), vec![copy(id, 4, 300)]);
         assert_eq!(in_sync(&pool, id), [hosts[3]]);
@@ -376,7 +379,7 @@ fn a_half_made_copy_is_ahead_of_others_by_what_is_on_its_way_and_by_no_more() {
 #[test]
 fn a_store_that_has_only_let_an_owner_in_is_no_empty_volume() {
     let (mut pool, hosts, id) = pool();
-    // The other replicas were still to be resynced from the first, whose host doesn't return.
+    // Only the first replica is in sync, and its host doesn't survive; the other replicas were still resyncing.
     pool.state.volumes.get_mut(&id).unwrap().isr.retain(|member| member.store == hosts[0].into());
     recovered(&mut pool, &hosts[1..]);
     let start = pool.state.clone();
@@ -389,7 +392,7 @@ fn a_store_that_has_only_let_an_owner_in_is_no_empty_volume() {
         let serving = pool.state.serving_members(volume(&pool, id));
         assert_eq!(serving.map(|member| HostId(member.store.0)).collect::<Vec<_>>(), members);
     }
-    // One of the two resyncing hosts is lost as well.
+    // Repeat the recovery with one of the two resyncing hosts lost as well.
     pool.state = start;
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     pool.accept(Command::Host(HostCommand::RemoveHost { host: hosts[1], mode: RemoveMode::ConfirmDead }));
@@ -406,7 +409,7 @@ fn a_chosen_copy_stays_the_only_one_unless_somebody_has_written_to_it_since() {
     (data.chosen, data.chosen_half_made) = (Some(hosts[0].into()), true);
     data.epoch = Epoch(7);
     data.epoch_history = vec![EpochStart { epoch: Epoch(7), start_seq: None }];
-    // Recover twice, the second time before the first inventory completes.
+    // Recover the pool twice, the second time before the first replica inventory completes.
     recovered(&mut pool, &hosts);
     recovered(&mut pool, &hosts);
     let start = pool.state.clone();
@@ -435,7 +438,7 @@ fn a_store_in_the_place_of_the_one_with_a_copy_does_not_speak_for_it() {
     }
     reports(&mut pool, hosts[3], Vec::new());
     assert!(why(&pool, id).contains("host h1 is not the one with its replica"), "{}", why(&pool, id));
-    // The original store returns.
+    // The host reports again, now from the original store with the newest replica.
     reports(&mut pool, hosts[0], vec![copy(id, 1, 170)]);
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
 }

@@ -134,12 +134,12 @@ fn a_half_made_copy_is_chosen_only_by_who_gives_up_what_it_lacks() {
     assert!(told.remedy().contains("--give-up h2"), "{}", told.remedy());
     pool.accept(recover(&pool, half_made, &[hosts[1]]));
     assert!(volume(&pool, id).chosen_half_made);
-    // No owner has started from the partial replica yet, so the operator can still choose a complete one.
+    // No owner has activated the partial replica yet, so the operator can still choose a complete one.
     assert_eq!(pool.state.why_unavailable(volume(&pool, id)), None);
     pool.accept(recover(&pool, copy(&pool, id, hosts[2]), &[]));
     let data = volume(&pool, id);
     assert_eq!((data.chosen, data.chosen_half_made), (Some(hosts[2].into()), false));
-    // Restoring partial lost-found data needs the same acknowledgement.
+    // Restoring a partial replica from lost-found also requires the operator to accept the loss (`--give-up`).
     pool.accept(report(OLD, hosts[1]));
     let half_made = |given_up: &[HostId]| {
         let copy = ChosenCopy { is_half_made: true, ..copy(&pool, OLD, hosts[1]) };
@@ -170,7 +170,8 @@ fn snapshots_are_those_that_the_chosen_copy_has() {
     leaves_set(&mut pool, id, hosts[1]);
     serve(&mut pool, hosts[0], "new");
     let unknown = ChosenSnapshot { snapshot: SnapshotId(7), at: at(5) };
-    // This snapshot's ID comes from a recovery that this pool doesn't know about.
+    // This snapshot has a higher ID than the pool has assigned: it comes from a pool recovery that this pool doesn't
+    // know about.
     let ahead = ChosenSnapshot { snapshot: SnapshotId(9_000), at: at(15) };
     let chosen = ChosenCopy { snapshots: vec![taken[0], unknown, ahead], ..copy(&pool, id, hosts[1]) };
     pool.accept(recover(&pool, chosen, &[]));
@@ -230,7 +231,7 @@ fn data_that_no_volume_names_goes_when_it_is_told_to_or_after_a_warning_when_its
     pool.now_ms += 3 * week_ms;
     assert_eq!(pool.plan(), std::slice::from_ref(&expire), "it is announced");
     assert_eq!(pool.plan(), []);
-    // The data couldn't be inspected while its host was down, so the notice period restarts.
+    // The lost-found data can't be inspected while its host is down, so the notice period before its deletion restarts.
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     pool.now_ms += 2 * week_ms;
     assert!(!pool.plan().contains(&expire));

@@ -58,7 +58,8 @@ fn a_volume_has_no_more_replicas_than_there_are_hosts() {
     let host = pool.hosts()[1];
     pool.accept(Command::Host(HostCommand::HostLost { host }));
     assert_eq!(pool.reject(create("three", Some(3))), "NOT_ENOUGH_HOSTS");
-    // The host that is down counts, so the volume starts degraded. Release 0.2 rejects this.
+    // A host that is down still counts as a place for a replica, so the volume starts degraded. Release 0.2 rejects
+    // this.
     pool.accept(create("two-again", Some(2)));
     let mut old = Pool::at_level(2, 5);
     old.accept(Command::Host(HostCommand::HostLost { host: old.hosts()[1] }));
@@ -97,7 +98,7 @@ fn a_change_of_the_in_sync_set_counts_only_while_both_epoch_and_version_are_as_i
     assert_eq!(pool.disk(vm).epoch, other.epoch, "only the version differs");
     assert_eq!(pool.reject(Command::Volume(VolumeCommand::RemoveFromIsr(other))), "STALE_VOLUME");
     assert_eq!(in_sync(&pool, disk), [hosts[0], hosts[2]]);
-    // A fenced owner proposes an earlier change: the in-sync set is unchanged, but the epoch is stale.
+    // A fenced owner submits a change that it built earlier: the in-sync set's version matches, but the epoch is stale.
     let fenced = change(&pool, disk, hosts[2], 0);
     let expect_epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::RestartVm {
@@ -189,7 +190,8 @@ fn a_recovery_does_not_wait_for_the_replica_of_the_lost_host() {
     assert!(pool.disk(vm).isr_version > version);
     let start = VolumeStart { epoch: pool.disk(vm).epoch, start_seq: Sequence(1) };
     pool.accept(Command::Volume(VolumeCommand::RecordVolumeStart { volume, start }));
-    // The other two hosts lose power, so their flushed data may be less than what the host that is down has.
+    // One in-sync host goes down and the other loses power, so the host that is down may have the only complete
+    // replica.
     pool.runs(vm);
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Poweroff }));

@@ -45,7 +45,7 @@ fn family() -> (Pool, SnapshotId, Vec<VolumeId>) {
     (pool, snapshot, all)
 }
 
-/// Starts draining the first disk, and returns the disk that receives the origin volume.
+/// Starts draining the first disk, and returns the disk that gets a new replica of the origin volume `base`.
 fn begin_move(pool: &mut Pool, base: VolumeId) -> StoreId {
     let disk = StoreId::from(pool.hosts()[0]);
     pool.accept(DiskCommand::RemoveDisk { disk, copies: Copies::AsMany }.into());

@@ -39,7 +39,7 @@ pub(crate) fn settle(pool: &mut Pool) {
             return;
         }
         for command in commands {
-            // An owner's `AddToIsr` may be stale and rejected; it is retried in the next round.
+            // Tolerate the rejection of a stale `AddToIsr`, which the next loop iteration retries.
             if let Err(rejection) = pool.apply(command.clone()) {
                 assert!(
                     matches!(command, Command::Volume(VolumeCommand::AddToIsr(_))),
@@ -75,7 +75,7 @@ fn a_replica_of_a_host_that_stays_away_is_made_anew_and_brought_up_to_date() {
     let data = volume(&pool, id);
     assert_eq!((hosts_of(&data.replicas), data.isr.len(), &data.owner), (hosts[1..].to_vec(), 3, &None));
     assert_eq!(data.service, None, "closed when the work was done");
-    // The returning host no longer has a replica.
+    // When the host returns, it doesn't get its replaced replica back.
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[0] }));
     settle(&mut pool);
     assert_eq!(hosts_of(&volume(&pool, id).replicas), hosts[1..]);

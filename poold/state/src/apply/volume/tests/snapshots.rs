@@ -130,14 +130,14 @@ fn work_that_nobody_can_do_ends_by_its_deadline_and_leaves_nothing() {
         assert_eq!(pool.task_state(task), "failed");
     }
     assert!(pool.state.volume(VolumeId(clone.0)).is_err(), "a clone that is none");
-    // The store may already have the expired snapshot, so it is marked for deletion.
+    // The store may have taken the snapshot before its task expired, so the snapshot is marked for deletion.
     assert_eq!(pool.state.snapshot(second).unwrap().state, SnapshotState::Deleting { task: None });
     let report = done(&pool, volume);
     pool.accept(report);
     assert!(pool.state.snapshot(second).is_err());
 }
 
-/// The limit depends on the feature level, because hosts of release 0.1 search all layers beneath a clone.
+/// A clone's snapshot limit depends on the feature level, because hosts of release 0.1 search all layers beneath it.
 #[test]
 fn a_clone_at_any_depth_takes_as_many_snapshots_as_other_volumes() {
     for level in [features::OLDEST, features::NEWEST] {

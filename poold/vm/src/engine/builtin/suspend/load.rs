@@ -64,7 +64,7 @@ pub enum LoadError {
     /// The VMM could not build the VM or load the state.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The pages can't be installed in guest memory.
+    /// The saved memory pages can't be installed in guest memory.
     #[error(transparent)]
     Memory(#[from] MemoryError),
     /// A disk has been written since the VM was suspended.
@@ -76,7 +76,7 @@ pub enum LoadError {
     /// The VM has a different number of disks than when it was suspended.
     #[error("the VM was suspended with {known} disks, and has {found}")]
     OtherDisks { known: usize, found: usize },
-    /// Loading the pages has failed for good.
+    /// Loading the saved memory pages has failed permanently.
     #[error("{0}")]
     Lost(String),
     /// The loader thread has ended unexpectedly.
@@ -88,7 +88,7 @@ pub enum LoadError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
     Reading,
-    /// All pages are loaded, or none are needed because the start has failed and reports its own error.
+    /// All guest pages are loaded, or none are needed because the VM's start has failed and reports its own error.
     Done,
     Lost(String),
 }
@@ -113,7 +113,7 @@ impl Loading {
         self.stage.clone()
     }
 
-    /// Records that the start has succeeded, so that the pool may mark the memory as used.
+    /// Records that the VM has been loaded from its saved memory, so that the pool may mark that memory as used.
     pub fn note_loaded(&self) {
         self.is_loaded.store(true, Ordering::SeqCst);
     }
@@ -148,7 +148,7 @@ impl Loading {
 /// Result of reading the saved VM state, which follows the memory in the volume.
 type SavedStateResult = Result<Vec<u8>, LoadError>;
 
-/// Channels through which the start task talks to the loader thread.
+/// Channels between the task that starts the VM and the thread that loads its saved memory.
 pub struct LoaderChannels {
     state: oneshot::Receiver<SavedStateResult>,
     memory: oneshot::Sender<Arc<Memory>>,
@@ -280,11 +280,11 @@ impl MemoryLoader {
         serving: oneshot::Sender<Result<(), LoadError>>,
     ) -> Result<(), LoadError> {
         let volume = VolumeHandle::open(self.config.clone());
-        // The volume is opened only once, so this can't fail.
+        // Setting the shared handle can't fail, because the volume is opened only once.
         let _ = self.handle.set(volume.clone());
         let state = self.read_state(&volume).await;
         let is_read = state.is_ok();
-        // A failed send means that the start was abandoned. The start reports its own failure.
+        // A failed send means that the VM's start was abandoned; the start reports its own failure.
         let is_wanted = read.send(state).is_ok();
         let memory = if is_read && is_wanted { wanted.await.ok() } else { None };
         let Some(memory) = memory else {
@@ -292,7 +292,8 @@ impl MemoryLoader {
             return Ok(());
         };
         let (faults, mut touched) = mpsc::unbounded_channel();
-        // The channel holds at most one entry per blocked thread. A send fails only after demand paging has ended.
+        // The unbounded fault channel holds at most one entry per blocked thread. A send fails only after demand paging
+        // has ended.
         let sink = Box::new(move |page| {
             let _ = faults.send(page);
         });
@@ -336,7 +337,8 @@ impl MemoryLoader {
                 chunks.push(self.read_chunk(volume, chunk));
             }
             if chunks.is_empty() && asked.is_empty() {
-                // Threads that faulted on a never-written page were woken when the page was marked empty.
+                // Loading is complete. Threads that faulted on a never-written page were already woken when it was
+                // marked empty.
                 return Ok(());
             }
             tokio::select! {
@@ -413,7 +415,7 @@ impl MemoryLoader {
 /// The page range of a chunk, and its allocated parts in ascending order.
 type Chunk = (Range<u64>, Vec<(PageIndex, Bytes)>);
 
-/// Tracks the chunks that remain to be read and selects the next one.
+/// Tracks the chunks of saved memory that remain to be read, and selects the next one.
 struct ChunkSchedule {
     /// Disjoint ranges of unread chunks, as a map from start to end.
     open: BTreeMap<u64, u64>,
@@ -430,7 +432,7 @@ impl ChunkSchedule {
         self.at = chunk;
     }
 
-    /// Returns whether the chunk has not been requested yet.
+    /// Returns whether this chunk of the saved memory has not been requested from the volume yet.
     fn is_open(&self, chunk: u64) -> bool {
         self.open.range(..=chunk).next_back().is_some_and(|(_, end)| *end > chunk)
     }
@@ -479,7 +481,7 @@ mod tests {
         let lose = async { publish.send_replace(Stage::Lost("block 9 is damaged".to_owned())) };
         let (start, _) = tokio::join!(unless_lost(stage.clone(), std::future::pending::<()>()), lose);
         assert_eq!(start.unwrap_err().to_string(), "block 9 is damaged");
-        // All pages may be loaded before the VM has finished loading its state.
+        // The start must still succeed if all pages are loaded before the VM has finished loading its state.
         publish.send_replace(Stage::Done);
         drop(publish);
         assert!(unless_lost(stage, tokio::task::yield_now()).await.is_ok());

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     pub phase: MemoryPhase,
-    /// Reason why the operation was abandoned or the VM was lost.
+    /// Reason why saving or loading the memory was abandoned, or why the VM was lost.
     pub error: String,
     /// Last write sequence number of each disk; set once the VM is saved.
     pub disks: LastSequences,

@@ -32,7 +32,7 @@ const ROUNDS_MAX: u32 = 6;
 /// Number of dirty pages at which the guest is paused: 64 MiB, which takes a few tenths of a second to write.
 const LAST_PAGES: u64 = 16 << 10;
 
-/// Bitmap words per part, the unit in which pages are read: 4 MiB.
+/// Number of dirty bitmap words whose pages are read and saved as one part: 4 MiB of guest memory.
 const PART_WORDS: usize = 16;
 
 /// Number of parts written concurrently, which hides the latency to the replicas and bounds the buffered memory.
@@ -95,8 +95,8 @@ impl Saving {
     }
 }
 
-/// Completes when the pool abandons the save. It never completes because the process is ending, since the VM must not
-/// run then.
+/// Completes when the pool abandons the memory save. Stays pending if the process is ending instead, since the VM must
+/// not resume then.
 async fn given_up(ended: &mut watch::Receiver<bool>) {
     let is_gone = ended.wait_for(|ended| *ended).await.is_err();
     if is_gone {
@@ -112,7 +112,7 @@ enum Piece {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Round {
-    /// The volume is still empty, so zero pages are skipped.
+    /// The first pass over guest memory. The volume is still empty, so zero pages are skipped.
     First,
     Later,
 }
@@ -129,7 +129,7 @@ impl BlockingCalls {
         Ok(self.0.spawn_blocking(call).await??)
     }
 
-    /// Waits until all calls have finished.
+    /// Waits until all blocking calls into the VM have finished.
     async fn end(&self) {
         self.0.close();
         self.0.wait().await;
@@ -200,7 +200,8 @@ impl Writer {
         for round in 0..ROUNDS_MAX {
             let before = dirty.count();
             self.copy(dirty, if round == 0 { Round::First } else { Round::Later }).await?;
-            // Dirty bits stay set until their pages are copied.
+            // Fetch the next round's dirty pages. If the loop ends here none is lost: a bit stays set until its page is
+            // copied.
             dirty = self.dirty().await?;
             let left = dirty.count();
             tracing::info!(round, before, left, "finished a round of saving memory pages");
@@ -233,7 +234,7 @@ impl Writer {
         let (words, pages) = (pages.words().len(), Arc::new(pages));
         let parts = (0..words).step_by(PART_WORDS).map(|start| start..words.min(start + PART_WORDS));
         let parts: Vec<Range<usize>> = parts.filter(|part| pages.count_in(part.clone()) > 0).collect();
-        // Parts are read one at a time while earlier parts are being written.
+        // Read guest memory one part at a time, while earlier parts are being written to the volume.
         let read = stream::iter(parts).then(|part| {
             let (vm, pages) = (self.vm.clone(), pages.clone());
             self.calls.make(move || Ok((pages.count_in(part.clone()), read_part(&vm, &pages, part, round)?)))
