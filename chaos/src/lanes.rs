@@ -114,11 +114,11 @@ fn migrations(observations: &[Observation]) -> Vec<Lane> {
         let from_ms = to_ms.saturating_sub(whole_ms(*total_ms));
         let done = outcome == "done" || outcome == "completed";
         let paint = if done { Paint::Migrated } else { Paint::NotMigrated };
-        let blackout = whole_ms(*blackout_ms);
-        let label = format!("{vm}: {outcome}, blackout {blackout} ms");
+        let downtime = whole_ms(*blackout_ms);
+        let label = format!("{vm}: {outcome}, blackout {downtime} ms");
         bars.push(Bar { from_ms, to_ms, paint, label: label.clone() });
-        if blackout > 0 {
-            bars.push(Bar { from_ms: to_ms.saturating_sub(blackout), to_ms, paint: Paint::Downtime, label });
+        if downtime > 0 {
+            bars.push(Bar { from_ms: to_ms.saturating_sub(downtime), to_ms, paint: Paint::Downtime, label });
         }
     }
     if bars.is_empty() { Vec::new() } else { vec![Lane { name: "migrations".to_owned(), bars }] }

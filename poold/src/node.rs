@@ -29,7 +29,7 @@ use poold_api::monitoring::alerts;
 use poold_api::monitoring::alerts::AlertApi;
 use poold_api::monitoring::events::EventApi;
 use poold_api::monitoring::tasks::TaskApi;
-use poold_api::monitoring::time_series::FiguresApi;
+use poold_api::monitoring::time_series::TimeSeriesApi;
 use poold_api::network::NetworkApi;
 use poold_api::placement::affinity::GroupApi;
 use poold_api::placement::clusters::ClusterApi;
@@ -245,7 +245,7 @@ fn routes(
         .add_service(TaskServiceServer::new(TaskApi::new(context.clone(), agents.clone())))
         .add_service(EventServiceServer::new(EventApi::new(context.clone())))
         .add_service(AlertServiceServer::new(AlertApi::new(context.clone())))
-        .add_service(FiguresServiceServer::new(FiguresApi::new(context.clone(), agents.clone())))
+        .add_service(FiguresServiceServer::new(TimeSeriesApi::new(context.clone(), agents.clone())))
         .add_service(LiveServiceServer::new(LiveApi::new(
             context.clone(),
             Board::new(context.clone(), agents.clone(), leader.clone()),

@@ -145,9 +145,9 @@ fn forecasts_of_end_and_blackout_are_close_from_the_second_round_on() {
     for (index, (trace, bound)) in traces.iter().enumerate() {
         let run = follow(Policy::Default, trace);
         let Decision::Stop { downtime_expected } = run.end else { panic!("trace {index}: {:?}", run.end) };
-        let blackout = run.last_pages + FIXED_COST.as_secs_f64();
-        let wrong = (downtime_expected.as_secs_f64() - blackout).abs() / blackout;
-        assert!(wrong < 0.25, "trace {index}: blackout {blackout} expected {downtime_expected:?}");
+        let downtime = run.last_pages + FIXED_COST.as_secs_f64();
+        let wrong = (downtime_expected.as_secs_f64() - downtime).abs() / downtime;
+        assert!(wrong < 0.25, "trace {index}: blackout {downtime} expected {downtime_expected:?}");
         let end = run.total + FIXED_COST.as_secs_f64();
         for (at, forecast) in run.forecasts.iter().skip(1) {
             let forecast = forecast.unwrap();

@@ -240,7 +240,7 @@ impl Source {
             }
             State::Copying(_) => self.abort(AbortCause::Stalled { waited: STALL_TIMEOUT }),
             State::Pausing { .. } | State::Saving { .. } | State::Finishing { .. } | State::Ready { .. } => {
-                self.abort(AbortCause::BlackoutDeadline { deadline: self.downtime_deadline() })
+                self.abort(AbortCause::DowntimeDeadline { deadline: self.downtime_deadline() })
             }
             State::Committed { stop, .. } if stop.rest == FinalTransfer::OnDemand => self.connect_again(now),
             State::Committed { stop, .. } => {

@@ -285,12 +285,12 @@ fn an_estimate_runs_down_from_the_first_pages_on() {
     source.handle(at(2000), progress(1 << 20, pages / 2));
     assert_eq!((source.stats.eta, source.stats.bytes_per_s), (Some(Duration::from_secs(1)), 1 << 20));
     assert_eq!((source.stats.eta_error_percent, source.stats.source_cpu), (100, Duration::from_millis(7)));
-    let blackout = Duration::from_millis(40);
-    let forecast = Forecast { eta: Duration::from_secs(3), downtime: blackout, error: 0.25 };
+    let downtime = Duration::from_millis(40);
+    let forecast = Forecast { eta: Duration::from_secs(3), downtime, error: 0.25 };
     source.forecast = Some((at(2000), forecast));
     source.handle(at(2500), progress(2 << 20, pages / 4));
     assert_eq!((source.stats.eta, source.stats.eta_error_percent), (Some(Duration::from_millis(2500)), 25));
-    assert_eq!(source.stats.downtime_expected, blackout, "it is told before the pause");
+    assert_eq!(source.stats.downtime_expected, downtime, "it is told before the pause");
 }
 
 #[test]

@@ -344,7 +344,7 @@ pub enum AbortCause {
     },
     /// The migration's commit was not proposed in time after the VM was paused.
     #[error("the commit was not proposed within {} ms of the pause", .deadline.as_millis())]
-    BlackoutDeadline {
+    DowntimeDeadline {
         /// Time allowed between pausing the VM and proposing the commit.
         deadline: Duration,
     },

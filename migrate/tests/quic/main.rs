@@ -289,7 +289,7 @@ async fn without_a_proposal_the_source_resumes_by_itself() {
     assert_eq!(paused.stats.memory_hash, None);
     let end = source_phase(&outgoing, |_| false).await;
     assert!(
-        matches!(end.phase, SourcePhase::Aborted { cause: AbortCause::BlackoutDeadline { .. } }),
+        matches!(end.phase, SourcePhase::Aborted { cause: AbortCause::DowntimeDeadline { .. } }),
         "{end:?}"
     );
     assert!(pair.source.is_running());

@@ -191,7 +191,7 @@ pub async fn watch(context: NodeContext) {
         for ExpiringCertificate { user, ends_ms, .. } in
             expiring(&state, unix_ms()).into_iter().filter(|it| !it.is_warned)
         {
-            context.report(Command::Govern(Govern::WarnOfEnd { user, ends_ms })).await;
+            context.report(Command::Govern(Govern::WarnOfExpiry { user, ends_ms })).await;
         }
     }
 }

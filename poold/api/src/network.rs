@@ -40,7 +40,7 @@ pub fn network(state: &PoolState, network: &Network) -> v1::Network {
     let on_it =
         |vm: &&Vm| vm.running_spec().nics.iter().chain(&vm.spec.nics).any(|nic| nic.network == network.id);
     // Guests get their DHCP settings at boot, so those started before the last change still have the old ones.
-    let asked_before = |vm: &&Vm| vm.is_reported_running() && vm.running_since_ms < network.told_ms;
+    let asked_before = |vm: &&Vm| vm.is_reported_running() && vm.running_since_ms < network.notified_ms;
     let mut view = v1::Network {
         id: network.id.0,
         name: network.name.clone(),
@@ -399,7 +399,7 @@ mod tests {
             let (id, neighbours) = (proto::NetworkId(7), Vec::new());
             network(
                 &PoolState::default(),
-                &Network { id, name, link, addressing, told_ms: 0, ipv6, neighbours, created_ms: 0 },
+                &Network { id, name, link, addressing, notified_ms: 0, ipv6, neighbours, created_ms: 0 },
             )
         };
         let old = view(nat.clone());

@@ -4,7 +4,7 @@ use crate::{
     Command, Entry, EntryForm, Outcome, PoolState, Rejection, Seed, Timing,
     command::{
         CreateGroup, CreateVm, GroupCommand, HostCommand, HostFacts, ImageCommand, InitPool, JoinHost,
-        LastSequence, MigrationCommand, PoolCommand, ReportCopies, ReportedCopy, SetVm, UpdateHost,
+        LastSequence, MigrationCommand, PoolCommand, ReportInventory, ReportedReplica, SetVm, UpdateHost,
         VmCommand, VolumeCommand,
     },
     features, invariants,
@@ -133,9 +133,9 @@ impl Pool {
     }
 
     /// Submits the complete post-recovery replica inventory of a host's first store, opened at `incarnation`.
-    pub(crate) fn report(&mut self, host: HostId, incarnation: Incarnation, copies: Vec<ReportedCopy>) {
-        let report = ReportCopies { store: host.into(), incarnation, copies, is_last: true };
-        self.accept(Command::Volume(VolumeCommand::ReportCopies(report)));
+    pub(crate) fn report(&mut self, host: HostId, incarnation: Incarnation, copies: Vec<ReportedReplica>) {
+        let report = ReportInventory { store: host.into(), incarnation, copies, is_last: true };
+        self.accept(Command::Volume(VolumeCommand::ReportInventory(report)));
     }
 
     /// Returns the ids of the member hosts in join order.

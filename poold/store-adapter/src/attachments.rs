@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn nobody_attaches_while_it_is_not_known_which_copy_got_furthest() {
         let mut state = state(Epoch(4));
-        state.survey.volumes.insert(VOLUME, Vec::new());
+        state.inventory.volumes.insert(VOLUME, Vec::new());
         assert!(matches!(attachment(&state, ME, VOLUME, Epoch(4)), Err(AttachRefused::Unavailable { .. })));
     }
 

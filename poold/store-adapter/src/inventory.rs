@@ -2,21 +2,21 @@
 //! compiles this file, so it must not depend on the rest of the daemon.
 
 use pool_state::{
-    command::ReportedCopy,
+    command::ReportedReplica,
     state::{CopyCondition, Position, volume::inventory::CopyContents},
 };
 use storage::{Condition, Lineage, ReplicaProgress, Tail};
 use types::{ByteCount, VolumeId};
 
 /// Builds the report for one replica. `size` is the volume's size as the store remembers it, or 0 if unknown.
-pub fn reported(volume: VolumeId, reach: ReplicaProgress, size: ByteCount) -> ReportedCopy {
+pub fn reported(volume: VolumeId, reach: ReplicaProgress, size: ByteCount) -> ReportedReplica {
     let ReplicaProgress { last, promised, condition } = reach;
     let condition = match condition {
         Condition::Whole => CopyCondition::Whole,
         Condition::Partial => CopyCondition::Partial,
         Condition::Damaged => CopyCondition::Damaged,
     };
-    ReportedCopy { volume, last: position(last), promised, condition, size }
+    ReportedReplica { volume, last: position(last), promised, condition, size }
 }
 
 /// Returns the last write and the snapshots of a replica, unless it is incomplete or damaged. `reach` must be read

@@ -58,9 +58,9 @@ impl MigrationStats {
             "{name}'s move from {from} to {to} failed: {record}\n{}",
             output.stderr
         );
-        let blackout = record["blackout_ms"].as_f64().context("the record has a blackout")?;
-        println!("{name} from {from} to {to}: {} ms, blackout {blackout} ms", record["total_ms"]);
-        self.max_downtime_ms = self.max_downtime_ms.max(blackout);
+        let downtime = record["blackout_ms"].as_f64().context("the record has a blackout")?;
+        println!("{name} from {from} to {to}: {} ms, blackout {downtime} ms", record["total_ms"]);
+        self.max_downtime_ms = self.max_downtime_ms.max(downtime);
         Ok(true)
     }
 }

@@ -228,7 +228,7 @@ impl World {
             };
             let reports = present.reports(&self.state, describe);
             for report in reports {
-                let _ = self.apply(&principal, VolumeCommand::ReportCopies(report).into());
+                let _ = self.apply(&principal, VolumeCommand::ReportInventory(report).into());
             }
             let read = |volume| {
                 let reader = self.slot(store)?.engine.as_ref()?.reader();

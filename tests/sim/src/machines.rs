@@ -61,7 +61,7 @@ impl World {
             }
         }
         let members = self.state.members().map(|host| (host.id, host.state)).collect();
-        let tick = LeaseEvent::Tick { members, braked: self.state.settings.ha_braked };
+        let tick = LeaseEvent::Tick { members, recovery_on_hold: self.state.settings.ha_braked };
         for command in self.leases.handle(now_ms, tick) {
             if let LeaseCommand::Propose(command) = command {
                 let _ = self.apply("leader", command);

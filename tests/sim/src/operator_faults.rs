@@ -210,8 +210,8 @@ impl World {
         let reader = |store: &StoreId| Some(self.slot(*store)?.engine.as_ref()?.reader());
         let promised = stores.iter().filter_map(|store| Some(reader(store)?.position(id).0.promised()));
         let promised = promised.max().unwrap_or_default();
-        let survey = |store: &StoreId| Some((*store, reader(store)?.inventory(id).ok()??));
-        let found: Vec<(StoreId, StoredReplica)> = stores.iter().filter_map(survey).collect();
+        let inventory = |store: &StoreId| Some((*store, reader(store)?.inventory(id).ok()??));
+        let found: Vec<(StoreId, StoredReplica)> = stores.iter().filter_map(inventory).collect();
         let Some((store, copy)) = found.get(at % found.len().max(1)) else { return };
         let snapshots = copy.lineage.snapshots.iter().map(|it| ChosenSnapshot {
             snapshot: it.snapshot,

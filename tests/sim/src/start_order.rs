@@ -56,7 +56,7 @@ impl World {
             let idle = self.state.vms.get(&vm).filter(|vm| vm.placement.is_none());
             let Some(disks) = idle.map(|vm| vm.spec.volumes().collect::<Vec<_>>()) else { continue };
             disks.into_iter().for_each(|disk| self.close_volume(disk));
-            self.ask_pool(VmCommand::StartVmInTurn { vm });
+            self.ask_pool(VmCommand::StartVmInOrder { vm });
         }
     }
 
@@ -65,7 +65,7 @@ impl World {
         let group = self.state.groups.values().next();
         let vms: Vec<VmId> = group.map(|group| group.vms.iter().rev().copied().collect()).unwrap_or_default();
         for vm in &vms {
-            self.ask_pool(VmCommand::StopVmInTurn { vm: *vm });
+            self.ask_pool(VmCommand::StopVmInOrder { vm: *vm });
         }
         self.wait_for(|world| {
             let mut members = vms.iter().filter_map(|vm| world.state.vms.get(vm));

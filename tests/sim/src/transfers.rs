@@ -40,7 +40,7 @@ impl World {
         } else {
             TransferEnd::Failed { problem: "it took too long".into() }
         };
-        if self.ask_pool(VolumeCommand::EndLoan { volume: id, key, end }).is_some() && is_written {
+        if self.ask_pool(VolumeCommand::EndTransferSession { volume: id, key, end }).is_some() && is_written {
             self.adopt(id, vec![vec![content]; BLOCKS as usize]);
         }
         Ok(())
@@ -118,7 +118,7 @@ impl World {
         };
         let _ = self.apply(
             &host.to_string(),
-            VolumeCommand::EndLoan { volume: id, key: transfer_session.key, end }.into(),
+            VolumeCommand::EndTransferSession { volume: id, key: transfer_session.key, end }.into(),
         );
     }
 }

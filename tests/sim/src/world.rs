@@ -240,7 +240,7 @@ impl World {
         }
         self.planned = (self.state.revision, self.now);
         for command in plan(&self.state, &LeaderView::at(self.now_ms())) {
-            if let Command::Volume(VolumeCommand::GiveReportUp { store }) = command {
+            if let Command::Volume(VolumeCommand::SkipInventoryReport { store }) = command {
                 self.note_given_up(store);
             }
             let _ = self.apply("planner", command);

@@ -129,12 +129,12 @@ impl Guest {
         let state = self.machine.save()?.encode(StateVersion::NEWEST)?;
         let last_pages = self.copy_dirty(&from, &to)?;
         next.machine.load(&MachineState::decode(&state)?)?;
-        let blackout = stopped.elapsed();
+        let downtime = stopped.elapsed();
         let moved = began.elapsed();
         verify_equal(&from, &to)?;
         next.machine.resume();
         *self = Self { seen: self.seen, commands: self.commands, ..next };
-        Ok(MigrationStats { total: moved, downtime: blackout, pages: pages + last_pages, last_pages })
+        Ok(MigrationStats { total: moved, downtime, pages: pages + last_pages, last_pages })
     }
 
     /// Copies all dirty pages. Each chunk's dirty bits are cleared before its pages are read.

@@ -185,7 +185,7 @@ impl PoolService for PoolApi {
         let mut state = self.read().await?;
         // Record the backup, so that revoking the token can report that the CA key has left the pool.
         if state.has_feature(Feature::TokenOrigins) && !state.origins_of(&principal.to_string()).is_empty() {
-            (_, state) = self.change(&principal, None, Govern::NoteBackup.into()).await?;
+            (_, state) = self.change(&principal, None, Govern::RecordBackup.into()).await?;
         }
         let bytes = backup::encode(&state).map_err(|error| Status::internal(error.to_string()))?;
         let pieces: Vec<_> =

@@ -27,12 +27,12 @@ const STEP_MS_MIN: u64 = 5_000;
 const HOUR_MS: u64 = 60 * 60_000;
 
 /// gRPC service `FiguresService`.
-pub struct FiguresApi {
+pub struct TimeSeriesApi {
     context: NodeContext,
     agents: Agents,
 }
 
-impl FiguresApi {
+impl TimeSeriesApi {
     #[must_use]
     pub fn new(context: NodeContext, agents: Agents) -> Self {
         Self { context, agents }
@@ -90,7 +90,7 @@ fn merged(state: &PoolState, answers: BTreeMap<HostId, AgentHistory>) -> Vec<Fig
 }
 
 #[tonic::async_trait]
-impl FiguresService for FiguresApi {
+impl FiguresService for TimeSeriesApi {
     async fn history(
         &self,
         request: Request<FiguresHistoryRequest>,

@@ -41,7 +41,8 @@ const DELAY_S: u32 = 30;
 
 fn rule(word: &str, delay_s: Option<u32>) -> Result<GroupRule, Status> {
     let in_order = GroupRule::InOrder { delay_s: delay_s.unwrap_or(DELAY_S) };
-    let all = [GroupRule::Together, GroupRule::Apart, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order];
+    let all =
+        [GroupRule::Affinity, GroupRule::AntiAffinity, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order];
     let rule = all.into_iter().find(|rule| rule.as_str() == word).ok_or_else(|| {
         Status::invalid_argument(format!(
             "rule `{word}` is not one of together, apart, on-hosts, not-on-hosts or in-order"
@@ -194,8 +195,8 @@ mod tests {
         assert_eq!(set(in_order(7), None, None), None);
         assert_eq!(set(in_order(7), None, Some(0)), Some(in_order(0)));
         assert_eq!(set(in_order(7), Some("in-order"), None), Some(in_order(7)));
-        assert_eq!(set(in_order(7), Some("apart"), None), Some(GroupRule::Apart));
-        assert_eq!(set(GroupRule::Apart, Some("in-order"), None), Some(in_order(DELAY_S)));
-        assert!(new_rule(GroupRule::Apart, None, Some(5)).is_err());
+        assert_eq!(set(in_order(7), Some("apart"), None), Some(GroupRule::AntiAffinity));
+        assert_eq!(set(GroupRule::AntiAffinity, Some("in-order"), None), Some(in_order(DELAY_S)));
+        assert!(new_rule(GroupRule::AntiAffinity, None, Some(5)).is_err());
     }
 }

@@ -6,7 +6,7 @@ use pool_state::{
     Command, PoolState,
     command::{TemplateCommand, Updates},
     spec::{GuestSeed, UserKeys},
-    state::{self, NewVm, TemplateVersion, WhenMade},
+    state::{self, AfterProvisioning, NewVm, TemplateVersion},
 };
 use poold_core::{
     auth::{Principal, require_user},
@@ -130,7 +130,7 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         name,
         spec,
         disk_size: (disk_size_bytes > 0).then_some(ByteCount(disk_size_bytes)),
-        then: if no_start { WhenMade::Stay } else { WhenMade::Start },
+        then: if no_start { AfterProvisioning::Stay } else { AfterProvisioning::Start },
     });
     let (template, version) = (template.id, version.number);
     let texts = texts.into_iter().flatten().collect();

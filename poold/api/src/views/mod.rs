@@ -504,9 +504,9 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
             match task.vm.and_then(|vm| state.vms.get(&vm)) {
                 Some(vm) => state.vm_state(vm).as_str().to_owned(),
-                None => state.makings.get(&task.id).map_or(String::new(), |making| {
-                    let made = making.disks.iter().filter(|disk| disk.volume.is_some()).count();
-                    format!("{made} of {} disks cloned", making.disks.len())
+                None => state.provisionings.get(&task.id).map_or(String::new(), |provisioning| {
+                    let made = provisioning.disks.iter().filter(|disk| disk.volume.is_some()).count();
+                    format!("{made} of {} disks cloned", provisioning.disks.len())
                 }),
             }
         }

@@ -140,7 +140,7 @@ fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> 
     let has_machine = vm.placement.is_some() || vm.is_suspended();
     if request.force && takes && has_machine && !vm.can_plug() {
         let vm = vm.name.clone();
-        return views::found(Err(Rejection::from(VmRejection::CannotPull { vm })));
+        return views::found(Err(Rejection::from(VmRejection::CannotForceUnplug { vm })));
     }
     Ok(())
 }
@@ -194,7 +194,7 @@ impl VmService for VmApi {
         if !request.force {
             return Ok(Response::new(view_of(&state, vm)?));
         }
-        let pull = Command::Vm(VmCommand::PullVmDevices { vm });
+        let pull = Command::Vm(VmCommand::ForceUnplugVmDevices { vm });
         let (_, state) = self.context.change(&principal, None, pull).await?;
         Ok(Response::new(view_of(&state, vm)?))
     }
@@ -228,7 +228,7 @@ impl VmService for VmApi {
         crate::vm::start_check::check(&state, &vm, meta.as_ref())?;
         let in_turn = in_turn && host.is_none() && state.has_feature(Feature::StartOrder);
         let command =
-            |vm| if in_turn { VmCommand::StartVmInTurn { vm } } else { VmCommand::StartVm { vm, host } };
+            |vm| if in_turn { VmCommand::StartVmInOrder { vm } } else { VmCommand::StartVm { vm, host } };
         self.task(&principal, meta, &vm, |vm| Command::Vm(command(vm))).await
     }
 
@@ -239,7 +239,7 @@ impl VmService for VmApi {
         // Ignore the requested timeout until all hosts support it; older hosts use one fixed timeout for all guests.
         let knows = self.context.consensus.local().has_feature(Feature::StopTimes);
         let command = |vm| match (mode, if knows { guest_timeout_s } else { 0 }) {
-            (StopMode::Clean, 0) if knows && in_turn => VmCommand::StopVmInTurn { vm },
+            (StopMode::Clean, 0) if knows && in_turn => VmCommand::StopVmInOrder { vm },
             (StopMode::Clean, seconds @ 1..) => VmCommand::StopVmWithin { vm, seconds },
             (mode, _) => VmCommand::StopVm { vm, mode },
         };

@@ -144,7 +144,7 @@ impl RecoveryService for RecoveryApi {
             return views::found(Err(Rejection::from(CopyRejection::NotLost { volume })));
         }
         let stores = state.stores_holding_volume(volume);
-        let none = || CopyRejection::NoCopy { volume: volume.name.clone(), host: host.clone() };
+        let none = || CopyRejection::NoReplica { volume: volume.name.clone(), host: host.clone() };
         let named = views::found(state.resolve_store_among(&host, &stores))?;
         let named = views::found(named.ok_or_else(|| Rejection::from(none())))?;
         let given_up = given_up(&state, &give_up, &stores)?;

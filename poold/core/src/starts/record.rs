@@ -80,9 +80,9 @@ mod tests {
     fn what_is_written_is_read_and_nothing_that_was_cut_off() {
         let known = Peer { start: 3, attempt: 9, address: "10.0.0.2:7443".to_owned() };
         let peers = BTreeMap::from([(HostId(2), known), (HostId(3), Peer::default())]);
-        for is_anew in [false, true] {
+        for is_unknown in [false, true] {
             let record =
-                Record { own: 12, own_is_unknown: is_anew, boot_id: "b".to_owned(), peers: peers.clone() };
+                Record { own: 12, own_is_unknown: is_unknown, boot_id: "b".to_owned(), peers: peers.clone() };
             let text = record.text();
             assert_eq!(Record::parse(&text), Some(record));
             for cut in 0..text.len() {

@@ -180,9 +180,9 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
             }
             None if leads.is_some() => {
                 let members: Vec<_> = state.members().map(|host| (host.id, host.state)).collect();
-                let braked = state.settings.ha_braked;
-                let calm = Duration::from_millis(table.tick_delay_ms(now_ms(), &members, braked));
-                let event = LeaseEvent::Tick { members, braked };
+                let recovery_on_hold = state.settings.ha_braked;
+                let calm = Duration::from_millis(table.tick_delay_ms(now_ms(), &members, recovery_on_hold));
+                let event = LeaseEvent::Tick { members, recovery_on_hold };
                 decide(&mut table, event, leads, &context.consensus, &decisions);
                 due = if calm < renewal_interval {
                     Instant::now() + calm.max(tick)

@@ -8,7 +8,7 @@ use super::stores::StoreFacts;
 use super::unclaimed::Unclaimed;
 use pool_state::{
     PoolState,
-    command::{Command, DiskCommand, DiskServes, HostCommand, ReportCopies, UpdateHost, VolumeCommand},
+    command::{Command, DiskCommand, DiskServes, HostCommand, ReportInventory, UpdateHost, VolumeCommand},
     state::{HostState, StoreSpace},
     stored::{IsrCorrection, StoreContents},
 };
@@ -94,7 +94,7 @@ impl Housekeeper {
     fn interests(&self, state: &PoolState) -> Interests {
         let host = state.hosts.get(&self.context.host).map(|host| host.state);
         let has_problem = state.store(self.store).is_some_and(|store| store.problem().is_some());
-        let inventoried = state.survey.volumes.len();
+        let inventoried = state.inventory.volumes.len();
         (
             host,
             state.settings.feature_level,
@@ -169,7 +169,7 @@ impl Housekeeper {
                 Some(reported(volume, server.reach(volume)?, size))
             })
         });
-        let reports: Vec<ReportCopies> = match reports.await {
+        let reports: Vec<ReportInventory> = match reports.await {
             Ok(reports) => reports,
             Err(error) => {
                 tracing::error!(%error, store = %self.store, "inspecting the store's replicas failed");
@@ -177,7 +177,7 @@ impl Housekeeper {
             }
         };
         for report in reports {
-            let command = Command::Volume(VolumeCommand::ReportCopies(report));
+            let command = Command::Volume(VolumeCommand::ReportInventory(report));
             if let Err(error) = self.context.try_report(command).await {
                 tracing::warn!(%error, store = %self.store, "reporting the positions of this store's replicas failed");
                 return false;

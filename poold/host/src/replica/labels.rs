@@ -202,7 +202,7 @@ mod tests {
         let size =
             |state: &PoolState| updated_labels(&before, state, [(ID, tail(3))].into_iter(), 9).0[&ID].size;
         assert_eq!(size(&state), ByteCount(1 << 30));
-        state.survey.volumes.insert(ID, Vec::new());
+        state.inventory.volumes.insert(ID, Vec::new());
         assert_eq!(size(&state), ByteCount(2 << 30));
     }
 

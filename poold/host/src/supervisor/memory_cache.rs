@@ -74,7 +74,7 @@ pub struct MemoryCache {
     /// The cached images, oldest first.
     images: Mutex<Vec<(VmId, CachedMemory)>>,
     /// A lock for each VM whose memory image is being created or requested.
-    making: Mutex<BTreeMap<VmId, ImageLock>>,
+    creation_locks: Mutex<BTreeMap<VmId, ImageLock>>,
 }
 
 /// Per-VM lock held while its cached memory image is created, which takes a second per 2 GiB. An immediate return
@@ -93,8 +93,8 @@ impl MemoryCache {
         pid: i32,
         migration: MigrationId,
     ) -> Result<(), KeepError> {
-        let making = self.image_lock(vm);
-        let _making = making.lock().await;
+        let creation_locks = self.image_lock(vm);
+        let _creating = creation_locks.lock().await;
         if let Some(image) = CachedMemory::of(machine, pid, migration).await? {
             self.put(vm, image);
         }
@@ -122,9 +122,9 @@ impl MemoryCache {
 
     fn image_lock(&self, vm: VmId) -> ImageLock {
         // The map of locks is consistent even if its mutex is poisoned.
-        let mut making = self.making.lock().unwrap_or_else(PoisonError::into_inner);
-        making.retain(|_, used| Arc::strong_count(used) > 1);
-        making.entry(vm).or_default().clone()
+        let mut creation_locks = self.creation_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        creation_locks.retain(|_, used| Arc::strong_count(used) > 1);
+        creation_locks.entry(vm).or_default().clone()
     }
 
     fn take_made(&self, vm: VmId) -> Option<CachedMemory> {
@@ -168,7 +168,7 @@ mod tests {
         let images = MemoryCache::default();
         images.put(VmId(5), image(1 << 20));
         let of_vm = images.image_lock(VmId(4));
-        let making = of_vm.lock().await;
+        let creation_locks = of_vm.lock().await;
         let mut taking = std::pin::pin!(images.take(VmId(4)));
         assert!(futures::poll!(taking.as_mut()).is_pending());
         let other = std::pin::pin!(images.take(VmId(5)));
@@ -177,11 +177,11 @@ mod tests {
             "it has nothing to wait for"
         );
         images.put(VmId(4), image(1 << 20));
-        drop(making);
+        drop(creation_locks);
         assert!(taking.await.is_some());
         drop(of_vm);
         drop(images.image_lock(VmId(6)));
-        assert_eq!(images.making.lock().unwrap().len(), 1, "what nobody uses is forgotten");
+        assert_eq!(images.creation_locks.lock().unwrap().len(), 1, "what nobody uses is forgotten");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  client ──parts──▶ import ──pieces──▶ poold-vm --volume ──▶ replicas
-//!                      │  └── ImportVolume, EndLoan ──▶ pool
+//!                      │  └── ImportVolume, EndTransferSession ──▶ pool
 //!  client ◀──parts── export ◀──pieces── poold-vm --volume
 //! ```
 //! On any interruption the session's guard is dropped; the reconciler then ends the session, and an incomplete import
@@ -254,7 +254,8 @@ impl VolumeTransfers {
             Ok(()) => TransferEnd::Done,
             Err(status) => TransferEnd::Failed { problem: status.message().to_owned() },
         };
-        let command = Command::Volume(VolumeCommand::EndLoan { volume, key: transfer_session.key(), end });
+        let command =
+            Command::Volume(VolumeCommand::EndTransferSession { volume, key: transfer_session.key(), end });
         let ended = self.context.try_report(command).await;
         drop(transfer_session);
         ended.map_err(|error| {

@@ -321,7 +321,7 @@ mod tests {
             let (name, ipv6, neighbours) = ("lab".to_owned(), Ipv6Mode::Lan, Vec::new());
             state.networks.insert(
                 id,
-                Network { id, name, link, addressing, told_ms: 0, ipv6, neighbours, created_ms: 0 },
+                Network { id, name, link, addressing, notified_ms: 0, ipv6, neighbours, created_ms: 0 },
             );
             let vm = Vm { machine_version, ..Vm::unused(VmId(10), "web", VmSpec::default()) };
             let defaults = HostDefaults { dns: vec![[192, 0, 2, 53].into()], mtus: [(id, mtu_here)].into() };

@@ -71,7 +71,7 @@ fn subject(state: &PoolState, action: &HostAction) -> (Option<VmId>, Option<Task
             | Command::Vm(VmCommand::VmShortOfSpace { vm, .. })
             | Command::Vm(VmCommand::VmSeedRead { vm, .. })
             | Command::Vm(VmCommand::VmStaysFrozen { vm, .. })
-            | Command::Vm(VmCommand::VmAnswers { vm, .. })
+            | Command::Vm(VmCommand::GuestAgentResponded { vm, .. })
             | Command::Vm(VmCommand::VmMemoryMoved(VmMemoryMoved { vm, .. }))
             | Command::Vm(VmCommand::PlugVmDisk { vm, .. })
             | Command::Vm(VmCommand::VmDiskReleased { vm, .. })

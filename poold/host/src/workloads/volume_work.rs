@@ -67,7 +67,7 @@ impl Executor {
             Err(status) if is_final(&status) => TransferEnd::Failed { problem: status.message().to_owned() },
             Err(status) => return Err(ActionError::Copy { volume, cause: status.message().to_owned() }),
         };
-        let report = VolumeCommand::EndLoan { volume, key: transfer_session.key, end };
+        let report = VolumeCommand::EndTransferSession { volume, key: transfer_session.key, end };
         Ok(self.context.try_report(Command::Volume(report)).await?)
     }
 

@@ -100,7 +100,7 @@ pub const RULES: [Rule; 22] = [
         "check the hosts, then run `poolctl ha resume`",
     ),
     rule(
-        AlertKind::MajorityAtRisk,
+        AlertKind::QuorumAtRisk,
         "majority-at-risk",
         (Warning, 300),
         "a voter is missing: if one more fails, nothing can be changed and no VM restarts",
@@ -345,7 +345,7 @@ fn of_hosts(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     }
     // A single-voter pool is deliberate and raises no alert; `pool status` and `ha plan` explain its risk.
     let at_risk = quorum::warnings(state, &view.voters).into_iter().filter(|_| view.voters.len() > 1);
-    found.extend(at_risk.map(|text| Condition::new(AlertKind::MajorityAtRisk, "pool", pool.clone(), text)));
+    found.extend(at_risk.map(|text| Condition::new(AlertKind::QuorumAtRisk, "pool", pool.clone(), text)));
     let mut clocks: Vec<i64> = view.clocks_ms.values().copied().collect();
     clocks.sort_unstable();
     if let Some(usual) = clocks.get(clocks.len() / 2) {
@@ -502,7 +502,7 @@ pub fn next(
             since_ms: *since_ms,
             raised_ms: None,
             ended_ms: None,
-            is_told: false,
+            is_notified: false,
         });
         // Refresh the alert's text, which can change while it lasts: an emptied disk may now be unmounted, which has
         // another remedy.
@@ -520,7 +520,7 @@ pub fn next(
         seen.insert(key);
     }
     for (key, alert) in known.iter().filter(|(key, _)| !seen.contains(*key)) {
-        let must_tell = tells && alert.is_told;
+        let must_tell = tells && alert.is_notified;
         if !must_tell {
             changes.insert(key.clone(), None);
         } else if alert.ended_ms.is_none() {

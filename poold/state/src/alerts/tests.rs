@@ -36,10 +36,10 @@ fn a_pool_at_rest_has_none_and_a_lost_host_is_one_with_all_that_is_on_it() {
     assert_eq!(kinds(&pool, &view), []);
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     assert_eq!(kinds(&pool, &view), [AlertKind::HostLost]);
-    pool.accept(Command::Pool(PoolCommand::SetBrake));
+    pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
     assert_eq!(kinds(&pool, &view), [AlertKind::HostLost, AlertKind::RecoveryHeld]);
     let voters = AlertView { voters: hosts, ..view };
-    assert!(kinds(&pool, &voters).contains(&AlertKind::MajorityAtRisk));
+    assert!(kinds(&pool, &voters).contains(&AlertKind::QuorumAtRisk));
 }
 
 #[test]
@@ -94,14 +94,14 @@ fn a_vm_that_runs_is_told_if_its_guest_stands_still_or_reboots_again_and_again()
 fn a_volume_that_soon_takes_no_more_snapshots_is_told() {
     let mut pool = Pool::new(1);
     let volume = pool.volume("data");
-    let is_told = |pool: &Pool| kinds(pool, &AlertView::default()).contains(&AlertKind::SnapshotsFull);
+    let is_notified = |pool: &Pool| kinds(pool, &AlertView::default()).contains(&AlertKind::SnapshotsFull);
     let many = VOLUME_DEPTH_MAX - SNAPSHOTS_LEFT_MAX;
     for count in 0..many {
-        assert!(!is_told(&pool), "{count} snapshots");
+        assert!(!is_notified(&pool), "{count} snapshots");
         let name = format!("night-{count}");
         pool.accept(Command::Volume(VolumeCommand::TakeSnapshot { volume, name }));
     }
-    assert!(is_told(&pool));
+    assert!(is_notified(&pool));
     let told =
         format!("a volume has {many} snapshots or more; at {VOLUME_DEPTH_MAX} it takes no further ones");
     assert_eq!(AlertKind::SnapshotsFull.rule().meaning, told);
@@ -164,7 +164,7 @@ fn an_alert_is_raised_after_its_time_and_its_end_is_kept_until_it_was_told() {
     // An alert that was never notified is simply removed.
     assert_eq!(next(&known, &[], 2_000_000, true).values().next(), Some(&None));
     let key = known.iter().next().unwrap().0.clone();
-    known.insert(key, Alert { is_told: true, ..alert });
+    known.insert(key, Alert { is_notified: true, ..alert });
     assert_eq!(
         next(&known, &[], 2_000_000, false).values().next(),
         Some(&None),
@@ -177,7 +177,7 @@ fn an_alert_is_raised_after_its_time_and_its_end_is_kept_until_it_was_told() {
     let changes = next(&known, &short(), 2_200_000, true);
     apply(&mut known, changes);
     let back = known.values().next().unwrap();
-    assert!(back.ended_ms.is_none() && back.is_told, "it was never said to be over: {back:?}");
+    assert!(back.ended_ms.is_none() && back.is_notified, "it was never said to be over: {back:?}");
 }
 
 #[test]

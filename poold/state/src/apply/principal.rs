@@ -11,7 +11,7 @@ use crate::{
 /// user who started the task.
 pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
     let task = match &entry.command {
-        Command::Template(TemplateCommand::StepMaking { task })
+        Command::Template(TemplateCommand::StepProvisioning { task })
         | Command::Vm(VmCommand::StepVmClone { task } | VmCommand::StepVmSnapshot { task }) => {
             state.tasks.get(task)
         }

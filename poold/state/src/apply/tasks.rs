@@ -190,7 +190,7 @@ impl Change<'_> {
             .wording("it was not over in time; the pool goes on trying", "timed out; the pool keeps trying");
         match kind {
             TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate
-                if self.state.makings.contains(&id) =>
+                if self.state.provisionings.contains(&id) =>
             {
                 self.abort_provisioning(
                     id,

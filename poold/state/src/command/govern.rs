@@ -73,7 +73,8 @@ pub enum Govern {
     /// e.g. for an unknown name. If the request has already succeeded, this command fails as a reuse of its ID.
     RefuseRequest,
     /// Emits the leader's warning that a certificate expires soon, once per certificate.
-    WarnOfEnd {
+    #[serde(rename = "WarnOfEnd")]
+    WarnOfExpiry {
         /// The user whose certificate expires; `None` means the pool's CA.
         user: Option<String>,
         /// Expiry of the certificate, in Unix milliseconds.
@@ -82,7 +83,8 @@ pub enum Govern {
     /// Revokes an access token, if it still exists, and all access that was granted through it.
     RevokeWithGrants { token: TokenId },
     /// Records that the entry's principal downloads a backup of the pool.
-    NoteBackup,
+    #[serde(rename = "NoteBackup")]
+    RecordBackup,
 }
 
 /// Changes to the pool's settings; a field that is `None` is left unchanged.

@@ -69,14 +69,15 @@ pub enum HostCommand {
     /// Records an operator's confirmation that a host that is down is powered off.
     ConfirmDead { host: HostId },
     /// Records, for the next leader, that a host has stopped renewing its lease. The host gets no new lease until
-    /// `HostHeard` clears the record.
+    /// `HostResponded` clears the record.
     HostSilent {
         host: HostId,
         /// Time since the host was last granted a lease.
         silent_ms: u64,
     },
     /// Clears the `HostSilent` record of a host that has responded again.
-    HostHeard { host: HostId },
+    #[serde(rename = "HostHeard")]
+    HostResponded { host: HostId },
     /// Reports that a host's daemon has started.
     CountStart {
         host: HostId,

@@ -58,7 +58,8 @@ pub enum MigrationCommand {
     CancelMigration { migration: MigrationId },
     /// Starts a migration that the leader has planned for a drain, restore or balance task. Returns
     /// `Outcome::Migration`.
-    MoveVm {
+    #[serde(rename = "MoveVm")]
+    QueueMigration {
         vm: VmId,
         target: HostId,
         /// The kind of task that the migration serves.

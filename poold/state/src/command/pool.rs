@@ -21,7 +21,8 @@ pub enum PoolCommand {
     /// Revokes an unused join token.
     RevokeToken { token: TokenId },
     /// Sets the recovery hold, which halts HA recovery because too many hosts went down at once.
-    SetBrake,
+    #[serde(rename = "SetBrake")]
+    SetRecoveryHold,
     /// Lifts the recovery hold.
     HaResume,
     /// Disables HA recovery.

@@ -33,7 +33,8 @@ pub enum TemplateCommand {
         texts: Vec<SeedText>,
     },
     /// Performs the next step of a provisioning task. Proposed by the leader. Returns `Outcome::Task`.
-    StepMaking { task: TaskId },
+    #[serde(rename = "StepMaking")]
+    StepProvisioning { task: TaskId },
     /// Deletes a template or one of its versions. VMs created from it are not affected.
     DeleteTemplate {
         template: TemplateId,

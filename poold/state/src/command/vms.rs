@@ -147,11 +147,14 @@ pub enum VmCommand {
     },
     /// Starts a VM on a host of the pool's choice, after its predecessors in its start order group. Returns
     /// `Outcome::Task`.
-    StartVmInTurn { vm: VmId },
+    #[serde(rename = "StartVmInTurn")]
+    StartVmInOrder { vm: VmId },
     /// Shuts a VM down cleanly, after its successors in its start order group. Returns `Outcome::Task`.
-    StopVmInTurn { vm: VmId },
+    #[serde(rename = "StopVmInTurn")]
+    StopVmInOrder { vm: VmId },
     /// Reports that a VM's guest agent is responding.
-    VmAnswers {
+    #[serde(rename = "VmAnswers")]
+    GuestAgentResponded {
         vm: VmId,
         /// Placement epoch of the VM that the report applies to.
         epoch: Epoch,
@@ -214,7 +217,8 @@ pub enum VmCommand {
         memory: ByteCount,
     },
     /// Removes by force all disks and NICs that are no longer configured, even if the guest still uses them.
-    PullVmDevices { vm: VmId },
+    #[serde(rename = "PullVmDevices")]
+    ForceUnplugVmDevices { vm: VmId },
     /// Records who asked the guest agent to change a login. The new credentials never enter the log. Returns
     /// `Outcome::Vm`.
     ChangeVmLogin { vm: VmId },

@@ -1,6 +1,6 @@
 //! Commands for volumes, their replicas and their in-sync sets.
 
-use super::{RecoverVolume, ReportCopies};
+use super::{RecoverVolume, ReportInventory};
 use crate::state::{
     DamageFindings, EpochStart, Position, ScrubCounts, TransferKey, VolumeLimits, VolumeWork,
 };
@@ -86,7 +86,8 @@ pub enum VolumeCommand {
         key: TransferKey,
     },
     /// Ends a transfer session, successfully or not. Returns `Outcome::Task`.
-    EndLoan {
+    #[serde(rename = "EndLoan")]
+    EndTransferSession {
         volume: VolumeId,
         /// Key of the transfer session.
         key: TransferKey,
@@ -182,10 +183,12 @@ pub enum VolumeCommand {
     /// `Outcome::Volume`.
     RecoverVolume(RecoverVolume),
     /// Reports a store's replicas to the replica inventory after a pool recovery.
-    ReportCopies(ReportCopies),
+    #[serde(rename = "ReportCopies")]
+    ReportInventory(ReportInventory),
     /// Stops waiting for the inventory report of a store that has been down for too long. Volumes that list the store
     /// still wait. Proposed by the leader.
-    GiveReportUp { store: StoreId },
+    #[serde(rename = "GiveReportUp")]
+    SkipInventoryReport { store: StoreId },
     /// Raises all volumes to the default replica count, except those whose count an operator chose. Returns
     /// `Outcome::Done`.
     RaiseReplicas,

@@ -32,7 +32,7 @@ fn a_vm_that_is_down_says_what_would_help() {
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
     let text = |pool: &Pool, vm| explain(&pool.state, pool.vm(vm)).reasons.join("; ");
     assert!(text(&pool, pet).contains("confirm-dead h1"), "{}", text(&pool, pet));
-    pool.accept(Command::Pool(PoolCommand::SetBrake));
+    pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
     assert!(text(&pool, web).contains("ha resume"));
     pool.accept(Command::Pool(PoolCommand::HaResume));
     pool.accept(Command::Pool(PoolCommand::HaDisarm));
@@ -72,7 +72,7 @@ fn every_reason_against_a_host_is_told() {
         }),
         ("group apart", |pool, vm, other| {
             let there = pool.running_vm("there", other, HaPolicy::Restart);
-            pool.group("apart", (GroupRule::Apart, GroupStrength::Must), &[vm, there], &[]);
+            pool.group("apart", (GroupRule::AntiAffinity, GroupStrength::Must), &[vm, there], &[]);
         }),
         ("host h2 is in cluster fast", |pool, _, other| {
             let create =

@@ -278,7 +278,7 @@ mod tests {
         let full = explained(&pool, id);
         assert_eq!(full.next, None);
         assert!(full.remedies[1].contains("add a host"), "{full:?}");
-        pool.accept(Command::Pool(PoolCommand::SetBrake));
+        pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
         assert!(explained(&pool, id).remedies[1].contains("poolctl ha resume"));
         for host in &hosts[1..] {
             pool.accept(Command::Host(HostCommand::HostLost { host: *host }));

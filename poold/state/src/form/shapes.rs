@@ -16,12 +16,12 @@ use crate::{
     outcome::Outcome,
     spec::NetworkConfig,
     state::{
-        AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning, DiskMaintenance, EventKind,
-        Granted, GroupRule, GroupStrength, GuestFiles, HaPolicy, Holder, HostMaintenance, HostState,
-        Ipv6Mode, MemoryStage, MigrationCause, MigrationOutcome, MigrationPhase, MigrationPolicy, NbdPolicy,
-        NetworkFault, NetworkLink, Product, RewriteKind, Role, SeedUse, ServiceWanted, SnapshotState,
-        StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState, TransferPurpose,
-        VmSnapshotState, VolumeWork, WhenMade,
+        AfterProvisioning, AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning,
+        DiskMaintenance, EventKind, Granted, GroupRule, GroupStrength, GuestFiles, HaPolicy, Holder,
+        HostMaintenance, HostState, Ipv6Mode, MemoryStage, MigrationCause, MigrationOutcome, MigrationPhase,
+        MigrationPolicy, NbdPolicy, NetworkFault, NetworkLink, Product, RewriteKind, Role, SeedUse,
+        ServiceWanted, SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState,
+        TransferPurpose, VmSnapshotState, VolumeWork,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -142,7 +142,7 @@ fn shared() -> Shapes {
         CpuLevel,
         CpuProfile,
         Product,
-        WhenMade,
+        AfterProvisioning,
         Desired,
         DiskCloning,
         DiskMaintenance,

@@ -435,11 +435,11 @@ fn check_tasks(state: &PoolState) -> Result<(), Violation> {
             TaskKind::VmRevert { before } => {
                 state.vm_snapshots.get(&before).is_some_and(|before| before.revert.is_some())
             }
-            TaskKind::TemplateCreate | TaskKind::TemplateCopy => state.makings.contains(&task.id),
+            TaskKind::TemplateCreate | TaskKind::TemplateCopy => state.provisionings.contains(&task.id),
             TaskKind::VmCreate => {
                 let vm = task.vm.and_then(|vm| state.vms.get(&vm));
                 let starts = vm.is_some_and(|vm| vm.task == Some(task.id) && vm.placement.is_some());
-                starts != state.makings.contains(&task.id)
+                starts != state.provisionings.contains(&task.id)
             }
             TaskKind::VolumeImport { volume }
             | TaskKind::VolumeExport { volume }
@@ -457,7 +457,7 @@ fn check_tasks(state: &PoolState) -> Result<(), Violation> {
     let ended = |id: &TaskId| state.tasks.get(id).is_none_or(|task| !task.is_running());
     let services = state.volumes.values().filter_map(|volume| volume.service.as_ref()?.task);
     let clonings = state.clonings.values().map(|cloning| cloning.task);
-    let clonings = clonings.chain(state.makings.values().map(|making| making.task));
+    let clonings = clonings.chain(state.provisionings.values().map(|provisioning| provisioning.task));
     let scrubs = state.volumes.values().filter_map(|volume| Some(volume.scrub?.task));
     let waited = state.vms.values().filter_map(|vm| vm.task).chain(services).chain(clonings).chain(scrubs);
     match waited.into_iter().find(ended) {

@@ -1,11 +1,11 @@
 //! Tracks silent hosts across leader changes, so that an election does not restart the failure detection timer.
 //!
 //! ```text
-//!  leader    silent for 3 renewals ─▶ HostSilent ──▶ state ──▶ heard again ─▶ HostHeard ─▶ leases again
+//!  leader    silent for 3 renewals ─▶ HostSilent ──▶ state ──▶ heard again ─▶ HostResponded ─▶ leases again
 //!  any host                                          └─▶ since when, by its own clock
 //!  next leader                                              └─▶ counts on from there
 //! ```
-//! Invariant: once a leader proposes `HostSilent`, no leader grants that host a lease until `HostHeard` is applied. The
+//! Invariant: once a leader proposes `HostSilent`, no leader grants that host a lease until `HostResponded` is applied. The
 //! host's last lease therefore predates the proposal, and any host that sees the record can derive, on its own clock, a
 //! time after which no lease was granted.
 

@@ -57,7 +57,7 @@ pub enum LeaseEvent {
         /// All members and their states as applied at the leader.
         members: Vec<(HostId, HostState)>,
         /// Whether the recovery hold is set in the leader's applied state.
-        braked: bool,
+        recovery_on_hold: bool,
     },
 }
 
@@ -107,8 +107,8 @@ impl LeaseTable {
                 self.silences.observe(now_ms, &state);
                 Vec::new()
             }
-            LeaseEvent::Tick { members, braked } => match self.awake_since(now_ms) {
-                Some(since_ms) => self.tick(now_ms, since_ms, &members, braked),
+            LeaseEvent::Tick { members, recovery_on_hold } => match self.awake_since(now_ms) {
+                Some(since_ms) => self.tick(now_ms, since_ms, &members, recovery_on_hold),
                 None => Vec::new(),
             },
         }
@@ -123,8 +123,8 @@ impl LeaseTable {
     /// Returns how long the caller may skip ticks, unless the state changes: no host is missing or can become suspect
     /// before then. Never exceeds the renewal interval, so that a leader stall is still detected.
     #[must_use]
-    pub fn tick_delay_ms(&self, now_ms: u64, members: &[(HostId, HostState)], braked: bool) -> u64 {
-        if braked || !self.declared.is_empty() || self.silences.are_any() {
+    pub fn tick_delay_ms(&self, now_ms: u64, members: &[(HostId, HostState)], recovery_on_hold: bool) -> u64 {
+        if recovery_on_hold || !self.declared.is_empty() || self.silences.are_any() {
             return 0;
         }
         let until_suspect_ms =
@@ -194,7 +194,7 @@ impl LeaseTable {
         now_ms: u64,
         since_ms: u64,
         members: &[(HostId, HostState)],
-        braked: bool,
+        recovery_on_hold: bool,
     ) -> Vec<LeaseCommand> {
         self.heard_ms.retain(|host, _| members.iter().any(|(member, _)| member == host));
         // Forget the hosts proposed as down once the pool state no longer lists them as up.
@@ -211,8 +211,8 @@ impl LeaseTable {
             })
             .map(|(host, _)| *host)
             .collect();
-        if !braked && self.too_many_vanished(now_ms, since_ms, members, &due) {
-            commands.push(LeaseCommand::Propose(Command::Pool(PoolCommand::SetBrake)));
+        if !recovery_on_hold && self.too_many_vanished(now_ms, since_ms, members, &due) {
+            commands.push(LeaseCommand::Propose(Command::Pool(PoolCommand::SetRecoveryHold)));
         }
         for host in due {
             self.declared.insert(host);
@@ -220,7 +220,7 @@ impl LeaseTable {
         }
         commands.extend(self.returned(now_ms, members));
         commands.extend(self.record_silences(now_ms, since_ms, members));
-        if braked && self.all_present(now_ms, since_ms, members) {
+        if recovery_on_hold && self.all_present(now_ms, since_ms, members) {
             commands.push(LeaseCommand::Propose(Command::Pool(PoolCommand::HaResume)));
         }
         commands
@@ -248,7 +248,7 @@ impl LeaseTable {
             let (host, is_suspect) = (*host, self.is_suspect(now_ms, since_ms, *host));
             if self.silences.is_recorded(host) {
                 if !is_suspect && self.heard_ms.contains_key(&host) && !self.declared.contains(&host) {
-                    commands.push(HostCommand::HostHeard { host });
+                    commands.push(HostCommand::HostResponded { host });
                 }
                 continue;
             }

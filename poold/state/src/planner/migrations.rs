@@ -52,7 +52,7 @@ impl Draft {
                     continue;
                 }
                 TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
-                    self.propose_repeatedly(Command::Template(TemplateCommand::StepMaking { task }));
+                    self.propose_repeatedly(Command::Template(TemplateCommand::StepProvisioning { task }));
                     continue;
                 }
                 TaskKind::VmStart
@@ -162,7 +162,7 @@ impl Draft {
 
     fn begin(&mut self, vm: VmId, source: HostId, target: HostId, cause: MigrationCause) {
         if self.state.exceeded_migration_limits(source, target).is_empty() {
-            self.propose(Command::Migration(MigrationCommand::MoveVm { vm, target, cause }));
+            self.propose(Command::Migration(MigrationCommand::QueueMigration { vm, target, cause }));
         }
     }
 

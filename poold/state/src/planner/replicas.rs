@@ -47,11 +47,11 @@ impl Draft {
     /// Stops waiting for the replica inventory of permanently lost stores. After a recovery, volumes wait for all
     /// stores, but not forever for a store that the state does not list as their replica.
     fn abandon_inventory_reports(&mut self) {
-        let silent = self.state.survey.stores.iter();
+        let silent = self.state.inventory.stores.iter();
         let silent = silent.filter(|(_, store)| store.incarnation.is_none() && !store.is_given_up);
         let lost = silent.map(|(id, _)| *id).filter(|id| self.state.is_store_lost_for_good(*id, self.now_ms));
         for store in lost.collect::<Vec<_>>() {
-            self.propose(Command::Volume(VolumeCommand::GiveReportUp { store }));
+            self.propose(Command::Volume(VolumeCommand::SkipInventoryReport { store }));
         }
     }
 

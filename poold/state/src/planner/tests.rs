@@ -149,7 +149,7 @@ fn nothing_is_recovered_under_the_brake() {
     let mut pool = Pool::new(3);
     let hosts = pool.hosts();
     pool.running_vm("web", hosts[1], HaPolicy::Restart);
-    pool.accept(Command::Pool(PoolCommand::SetBrake));
+    pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     assert_eq!(planned(&pool), []);
     pool.accept(Command::Pool(PoolCommand::HaResume));

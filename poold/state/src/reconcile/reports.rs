@@ -46,7 +46,7 @@ pub(super) fn stays_frozen(vm: &Vm, process: &ObservedProcess) -> Option<Command
 /// Returns a report that the guest agent responds, if the VM is in a group with a start order.
 pub(super) fn answers(state: &PoolState, vm: &Vm, process: &ObservedProcess) -> Option<Command> {
     let is_new = process.answers && vm.answered_ms < vm.running_since_ms && state.is_in_order(vm.id);
-    is_new.then_some(Command::Vm(VmCommand::VmAnswers { vm: vm.id, epoch: vm.epoch }))
+    is_new.then_some(Command::Vm(VmCommand::GuestAgentResponded { vm: vm.id, epoch: vm.epoch }))
 }
 
 /// Returns the report that a workload's process has ended. `process` is `None` if even its directory is gone.

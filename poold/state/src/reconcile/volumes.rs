@@ -89,7 +89,11 @@ pub fn reconcile_transfer_sessions(
     };
     let end = |(volume, transfer_session): (_, TransferSession)| {
         let end = TransferEnd::Failed { problem: "the daemon that ran its task was restarted".to_owned() };
-        HostAction::Report(Command::Volume(VolumeCommand::EndLoan { volume, key: transfer_session.key, end }))
+        HostAction::Report(Command::Volume(VolumeCommand::EndTransferSession {
+            volume,
+            key: transfer_session.key,
+            end,
+        }))
     };
     sessions.filter(|(_, transfer_session)| is_forgotten(transfer_session)).map(end).collect()
 }

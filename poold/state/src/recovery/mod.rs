@@ -154,13 +154,13 @@ pub enum RecoveryError {
 /// # Errors
 /// Returns a [`RecoveryError`] if the recovery is impossible; nothing is changed in that case.
 pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState, Losses), RecoveryError> {
-    let is_member = |host: &&HostId| !state.members().any(|member| member.id == **host);
-    if let Some(host) = recovery.survivors.iter().find(is_member) {
+    let is_unknown = |host: &&HostId| !state.members().any(|member| member.id == **host);
+    if let Some(host) = recovery.survivors.iter().find(is_unknown) {
         return Err(RecoveryError::NoMember { host: *host });
     }
     let mut work = RecoveryRun {
         // Discard any earlier replica inventory; all stores report again.
-        state: PoolState { survey: ReplicaInventory::default(), ..state.clone() },
+        state: PoolState { inventory: ReplicaInventory::default(), ..state.clone() },
         recovery,
         losses: Losses::default(),
         lost: BTreeSet::new(),
@@ -195,7 +195,7 @@ pub fn recover(state: &PoolState, recovery: &Recovery<'_>) -> Result<(PoolState,
         lost: work.lost,
         stale: work.stale,
         chosen,
-        before: &state.survey,
+        before: &state.inventory,
         named: &named,
     };
     work.state.begin_inventory(&doubts);

@@ -36,7 +36,8 @@ pub enum DiskRejection {
         counted(*wanted, "replica"),
         counted(*others, "host")
     )]
-    CopiesWouldBeFewer {
+    #[serde(rename = "CopiesWouldBeFewer")]
+    ReplicasWouldBeFewer {
         /// One of the volumes that would have too few replicas.
         volume: String,
         disk: String,
@@ -53,7 +54,8 @@ pub enum DiskRejection {
     Leaving { disk: String },
     /// The disk is unusable and holds a volume's last replica, which therefore can't be relocated.
     #[error("disk {disk} can't be used, and volume {volume} has no other replica to continue with")]
-    LastCopy {
+    #[serde(rename = "LastCopy")]
+    LastReplica {
         disk: String,
         /// One of the volumes whose last replica is on the disk.
         volume: String,
@@ -68,10 +70,10 @@ impl DiskRejection {
             Self::BadPath { .. } => "DISK_BAD_PATH",
             Self::PathTaken { .. } => "DISK_PATH_TAKEN",
             Self::TooMany { .. } => "TOO_MANY_DISKS",
-            Self::CopiesWouldBeFewer { .. } => "DISK_COPIES_WOULD_BE_FEWER",
+            Self::ReplicasWouldBeFewer { .. } => "DISK_COPIES_WOULD_BE_FEWER",
             Self::InUse { .. } => "DISK_IN_USE",
             Self::Leaving { .. } => "DISK_LEAVING",
-            Self::LastCopy { .. } => "DISK_HAS_LAST_COPY",
+            Self::LastReplica { .. } => "DISK_HAS_LAST_COPY",
         }
     }
 
@@ -90,10 +92,10 @@ impl DiskRejection {
         match self {
             Self::BadPath { path, .. } | Self::PathTaken { path, .. } => format!("disk {path}"),
             Self::TooMany { host, .. } => format!("host {host}"),
-            Self::CopiesWouldBeFewer { disk, .. }
+            Self::ReplicasWouldBeFewer { disk, .. }
             | Self::InUse { disk }
             | Self::Leaving { disk }
-            | Self::LastCopy { disk, .. } => format!("disk {disk}"),
+            | Self::LastReplica { disk, .. } => format!("disk {disk}"),
         }
     }
 
@@ -106,7 +108,7 @@ impl DiskRejection {
             }
             Self::PathTaken { .. } => "choose a directory on another disk".into(),
             Self::TooMany { .. } => "remove a disk first, or join several disks to one file system".into(),
-            Self::CopiesWouldBeFewer { disk, .. } => {
+            Self::ReplicasWouldBeFewer { disk, .. } => {
                 format!(
                     "add a disk or a host first, or accept fewer replicas: `poolctl disk remove {disk} --fewer-copies`"
                 )
@@ -115,7 +117,7 @@ impl DiskRejection {
             Self::Leaving { disk } => {
                 format!("`poolctl disk list` shows the progress; `poolctl disk use {disk}` uses it again")
             }
-            Self::LastCopy { volume, .. } => {
+            Self::LastReplica { volume, .. } => {
                 format!(
                     "bring the disk back; or see whether an older replica is left (`poolctl volume recover {volume}`), or \
                      delete the volume"

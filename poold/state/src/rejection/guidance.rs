@@ -88,7 +88,7 @@ impl Rejection {
             Self::StaleEpoch { .. } => "STALE_EPOCH",
             Self::MayStillRun { .. } => "MAY_STILL_RUN",
             Self::NotHighlyAvailable { .. } => "NOT_HIGHLY_AVAILABLE",
-            Self::Braked => "HA_BRAKED",
+            Self::RecoveryOnHold => "HA_BRAKED",
             Self::NotEnoughMemory { .. } => "NOT_ENOUGH_MEMORY",
             Self::NoHostFits { .. } => "NO_HOST_FITS",
             Self::TargetIsSource { .. } => "TARGET_IS_SOURCE",
@@ -106,11 +106,11 @@ impl Rejection {
             Self::Disarmed => "HA_DISARMED",
             Self::HostOutOfService { .. } => "HOST_OUT_OF_SERVICE",
             Self::GroupForbids { .. } => "GROUP_FORBIDS",
-            Self::TooManyMoves { .. } => "TOO_MANY_MOVES",
-            Self::PoolMovesTooMany { .. } => "POOL_TOO_MANY_MOVES",
-            Self::MoveQueueFull { .. } => "MIGRATION_QUEUE_FULL",
+            Self::HostMigrationLimit { .. } => "TOO_MANY_MOVES",
+            Self::PoolMigrationLimit { .. } => "POOL_TOO_MANY_MOVES",
+            Self::MigrationQueueFull { .. } => "MIGRATION_QUEUE_FULL",
             Self::MayHaveArrived { .. } => "MAY_HAVE_ARRIVED",
-            Self::MoveNotWanted { .. } => "MOVE_NOT_WANTED",
+            Self::MigrationNotNeeded { .. } => "MOVE_NOT_WANTED",
             Self::TaskNotFinished { .. } => "TASK_NOT_FINISHED",
             Self::LastAdmin { .. } => "LAST_ADMIN",
             _ => "REJECTED",
@@ -182,7 +182,7 @@ impl Rejection {
             | Self::LastHost { host }
             | Self::StaleIncarnation { host }
             | Self::HostOutOfService { host, .. }
-            | Self::TooManyMoves { host, .. }
+            | Self::HostMigrationLimit { host, .. }
             | Self::NotEnoughMemory { host, .. } => format!("host {host}"),
             Self::LastAdmin { user } => format!("user {user}"),
             Self::CpuMismatch { target, .. }
@@ -210,7 +210,7 @@ impl Rejection {
             | Self::NotHighlyAvailable { vm }
             | Self::NoHostFits { vm, .. }
             | Self::GroupForbids { vm, .. }
-            | Self::MoveNotWanted { vm }
+            | Self::MigrationNotNeeded { vm }
             | Self::MayHaveArrived { vm, .. }
             | Self::TargetIsSource { vm, .. } => format!("vm {vm}"),
             Self::WrongPhase { migration, .. }
@@ -236,9 +236,9 @@ impl Rejection {
             | Self::FeatureLevelTooLow { .. }
             | Self::NotEnoughHosts { .. }
             | Self::Disarmed
-            | Self::PoolMovesTooMany { .. }
-            | Self::MoveQueueFull { .. }
-            | Self::Braked => String::new(),
+            | Self::PoolMigrationLimit { .. }
+            | Self::MigrationQueueFull { .. }
+            | Self::RecoveryOnHold => String::new(),
         }
     }
 
@@ -345,7 +345,7 @@ impl Rejection {
                 format!("make sure that host {host} is off, then run `poolctl host confirm-dead {host}`")
             }
             Self::NotHighlyAvailable { vm } => format!("start it with `poolctl vm start {vm}`"),
-            Self::Braked => "check the hosts, then run `poolctl ha resume`".into(),
+            Self::RecoveryOnHold => "check the hosts, then run `poolctl ha resume`".into(),
             Self::Disarmed => "enable it with `poolctl ha arm`".into(),
             Self::HostOutOfService { host, .. } => {
                 format!("choose another host, or return this one to service: `poolctl host restore {host}`")
@@ -353,7 +353,9 @@ impl Rejection {
             Self::GroupForbids { group, .. } => {
                 format!("choose another host, or change the group (`poolctl group show {group}`)")
             }
-            Self::TooManyMoves { .. } | Self::PoolMovesTooMany { .. } | Self::MoveQueueFull { .. } => {
+            Self::HostMigrationLimit { .. }
+            | Self::PoolMigrationLimit { .. }
+            | Self::MigrationQueueFull { .. } => {
                 "wait until a migration has ended: `poolctl migration list`".into()
             }
             Self::LastAdmin { .. } => {

@@ -5,7 +5,6 @@
 //! determines the exit code, and the remedy.
 
 mod cluster;
-mod copies;
 mod disks;
 mod govern;
 mod guidance;
@@ -13,13 +12,13 @@ mod memory;
 mod network;
 mod placement;
 mod range;
+mod replicas;
 mod templates;
 mod vm;
 mod volumes;
 mod words;
 
 pub use cluster::ClusterRejection;
-pub use copies::CopyRejection;
 pub use disks::DiskRejection;
 pub use govern::GovernRejection;
 pub use guidance::RejectionClass;
@@ -27,6 +26,7 @@ pub use memory::MemoryRejection;
 pub use network::NetworkRejection;
 pub use placement::PlacementRejection;
 pub(crate) use range::{check_length, check_range};
+pub use replicas::CopyRejection;
 pub use templates::TemplateRejection;
 pub use vm::VmRejection;
 pub use volumes::VolumeRejection;
@@ -255,7 +255,8 @@ pub enum Rejection {
     NotHighlyAvailable { vm: String },
     /// A recovery hold is in effect.
     #[error("recovery is on hold: more than half of the hosts disappeared at once")]
-    Braked,
+    #[serde(rename = "Braked")]
+    RecoveryOnHold,
     /// An operator has disabled automatic recovery.
     #[error("recovery is disabled")]
     Disarmed,
@@ -271,7 +272,8 @@ pub enum Rejection {
     GroupForbids { vm: String, host: String, group: String },
     /// The host is at its limit of concurrent outgoing or incoming migrations.
     #[error("host {host} already {direction} {max} VMs")]
-    TooManyMoves {
+    #[serde(rename = "TooManyMoves")]
+    HostMigrationLimit {
         host: String,
         /// Whether the outgoing or the incoming limit is reached.
         direction: MigrationDirection,
@@ -279,13 +281,16 @@ pub enum Rejection {
     },
     /// The pool is at its limit of concurrent migrations.
     #[error("the pool is already migrating {max} VMs")]
-    PoolMovesTooMany { max: u64 },
+    #[serde(rename = "PoolMovesTooMany")]
+    PoolMigrationLimit { max: u64 },
     /// The migration queue is full.
     #[error("{max} migrations are already queued")]
-    MoveQueueFull { max: u64 },
+    #[serde(rename = "MoveQueueFull")]
+    MigrationQueueFull { max: u64 },
     /// The task that planned the VM's migration has ended.
     #[error("the planned migration of vm {vm} is no longer needed")]
-    MoveNotWanted { vm: String },
+    #[serde(rename = "MoveNotWanted")]
+    MigrationNotNeeded { vm: String },
     /// The task can't be marked as finished, because it still has work to do.
     #[error("{task} is not finished")]
     TaskNotFinished { task: TaskId },

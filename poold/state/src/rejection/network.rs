@@ -47,7 +47,8 @@ pub enum NetworkRejection {
     NoFreeAddress { network: String, subnet: Ipv4Subnet },
     /// The VM would exceed its limit of NICs.
     #[error("{count} network interfaces are too many; the limit is {max}")]
-    TooManyCards { count: u64, max: u64 },
+    #[serde(rename = "TooManyCards")]
+    TooManyNics { count: u64, max: u64 },
     /// The subnet overlaps another network's, so hosts could not tell their guests apart.
     #[error("{subnet} overlaps with {taken}, the subnet of network {network}")]
     SubnetTaken {
@@ -75,7 +76,8 @@ pub enum NetworkRejection {
     },
     /// A network can't be changed to or from NAT, because hosts take part in a NAT network and in no other kind.
     #[error("network {network} can't be changed to or from NAT")]
-    NatIsForGood { network: String },
+    #[serde(rename = "NatIsForGood")]
+    NatIsPermanent { network: String },
     /// The pool announces a gateway and name servers only on networks where it assigns addresses.
     #[error(
         "the pool assigns no addresses on network {network}, so it can't announce a gateway or DNS servers"
@@ -128,11 +130,11 @@ impl NetworkRejection {
             Self::LinkTaken { .. } => "LINK_TAKEN",
             Self::InUse { .. } => "NETWORK_IN_USE",
             Self::NoFreeAddress { .. } => "NO_FREE_ADDRESS",
-            Self::TooManyCards { .. } => "TOO_MANY_CARDS",
+            Self::TooManyNics { .. } => "TOO_MANY_CARDS",
             Self::SubnetTaken { .. } => "SUBNET_TAKEN",
             Self::SubnetOfHost { .. } => "SUBNET_OF_HOST",
             Self::WouldCutOff { .. } => "VM_RUNS_ON_NETWORK",
-            Self::NatIsForGood { .. } => "NAT_IS_FOR_GOOD",
+            Self::NatIsPermanent { .. } => "NAT_IS_FOR_GOOD",
             Self::NoSubnet { .. } => "NETWORK_WITHOUT_SUBNET",
             Self::SubnetInUse { .. } => "SUBNET_OF_HOST",
             Self::RangeOutside { .. } => "RANGE_OUTSIDE",
@@ -155,7 +157,7 @@ impl NetworkRejection {
             | Self::SubnetInUse { .. }
             | Self::Missing { .. }
             | Self::WouldCutOff { .. }
-            | Self::NatIsForGood { .. }
+            | Self::NatIsPermanent { .. }
             | Self::NoSubnet { .. } => RejectionClass::Precondition,
             _ => RejectionClass::Invalid,
         }
@@ -169,7 +171,7 @@ impl NetworkRejection {
             | Self::NoFreeAddress { network, .. }
             | Self::SubnetTaken { network, .. }
             | Self::WouldCutOff { network, .. }
-            | Self::NatIsForGood { network }
+            | Self::NatIsPermanent { network }
             | Self::NoSubnet { network }
             | Self::LinkTaken { network, .. } => format!("network {network}"),
             Self::SubnetOfHost { host, .. } | Self::SubnetInUse { host, .. } | Self::Missing { host, .. } => {
@@ -206,7 +208,7 @@ impl NetworkRejection {
             }
             Self::OpenWithoutNat => "leave out `--open`".into(),
             Self::TooManyOpen { max, .. } => format!("give at most {max}; a range FIRST-LAST counts as one"),
-            Self::TooManyCards { max, .. } => format!("give at most {max}"),
+            Self::TooManyNics { max, .. } => format!("give at most {max}"),
             Self::SubnetTaken { network, .. } => {
                 format!("choose another subnet, or use that network: `poolctl net show {network}`")
             }
@@ -214,7 +216,7 @@ impl NetworkRejection {
                 "choose a subnet without addresses of hosts, for example 10.77.0.0/24".into()
             }
             Self::WouldCutOff { vm, .. } => format!("stop the VM first: `poolctl vm stop {vm}`"),
-            Self::NatIsForGood { .. } => "create another network with `poolctl net create`".into(),
+            Self::NatIsPermanent { .. } => "create another network with `poolctl net create`".into(),
             Self::NoSubnet { .. } => {
                 "add a subnet, or configure the gateway and DNS servers in the network's own DHCP server"
                     .into()

@@ -74,7 +74,8 @@ pub enum VmRejection {
     #[error(
         "disks can't be hot-unplugged from vm {vm} now: it has no PCI bus, is not running, is migrating, or is being suspended"
     )]
-    CannotPull { vm: String },
+    #[serde(rename = "CannotPull")]
+    CannotForceUnplug { vm: String },
     /// A snapshot or revert of the VM is in progress; changing a disk now would make it inconsistent with the other
     /// disks.
     #[error("the disks of vm {vm} are being snapshotted or reverted ({task})")]
@@ -98,7 +99,8 @@ pub enum VmRejection {
     #[error(
         "the memory of vm {vm} takes up to {needed} in a volume, and the disk of {store} has {free} of free space"
     )]
-    NoRoomForMemory {
+    #[serde(rename = "NoRoomForMemory")]
+    NoSpaceForMemory {
         vm: String,
         /// Space needed to save the VM's memory.
         needed: ByteCount,
@@ -109,7 +111,8 @@ pub enum VmRejection {
     },
     /// The VM's host can't provide the additional memory, but another host could.
     #[error("vm {vm} is to have {needed} of memory, and its host {host} has {free} for it")]
-    RoomElsewhere {
+    #[serde(rename = "RoomElsewhere")]
+    MemoryFitsElsewhere {
         vm: String,
         /// The VM's current host.
         host: String,
@@ -154,12 +157,12 @@ impl VmRejection {
             Self::NotSuspended { .. } => "VM_NOT_SUSPENDED",
             Self::MemoryBusy { .. } => "VM_MEMORY_BUSY",
             Self::OtherMemory { .. } => "VM_OTHER_MEMORY",
-            Self::CannotPull { .. } => "VM_CANNOT_PULL",
+            Self::CannotForceUnplug { .. } => "VM_CANNOT_PULL",
             Self::DisksBusy { .. } => "VM_DISKS_BUSY",
             Self::SnapshotNotReady { .. } => "SNAPSHOT_NOT_READY",
             Self::TooManySnapshots { .. } => "TOO_MANY_SNAPSHOTS",
-            Self::NoRoomForMemory { .. } => "NO_ROOM_FOR_MEMORY",
-            Self::RoomElsewhere { .. } => "NOT_ENOUGH_MEMORY",
+            Self::NoSpaceForMemory { .. } => "NO_ROOM_FOR_MEMORY",
+            Self::MemoryFitsElsewhere { .. } => "NOT_ENOUGH_MEMORY",
             Self::Rebooting { .. } => "VM_REBOOTING",
             Self::NoSeed { .. } => "VM_WITHOUT_SEED",
         }
@@ -183,9 +186,9 @@ impl VmRejection {
             | Self::DisksBusy { .. }
             | Self::SnapshotNotReady { .. }
             | Self::TooManySnapshots { .. }
-            | Self::CannotPull { .. }
-            | Self::NoRoomForMemory { .. }
-            | Self::RoomElsewhere { .. }
+            | Self::CannotForceUnplug { .. }
+            | Self::NoSpaceForMemory { .. }
+            | Self::MemoryFitsElsewhere { .. }
             | Self::NoSeed { .. }
             | Self::Rebooting { .. } => RejectionClass::Precondition,
             Self::NoSuchDisk { .. } | Self::NoSuchNic { .. } => RejectionClass::NotFound,
@@ -204,9 +207,9 @@ impl VmRejection {
             | Self::Rebooting { vm }
             | Self::NoSeed { vm }
             | Self::OtherMemory { vm }
-            | Self::CannotPull { vm }
-            | Self::NoRoomForMemory { vm, .. }
-            | Self::RoomElsewhere { vm, .. }
+            | Self::CannotForceUnplug { vm }
+            | Self::NoSpaceForMemory { vm, .. }
+            | Self::MemoryFitsElsewhere { vm, .. }
             | Self::OnlyWhileStopped { vm, .. }
             | Self::NoSuchDisk { vm, .. }
             | Self::NoSuchNic { vm, .. }
@@ -229,13 +232,13 @@ impl VmRejection {
         match self {
             Self::SettingsChanged { vm } => format!("check `poolctl vm show {vm}`, then try again"),
             Self::OnlyWhileStopped { vm, .. } => format!("stop it first: `poolctl vm stop {vm}`"),
-            Self::NoRoomForMemory { .. } => {
+            Self::NoSpaceForMemory { .. } => {
                 "delete volumes or snapshots that are not needed, or add a disk; `poolctl host list -o wide` shows the used space".into()
             }
-            Self::RoomElsewhere { vm, other, .. } => {
+            Self::MemoryFitsElsewhere { vm, other, .. } => {
                 format!("migrate it to a host with enough free memory: `poolctl vm migrate {vm} --to {other}`")
             }
-            Self::CannotPull { .. } => {
+            Self::CannotForceUnplug { .. } => {
                 "try again when the VM is running and not migrating; without `--force` the disks are removed at its next \
                  boot at the latest"
                     .into()

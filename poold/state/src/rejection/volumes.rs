@@ -38,14 +38,16 @@ pub enum VolumeRejection {
     TooMuchWork { host: String, max: u64 },
     /// The volume is in a transfer session for an import or export.
     #[error("volume {volume} is being imported or exported ({task})")]
-    VolumeLent {
+    #[serde(rename = "VolumeLent")]
+    VolumeInTransfer {
         volume: String,
         /// The import or export task.
         task: TaskId,
     },
     /// The volume's transfer session has ended.
     #[error("the import or export of volume {volume} on this host has ended")]
-    LoanEnded { volume: String },
+    #[serde(rename = "LoanEnded")]
+    TransferSessionEnded { volume: String },
     /// The volume still has snapshots, which would be lost with it.
     #[error("volume {volume} has {}, for example {example}", counted(*count, "snapshot"))]
     VolumeHasSnapshots {
@@ -80,7 +82,8 @@ pub enum VolumeRejection {
     },
     /// A running VM's disks can't be cloned one by one, because the clones would be from different points in time.
     #[error("vm {vm} is running with {disks} disks, which can't be copied at the same moment")]
-    DisksInMotion {
+    #[serde(rename = "DisksInMotion")]
+    DisksNotQuiescent {
         vm: String,
         /// Number of disks that the running VM has.
         disks: u64,
@@ -125,7 +128,8 @@ pub enum VolumeRejection {
         counted(*wanted, "replica"),
         counted(*others, "host")
     )]
-    CopiesWouldBeFewer {
+    #[serde(rename = "CopiesWouldBeFewer")]
+    ReplicasWouldBeFewer {
         volume: String,
         host: String,
         /// Number of replicas that the volume needs.
@@ -185,22 +189,22 @@ impl VolumeRejection {
         match self {
             Self::VolumeServed { .. } => "VOLUME_SERVED",
             Self::VolumeWouldShrink { .. } => "VOLUME_WOULD_SHRINK",
-            Self::VolumeLent { .. } => "VOLUME_LENT",
+            Self::VolumeInTransfer { .. } => "VOLUME_LENT",
             Self::VolumeHasSnapshots { .. } => "VOLUME_HAS_SNAPSHOTS",
             Self::VolumeRewriting { .. } => "VOLUME_REWRITING",
             Self::SnapshotNotReady { .. } => "SNAPSHOT_NOT_READY",
             Self::SnapshotInUse { .. } => "SNAPSHOT_IN_USE",
-            Self::DisksInMotion { .. } => "DISKS_IN_MOTION",
+            Self::DisksNotQuiescent { .. } => "DISKS_IN_MOTION",
             Self::TooManySnapshots { .. } => "TOO_MANY_SNAPSHOTS",
             Self::WorkNotWanted { .. } => "WORK_NOT_WANTED",
-            Self::LoanEnded { .. } => "LOAN_ENDED",
+            Self::TransferSessionEnded { .. } => "LOAN_ENDED",
             Self::ReplicaNotWanted { .. } => "REPLICA_NOT_WANTED",
             Self::ZoneHasReplica { .. } => "ZONE_HAS_REPLICA",
             Self::TooMuchWork { .. } => "TOO_MUCH_WORK",
             Self::NoHostHasSpace { .. } => "NO_HOST_HAS_SPACE",
             Self::HostStoreFull { .. } => "HOST_STORE_FULL",
             Self::HostHasReplicas { .. } => "HOST_HAS_REPLICAS",
-            Self::CopiesWouldBeFewer { .. } => "COPIES_WOULD_BE_FEWER",
+            Self::ReplicasWouldBeFewer { .. } => "COPIES_WOULD_BE_FEWER",
             Self::ReplicaNeeded { .. } => "REPLICA_NEEDED",
             Self::ReplicaNotInSync { .. } => "REPLICA_NOT_IN_SYNC",
             Self::VolumeNotServed { .. } => "VOLUME_NOT_SERVED",
@@ -229,15 +233,15 @@ impl VolumeRejection {
             | Self::ReplicaNotWanted { volume }
             | Self::ReplicaNotInSync { volume, .. }
             | Self::ReplicaNeeded { volume, .. }
-            | Self::CopiesWouldBeFewer { volume, .. }
+            | Self::ReplicasWouldBeFewer { volume, .. }
             | Self::ZoneHasReplica { volume, .. }
-            | Self::VolumeLent { volume, .. }
-            | Self::LoanEnded { volume }
+            | Self::VolumeInTransfer { volume, .. }
+            | Self::TransferSessionEnded { volume }
             | Self::VolumeHasSnapshots { volume, .. }
             | Self::VolumeRewriting { volume, .. }
             | Self::TooManySnapshots { volume, .. }
             | Self::WorkNotWanted { volume } => format!("volume {volume}"),
-            Self::DisksInMotion { vm, .. } => format!("vm {vm}"),
+            Self::DisksNotQuiescent { vm, .. } => format!("vm {vm}"),
             Self::NoHostHasSpace { .. } => "the pool".to_owned(),
             Self::TooMuchWork { host, .. }
             | Self::HostStoreFull { host, .. }
@@ -261,7 +265,7 @@ impl VolumeRejection {
             Self::HostHasReplicas { host, .. } => {
                 format!("use `poolctl host remove {host}`, which moves them to other hosts first")
             }
-            Self::CopiesWouldBeFewer { host, .. } => {
+            Self::ReplicasWouldBeFewer { host, .. } => {
                 format!("add a host first, or accept fewer replicas: `poolctl host remove {host} --fewer-copies`")
             }
             Self::ReplicaNotInSync { volume, .. } => {
@@ -283,11 +287,11 @@ impl VolumeRejection {
             Self::VolumeWouldShrink { size, .. } => {
                 format!("choose {size} or more; to save space, copy the data to a smaller volume")
             }
-            Self::VolumeLent { task, .. } => format!("wait for the task, or cancel it with `poolctl task cancel {task}`"),
+            Self::VolumeInTransfer { task, .. } => format!("wait for the task, or cancel it with `poolctl task cancel {task}`"),
             Self::VolumeHasSnapshots { volume, example, .. } => {
                 format!("delete them first: `poolctl snapshot delete {volume}@{example}`")
             }
-            Self::DisksInMotion { vm, .. } => {
+            Self::DisksNotQuiescent { vm, .. } => {
                 format!("take a snapshot with `poolctl vm snapshot {vm} NAME`, and clone {vm}@NAME")
             }
             Self::SnapshotOfVm { of_vm, .. } => {

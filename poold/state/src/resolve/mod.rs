@@ -1,7 +1,7 @@
 //! Resolves the names and ids that operators type to objects.
 //!
 //! ```text
-//!  whatever changes or deletes ─▶ resolve_…: a whole name or id, of one object alone
+//!  a change or deletion        ─▶ resolve_…: only a complete, unambiguous name or id
 //!  a read-only command         ─▶ find_…:    also an unambiguous prefix
 //! ```
 //! Changes require the full name, because a prefix could be the name of a deleted object and must not match another. An

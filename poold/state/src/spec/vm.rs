@@ -365,7 +365,7 @@ impl VmSpec {
         check_range(Field::Disks, disks.len() as u64, 0, disks_max as u64)?;
         let (count, max) = (nics.len() as u64, VM_NICS_MAX as u64);
         if count > max {
-            return Err(NetworkRejection::TooManyCards { count, max }.into());
+            return Err(NetworkRejection::TooManyNics { count, max }.into());
         }
         if let Some(name) = hostname.as_ref().filter(|name| !is_valid_name(name)) {
             return Err(Rejection::BadName { name: name.clone() });

@@ -26,7 +26,8 @@ pub enum EventKind {
     /// The pool was created or recovered.
     PoolCreated,
     /// The recovery hold was set or released.
-    PoolBrake,
+    #[serde(rename = "PoolBrake")]
+    PoolRecoveryHold,
     /// A join token was created or revoked.
     Token,
     /// A host joined.
@@ -76,7 +77,8 @@ pub enum EventKind {
     /// A task has ended.
     Task,
     /// An operator changed a host's maintenance state or labels.
-    HostDuty,
+    #[serde(rename = "HostDuty")]
+    HostMaintenanceChanged,
     /// A group was created, changed or deleted.
     Group,
     /// A cluster or its membership changed.
@@ -101,7 +103,7 @@ impl EventKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::PoolCreated => "pool.created",
-            Self::PoolBrake => "pool.brake",
+            Self::PoolRecoveryHold => "pool.brake",
             Self::Token => "token.changed",
             Self::HostJoined => "host.joined",
             Self::HostUp => "host.up",
@@ -126,7 +128,7 @@ impl EventKind {
             Self::VmFailed => "vm.failed",
             Self::Migration => "migration.phase",
             Self::Task => "task.ended",
-            Self::HostDuty => "host.duty",
+            Self::HostMaintenanceChanged => "host.duty",
             Self::Group => "group.changed",
             Self::Cluster => "cluster.changed",
             Self::Network => "network.changed",

@@ -50,8 +50,8 @@ pub use table::Table;
 pub use task::{Copies, RewriteKind, Task, TaskKind, TaskState};
 pub use template::image::Image;
 pub use template::record::{
-    DiskProvisioning, NewTemplate, NewVm, Product, Provisioning, Template, TemplateCopy, TemplateSource,
-    TemplateVersion, WhenMade, template_volume_name,
+    AfterProvisioning, DiskProvisioning, NewTemplate, NewVm, Product, Provisioning, Template, TemplateCopy,
+    TemplateSource, TemplateVersion, template_volume_name,
 };
 pub use types::{AttachmentSecret, CertificateFingerprint};
 pub use vm::clone::{ClonedDisk, DiskCloning, VmCloning};
@@ -104,8 +104,8 @@ pub struct PoolState {
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclaimed: Table<VolumeId, UnclaimedData>,
     /// The replica inventory that is in progress after a recovery.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub survey: ReplicaInventory,
+    #[serde(rename = "survey", default, skip_serializing_if = "is_default")]
+    pub inventory: ReplicaInventory,
     /// Snapshots of volumes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshots: Table<SnapshotId, Snapshot>,
@@ -121,8 +121,8 @@ pub struct PoolState {
     #[serde(default, skip_serializing_if = "is_default")]
     pub template_disks: Table<VolumeId, String>,
     /// Templates and VMs from templates that are being provisioned, by task.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub makings: Table<TaskId, Provisioning>,
+    #[serde(rename = "makings", default, skip_serializing_if = "is_default")]
+    pub provisionings: Table<TaskId, Provisioning>,
     /// Cloud-init texts, deduplicated by content hash.
     #[serde(default, skip_serializing_if = "is_default", with = "table::pairs")]
     pub seed_texts: Table<ContentHash, SeedText>,

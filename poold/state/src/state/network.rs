@@ -21,8 +21,8 @@ pub struct Network {
     pub addressing: Option<NetworkAddressing>,
     /// Unix time of the last change to `addressing`, or 0 if it never changed. A guest that booted earlier still has
     /// the old settings.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub told_ms: u64,
+    #[serde(rename = "told_ms", default, skip_serializing_if = "is_default")]
+    pub notified_ms: u64,
     /// IPv6 connectivity of the guests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6: Ipv6Mode,

@@ -3,7 +3,7 @@
 use super::StoreContents;
 use crate::{
     PoolState,
-    command::{ReportCopies, ReportedCopy, UnclaimedCommand},
+    command::{ReportInventory, ReportedReplica, UnclaimedCommand},
     features::Feature,
     recovery::JUMP,
     safety::Rule,
@@ -21,20 +21,20 @@ impl StoreContents {
     pub fn reports(
         &self,
         state: &PoolState,
-        describe: impl Fn(VolumeId) -> Option<ReportedCopy>,
-    ) -> Vec<ReportCopies> {
+        describe: impl Fn(VolumeId) -> Option<ReportedReplica>,
+    ) -> Vec<ReportInventory> {
         if !state.wants_report(self.store, &self.incarnation) {
             return Vec::new();
         }
         let wanted = self.stored.iter().copied().filter(|volume| state.awaits_inventory(*volume));
-        let copies: Vec<ReportedCopy> = wanted.filter_map(describe).collect();
-        let report = |copies: &[ReportedCopy]| ReportCopies {
+        let copies: Vec<ReportedReplica> = wanted.filter_map(describe).collect();
+        let report = |copies: &[ReportedReplica]| ReportInventory {
             store: self.store,
             incarnation: self.incarnation.clone(),
             copies: copies.to_vec(),
             is_last: false,
         };
-        let mut reports: Vec<ReportCopies> = copies.chunks(COPIES_MAX).map(report).collect();
+        let mut reports: Vec<ReportInventory> = copies.chunks(COPIES_MAX).map(report).collect();
         if reports.is_empty() {
             // Send an empty report if the store has no replicas to list, because the pool waits for a report from it
             // too.
@@ -83,10 +83,10 @@ mod tests {
 
     const ME: StoreId = StoreId(1);
 
-    fn copy(volume: VolumeId) -> Option<ReportedCopy> {
+    fn copy(volume: VolumeId) -> Option<ReportedReplica> {
         let (epoch, sequence, size) = (Epoch(u64::MAX), Sequence(u64::MAX), ByteCount(u64::MAX));
         let (last, condition) = (Position { epoch, sequence }, CopyCondition::Damaged);
-        Some(ReportedCopy { volume, last, promised: epoch, condition, size })
+        Some(ReportedReplica { volume, last, promised: epoch, condition, size })
     }
 
     #[test]
@@ -102,9 +102,9 @@ mod tests {
         for id in &volumes[1..] {
             let volume = Volume::unused(*id, &id.to_string(), ByteCount(1 << 20), vec![ME], 1, Vec::new());
             state.volumes.insert(*id, volume);
-            state.survey.volumes.insert(*id, Vec::new());
+            state.inventory.volumes.insert(*id, Vec::new());
         }
-        state.survey.stores.insert(ME, InventoryStore::default());
+        state.inventory.stores.insert(ME, InventoryStore::default());
         let reports = present.reports(&state, copy);
         assert_eq!(reports.iter().map(|report| report.copies.len()).sum::<usize>(), volumes.len() - 1);
         assert_eq!(reports.iter().map(|report| report.is_last).collect::<Vec<_>>(), [false, false, true]);
@@ -112,14 +112,14 @@ mod tests {
         assert!(bytes.unwrap() < types::limits::RAFT_ENTRY_BYTES_MAX - 1_024, "{bytes:?}");
         let reported =
             InventoryStore { incarnation: Some(present.incarnation.clone()), ..InventoryStore::default() };
-        state.survey.stores.insert(ME, reported);
+        state.inventory.stores.insert(ME, reported);
         assert_eq!(present.reports(&state, copy), []);
     }
 
     #[test]
     fn a_store_that_has_nothing_says_so() {
         let mut state = PoolState::default();
-        state.survey.volumes.insert(VolumeId(5), Vec::new());
+        state.inventory.volumes.insert(VolumeId(5), Vec::new());
         let (incarnation, stored) = (Incarnation("boot:log".to_owned()), BTreeSet::new());
         let (half_made, unclaimed) = (BTreeSet::new(), BTreeSet::new());
         let present = StoreContents { store: ME, incarnation, stored, half_made, unclaimed };

@@ -543,7 +543,7 @@ impl World {
         let state = self.committed.clone();
         self.hosts[leader].state = state.clone();
         let members = state.members().map(|host| (host.id, host.state)).collect();
-        let tick = LeaseEvent::Tick { members, braked: state.settings.ha_braked };
+        let tick = LeaseEvent::Tick { members, recovery_on_hold: state.settings.ha_braked };
         for command in self.hosts[leader].table.handle(self.now_ms, tick) {
             if let LeaseCommand::Propose(command) = command {
                 self.commit(command);

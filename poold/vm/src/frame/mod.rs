@@ -1,8 +1,8 @@
 //! Framework shared by VM processes and volume processes: request handling, phases, lease and fencing.
 //!
 //! ```text
-//!  daemon ──gRPC──▶ service ──Request──▶ Run::run ──▶ what every process does: configure, start, extend the lease, stop
-//!                      ▲                    │ └─────▶ Workload: what only this kind does
+//!  daemon ──gRPC──▶ service ──Request──▶ Run::run ──▶ common to all processes: configure, start, extend the lease, stop
+//!                      ▲                    │ └─────▶ Workload: specific to a VM or a volume
 //!                      └── MachineStatus ◀──┘
 //!                      lease ◀── fence ──▶ gate ──▶ vCPUs, or the clients of a volume
 //! ```

@@ -36,7 +36,7 @@ fn incomplete_replica() -> Store {
     store
 }
 
-fn survey(store: &Store, volume: VolumeId) -> Option<StoredReplica> {
+fn inventory(store: &Store, volume: VolumeId) -> Option<StoredReplica> {
     store.engine.reader().inventory(volume).unwrap()
 }
 
@@ -47,7 +47,7 @@ fn attach(store: &mut Store, volume: VolumeId, history: ReplicaHistory) -> bool 
 }
 
 fn assert_half_made(store: &mut Store, when: &str) {
-    let copy = survey(store, VOLUME).unwrap();
+    let copy = inventory(store, VOLUME).unwrap();
     assert_eq!((copy.condition, copy.whole_to), (Condition::Partial, CUT), "{when}");
     assert_eq!(copy.missing_bytes, BLOCK_BYTES as u64, "{when}: block 3 has not come");
     let snapshots: Vec<u64> = copy.lineage.snapshots.iter().map(|info| info.snapshot.0).collect();
@@ -84,7 +84,7 @@ fn it_counts_when_it_was_chosen_for_what_it_is_and_then_for_good() {
     let mut store = incomplete_replica();
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenIncomplete));
     for _ in 0..2 {
-        assert_eq!(survey(&store, VOLUME).unwrap().condition, Condition::Whole);
+        assert_eq!(inventory(&store, VOLUME).unwrap().condition, Condition::Whole);
         let held = [0, 1, 2, 3].map(|block| store.read(VOLUME, block));
         assert_eq!(held, [Some(8), Some(1), Some(7), Some(1)], "what has not come is as it was before");
         assert_eq!(store.read_snapshot(VOLUME, 4, 2), Some(1));
@@ -105,12 +105,12 @@ fn what_is_copied_from_it_is_all_that_it_holds() {
     let content = Some(HashedBlocks::new(VOLUME, first, vec![7; BLOCK_BYTES].into()));
     store.op(VOLUME, OpKind::Copy { runs: vec![CopiedRun { first, count: 1, version, content }] });
     store.reopen();
-    let copy = survey(&store, VOLUME).unwrap();
+    let copy = inventory(&store, VOLUME).unwrap();
     assert_eq!((copy.condition, copy.whole_to, copy.last), (Condition::Partial, cut, cut), "no write came");
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenIncomplete));
     // The replica's last-write position must cover every block, because the next owner copies only the writes up to it.
     for _ in 0..2 {
-        let last = survey(&store, VOLUME).unwrap().last.sequence;
+        let last = inventory(&store, VOLUME).unwrap().last.sequence;
         let (written, range) = (Sequence(1)..=last, BlockIndex(0)..BlockIndex(9));
         let changes = Changes { view: View::Live, since: None, written, range, limit: 9 };
         assert_eq!(store.engine.reader().changed(VOLUME, &changes).unwrap(), [first]);
@@ -136,12 +136,12 @@ fn one_that_has_lost_a_part_of_its_log_counts_when_that_is_given_up() {
         batches.nth(10).unwrap()[60] ^= 1;
     });
     store.reopen();
-    assert_eq!(survey(&store, VOLUME).unwrap().condition, Condition::Damaged);
+    assert_eq!(inventory(&store, VOLUME).unwrap().condition, Condition::Damaged);
     assert_eq!(store.engine.reader().incomplete_volumes(), [VOLUME]);
     assert!(attach(&mut store, VOLUME, ReplicaHistory::Chosen));
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenIncomplete));
     for _ in 0..2 {
-        let copy = survey(&store, VOLUME).unwrap();
+        let copy = inventory(&store, VOLUME).unwrap();
         assert_eq!((copy.condition, copy.last.sequence), (Condition::Whole, Sequence(last + 1)));
         assert_eq!([0, last].map(|block| store.read(VOLUME, block)), [Some(1), Some(2)]);
         store.reopen();
@@ -157,10 +157,10 @@ fn a_store_to_which_nothing_has_come_never_counts_however_often_an_owner_asks() 
     // Create a third empty replica, to which an owner has attached without starting the resync.
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::Blank));
     for _ in 0..3 {
-        assert_eq!(survey(&store, VOLUME), None);
+        assert_eq!(inventory(&store, VOLUME), None);
         for volume in [replaced, begun] {
             assert!(attach(&mut store, volume, ReplicaHistory::ChosenIncomplete), "{volume} would be empty");
-            assert_eq!(survey(&store, volume), None);
+            assert_eq!(inventory(&store, volume), None);
         }
         store.reopen();
     }

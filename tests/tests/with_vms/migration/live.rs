@@ -32,11 +32,11 @@ fn a_vm_of_512_mib_moves_there_and_back_and_its_record_accounts_for_the_blackout
     let record = pool.json(&["vm", "migrate", "web", "--to", "h2"])?;
     assert_eq!(record["outcome"], "done", "{record}");
     assert_eq!(record["memory_proved"], true, "{record}");
-    let blackout = record["blackout_ms"].as_f64().context("a blackout")?;
-    assert!(blackout > 0.0, "{record}");
+    let downtime = record["blackout_ms"].as_f64().context("a blackout")?;
+    assert!(downtime > 0.0, "{record}");
     let parts = record["blackout_parts"].as_object().context("parts of the blackout")?;
     let sum: f64 = parts.values().filter_map(serde_json::Value::as_f64).sum();
-    assert!((sum - blackout).abs() < 1.0, "the parts add up to {sum}: {record}");
+    assert!((sum - downtime).abs() < 1.0, "the parts add up to {sum}: {record}");
     assert_eq!(record["memory_bytes"], 512 << 20, "{record}");
 
     let vm = pool.vm("web")?;

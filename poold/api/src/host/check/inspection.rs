@@ -45,19 +45,19 @@ struct Offset {
 
 /// Runs the parts of a host check that need no VM, and reports their findings.
 pub async fn run(run: &Run) -> InspectionSummary {
-    let mut survey = InspectionSummary::default();
+    let mut summary = InspectionSummary::default();
     membership(run).into_iter().for_each(|finding| run.report(finding));
     let inspected = answer(async { run.agent(run.host.id)?.inspect(InspectRequest {}).await }).await;
     let mut system = pool_facts(run);
     let findings = match inspected {
         Ok(inspection) => {
-            survey.kvm_is_slow = inspection.kvm_is_slow;
+            summary.kvm_is_slow = inspection.kvm_is_slow;
             system.system.extend(inspection.system);
             inspection.findings
         }
         Err(status) => {
-            survey.is_isolated = !is_too_old(&status);
-            survey.old.extend(is_too_old(&status).then_some(run.host.id));
+            summary.is_isolated = !is_too_old(&status);
+            summary.old.extend(is_too_old(&status).then_some(run.host.id));
             vec![unanswered(&Topic::of("host", "KVM, buffers, disks, firewall"), &run.host, &status)]
         }
     };
@@ -66,19 +66,19 @@ pub async fn run(run: &Run) -> InspectionSummary {
     if own.as_ref().is_ok() {
         // The host answered a small request, so only the large inspection response was lost; the path tests will show
         // why.
-        survey.is_isolated = false;
-    } else if survey.is_isolated {
-        return survey;
+        summary.is_isolated = false;
+    } else if summary.is_isolated {
+        return summary;
     }
     let peers: Vec<_> = run.peers.iter().map(|peer| with_peer(run, peer, &own)).collect();
     let mut results = futures::stream::iter(peers).buffered(PEERS_AT_ONCE);
     while let Some((findings, found)) = results.next().await {
         findings.into_iter().for_each(|finding| run.report(finding));
-        survey.is_isolated |= found.is_isolated;
-        survey.unreachable.extend(found.unreachable);
-        survey.old.extend(found.old);
+        summary.is_isolated |= found.is_isolated;
+        summary.unreachable.extend(found.unreachable);
+        summary.old.extend(found.old);
     }
-    survey
+    summary
 }
 
 /// Returns the system facts that come from the pool state and are known even if the host does not answer.
@@ -135,14 +135,14 @@ async fn with_peer(
     peer: &Host,
     own: &Result<Offset, Status>,
 ) -> (Vec<CheckFinding>, InspectionSummary) {
-    let mut survey = InspectionSummary::default();
+    let mut summary = InspectionSummary::default();
     if !peer.is_up() {
         let topic = Topic::of("path", format!("{} to {}", run.host.name, peer.name));
         let (message, remedy) = (
             format!("host {} is {}", peer.name, peer.state),
             format!("run `poolctl host check {}`", peer.name),
         );
-        return (vec![topic.finding(Grade::Skipped, message, remedy)], survey);
+        return (vec![topic.finding(Grade::Skipped, message, remedy)], summary);
     }
     let (theirs, out, back) =
         tokio::join!(offset(run, peer.id), paths(run, &run.host, peer), paths(run, peer, &run.host));
@@ -152,22 +152,22 @@ async fn with_peer(
         (Err(status), _) => unanswered(&topic, &run.host, status),
         (_, Err(status)) => unanswered(&topic, peer, status),
     }];
-    survey.old.extend(theirs.is_err_and(|status| is_too_old(&status)).then_some(peer.id));
+    summary.old.extend(theirs.is_err_and(|status| is_too_old(&status)).then_some(peer.id));
     for (from, to, measured) in [(&run.host, peer, out), (peer, &run.host, back)] {
         let topic = Topic::of("path", format!("{} to {}", from.name, to.name));
         let found = match measured {
             Ok(paths) => {
-                survey.is_isolated |= paths.iter().any(|(_, path)| mtu::verdict(path) == Verdict::Stalls);
+                summary.is_isolated |= paths.iter().any(|(_, path)| mtu::verdict(path) == Verdict::Stalls);
                 judge_paths(&topic, (from, to), &paths)
             }
             Err(status) => vec![unanswered(&topic, from, &status)],
         };
-        survey
+        summary
             .unreachable
             .extend(found.iter().any(|finding| Grade::Failed.is_of(finding)).then_some(peer.id));
         findings.extend(found);
     }
-    (findings, survey)
+    (findings, summary)
 }
 
 async fn offset(run: &Run, host: HostId) -> Result<Offset, Status> {

@@ -64,8 +64,8 @@ fn kernel(state: &PoolState, kernel: Option<check_host_request::Kernel>) -> Resu
 /// Runs the tests until they finish or the client disconnects, and cleans up in both cases.
 async fn check(run: Run, kernel: Kernel) {
     let tests = async {
-        let survey = inspection::run(&run).await;
-        trial::run(&run, kernel, &survey).await;
+        let summary = inspection::run(&run).await;
+        trial::run(&run, kernel, &summary).await;
     };
     tokio::select! {
         () = tests => {}

@@ -51,14 +51,14 @@ pub enum Kernel {
 }
 
 /// Runs the boot and migration tests and reports their findings.
-pub async fn run(run: &Run, kernel: Kernel, survey: &InspectionSummary) {
-    if let Some((cause, remedy)) = obstacle(run, survey) {
+pub async fn run(run: &Run, kernel: Kernel, summary: &InspectionSummary) {
+    if let Some((cause, remedy)) = obstacle(run, summary) {
         for check in ["boot", "migration"] {
             run.report(Topic::new(check).finding(Grade::Skipped, &cause, &remedy));
         }
         return;
     }
-    let vm = match boot_linux(run, kernel, survey).await {
+    let vm = match boot_linux(run, kernel, summary).await {
         Some(vm) => Some(vm),
         None => boot_small(run).await,
     };
@@ -83,24 +83,24 @@ pub async fn run(run: &Run, kernel: Kernel, survey: &InspectionSummary) {
                 "the VM no longer runs on this host",
                 "see the findings above",
             ));
-        } else if survey.unreachable.contains(&peer.id) {
+        } else if summary.unreachable.contains(&peer.id) {
             run.report(topic.finding(
                 Grade::Skipped,
                 "a path between these hosts is broken",
                 "repair it first",
             ));
-        } else if migrate(run, vm, (&run.host, peer), survey).await {
-            migrate(run, vm, (peer, &run.host), survey).await;
+        } else if migrate(run, vm, (&run.host, peer), summary).await {
+            migrate(run, vm, (peer, &run.host), summary).await;
         }
     }
 }
 
 /// Returns the cause and remedy if the host can't run a test VM.
-fn obstacle(run: &Run, survey: &InspectionSummary) -> Option<(String, String)> {
+fn obstacle(run: &Run, summary: &InspectionSummary) -> Option<(String, String)> {
     let Host { name, duty, .. } = &run.host;
     if run.host.is_witness() {
         Some(("a witness runs no VMs".to_owned(), String::new()))
-    } else if survey.is_isolated || !run.host.is_up() || run.host.problem().is_some() {
+    } else if summary.is_isolated || !run.host.is_up() || run.host.problem().is_some() {
         Some(("the host or its network has a problem".to_owned(), "fix the failures above".to_owned()))
     } else if *duty != HostMaintenance::Active {
         let verb = if *duty == HostMaintenance::Cordoned { "uncordon" } else { "restore" };
@@ -112,7 +112,7 @@ fn obstacle(run: &Run, survey: &InspectionSummary) -> Option<(String, String)> {
 }
 
 /// Boots the Linux test guest. Returns the VM if the guest runs.
-async fn boot_linux(run: &Run, kernel: Kernel, survey: &InspectionSummary) -> Option<VmId> {
+async fn boot_linux(run: &Run, kernel: Kernel, summary: &InspectionSummary) -> Option<VmId> {
     let skip = |cause: &str, remedy: &str| {
         run.report(Topic::of("boot", "Linux").finding(Grade::Skipped, cause, remedy));
         None
@@ -120,7 +120,7 @@ async fn boot_linux(run: &Run, kernel: Kernel, survey: &InspectionSummary) -> Op
     let (subject, image, data) = match kernel {
         Kernel::Image { id, name } => (format!("image {name}"), Some(id), Vec::new()),
         Kernel::File(data) => ("given kernel".to_owned(), None, data),
-        Kernel::OfHost if survey.kvm_is_slow => {
+        Kernel::OfHost if summary.kvm_is_slow => {
             return skip("KVM is too slow for it", "see the KVM finding");
         }
         Kernel::OfHost => match own_kernel(run).await {
@@ -147,7 +147,7 @@ async fn boot_linux(run: &Run, kernel: Kernel, survey: &InspectionSummary) -> Op
         let (vcpus, cmdline) = (run.host.cpus.clamp(1, LINUX_VCPUS), guest::CMDLINE.to_owned());
         Ok(VmSpec { vcpus, memory: LINUX_MEMORY, initrd: Some(initrd), cmdline, ..spec(run, kernel) })
     };
-    let remedy = match survey.kvm_is_slow {
+    let remedy = match summary.kvm_is_slow {
         true => "see the KVM finding".to_owned(),
         false => format!("if the kernel is an x86-64 Linux with a built-in serial console, {REPORT_IT}"),
     };
@@ -278,11 +278,11 @@ async fn stop(run: &Run, vm: VmId) {
 }
 
 /// Migrates the test VM. Returns whether its guest runs on the target.
-async fn migrate(run: &Run, vm: VmId, (from, to): (&Host, &Host), survey: &InspectionSummary) -> bool {
+async fn migrate(run: &Run, vm: VmId, (from, to): (&Host, &Host), summary: &InspectionSummary) -> bool {
     let topic = Topic::of("migration", format!("{} to {}", from.name, to.name));
     let finding = match try_migration(run, vm, to, &topic).await {
         Ok(migration) => match watch::alive(run, vm, to.id, run.within.mul_f64(RESERVE_SHARE)).await {
-            Ok(()) => migrated(&topic, &migration, survey),
+            Ok(()) => migrated(&topic, &migration, summary),
             Err(silence) => {
                 stop(run, vm).await;
                 silent(&topic, "the guest did not resume after the migration", silence, REPORT_IT)
@@ -369,14 +369,14 @@ async fn ended(run: &Run, id: MigrationId, deadline: Instant) -> Option<Migratio
     run.context.consensus.local().migrations.get(&id).cloned()
 }
 
-fn migrated(topic: &Topic, migration: &Migration, survey: &InspectionSummary) -> CheckFinding {
+fn migrated(topic: &Topic, migration: &Migration, summary: &InspectionSummary) -> CheckFinding {
     let Some(record) = migration.record.as_ref().filter(|record| record.memory_proved) else {
         return topic.finding(Grade::Failed, "the guest resumed, but its memory was not verified", REPORT_IT);
     };
     // A source on an older release does not recognise the host check's test VM, so it verifies only as much memory as
     // its poold.toml specifies.
     let verified =
-        if survey.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
+        if summary.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
     let (total_ms, downtime_ms) = (record.total_ms, record.blackout_ms);
     topic.passed(format!(
         "{total_ms:.0} ms, downtime {downtime_ms:.0} ms, {verified} verified, the guest resumed"

@@ -93,7 +93,7 @@ fn no_quorum_alert(context: &NodeContext) -> Option<Alert> {
         since_ms,
         raised_ms: is_due.then_some(now_ms),
         ended_ms: None,
-        is_told: false,
+        is_notified: false,
     })
 }
 
@@ -259,9 +259,9 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
 /// Returns the next notification for the alert program: the oldest undelivered alert, or end of a delivered alert.
 fn next_notification(state: &PoolState) -> Option<(String, Alert)> {
     let is_due = |alert: &Alert| match alert.ended_ms {
-        Some(_) => alert.is_told,
+        Some(_) => alert.is_notified,
         // Don't notify the alert program of its own failure.
-        None => alert.raised_ms.is_some() && !alert.is_told && alert.kind != AlertKind::ProgramFailed,
+        None => alert.raised_ms.is_some() && !alert.is_notified && alert.kind != AlertKind::ProgramFailed,
     };
     let due = state.alerts.iter().filter(|(_, alert)| is_due(alert));
     let oldest = due.min_by_key(|(_, alert)| alert.ended_ms.or(alert.raised_ms));
@@ -272,9 +272,9 @@ fn next_notification(state: &PoolState) -> Option<(String, Alert)> {
 /// call.
 fn after_notification(notified: &Alert, now: Option<&Alert>, now_ms: u64) -> Option<Alert> {
     match (notified.ended_ms, now) {
-        (None, Some(now)) => Some(Alert { is_told: true, ..now.clone() }),
-        (None, None) => Some(Alert { is_told: true, ended_ms: Some(now_ms), ..notified.clone() }),
-        (Some(_), Some(now)) if now.ended_ms.is_none() => Some(Alert { is_told: false, ..now.clone() }),
+        (None, Some(now)) => Some(Alert { is_notified: true, ..now.clone() }),
+        (None, None) => Some(Alert { is_notified: true, ended_ms: Some(now_ms), ..notified.clone() }),
+        (Some(_), Some(now)) if now.ended_ms.is_none() => Some(Alert { is_notified: false, ..now.clone() }),
         (Some(_), _) => None,
     }
 }
@@ -316,9 +316,9 @@ async fn notify(context: &NodeContext, program: Option<&Program>) {
 mod tests {
     use super::*;
 
-    fn alert(raised_ms: Option<u64>, ended_ms: Option<u64>, is_told: bool) -> Alert {
+    fn alert(raised_ms: Option<u64>, ended_ms: Option<u64>, is_notified: bool) -> Alert {
         let (object, message) = ("host h2".to_owned(), "lost".to_owned());
-        Alert { kind: AlertKind::HostLost, object, message, since_ms: 1, raised_ms, ended_ms, is_told }
+        Alert { kind: AlertKind::HostLost, object, message, since_ms: 1, raised_ms, ended_ms, is_notified }
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(next_notification(&state).map(|(_, alert)| alert), Some(raised.clone()));
         let notified = after_notification(&raised, Some(&raised), 9).unwrap();
         set(&mut state, notified.clone());
-        assert!(notified.is_told && next_notification(&state).is_none());
+        assert!(notified.is_notified && next_notification(&state).is_none());
         let ended = Alert { ended_ms: Some(9), ..notified };
         set(&mut state, ended.clone());
         assert_eq!(next_notification(&state).map(|(_, alert)| alert), Some(ended.clone()));
@@ -341,7 +341,7 @@ mod tests {
         // notification is.
         assert_eq!(after_notification(&raised, None, 11).and_then(|alert| alert.ended_ms), Some(11));
         let back = alert(Some(12), None, true);
-        assert!(!after_notification(&ended, Some(&back), 13).unwrap().is_told);
+        assert!(!after_notification(&ended, Some(&back), 13).unwrap().is_notified);
     }
 
     #[test]

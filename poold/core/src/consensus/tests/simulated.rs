@@ -404,7 +404,7 @@ impl World {
         }
         let create = CreateGroup {
             name: name(number),
-            rule: GroupRule::Together,
+            rule: GroupRule::Affinity,
             strength: GroupStrength::Should,
             vms: Vec::new(),
             hosts: Vec::new(),

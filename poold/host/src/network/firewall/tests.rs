@@ -52,7 +52,7 @@ fn wanted(ids: &[u64]) -> DesiredNetworks {
             name: format!("n{id}"),
             link: NetworkLink::Nat,
             addressing: Some(NetworkAddressing { gateway, open, ..NetworkAddressing::of(subnet) }),
-            told_ms: 0,
+            notified_ms: 0,
             ipv6: Ipv6Mode::default(),
             neighbours: Vec::new(),
             created_ms: 0,

@@ -24,7 +24,7 @@ fn wanted_in(link: NetworkLink, subnet: &str) -> DesiredNetworks {
         name: "lan".to_owned(),
         link,
         addressing,
-        told_ms: 0,
+        notified_ms: 0,
         ipv6: Ipv6Mode::default(),
         neighbours: Vec::new(),
         created_ms: 0,

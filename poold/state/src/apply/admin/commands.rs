@@ -17,7 +17,7 @@ impl Change<'_> {
             PoolCommand::InitPool(_) => Err(Rejection::PoolAlreadyInitialised),
             PoolCommand::CreateToken { secret_hash, ttl_ms } => self.create_token(*secret_hash, *ttl_ms),
             PoolCommand::RevokeToken { token } => self.revoke_token(*token),
-            PoolCommand::SetBrake => self.set_recovery_hold(),
+            PoolCommand::SetRecoveryHold => self.set_recovery_hold(),
             PoolCommand::HaResume => self.ha_resume(),
             PoolCommand::HaDisarm => self.ha_disarm(),
             PoolCommand::HaArm => self.ha_arm(),
@@ -102,8 +102,8 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
 /// Returns the pool feature that introduced a `Govern` command.
 pub(crate) fn governance_feature(command: &Govern) -> Feature {
     match command {
-        Govern::WarnOfEnd { .. } => Feature::CertificateEnds,
-        Govern::RevokeWithGrants { .. } | Govern::NoteBackup => Feature::TokenOrigins,
+        Govern::WarnOfExpiry { .. } => Feature::CertificateEnds,
+        Govern::RevokeWithGrants { .. } | Govern::RecordBackup => Feature::TokenOrigins,
         _ => Feature::Base,
     }
 }
@@ -118,13 +118,13 @@ pub(crate) fn describe_governance(state: &PoolState, change: &Govern) -> Option<
         Govern::CreateAccessToken { user, .. } => ("token.access", format!("user {user}")),
         Govern::DeleteAccessToken { token } => ("token.revoke", token.to_string()),
         Govern::RevokeWithGrants { token } => ("token.revoke-cascade", token.to_string()),
-        Govern::NoteBackup => ("pool.backup", pool()),
+        Govern::RecordBackup => ("pool.backup", pool()),
         Govern::CreateKeyToken { host: id, .. } => ("host.rekey", host(state, *id)),
         Govern::ReplaceHostKey { host: id, .. } => ("host.key", host(state, *id)),
         Govern::SetHostVersion { .. }
         | Govern::RaiseFeatureLevel { .. }
         | Govern::HostTrusts { .. }
-        | Govern::WarnOfEnd { .. }
+        | Govern::WarnOfExpiry { .. }
         | Govern::RefuseRequest => return None,
     })
 }

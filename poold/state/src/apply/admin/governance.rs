@@ -79,7 +79,7 @@ impl Change<'_> {
                 self.create_access_token(token, *ttl_ms)
             }
             Govern::RevokeWithGrants { token } => self.revoke_with_grants(*token),
-            Govern::NoteBackup => Ok(Outcome::Done),
+            Govern::RecordBackup => Ok(Outcome::Done),
             Govern::DeleteAccessToken { token } => self.delete_access_token(*token),
             Govern::CreateKeyToken { host, secret_hash, ttl_ms } => {
                 self.create_key_token(*host, *secret_hash, *ttl_ms)
@@ -87,7 +87,9 @@ impl Change<'_> {
             Govern::ReplaceHostKey { host, secret_hash, public_key } => {
                 self.replace_host_key(*host, *secret_hash, public_key)
             }
-            Govern::WarnOfEnd { user, ends_ms } => self.warn_of_certificate_expiry(user.as_deref(), *ends_ms),
+            Govern::WarnOfExpiry { user, ends_ms } => {
+                self.warn_of_certificate_expiry(user.as_deref(), *ends_ms)
+            }
             Govern::RefuseRequest => {
                 self.state.requests.refuse(self.request_id);
                 Ok(Outcome::Done)

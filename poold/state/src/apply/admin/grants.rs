@@ -114,7 +114,7 @@ impl Change<'_> {
             Command::Govern(Govern::CreateAccessToken { .. }) => Granted::AccessToken(TokenId(self.index)),
             Command::Govern(Govern::CreateKeyToken { .. })
             | Command::Pool(PoolCommand::CreateToken { .. }) => Granted::JoinToken(TokenId(self.index)),
-            Command::Govern(Govern::NoteBackup) => Granted::Backup(state.settings.ca_hash()),
+            Command::Govern(Govern::RecordBackup) => Granted::Backup(state.settings.ca_hash()),
             Command::Volume(VolumeCommand::ServeVolume { volume, .. }) => Granted::Nbd(*volume),
             Command::Vm(VmCommand::ChangeVmLogin { vm }) => Granted::GuestLogin(*vm),
             _ => return Ok(None),

@@ -74,16 +74,20 @@ impl Change<'_> {
         if self.state.settings.ha_disarmed != disarmed {
             self.state.settings.ha_disarmed = disarmed;
             let object = format!("pool {}", self.state.settings.name);
-            self.event(EventKind::PoolBrake, object, format!("recovery is {word} by {}", self.principal));
+            self.event(
+                EventKind::PoolRecoveryHold,
+                object,
+                format!("recovery is {word} by {}", self.principal),
+            );
         }
         Ok(Outcome::Done)
     }
 
-    fn change_recovery_hold(&mut self, braked: bool, message: &str) -> Applied {
-        if self.state.settings.ha_braked != braked {
-            self.state.settings.ha_braked = braked;
+    fn change_recovery_hold(&mut self, recovery_on_hold: bool, message: &str) -> Applied {
+        if self.state.settings.ha_braked != recovery_on_hold {
+            self.state.settings.ha_braked = recovery_on_hold;
             let object = format!("pool {}", self.state.settings.name);
-            self.event(EventKind::PoolBrake, object, message.into());
+            self.event(EventKind::PoolRecoveryHold, object, message.into());
         }
         Ok(Outcome::Done)
     }

@@ -30,7 +30,7 @@ impl Change<'_> {
             HostCommand::RestoreHost { host } => self.restore_host(*host),
             HostCommand::ConfirmDead { host } => self.confirm_dead(*host),
             HostCommand::HostSilent { host, silent_ms } => self.host_silent(*host, *silent_ms),
-            HostCommand::HostHeard { host } => self.host_heard(*host),
+            HostCommand::HostResponded { host } => self.host_heard(*host),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),
@@ -52,7 +52,7 @@ impl Change<'_> {
 /// Returns the feature that introduced the command.
 pub(crate) fn host_feature(command: &HostCommand) -> Feature {
     match command {
-        HostCommand::HostSilent { .. } | HostCommand::HostHeard { .. } => Feature::Silences,
+        HostCommand::HostSilent { .. } | HostCommand::HostResponded { .. } => Feature::Silences,
         HostCommand::CountStart { .. } => Feature::CountedStarts,
         HostCommand::SetHostAddresses { .. } => Feature::HostAddresses,
         HostCommand::SetWitness { .. } => Feature::Witnesses,

@@ -207,7 +207,7 @@ impl Change<'_> {
             if others < volume.replicas_wanted.into() {
                 let (wanted, disk) = (volume.replicas_wanted.into(), self.state.store_name(id));
                 let volume = volume.name.clone();
-                return Err(DiskRejection::CopiesWouldBeFewer { volume, disk, wanted, others }.into());
+                return Err(DiskRejection::ReplicasWouldBeFewer { volume, disk, wanted, others }.into());
             }
         }
         Ok(())
@@ -221,7 +221,7 @@ impl Change<'_> {
             None => Ok(()),
             Some(volume) => {
                 let (disk, volume) = (self.state.store_name(id), volume.name.clone());
-                Err(DiskRejection::LastCopy { disk, volume }.into())
+                Err(DiskRejection::LastReplica { disk, volume }.into())
             }
         }
     }

@@ -279,6 +279,6 @@ impl Change<'_> {
 
     fn maintenance_event(&mut self, id: HostId, message: String) {
         let object = format!("host {}", self.state.host_name(id));
-        self.event(EventKind::HostDuty, object, message);
+        self.event(EventKind::HostMaintenanceChanged, object, message);
     }
 }

@@ -135,7 +135,7 @@ impl Change<'_> {
             if others < volume.replicas_wanted as usize {
                 let (volume, wanted) = (volume.name.clone(), volume.replicas_wanted.into());
                 let (host, others) = (self.state.host_name(id), others as u64);
-                return Err(Rejection::Volume(VolumeRejection::CopiesWouldBeFewer {
+                return Err(Rejection::Volume(VolumeRejection::ReplicasWouldBeFewer {
                     volume,
                     host,
                     wanted,

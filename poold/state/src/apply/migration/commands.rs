@@ -12,7 +12,7 @@ use crate::{
 impl Change<'_> {
     pub(crate) fn dispatch_migration(&mut self, command: &MigrationCommand) -> Applied {
         match command {
-            MigrationCommand::MoveVm { vm, target, cause } => self.move_vm(*vm, *target, *cause),
+            MigrationCommand::QueueMigration { vm, target, cause } => self.move_vm(*vm, *target, *cause),
             MigrationCommand::StartMigration { vm, target, options } => {
                 self.start_migration(*vm, *target, *options)
             }

@@ -30,9 +30,10 @@ impl PoolState {
             return None;
         }
         match self.host_for(vm) {
-            Ok(target) => {
-                Some(MigrationCommand::MoveVm { vm: vm.id, target, cause: MigrationCause::Operator }.into())
-            }
+            Ok(target) => Some(
+                MigrationCommand::QueueMigration { vm: vm.id, target, cause: MigrationCause::Operator }
+                    .into(),
+            ),
             Err(obstacle) => (vm.start_cause == StartCause::Operator).then(|| {
                 VmCommand::VmFailed { vm: vm.id, epoch: vm.epoch, problem: obstacle.to_string() }.into()
             }),
@@ -47,7 +48,7 @@ impl Change<'_> {
         }
         let vm = self.state.vm(id)?;
         if !self.migration_is_still_needed(vm, target, cause) {
-            return Err(Rejection::MoveNotWanted { vm: vm.name.clone() });
+            return Err(Rejection::MigrationNotNeeded { vm: vm.name.clone() });
         }
         let home = if cause == MigrationCause::Drain { vm.home.or(vm.placement) } else { vm.home };
         let outcome = self.create_migration(id, Some(target), MigrationOptions::default(), cause)?;
@@ -61,7 +62,7 @@ impl Change<'_> {
         let vm = self.state.vm(id)?;
         let is_from_its_host = vm.placement.is_some_and(|host| self.principal == host.to_string());
         if !is_from_its_host || !self.state.is_stranded(vm) {
-            return Err(Rejection::MoveNotWanted { vm: vm.name.clone() });
+            return Err(Rejection::MigrationNotNeeded { vm: vm.name.clone() });
         }
         let cause =
             if vm.start_cause == StartCause::Operator { vm.start_cause } else { StartCause::Recovery };

@@ -53,7 +53,7 @@ impl Change<'_> {
         if queued < MOVES_QUEUED_MAX {
             return Ok(());
         }
-        Err(Rejection::MoveQueueFull { max: MOVES_QUEUED_MAX as u64 })
+        Err(Rejection::MigrationQueueFull { max: MOVES_QUEUED_MAX as u64 })
     }
 
     /// Starts a queued migration. Fails if it must still wait, or if something now forbids it; in the latter case the

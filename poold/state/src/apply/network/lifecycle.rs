@@ -118,7 +118,7 @@ impl Change<'_> {
             name: create.name.clone(),
             link: create.link.clone(),
             addressing,
-            told_ms: 0,
+            notified_ms: 0,
             ipv6: create.ipv6,
             neighbours: Vec::new(),
             created_ms: self.creation_ms(),

@@ -36,7 +36,7 @@ impl PoolState {
         let mut network = self.network(set.network)?.clone();
         if let Some(link) = &set.link {
             if (*link == NetworkLink::Nat) != (network.link == NetworkLink::Nat) {
-                return Err(NetworkRejection::NatIsForGood { network: network.name }.into());
+                return Err(NetworkRejection::NatIsPermanent { network: network.name }.into());
             }
             check_link(link)?;
             network.link.clone_from(link);
@@ -123,7 +123,7 @@ impl Change<'_> {
             self.state.check_changed_subnet(&after)?;
         }
         if describe(&after) != describe(&before) || after.ipv6 != before.ipv6 {
-            after.told_ms = self.time_ms;
+            after.notified_ms = self.time_ms;
         }
         self.check_guests_stay_connected(&before, &after)?;
         let moved = if after.addressing == before.addressing { 0 } else { self.reassign_addresses(&after)? };

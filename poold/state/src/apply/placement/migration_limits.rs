@@ -39,7 +39,7 @@ impl MigrationCounts {
 
     /// Returns the concurrency limits that another migration from `source` to `target` would exceed.
     pub(crate) fn exceeded(&self, state: &PoolState, source: HostId, target: HostId) -> Vec<Rejection> {
-        let too_many = |host, direction, max: usize| Rejection::TooManyMoves {
+        let too_many = |host, direction, max: usize| Rejection::HostMigrationLimit {
             host: state.host_name(host),
             direction,
             max: max as u64,
@@ -53,7 +53,7 @@ impl MigrationCounts {
             exceeded.push(too_many(target, MigrationDirection::In, MOVES_IN_MAX));
         }
         if self.all >= MOVES_OF_POOL_MAX {
-            exceeded.push(Rejection::PoolMovesTooMany { max: MOVES_OF_POOL_MAX as u64 });
+            exceeded.push(Rejection::PoolMigrationLimit { max: MOVES_OF_POOL_MAX as u64 });
         }
         exceeded
     }

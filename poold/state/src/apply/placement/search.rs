@@ -253,9 +253,9 @@ impl PoolState {
         let broken = of_vm.filter(|group| match group.rule {
             GroupRule::OnHosts => !group.hosts.contains(&host),
             GroupRule::NotOnHosts => group.hosts.contains(&host),
-            GroupRule::Apart => self.hosts_of_others(&group.vms, vm.id).contains(&host),
+            GroupRule::AntiAffinity => self.hosts_of_others(&group.vms, vm.id).contains(&host),
             GroupRule::InOrder { .. } => false,
-            GroupRule::Together => {
+            GroupRule::Affinity => {
                 let others = self.hosts_of_others(&group.vms, vm.id);
                 // Ignore group members on hosts that are down or being drained: they will be relocated and must not
                 // block this VM.

@@ -113,7 +113,7 @@ impl Change<'_> {
         if waits { self.time_ms } else { 0 }
     }
 
-    pub(crate) fn start_vm_in_turn(&mut self, id: VmId) -> Applied {
+    pub(crate) fn start_vm_in_order(&mut self, id: VmId) -> Applied {
         let started = self.start_vm(id, None)?;
         let Some((group, _)) = self.state.order_of(id) else { return Ok(started) };
         let longest_ms = TURN_MS.saturating_mul(self.state.started_before(group, id).count() as u64);
@@ -121,7 +121,7 @@ impl Change<'_> {
         Ok(started)
     }
 
-    pub(crate) fn stop_vm_in_turn(&mut self, id: VmId) -> Applied {
+    pub(crate) fn stop_vm_in_order(&mut self, id: VmId) -> Applied {
         let vm = self.state.vm(id)?;
         let is_stopping = vm.desired == Desired::Stopped;
         let stopped = self.stop_vm(id, StopMode::Clean)?;

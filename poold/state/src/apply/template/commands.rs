@@ -17,7 +17,7 @@ impl Change<'_> {
                 self.store_seed_texts(texts)?;
                 self.create_from_template(*template, *version, vm)
             }
-            TemplateCommand::StepMaking { task } => self.step_provisioning(*task),
+            TemplateCommand::StepProvisioning { task } => self.step_provisioning(*task),
             TemplateCommand::DeleteTemplate { template, version } => {
                 self.delete_template(*template, *version)
             }
@@ -62,7 +62,7 @@ pub(crate) fn describe_template(state: &PoolState, change: &TemplateCommand) -> 
             let name = state.templates.get(template).map(|template| template.name.clone());
             ("template.set", format!("template {}", name.unwrap_or_else(|| template.to_string())))
         }
-        TemplateCommand::StepMaking { .. }
+        TemplateCommand::StepProvisioning { .. }
         | TemplateCommand::UpdateTemplate { .. }
         | TemplateCommand::CopyTemplate { .. }
         | TemplateCommand::DropTemplateCopy { .. }

@@ -25,8 +25,8 @@ use types::{HostId, SnapshotId, TemplateId, VmId};
 impl PoolState {
     /// Returns the templates whose newest version needs a copy on more hosts, each with that version's number.
     pub(crate) fn copies_due(&self, now_ms: u64) -> Vec<(TemplateId, u32)> {
-        let is_copy = |making: &Provisioning| matches!(making.product, Product::Copy(_));
-        if self.templates.is_empty() || self.makings.values().any(is_copy) {
+        let is_copy = |provisioning: &Provisioning| matches!(provisioning.product, Product::Copy(_));
+        if self.templates.is_empty() || self.provisionings.values().any(is_copy) {
             return Vec::new();
         }
         let wanted = self.template_copies_wanted();
@@ -157,15 +157,15 @@ impl Change<'_> {
     /// Completes a template copy and makes it available for new VMs.
     pub(crate) fn finish_copy(
         &mut self,
-        making: &Provisioning,
+        provisioning: &Provisioning,
         copy: &TemplateCopy,
     ) -> Result<(), Rejection> {
-        let disks: Vec<SnapshotId> = making.disks.iter().filter_map(|disk| disk.kept).collect();
+        let disks: Vec<SnapshotId> = provisioning.disks.iter().filter_map(|disk| disk.kept).collect();
         let hosts = self.state.hosts_of_disks(&disks);
         let version = self.version_mut(copy)?;
         version.copies.push(disks);
-        self.state.makings.remove(&making.task);
-        self.end_task(making.task, crate::state::TaskState::Done);
+        self.state.provisionings.remove(&provisioning.task);
+        self.end_task(provisioning.task, crate::state::TaskState::Done);
         let hosts: Vec<String> = hosts.into_iter().map(|host| self.state.host_name(host)).collect();
         let message = format!("version {} is on {}, too", copy.version, hosts.join(", "));
         self.event(EventKind::Template, format!("template {}", copy.name), message);

@@ -12,8 +12,8 @@ use crate::{
     rejection::{Field, ObjectKind, Rejection, TemplateRejection, VolumeRejection},
     spec::VmSpec,
     state::{
-        DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product, SnapshotState, TaskKind,
-        TaskState, Template, TemplateVersion, TransferKey, Vm, Volume, WhenMade,
+        AfterProvisioning, DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product,
+        SnapshotState, TaskKind, TaskState, Template, TemplateVersion, TransferKey, Vm, Volume,
     },
 };
 use std::collections::BTreeSet;
@@ -68,9 +68,9 @@ impl PoolState {
         let volume_of = |id: SnapshotId| self.snapshots.get(&id).map(|snapshot| snapshot.volume);
         let versions = self.templates.values().flat_map(|template| &template.versions);
         let kept = versions.flat_map(TemplateVersion::sets).flatten().copied().filter_map(volume_of);
-        let makings = self.makings.values().flat_map(|making| &making.disks);
+        let provisionings = self.provisionings.values().flat_map(|provisioning| &provisioning.disks);
         let being_made =
-            makings.flat_map(|disk| disk.volume.into_iter().chain(disk.origin.and_then(volume_of)));
+            provisionings.flat_map(|disk| disk.volume.into_iter().chain(disk.origin.and_then(volume_of)));
         let needed: BTreeSet<VolumeId> = kept.chain(being_made).collect();
         self.template_disks.keys().copied().filter(|disk| !needed.contains(disk)).collect()
     }
@@ -78,7 +78,7 @@ impl PoolState {
     /// Returns the names of VMs that are still being cloned or provisioned.
     pub(crate) fn pending_vm_names(&self) -> impl Iterator<Item = &str> {
         let clones = self.clonings.values().map(|cloning| cloning.name.as_str());
-        clones.chain(self.makings.values().filter_map(|making| match &making.product {
+        clones.chain(self.provisionings.values().filter_map(|provisioning| match &provisioning.product {
             Product::Vm(vm) => Some(vm.name.as_str()),
             Product::Template(_) | Product::Copy(_) => None,
         }))
@@ -108,7 +108,9 @@ impl Change<'_> {
             return Err(TemplateRejection::VmWithoutDisk { vm: name }.into());
         }
         if !self.state.disks_are_quiescent(id, &vm.spec) {
-            return Err(VolumeRejection::DisksInMotion { vm: name, disks: vm.spec.disks.len() as u64 }.into());
+            return Err(
+                VolumeRejection::DisksNotQuiescent { vm: name, disks: vm.spec.disks.len() as u64 }.into()
+            );
         }
         self.check_none_served(&vm.spec.volumes().collect::<Vec<_>>())?;
         let disk = |source| DiskProvisioning { source: Some(source), ..DiskProvisioning::default() };
@@ -146,7 +148,7 @@ impl Change<'_> {
         }
         let names = self.state.vms.values().map(|vm| vm.name.as_str()).chain(self.state.pending_vm_names());
         check_name(ObjectKind::Vm, &new.name, names)?;
-        let vms = self.state.vms.len() + self.state.clonings.len() + self.state.makings.len();
+        let vms = self.state.vms.len() + self.state.clonings.len() + self.state.provisionings.len();
         check_object_limit(ObjectKind::Vm, vms, VMS_MAX)?;
         for position in 0..origins.len() {
             let names = self.state.volumes.values().map(|volume| volume.name.as_str());
@@ -155,7 +157,7 @@ impl Change<'_> {
         let disks = origins.len() + new.spec.disks.len();
         check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
         let spec = self.checked_spec(vm, &new.spec)?;
-        if new.then == WhenMade::Start {
+        if new.then == AfterProvisioning::Start {
             self.state.host_for(&Vm::unused(vm, &new.name, spec))?;
         }
         let disk = |origin| DiskProvisioning { origin: Some(origin), ..DiskProvisioning::default() };

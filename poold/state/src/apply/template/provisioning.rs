@@ -11,8 +11,8 @@ use crate::{
     rejection::{ObjectKind, Rejection},
     spec::{DiskSpec, VmSpec},
     state::{
-        DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product, Provisioning, SnapshotState,
-        TaskKind, TaskState, Template, TemplateVersion, WhenMade, template_volume_name,
+        AfterProvisioning, DiskProvisioning, EventKind, NewTemplate, NewVm, PoolState, Product, Provisioning,
+        SnapshotState, TaskKind, TaskState, Template, TemplateVersion, template_volume_name,
     },
 };
 use types::{SnapshotId, TaskId, TemplateId, VolumeId};
@@ -78,19 +78,21 @@ impl PoolState {
         }
     }
 
-    fn next_provisioning_step(&self, making: &Provisioning) -> Step {
-        if let Product::Copy(copy) = &making.product
+    fn next_provisioning_step(&self, provisioning: &Provisioning) -> Step {
+        if let Product::Copy(copy) = &provisioning.product
             && !self.is_copy_wanted(copy)
         {
             return Step::Abort("the template was deleted");
         }
         let mut waits = false;
-        for (position, disk) in making.disks.iter().enumerate() {
-            match self.next_disk_step(disk, &making.product) {
+        for (position, disk) in provisioning.disks.iter().enumerate() {
+            match self.next_disk_step(disk, &provisioning.product) {
                 DiskStep::Done => {}
                 DiskStep::Wait => waits = true,
                 DiskStep::Abort(problem) => return Step::Abort(problem),
-                DiskStep::SnapshotSource(source) if !self.source_is_quiescent(source, making.disks.len()) => {
+                DiskStep::SnapshotSource(source)
+                    if !self.source_is_quiescent(source, provisioning.disks.len()) =>
+                {
                     return Step::Abort(self.wording(
                         "the VM went on before all its disks were kept",
                         "the VM resumed before all its disks were snapshotted",
@@ -128,25 +130,26 @@ impl Change<'_> {
         let copies_ms = if kind == TaskKind::TemplateCopy { PLANNED_WORK_MS } else { 0 };
         let ms = self.state.settings.timing.vm_start_ms.saturating_mul(steps).saturating_add(copies_ms);
         let task = self.create_pool_task(kind, object, ms);
-        self.state.makings.insert(task, Provisioning { task, product, disks });
+        self.state.provisionings.insert(task, Provisioning { task, product, disks });
         task
     }
 
     /// Performs the next step of a provisioning task. A rejected step is rolled back and aborts the task.
     pub(crate) fn step_provisioning(&mut self, task: TaskId) -> Applied {
-        let making = self.state.makings.get(&task).cloned().ok_or(Rejection::TaskEnded { task })?;
+        let provisioning =
+            self.state.provisionings.get(&task).cloned().ok_or(Rejection::TaskEnded { task })?;
         let (before, ordinal) = (self.state.clone(), self.ordinal);
-        let done = match self.state.next_provisioning_step(&making) {
+        let done = match self.state.next_provisioning_step(&provisioning) {
             Step::Wait => return Err(Rejection::TaskNotFinished { task }),
             Step::Abort(problem) => {
                 let end = TaskState::Failed { problem: problem.to_owned() };
                 return self.abort_provisioning(task, end);
             }
-            Step::Disk(position, step) => self.step_disk(&making, position, &step),
-            Step::Finish => match &making.product {
-                Product::Template(template) => self.finish_template(&making, template),
-                Product::Vm(vm) => self.finish_vm(&making, vm),
-                Product::Copy(copy) => self.finish_copy(&making, copy),
+            Step::Disk(position, step) => self.step_disk(&provisioning, position, &step),
+            Step::Finish => match &provisioning.product {
+                Product::Template(template) => self.finish_template(&provisioning, template),
+                Product::Vm(vm) => self.finish_vm(&provisioning, vm),
+                Product::Copy(copy) => self.finish_copy(&provisioning, copy),
             },
         };
         match done {
@@ -162,28 +165,28 @@ impl Change<'_> {
 
     fn step_disk(
         &mut self,
-        making: &Provisioning,
+        provisioning: &Provisioning,
         position: usize,
         step: &DiskStep,
     ) -> Result<(), Rejection> {
-        let mut disk = making.disks[position];
+        let mut disk = provisioning.disks[position];
         // The task of a snapshot or clone has the same numeric ID as the object it creates.
         let begun = |outcome| match outcome {
             Outcome::Task(task) => Ok(task.0),
-            _ => Err(Rejection::TaskEnded { task: making.task }),
+            _ => Err(Rejection::TaskEnded { task: provisioning.task }),
         };
         match step {
             DiskStep::SnapshotSource(source) => {
-                let name = format!("{TEMPLATE_SNAPSHOT_NAME}-{}", making.task.0);
+                let name = format!("{TEMPLATE_SNAPSHOT_NAME}-{}", provisioning.task.0);
                 disk.origin = Some(SnapshotId(begun(self.take_snapshot(*source, &name)?)?));
             }
             DiskStep::Clone(origin) => {
-                let name = match &making.product {
+                let name = match &provisioning.product {
                     Product::Vm(vm) => self.state.new_disk_name(&vm.name, position),
-                    Product::Template(template) => template_disk(&template.name, making.task, position),
-                    Product::Copy(copy) => template_disk(&copy.name, making.task, position),
+                    Product::Template(template) => template_disk(&template.name, provisioning.task, position),
+                    Product::Copy(copy) => template_disk(&copy.name, provisioning.task, position),
                 };
-                let outcome = match &making.product {
+                let outcome = match &provisioning.product {
                     Product::Copy(copy) => {
                         self.copy_snapshot_avoiding(*origin, &name, &self.state.hosts_to_avoid(copy))?
                     }
@@ -193,7 +196,7 @@ impl Change<'_> {
                 if self.state.volume(self.state.snapshot(*origin)?.volume)?.replicas_explicit {
                     self.mark_replicas_explicit(volume)?;
                 }
-                let template = match &making.product {
+                let template = match &provisioning.product {
                     Product::Template(template) => Some(&template.name),
                     Product::Copy(copy) => Some(&copy.name),
                     Product::Vm(_) => None,
@@ -208,19 +211,19 @@ impl Change<'_> {
             }
             DiskStep::Wait | DiskStep::Done | DiskStep::Abort(_) => {}
         }
-        if let Some(making) = self.state.makings.get_mut(&making.task) {
-            making.disks[position] = disk;
+        if let Some(provisioning) = self.state.provisionings.get_mut(&provisioning.task) {
+            provisioning.disks[position] = disk;
         }
         Ok(())
     }
 
-    fn finish_template(&mut self, making: &Provisioning, new: &NewTemplate) -> Result<(), Rejection> {
+    fn finish_template(&mut self, provisioning: &Provisioning, new: &NewTemplate) -> Result<(), Rejection> {
         let version = |number| TemplateVersion {
             number,
             created_ms: self.time_ms,
             user: new.user.clone(),
             spec: new.spec.clone(),
-            disks: making.disks.iter().filter_map(|disk| disk.kept).collect(),
+            disks: provisioning.disks.iter().filter_map(|disk| disk.kept).collect(),
             copies: Vec::new(),
             copy_not_before_ms: 0,
             source: new.source.clone(),
@@ -246,9 +249,9 @@ impl Change<'_> {
                 self.state.templates.insert(id, template);
             }
         }
-        self.delete_source_snapshots(making)?;
-        self.state.makings.remove(&making.task);
-        self.end_task(making.task, TaskState::Done);
+        self.delete_source_snapshots(provisioning)?;
+        self.state.provisionings.remove(&provisioning.task);
+        self.end_task(provisioning.task, TaskState::Done);
         self.event(
             EventKind::Template,
             format!("template {}", new.name),
@@ -257,8 +260,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    fn finish_vm(&mut self, making: &Provisioning, new: &NewVm) -> Result<(), Rejection> {
-        let made = making.disks.iter().filter_map(|disk| disk.volume);
+    fn finish_vm(&mut self, provisioning: &Provisioning, new: &NewVm) -> Result<(), Rejection> {
+        let made = provisioning.disks.iter().filter_map(|disk| disk.volume);
         if let (Some(size), Some(first)) = (new.disk_size, made.clone().next()) {
             self.resize_volume(first, size)?;
         }
@@ -266,17 +269,17 @@ impl Change<'_> {
         let disks = made.map(DiskSpec::from).chain(new.spec.disks.iter().copied()).collect();
         let create = CreateVm { name: new.name.clone(), spec: VmSpec { disks, ..new.spec.clone() } };
         let Outcome::Vm(vm) = self.create_vm(&create)? else {
-            return Err(Rejection::TaskEnded { task: making.task });
+            return Err(Rejection::TaskEnded { task: provisioning.task });
         };
-        self.state.makings.remove(&making.task);
+        self.state.provisionings.remove(&provisioning.task);
         match new.then {
-            WhenMade::Stay => self.end_task(making.task, TaskState::Done),
-            WhenMade::Start => {
+            AfterProvisioning::Stay => self.end_task(provisioning.task, TaskState::Done),
+            AfterProvisioning::Start => {
                 let host = self.host_to_start_at(vm, None)?;
                 let deadline_ms = self.time_ms.saturating_add(self.state.settings.timing.vm_start_ms);
-                let task = find_mut(&mut self.state.tasks, &making.task, ObjectKind::Task)?;
+                let task = find_mut(&mut self.state.tasks, &provisioning.task, ObjectKind::Task)?;
                 (task.vm, task.executor, task.deadline_ms) = (Some(vm), Some(host), deadline_ms);
-                self.begin_start(vm, host, making.task)?;
+                self.begin_start(vm, host, provisioning.task)?;
             }
         }
         Ok(())
@@ -284,25 +287,25 @@ impl Change<'_> {
 
     /// Aborts a provisioning task. Volumes created for a template are deleted later by the leader.
     pub(crate) fn abort_provisioning(&mut self, task: TaskId, end: TaskState) -> Applied {
-        let making = self.state.makings.remove(&task).ok_or(Rejection::TaskEnded { task })?;
-        match &making.product {
+        let provisioning = self.state.provisionings.remove(&task).ok_or(Rejection::TaskEnded { task })?;
+        match &provisioning.product {
             Product::Vm(_) => {
-                for volume in making.disks.iter().filter_map(|disk| disk.volume) {
+                for volume in provisioning.disks.iter().filter_map(|disk| disk.volume) {
                     self.delete_unfinished_disk(volume)?;
                 }
             }
             Product::Copy(copy) => self.postpone_template_copy(copy),
             Product::Template(_) => {}
         }
-        self.delete_source_snapshots(&making)?;
+        self.delete_source_snapshots(&provisioning)?;
         self.prune_seed_texts();
         self.end_task(task, end);
         Ok(Outcome::Task(task))
     }
 
     /// Deletes the temporary snapshots of the source VM's disks, which were needed only for cloning.
-    fn delete_source_snapshots(&mut self, making: &Provisioning) -> Result<(), Rejection> {
-        let taken = making.disks.iter().filter(|disk| disk.source.is_some());
+    fn delete_source_snapshots(&mut self, provisioning: &Provisioning) -> Result<(), Rejection> {
+        let taken = provisioning.disks.iter().filter(|disk| disk.source.is_some());
         taken.filter_map(|disk| disk.origin).try_for_each(|snapshot| self.delete_temporary_snapshot(snapshot))
     }
 }

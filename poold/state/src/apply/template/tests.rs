@@ -13,8 +13,8 @@ use crate::{
         TEMPLATE_VERSIONS_MAX,
     },
     state::{
-        DiskCloning, FIRST_HOST, GuestSeed, HaPolicy, NewTemplate, NewVm, Product, SeedText, TemplateSource,
-        TransferKey, VmState, WhenMade,
+        AfterProvisioning, DiskCloning, FIRST_HOST, GuestSeed, HaPolicy, NewTemplate, NewVm, Product,
+        SeedText, TemplateSource, TransferKey, VmState,
     },
 };
 use std::collections::BTreeSet;
@@ -73,7 +73,7 @@ fn import_with(pool: &mut Pool, name: &str, change: impl FnOnce(&mut NewTemplate
 }
 
 fn new_vm(pool: &Pool, name: &str) -> NewVm {
-    NewVm { name: name.into(), spec: pool.spec(), disk_size: None, then: WhenMade::Start }
+    NewVm { name: name.into(), spec: pool.spec(), disk_size: None, then: AfterProvisioning::Start }
 }
 
 fn from_template(template: TemplateId, version: u32, vm: NewVm) -> Command {
@@ -94,7 +94,7 @@ fn vm(pool: &Pool, name: &str) -> VmId {
 /// Asserts that no provisioning task, template disk or snapshot is left, and that `volumes` volumes remain.
 fn assert_clean(pool: &Pool, volumes: usize) {
     let state = &pool.state;
-    assert!(state.makings.is_empty() && state.template_disks.is_empty() && state.snapshots.is_empty());
+    assert!(state.provisionings.is_empty() && state.template_disks.is_empty() && state.snapshots.is_empty());
     assert_eq!(state.volumes.len(), volumes);
 }
 
@@ -253,7 +253,7 @@ fn a_making_that_is_cancelled_at_any_step_leaves_nothing() {
         let mut pool = Pool::new(3);
         let web = pool.running_vm("web", FIRST_HOST, HaPolicy::Restart);
         let task = from_vm(&mut pool, web, "golden");
-        let ended = |pool: &Pool| !pool.state.makings.contains(&task);
+        let ended = |pool: &Pool| !pool.state.provisionings.contains(&task);
         crate::apply::vm::tests::clone::settle_for(&mut pool, steps);
         if ended(&pool) {
             assert!(steps > 2, "it was over after {steps} steps");
@@ -282,7 +282,7 @@ fn a_vm_is_made_whole_or_not_at_all_whenever_a_host_is_lost() {
         let web = made.unwrap_or_else(|_| panic!("{steps}: {:?}", pool.state.task(task)));
         pool.runs(web);
         assert_eq!(pool.state.vm_state(pool.vm(web)), VmState::Running, "after {steps} steps");
-        assert_eq!(pool.state.makings.len(), 0);
+        assert_eq!(pool.state.provisionings.len(), 0);
     }
 }
 
@@ -296,7 +296,7 @@ fn each_vm_has_an_identity_of_its_own_and_equal_texts_are_kept_once() {
         let seed = GuestSeed { user: "ann".into(), user_data: Some(text.hash()), ..GuestSeed::default() };
         vm.spec.seed = Some(Box::new(seed));
         vm.spec.hostname = Some("www".into());
-        vm.then = WhenMade::Stay;
+        vm.then = AfterProvisioning::Stay;
         let texts = vec![text.clone()];
         TemplateCommand::CreateFromTemplate { template, version: 1, vm: Box::new(vm), texts }
     };
@@ -338,8 +338,9 @@ fn what_is_refused_at_the_end_takes_the_disks_back() {
     pool.accept(create);
     settle(&mut pool);
     assert_eq!(pool.task_state(task), "failed");
-    let making = |making: &crate::state::Provisioning| matches!(making.product, Product::Vm(_));
-    assert!(!pool.state.makings.values().any(making));
+    let provisioning =
+        |provisioning: &crate::state::Provisioning| matches!(provisioning.product, Product::Vm(_));
+    assert!(!pool.state.provisionings.values().any(provisioning));
     assert_eq!(pool.state.volumes.len(), 1, "the template's");
 }
 
@@ -352,7 +353,7 @@ fn fill_copies(pool: &mut Pool) {
             Some((volume.id, transfer_session.key))
         });
         for (volume, key) in lent.collect::<Vec<_>>() {
-            pool.accept(VolumeCommand::EndLoan { volume, key, end: TransferEnd::Done }.into());
+            pool.accept(VolumeCommand::EndTransferSession { volume, key, end: TransferEnd::Done }.into());
         }
     }
 }
@@ -371,7 +372,7 @@ fn a_pool_of_six_hosts_has_each_template_on_all_of_them_and_vms_near_their_disks
     let sets = hosts_of_sets(&pool);
     assert_eq!(sets.len(), 2, "{sets:?}");
     assert!(sets[0].is_disjoint(&sets[1]) && sets[1].len() == 3, "{sets:?}");
-    assert!(pool.state.makings.is_empty());
+    assert!(pool.state.provisionings.is_empty());
     // Each VM gets a local replica of its disk, whichever host it runs on.
     let mut used = BTreeSet::new();
     for name in ["a", "b", "c", "d"] {
@@ -437,11 +438,12 @@ fn a_pool_that_has_become_smaller_gives_copies_up() {
 fn a_copy_that_can_not_be_made_is_tried_again_later() {
     let mut pool = Pool::new(6);
     golden(&mut pool);
-    let is_copy = |making: &&crate::state::Provisioning| matches!(making.product, Product::Copy(_));
-    let task = pool.state.makings.values().find(is_copy).expect("it has begun").task;
+    let is_copy =
+        |provisioning: &&crate::state::Provisioning| matches!(provisioning.product, Product::Copy(_));
+    let task = pool.state.provisionings.values().find(is_copy).expect("it has begun").task;
     pool.accept(Command::Pool(PoolCommand::CancelTask { task }));
     settle(&mut pool);
-    assert!(pool.state.makings.is_empty() && pool.state.template_disks.len() == 1);
+    assert!(pool.state.provisionings.is_empty() && pool.state.template_disks.len() == 1);
     pool.now_ms += TEMPLATE_COPY_RETRY_MS;
     fill_copies(&mut pool);
     assert_eq!(hosts_of_sets(&pool).len(), 2);

@@ -303,7 +303,7 @@ fn what_would_cut_a_running_vm_off_waits_until_it_has_stopped() {
     }));
     assert_eq!(ip(&pool, vm), kept);
     let told = pool.state.resolve_network("office").expect("its new name").clone();
-    assert_eq!((told.told_ms, told.addressing.as_ref().map(|it| it.dns.len())), (pool.now_ms, Some(1)));
+    assert_eq!((told.notified_ms, told.addressing.as_ref().map(|it| it.dns.len())), (pool.now_ms, Some(1)));
 
     pool.accept(VmCommand::StopVm { vm, mode: crate::state::StopMode::Force }.into());
     let (epoch, reason) = (pool.epoch(vm), crate::command::StopReason::Poweroff);
@@ -388,8 +388,8 @@ fn a_group_gets_another_rule_with_its_hosts_at_once() {
     let mut pool = Pool::new(3);
     let hosts = pool.hosts();
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
-    let group = pool.group("g", (GroupRule::Apart, GroupStrength::Should), &[vm], &[]);
-    pool.group("taken", (GroupRule::Apart, GroupStrength::Should), &[], &[]);
+    let group = pool.group("g", (GroupRule::AntiAffinity, GroupStrength::Should), &[vm], &[]);
+    pool.group("taken", (GroupRule::AntiAffinity, GroupStrength::Should), &[], &[]);
     let same = SetGroup { group, name: None, rule: None, strength: None, vms: None, hosts: None };
     let set = |set: SetGroup| Command::from(GroupCommand::SetGroup(set));
     let licensed = SetGroup {
@@ -407,8 +407,8 @@ fn a_group_gets_another_rule_with_its_hosts_at_once() {
     pool.start(vm, None);
     assert_eq!(pool.host_of(vm), Some(hosts[1]), "where the group says");
     // Switching to a rule that takes no hosts clears the group's hosts.
-    pool.accept(set(SetGroup { rule: Some(GroupRule::Together), vms: Some(vec![]), ..same }));
+    pool.accept(set(SetGroup { rule: Some(GroupRule::Affinity), vms: Some(vec![]), ..same }));
     let now = pool.state.resolve_group("licence").expect("its new name");
-    assert_eq!((now.rule, now.strength), (GroupRule::Together, GroupStrength::Must));
+    assert_eq!((now.rule, now.strength), (GroupRule::Affinity, GroupStrength::Must));
     assert!(now.vms.is_empty() && now.hosts.is_empty());
 }

@@ -221,7 +221,7 @@ fn begin_with_volume(kind: &str, pool: &mut Pool, key: TransferKey) -> TaskId {
         }
         "copy-template" => {
             tests::golden(pool);
-            return pool.state.makings.values().next().expect("it copies the template").task;
+            return pool.state.provisionings.values().next().expect("it copies the template").task;
         }
         "from-template" => {
             let template = tests::golden(pool);

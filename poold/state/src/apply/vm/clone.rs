@@ -84,7 +84,7 @@ impl Change<'_> {
         let vm = self.state.vm(id)?;
         if !self.state.disks_are_quiescent(id, &vm.spec) {
             let (vm, disks) = (vm.name.clone(), vm.spec.disks.len() as u64);
-            return Err(Rejection::Volume(VolumeRejection::DisksInMotion { vm, disks }));
+            return Err(Rejection::Volume(VolumeRejection::DisksNotQuiescent { vm, disks }));
         }
         let spec = vm.spec.clone();
         self.check_none_served(&spec.volumes().collect::<Vec<_>>())?;

@@ -30,7 +30,7 @@ impl PoolState {
     pub(crate) fn needed_texts(&self) -> BTreeSet<ContentHash> {
         let vms = self.vms.values().flat_map(|vm| [Some(&vm.spec), vm.booted.as_deref()]).flatten();
         let clones = self.clonings.values().map(|cloning| &cloning.spec);
-        let being_made = self.makings.values().filter_map(|making| match &making.product {
+        let being_made = self.provisionings.values().filter_map(|provisioning| match &provisioning.product {
             Product::Vm(vm) => Some(&vm.spec),
             Product::Template(_) | Product::Copy(_) => None,
         });

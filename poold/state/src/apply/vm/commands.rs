@@ -40,9 +40,9 @@ impl Change<'_> {
                 self.clone_vm_snapshot(*snapshot, name, *disks)
             }
             VmCommand::VmStaysFrozen { vm, epoch } => self.vm_stays_frozen(*vm, *epoch),
-            VmCommand::StartVmInTurn { vm } => self.start_vm_in_turn(*vm),
-            VmCommand::StopVmInTurn { vm } => self.stop_vm_in_turn(*vm),
-            VmCommand::VmAnswers { vm, epoch } => self.vm_answers(*vm, *epoch),
+            VmCommand::StartVmInOrder { vm } => self.start_vm_in_order(*vm),
+            VmCommand::StopVmInOrder { vm } => self.stop_vm_in_order(*vm),
+            VmCommand::GuestAgentResponded { vm, epoch } => self.vm_answers(*vm, *epoch),
             VmCommand::SuspendVm { vm } => self.suspend_vm(*vm),
             VmCommand::WakeVm { vm, host, discard } => self.wake_vm(*vm, *host, *discard),
             VmCommand::SnapshotVmWithMemory { vm, name } => self.snapshot_vm_with_memory(*vm, name),
@@ -52,7 +52,7 @@ impl Change<'_> {
             VmCommand::PlugVmNic { vm, epoch, mac } => self.plug_vm_nic(*vm, *epoch, *mac),
             VmCommand::VmNicReleased { vm, epoch, mac } => self.vm_nic_released(*vm, *epoch, *mac),
             VmCommand::VmMemory { vm, epoch, memory } => self.vm_memory(*vm, *epoch, *memory),
-            VmCommand::PullVmDevices { vm } => self.pull_vm_devices(*vm),
+            VmCommand::ForceUnplugVmDevices { vm } => self.pull_vm_devices(*vm),
             VmCommand::ChangeVmLogin { vm } => self.change_vm_login(*vm),
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
             VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
@@ -78,9 +78,9 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         | VmCommand::CloneVmSnapshot { .. }
         | VmCommand::VmStaysFrozen { .. }
         | VmCommand::ChangeVmLogin { .. } => Feature::VmSnapshots,
-        VmCommand::StartVmInTurn { .. } | VmCommand::StopVmInTurn { .. } | VmCommand::VmAnswers { .. } => {
-            Feature::StartOrder
-        }
+        VmCommand::StartVmInOrder { .. }
+        | VmCommand::StopVmInOrder { .. }
+        | VmCommand::GuestAgentResponded { .. } => Feature::StartOrder,
         VmCommand::SuspendVm { .. }
         | VmCommand::WakeVm { .. }
         | VmCommand::VmMemoryMoved(_)
@@ -90,7 +90,7 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         | VmCommand::VmMemory { .. }
         | VmCommand::VmNicReleased { .. }
         | VmCommand::VmDiskReleased { .. }
-        | VmCommand::PullVmDevices { .. } => Feature::PciBus,
+        | VmCommand::ForceUnplugVmDevices { .. } => Feature::PciBus,
         VmCommand::ImportVm { .. } => Feature::ImportedVms,
         VmCommand::CloneVmWithSeed { .. } | VmCommand::RecordVmKeys { .. } => Feature::GuestSettings,
         VmCommand::DeleteVmWithDisks { .. } => Feature::ReusableNames,
@@ -120,16 +120,16 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::CreateVm(create) => ("vm.create", format!("vm {}", create.name)),
         VmCommand::ImportVm { vm, .. } => ("vm.import", format!("vm {}", vm.name)),
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
-        VmCommand::PullVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
+        VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),
-        VmCommand::StartVm { vm: id, .. } | VmCommand::StartVmInTurn { vm: id } => {
+        VmCommand::StartVm { vm: id, .. } | VmCommand::StartVmInOrder { vm: id } => {
             ("vm.start", vm(state, *id))
         }
         VmCommand::StopVm { vm: id, .. }
         | VmCommand::StopVmWithin { vm: id, .. }
-        | VmCommand::StopVmInTurn { vm: id } => ("vm.stop", vm(state, *id)),
+        | VmCommand::StopVmInOrder { vm: id } => ("vm.stop", vm(state, *id)),
         VmCommand::RebootVm { vm: id, .. } => ("vm.reboot", vm(state, *id)),
         VmCommand::PauseVm { vm: id } => ("vm.pause", vm(state, *id)),
         VmCommand::SuspendVm { vm: id } => ("vm.suspend", vm(state, *id)),

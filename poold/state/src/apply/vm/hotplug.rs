@@ -4,7 +4,7 @@
 //! ```text
 //!  configured, not plugged ──PlugVmDisk──▶ plugged: the VM's process opens the volume and presents the disk
 //!  plugged, not configured ──the guest ejects it, the process closes it──▶ VmDiskReleased ──▶ free
-//!                           └─PullVmDevices: its PCI slot is revoked──▶ the process removes it by force ─▲
+//!                           └─ForceUnplugVmDevices: its PCI slot is revoked──▶ the process removes it by force ─▲
 //! ```
 //! NICs follow the same steps, without an owner: `PlugVmNic`, `VmNicReleased`. A change that is not hot-plugged takes
 //! effect at the next boot, like any other setting.
@@ -189,7 +189,7 @@ impl Change<'_> {
         let (disks, nics) =
             (vm.disks_to_release().collect::<Vec<_>>(), vm.nics_to_release().collect::<Vec<_>>());
         if !(vm.can_plug() || disks.is_empty() && nics.is_empty()) {
-            return Err(VmRejection::CannotPull { vm: vm.name.clone() }.into());
+            return Err(VmRejection::CannotForceUnplug { vm: vm.name.clone() }.into());
         }
         let mut machine = vm.running_spec().clone();
         // Keep the VM as the removed disks' owner until their volumes are closed, because a VM is stopped if one of its

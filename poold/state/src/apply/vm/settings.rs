@@ -164,7 +164,7 @@ impl Change<'_> {
         match self.state.migration_target(vm.id) {
             Ok(other) => {
                 let (vm, other) = (vm.name.clone(), self.state.host_name(other));
-                VmRejection::RoomElsewhere { vm, host, needed, free, other }.into()
+                VmRejection::MemoryFitsElsewhere { vm, host, needed, free, other }.into()
             }
             Err(_) => Rejection::NotEnoughMemory { host, needed, free },
         }

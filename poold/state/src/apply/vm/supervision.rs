@@ -234,7 +234,7 @@ impl Change<'_> {
             return Err(Rejection::HostNotLost { host: lost.name.clone(), state: lost.state });
         }
         if self.state.settings.ha_braked {
-            return Err(Rejection::Braked);
+            return Err(Rejection::RecoveryOnHold);
         }
         if self.state.settings.ha_disarmed {
             return Err(Rejection::Disarmed);

@@ -45,7 +45,7 @@ impl PoolState {
             let free = ByteCount(space.capacity.0.saturating_sub(space.used.0));
             if free < needed {
                 let (vm, store) = (vm.name.clone(), store.name());
-                return Err(VmRejection::NoRoomForMemory { vm, needed, store, free }.into());
+                return Err(VmRejection::NoSpaceForMemory { vm, needed, store, free }.into());
             }
         }
         Ok(())

@@ -32,7 +32,7 @@ impl Change<'_> {
                 self.import_volume(name, *size, *replicas, (*host, *key))
             }
             VolumeCommand::ExportVolume { volume, host, key } => self.export_volume(*volume, *host, *key),
-            VolumeCommand::EndLoan { volume, key, end } => {
+            VolumeCommand::EndTransferSession { volume, key, end } => {
                 self.end_transfer_session_by_key(*volume, *key, end)
             }
             VolumeCommand::TakeSnapshot { volume, name } => self.snapshot_volume(*volume, name),
@@ -63,8 +63,8 @@ impl Change<'_> {
             VolumeCommand::SetVolume(set) => self.set_volume(set),
             VolumeCommand::RaiseReplicas => self.raise_replicas(),
             VolumeCommand::RecoverVolume(choice) => self.recover_volume(choice),
-            VolumeCommand::ReportCopies(report) => self.report_replicas(report),
-            VolumeCommand::GiveReportUp { store } => self.stop_awaiting_report(*store),
+            VolumeCommand::ReportInventory(report) => self.report_replicas(report),
+            VolumeCommand::SkipInventoryReport { store } => self.stop_awaiting_report(*store),
             VolumeCommand::RecordDamage(report) => self.record_damage(report),
         }
     }
@@ -76,7 +76,9 @@ pub(crate) fn volume_feature(command: &VolumeCommand) -> Feature {
         VolumeCommand::SetVolume(_) => Feature::Changes,
         VolumeCommand::RaiseReplicas => Feature::WantedReplicas,
         VolumeCommand::RecoverVolume(_) => Feature::ChosenCopies,
-        VolumeCommand::ReportCopies(_) | VolumeCommand::GiveReportUp { .. } => Feature::FurthestCopies,
+        VolumeCommand::ReportInventory(_) | VolumeCommand::SkipInventoryReport { .. } => {
+            Feature::FurthestCopies
+        }
         VolumeCommand::RecordDamage(_) => Feature::DamageReports,
         _ => Feature::Base,
     }

@@ -85,7 +85,7 @@ impl Change<'_> {
         self.check_not_rewriting(copy.volume)?;
         if !self.state.stores_holding_volume(volume).contains(&copy.store) {
             let host = self.state.store_name(copy.store);
-            return Err(CopyRejection::NoCopy { volume: name, host }.into());
+            return Err(CopyRejection::NoReplica { volume: name, host }.into());
         }
         let away = self.state.replicas_that_may_return(volume);
         if let Some(better) = away.iter().find(|store| **store != copy.store && !given_up.contains(store)) {
@@ -121,7 +121,7 @@ impl Change<'_> {
             return Ok(());
         }
         let host = self.state.store_name(copy.store);
-        Err(CopyRejection::HalfMade { volume, host }.into())
+        Err(CopyRejection::IncompleteReplica { volume, host }.into())
     }
 
     /// Makes the chosen replica the only in-sync replica of a volume that is not open.

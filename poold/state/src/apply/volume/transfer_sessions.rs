@@ -164,7 +164,9 @@ impl Change<'_> {
             .and_then(|service| service.transfer_session)
             .filter(|transfer_session| transfer_session.key == key);
         let task = transfer_session
-            .ok_or_else(|| Rejection::Volume(VolumeRejection::LoanEnded { volume: volume.name.clone() }))?
+            .ok_or_else(|| {
+                Rejection::Volume(VolumeRejection::TransferSessionEnded { volume: volume.name.clone() })
+            })?
             .task;
         let end = match end {
             TransferEnd::Done => TaskState::Done,
@@ -227,7 +229,7 @@ impl Change<'_> {
     pub(crate) fn check_no_transfer_session(&self, id: VolumeId) -> Result<(), Rejection> {
         let volume = self.state.volume(id)?;
         match volume.service.as_ref().and_then(|service| service.transfer_session) {
-            Some(transfer_session) => Err(Rejection::Volume(VolumeRejection::VolumeLent {
+            Some(transfer_session) => Err(Rejection::Volume(VolumeRejection::VolumeInTransfer {
                 volume: volume.name.clone(),
                 task: transfer_session.task,
             })),

@@ -96,7 +96,8 @@ impl PoolState {
                 disks.copied().filter_map(ClonedDisk::volume).chain(of_vm(source)).collect()
             }
             TaskKind::TemplateCreate | TaskKind::TemplateCopy | TaskKind::VmCreate => {
-                let disks = self.makings.get(&task.id).into_iter().flat_map(|making| &making.disks);
+                let disks =
+                    self.provisionings.get(&task.id).into_iter().flat_map(|provisioning| &provisioning.disks);
                 let parts =
                     disks.flat_map(|disk| [disk.volume, disk.source, disk.origin.and_then(of_snapshot)]);
                 parts.flatten().chain(own_disks()).collect()

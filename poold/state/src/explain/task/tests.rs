@@ -61,7 +61,7 @@ fn a_disk_that_can_not_be_emptied_any_more_names_a_volume_that_has_no_other_plac
     let remove = DiskCommand::RemoveDisk { disk: hosts[0].into(), copies: Copies::AsMany };
     let task = begin(&mut pool, remove.into());
     assert_eq!(obstacle(&pool, task), "");
-    pool.accept(PoolCommand::SetBrake.into());
+    pool.accept(PoolCommand::SetRecoveryHold.into());
     assert!(obstacle(&pool, task).contains("poolctl ha resume"));
     let mut pool = Pool::new(4);
     pool.volume("data");

@@ -131,7 +131,7 @@ impl World {
                 state.silences.entry(*host).or_insert(silence);
             }
             HostCommand::HostSilent { .. } => {}
-            HostCommand::HostHeard { host } => _ = state.silences.remove(host),
+            HostCommand::HostResponded { host } => _ = state.silences.remove(host),
             other => panic!("no leader decides {other:?}"),
         }
         self.log.push(state);
@@ -177,7 +177,7 @@ impl World {
         let renews = host.lease.handle(now_ms * NS_PER_MS, HostLeaseEvent::Tick);
         let decided = host.leads.map_or(Vec::new(), |_| {
             let members = self.log[host.applied].members.iter().map(|(id, state)| (*id, *state)).collect();
-            host.table.handle(now_ms, LeaseEvent::Tick { members, braked: false })
+            host.table.handle(now_ms, LeaseEvent::Tick { members, recovery_on_hold: false })
         });
         if renews.contains(&HostLeaseCommand::SendRenewal) {
             // A partitioned leader still sends its lease renewals to itself.

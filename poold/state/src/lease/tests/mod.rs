@@ -65,15 +65,19 @@ fn a_host_believes_neither_the_future_nor_more_than_the_ttl() {
 struct Lab {
     table: LeaseTable,
     members: Vec<(HostId, HostState)>,
-    braked: bool,
+    recovery_on_hold: bool,
     now_ms: u64,
 }
 
 impl Lab {
     fn new(count: u64) -> Self {
         let members = (1..=count).map(|id| (HostId(id), HostState::Up)).collect();
-        let mut lab =
-            Self { table: LeaseTable::new(Timing::default()), members, braked: false, now_ms: 100_000 };
+        let mut lab = Self {
+            table: LeaseTable::new(Timing::default()),
+            members,
+            recovery_on_hold: false,
+            now_ms: 100_000,
+        };
         assert_eq!(lab.table.handle(lab.now_ms, LeaseEvent::BecameLeader), []);
         lab
     }
@@ -92,7 +96,8 @@ impl Lab {
     }
 
     fn tick(&mut self) -> Vec<Command> {
-        let event = LeaseEvent::Tick { members: self.members.clone(), braked: self.braked };
+        let event =
+            LeaseEvent::Tick { members: self.members.clone(), recovery_on_hold: self.recovery_on_hold };
         let commands = self.table.handle(self.now_ms, event).into_iter();
         commands
             .map(|command| match command {
@@ -215,8 +220,8 @@ fn the_brake_comes_before_the_first_loss_when_more_than_half_vanish() {
     // Hosts 3, 4 and 5 stop renewing their leases within nine seconds of each other.
     lab.seconds(4, &[1, 2, 4, 5]);
     lab.seconds(4, &[1, 2, 5]);
-    assert_eq!(lab.seconds(7, &[1, 2]), [Command::Pool(PoolCommand::SetBrake), lost(3)]);
-    lab.braked = true;
+    assert_eq!(lab.seconds(7, &[1, 2]), [Command::Pool(PoolCommand::SetRecoveryHold), lost(3)]);
+    lab.recovery_on_hold = true;
     lab.set(3, HostState::Lost);
     assert_eq!(lab.seconds(4, &[1, 2]), [lost(4)], "it is set once");
 }
@@ -225,7 +230,7 @@ fn the_brake_comes_before_the_first_loss_when_more_than_half_vanish() {
 fn two_of_three_are_more_than_half_and_one_of_three_or_two_of_five_are_not() {
     let mut lab = Lab::new(3);
     lab.seconds(5, &[1, 2, 3]);
-    assert_eq!(lab.seconds(15, &[1]), [Command::Pool(PoolCommand::SetBrake), lost(2), lost(3)]);
+    assert_eq!(lab.seconds(15, &[1]), [Command::Pool(PoolCommand::SetRecoveryHold), lost(2), lost(3)]);
     let mut lab = Lab::new(5);
     lab.seconds(5, &[1, 2, 3, 4, 5]);
     assert_eq!(lab.seconds(15, &[1, 2, 3]), [lost(4), lost(5)]);
@@ -248,8 +253,8 @@ fn losses_far_apart_do_not_brake() {
 #[test]
 fn the_brake_is_released_when_all_hosts_are_back() {
     let mut lab = Lab::new(3);
-    assert!(lab.seconds(15, &[1]).contains(&Command::Pool(PoolCommand::SetBrake)));
-    lab.braked = true;
+    assert!(lab.seconds(15, &[1]).contains(&Command::Pool(PoolCommand::SetRecoveryHold)));
+    lab.recovery_on_hold = true;
     lab.set(2, HostState::Lost);
     lab.set(3, HostState::Lost);
     assert_eq!(lab.seconds(1, &[1, 2]), [Command::Host(HostCommand::HostReturned { host: HostId(2) })]);
@@ -300,7 +305,7 @@ fn a_calm_lasts_until_somebody_could_be_missing() {
             0 => {}
             calm_ms => calm_until_ms = at_ms + calm_ms,
         }
-        let tick = LeaseEvent::Tick { members: members.clone(), braked: false };
+        let tick = LeaseEvent::Tick { members: members.clone(), recovery_on_hold: false };
         if !table.handle(at_ms, tick).is_empty() {
             break;
         }

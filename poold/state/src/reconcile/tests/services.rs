@@ -88,7 +88,7 @@ fn a_loan_that_the_daemon_does_not_know_is_ended() {
     let key = TransferKey(8);
     let crate::Outcome::Volume(volume) = pool.accept(import("forgotten", key)) else { panic!("a volume") };
     let end = TransferEnd::Failed { problem: "the daemon that ran its task was restarted".into() };
-    let report = Command::Volume(VolumeCommand::EndLoan { volume, key, end });
+    let report = Command::Volume(VolumeCommand::EndTransferSession { volume, key, end });
     assert_eq!(reports(&pool), [HostAction::Report(report.clone())]);
     pool.accept(report);
     assert!(pool.state.volume(volume).is_err(), "an import that did not succeed leaves nothing");

@@ -289,7 +289,7 @@ fn a_copy_that_was_chosen_since_the_backup_is_compared_with_nothing_of_before() 
     assert_eq!((data.chosen, data.chosen_half_made, data.isr.len()), (Some(hosts[0].into()), true, 1));
     assert!(data.epoch_history.iter().all(|epoch| epoch.start_seq.is_none()), "{data:?}");
     assert_eq!(
-        state.survey.chosen.get(&id),
+        state.inventory.chosen.get(&id),
         Some(&Epoch(2)),
         "whoever wrote since did so in this epoch or later"
     );

@@ -127,7 +127,7 @@ fn transfers_that_finished_after_the_backup_are_neither_deleted_nor_repeated() {
         let [shop, copy] = transfers(&mut pool);
         let backup = pool.state.clone();
         for (volume, key) in [(shop, KEY), (copy, TransferKey(copy.0))] {
-            pool.accept(VolumeCommand::EndLoan { volume, key, end: TransferEnd::Done }.into());
+            pool.accept(VolumeCommand::EndTransferSession { volume, key, end: TransferEnd::Done }.into());
         }
         let newest = pool.state.clone();
         let losses = restore(&mut pool, &backup, Some(&newest), &[]);

@@ -17,7 +17,8 @@ pub enum AlertKind {
     /// A recovery hold is waiting for an operator.
     RecoveryHeld,
     /// The failure of one more voter would cost the pool its quorum.
-    MajorityAtRisk,
+    #[serde(rename = "MajorityAtRisk")]
+    QuorumAtRisk,
     /// A VM that should be running is not.
     VmDown,
     /// A volume can't be opened, or its writes are blocked.
@@ -79,5 +80,6 @@ pub struct Alert {
     /// Unix time at which the problem ended, kept until the end has been notified.
     pub ended_ms: Option<u64>,
     /// Whether the operator's event command has been notified that the alert is raised.
-    pub is_told: bool,
+    #[serde(rename = "is_told")]
+    pub is_notified: bool,
 }

@@ -138,7 +138,8 @@ fn below_level_6_the_last_scrub_counts_and_nothing_new_enters_the_log() {
     assert!(pool.state.check_level(&report(&pool, id, at([2]), None)).is_err());
     let (object, message) = (String::new(), String::new());
     let kind = AlertKind::VolumeDamaged;
-    let alert = Alert { kind, object, message, since_ms: 1, raised_ms: None, ended_ms: None, is_told: false };
+    let alert =
+        Alert { kind, object, message, since_ms: 1, raised_ms: None, ended_ms: None, is_notified: false };
     let alerts = [("key".to_owned(), Some(alert))].into();
     assert!(pool.state.check_level(&Command::Alert(AlertCommand::SetAlerts { alerts })).is_err());
     scrub(&mut pool, id, left(0), None);

@@ -27,9 +27,11 @@ pub struct Group {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GroupRule {
     /// Affinity: all of the VMs run on the same host.
-    Together,
+    #[serde(rename = "Together")]
+    Affinity,
     /// Anti-affinity: no two of the VMs run on the same host.
-    Apart,
+    #[serde(rename = "Apart")]
+    AntiAffinity,
     /// Host affinity: the VMs run only on the group's hosts.
     OnHosts,
     /// Host anti-affinity: the VMs never run on the group's hosts.
@@ -63,8 +65,8 @@ impl GroupRule {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Together => "together",
-            Self::Apart => "apart",
+            Self::Affinity => "together",
+            Self::AntiAffinity => "apart",
             Self::OnHosts => "on-hosts",
             Self::NotOnHosts => "not-on-hosts",
             Self::InOrder { .. } => "in-order",

@@ -155,12 +155,13 @@ pub struct NewVm {
     /// Size of the VM's first disk; `None` keeps the template's size.
     pub disk_size: Option<ByteCount>,
     /// Whether the VM starts once it is created.
-    pub then: WhenMade,
+    pub then: AfterProvisioning,
 }
 
 /// Whether a new VM starts once it is provisioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WhenMade {
+#[serde(rename = "WhenMade")]
+pub enum AfterProvisioning {
     /// The VM starts as soon as it is provisioned.
     Start,
     /// The new VM stays stopped after provisioning.

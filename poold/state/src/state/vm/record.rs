@@ -15,7 +15,7 @@
 //! ```text
 //!              SetVm                                   its machine ends
 //!  spec: old ─────────▶ spec: new, booted: old ─────────────────────────▶ spec: new
-//!                        └ a move takes both along ┘
+//!                        └ migration retains both  ┘
 //! ```
 
 use crate::{

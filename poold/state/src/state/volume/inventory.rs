@@ -2,7 +2,7 @@
 //! most advanced ones.
 //!
 //! ```text
-//!  recovery ─▶ all stores are awaited ── ReportCopies ─▶ reported ── all that may have a copy ─▶ the volume goes on
+//!  recovery ─▶ all stores are awaited ── ReportInventory ─▶ reported ── by all possible holders ─▶ the volume is usable
 //!                                     └─ away for too long ─▶ given up: only volumes that name the store wait for it
 //! ```
 

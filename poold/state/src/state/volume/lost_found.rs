@@ -2,7 +2,7 @@
 //! disk came from another host.
 //!
 //! ```text
-//!  Found ─▶ kept ── a while before its time is over ─▶ announced ── its time is over ─▶ leaves ── freed ─▶ Gone
+//!  Found ─▶ kept ── shortly before it expires ─▶ announced ── expired ─▶ being deleted ── freed ─▶ Gone
 //!             ├── an operator deletes it ───────────────────────────────────────────────▶┘
 //!             └── an operator restores it ─▶ a volume
 //! ```

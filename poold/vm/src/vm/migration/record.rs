@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn the_parts_of_a_record_add_up_to_its_blackout() {
         let part = Duration::from_micros;
-        let blackout = DowntimeParts {
+        let downtime = DowntimeParts {
             pause: part(1),
             drain: part(20),
             last_pages: part(300),
@@ -85,8 +85,7 @@ mod tests {
             activate: part(7_000_000),
             resume: part(80_000_000),
         };
-        let stats =
-            MigrationStats { downtime: blackout, memory_hash: Some([0xab; 32]), ..MigrationStats::default() };
+        let stats = MigrationStats { downtime, memory_hash: Some([0xab; 32]), ..MigrationStats::default() };
         let record = record(&stats);
         let parts = record.blackout_parts.unwrap();
         let sum = parts.pause + parts.drain + parts.last_pages + parts.state + parts.proof;

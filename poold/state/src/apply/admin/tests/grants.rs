@@ -53,7 +53,7 @@ fn a_cascade_undoes_what_a_token_granted_and_nothing_else() {
         ("user-bob", UserCommand::SetPassword { name: "admin".into(), hash, keep: None }.into()),
         ("user-bob", PoolCommand::CreateToken { secret_hash: [4; 32], ttl_ms: HOUR_MS }.into()),
         ("user-eve", new_token("eve", HOUR_MS).into()),
-        ("user-eve", Govern::NoteBackup.into()),
+        ("user-eve", Govern::RecordBackup.into()),
     ];
     for (principal, command) in steps {
         apply_as(&mut pool, principal, command).unwrap();

@@ -18,7 +18,7 @@ use types::{ByteCount, CpuProfile, Epoch, HostId, MigrationId, Sequence, TokenId
 fn nothing_happens_before_the_pool_is_founded() {
     let pool = Pool::new(1);
     let mut empty = PoolState::default();
-    let entry = pool.entry(Command::Pool(PoolCommand::SetBrake));
+    let entry = pool.entry(Command::Pool(PoolCommand::SetRecoveryHold));
     assert_eq!(empty.apply(1, &entry).map_err(|r| r.reason_code()), Err("POOL_NOT_INITIALISED"));
 }
 
@@ -37,7 +37,7 @@ fn a_pool_is_founded_once_and_with_sound_timings() {
 #[should_panic(expected = "the log is applied in order")]
 fn an_entry_is_applied_once() {
     let mut pool = Pool::new(1);
-    let entry = pool.entry(Command::Pool(PoolCommand::SetBrake));
+    let entry = pool.entry(Command::Pool(PoolCommand::SetRecoveryHold));
     let index = pool.state.revision;
     let _ = pool.state.apply(index, &entry);
 }
@@ -59,7 +59,7 @@ fn a_retry_gets_the_first_answer_and_has_no_effect() {
     assert_eq!(pool.apply_entry(&retry), Ok(answer));
     assert_eq!(pool.state.volumes.len(), 1);
 
-    let other = request(&pool, Command::Pool(PoolCommand::SetBrake));
+    let other = request(&pool, Command::Pool(PoolCommand::SetRecoveryHold));
     let rejection = pool.apply_entry(&other).expect_err("the id belongs to another change");
     assert_eq!(rejection.class(), RejectionClass::Conflict);
     assert_eq!(rejection.reason_code(), "REQUEST_ID_REUSED");
@@ -141,7 +141,7 @@ fn reports_of_hosts_and_joins_leave_no_refusal_and_old_daemons_keep_none() {
 fn refusals_are_bounded_and_push_no_answer_out() {
     let mut pool = Pool::new(1);
     let by = |pool: &Pool, id: String, command| Entry { request_id: Some(id), ..pool.entry(command) };
-    let done = by(&pool, "done".into(), Command::Pool(PoolCommand::SetBrake));
+    let done = by(&pool, "done".into(), Command::Pool(PoolCommand::SetRecoveryHold));
     let answer = pool.apply_entry(&done);
     for number in 0..REFUSALS_MAX + 10 {
         let refused = by(&pool, format!("r{number}"), Command::Vm(VmCommand::DeleteVm { vm: VmId(9_999) }));
@@ -157,7 +157,7 @@ fn memory_of_requests_and_events_is_bounded_and_says_from_where_it_is_complete()
     let mut pool = Pool::new(1);
     for number in 0..REQUESTS_MAX + 10 {
         let command = if number % 2 == 0 {
-            Command::Pool(PoolCommand::SetBrake)
+            Command::Pool(PoolCommand::SetRecoveryHold)
         } else {
             Command::Pool(PoolCommand::HaResume)
         };
@@ -276,7 +276,7 @@ fn objects_know_when_they_were_created_as_far_as_all_hosts_keep_that() {
         let mut pool = Pool::at_level(1, level);
         let of_kernel = pool.state.image(pool.kernel).unwrap().created_ms;
         pool.now_ms += 1_000;
-        let group = pool.group("web", (GroupRule::Apart, GroupStrength::Must), &[], &[]);
+        let group = pool.group("web", (GroupRule::AntiAffinity, GroupStrength::Must), &[], &[]);
         let cpu_profile = CpuProfile::default();
         pool.accept(ClusterCommand::CreateCluster { name: "fast".into(), cpu_profile }.into());
         let (link, ipv6) = (NetworkLink::Bridge { bridge: "br0".into() }, Ipv6Mode::default());
@@ -334,5 +334,5 @@ fn neither_the_key_of_the_pool_nor_a_seed_is_printed() {
     let pool = Pool::new(1);
     let settings = format!("{:?}", pool.state.settings);
     assert!(!settings.contains("ca_key"), "{settings}");
-    assert!(format!("{:?}", pool.entry(Command::Pool(PoolCommand::SetBrake))).contains("Seed(…)"));
+    assert!(format!("{:?}", pool.entry(Command::Pool(PoolCommand::SetRecoveryHold))).contains("Seed(…)"));
 }

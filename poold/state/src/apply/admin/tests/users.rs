@@ -104,7 +104,7 @@ fn the_end_of_each_certificate_is_said_once() {
     let end = |days: u64| 1_000_000 + days * day_ms;
     let shown = |ends_ms| UserCommand::UserCertificate { name: "admin".into(), ends_ms }.into();
     let warn = |user: Option<&str>, ends_ms| {
-        Command::Govern(Govern::WarnOfEnd { user: user.map(ToOwned::to_owned), ends_ms })
+        Command::Govern(Govern::WarnOfExpiry { user: user.map(ToOwned::to_owned), ends_ms })
     };
     for days in [20, 30, 25] {
         pool.accept(shown(end(days)));

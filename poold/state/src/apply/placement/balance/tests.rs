@@ -44,7 +44,7 @@ fn broken_rules_are_mended_before_the_load_is_evened_out() {
     let hosts = pool.hosts();
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.running_vm("two", hosts[0], HaPolicy::Restart);
-    pool.group("spread", (GroupRule::Apart, GroupStrength::Must), &[one, two], &[]);
+    pool.group("spread", (GroupRule::AntiAffinity, GroupStrength::Must), &[one, two], &[]);
     let moves = plan(&pool.state);
     assert_eq!(moves.len(), 1);
     assert_eq!(moves[0].reason, BalanceReason::Group { group: "spread".into() });
@@ -80,7 +80,7 @@ fn a_balance_that_is_taken_back_begins_no_more_moves() {
     pool.accept(Command::Pool(PoolCommand::CancelTask { task }));
     assert_eq!(pool.run_migrations(), 0);
     let (vm, target) = (pool.state.vms_on(host).next().unwrap().id, pool.hosts()[1]);
-    let late = Command::Migration(MigrationCommand::MoveVm {
+    let late = Command::Migration(MigrationCommand::QueueMigration {
         vm,
         target,
         cause: crate::state::MigrationCause::Balance,
@@ -93,7 +93,7 @@ fn a_rule_that_no_move_satisfies_is_reported() {
     let mut pool = Pool::new(2);
     let hosts = pool.hosts();
     let vms = ["a", "b"].map(|name| pool.running_vm(name, hosts[0], HaPolicy::Restart));
-    pool.group("pair", (GroupRule::Apart, GroupStrength::Should), &vms, &[]);
+    pool.group("pair", (GroupRule::AntiAffinity, GroupStrength::Should), &vms, &[]);
     assert_eq!(violations_after(&pool.state, &plan(&pool.state)), [""; 0]);
     pool.accept(HostCommand::CordonHost { host: hosts[1] }.into());
     let left = violations_after(&pool.state, &plan(&pool.state));

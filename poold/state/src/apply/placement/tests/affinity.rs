@@ -6,7 +6,7 @@ use crate::{
     fixture::Pool,
     state::{GroupRule, GroupStrength, HaPolicy},
 };
-use GroupRule::{Apart, NotOnHosts, OnHosts, Together};
+use GroupRule::{Affinity, AntiAffinity, NotOnHosts, OnHosts};
 use GroupStrength::{Must, Should};
 
 #[test]
@@ -15,7 +15,7 @@ fn vms_that_must_be_apart_never_meet() {
     let hosts = pool.hosts();
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.stopped_vm("two", HaPolicy::Restart);
-    pool.group("spread", (Apart, Must), &[one, two], &[]);
+    pool.group("spread", (AntiAffinity, Must), &[one, two], &[]);
     assert_eq!(
         pool.reject(Command::Vm(VmCommand::StartVm { vm: two, host: Some(hosts[0]) })),
         "GROUP_FORBIDS"
@@ -40,7 +40,7 @@ fn a_vm_on_its_way_counts_where_it_goes() {
     let hosts = pool.hosts();
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.stopped_vm("two", HaPolicy::Restart);
-    pool.group("spread", (Apart, Must), &[one, two], &[]);
+    pool.group("spread", (AntiAffinity, Must), &[one, two], &[]);
     pool.start_migration(one, Some(hosts[1]));
     for taken in &hosts[..2] {
         assert_eq!(
@@ -57,7 +57,7 @@ fn vms_that_must_be_together_are_drained_together() {
     let hosts = pool.hosts();
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.running_vm("two", hosts[0], HaPolicy::Restart);
-    pool.group("pair", (Together, Must), &[one, two], &[]);
+    pool.group("pair", (Affinity, Must), &[one, two], &[]);
     let apart = Command::Migration(MigrationCommand::StartMigration {
         vm: one,
         target: Some(hosts[1]),
@@ -96,7 +96,7 @@ fn a_wish_gives_way_where_there_is_no_choice() {
     let hosts = pool.hosts();
     let one = pool.running_vm("one", hosts[0], HaPolicy::Restart);
     let two = pool.stopped_vm("two", HaPolicy::Restart);
-    pool.group("spread", (Apart, Should), &[one, two], &[]);
+    pool.group("spread", (AntiAffinity, Should), &[one, two], &[]);
     pool.start(two, None);
     assert_eq!(pool.host_of(two), Some(hosts[1]));
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
@@ -142,7 +142,12 @@ fn members_come_go_and_are_forgotten_with_their_objects() {
 fn only_rules_about_hosts_have_hosts() {
     let mut pool = Pool::new(1);
     let hosts = pool.hosts();
-    let create =
-        crate::command::CreateGroup { name: "g".into(), rule: Apart, strength: Must, vms: vec![], hosts };
+    let create = crate::command::CreateGroup {
+        name: "g".into(),
+        rule: AntiAffinity,
+        strength: Must,
+        vms: vec![],
+        hosts,
+    };
     assert_eq!(pool.reject(Command::Group(GroupCommand::CreateGroup(create))), "OUT_OF_RANGE");
 }

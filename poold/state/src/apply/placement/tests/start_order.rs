@@ -22,7 +22,7 @@ fn shop(pool: &mut Pool) -> (GroupId, [VmId; 3]) {
 
 fn start_all(pool: &mut Pool, vms: [VmId; 3]) {
     for vm in vms {
-        let Outcome::Task(_) = pool.accept(VmCommand::StartVmInTurn { vm }.into()) else {
+        let Outcome::Task(_) = pool.accept(VmCommand::StartVmInOrder { vm }.into()) else {
             panic!("a start is a task")
         };
     }
@@ -34,7 +34,7 @@ fn awaited(pool: &Pool, vm: VmId) -> Option<VmId> {
 
 fn answers(pool: &mut Pool, vm: VmId) {
     let epoch = pool.epoch(vm);
-    pool.accept(VmCommand::VmAnswers { vm, epoch }.into());
+    pool.accept(VmCommand::GuestAgentResponded { vm, epoch }.into());
 }
 
 fn ends(pool: &mut Pool, vm: VmId) {
@@ -80,7 +80,7 @@ fn a_vm_that_starts_alone_waits_for_nobody() {
     pool.start(web, None);
     assert_eq!(awaited(&pool, web), None, "the others are not to run");
     pool.runs(web);
-    pool.accept(VmCommand::StartVmInTurn { vm: app }.into());
+    pool.accept(VmCommand::StartVmInOrder { vm: app }.into());
     assert_eq!(awaited(&pool, app), None, "nor is the one before it");
     pool.start(db, None);
     assert_eq!(awaited(&pool, db), None);
@@ -127,7 +127,7 @@ fn they_stop_the_other_way_round() {
         pool.runs(vm);
     }
     for vm in [web, app, db] {
-        pool.accept(VmCommand::StopVmInTurn { vm }.into());
+        pool.accept(VmCommand::StopVmInOrder { vm }.into());
     }
     assert_eq!(vms.map(|vm| awaited(&pool, vm)), [Some(app), Some(web), None]);
     ends(&mut pool, web);
@@ -141,14 +141,14 @@ fn they_stop_the_other_way_round() {
 fn a_vm_has_one_order() {
     let mut pool = Pool::new(3);
     let (shop, [db, app, _]) = shop(&mut pool);
-    let other = pool.group("other", (GroupRule::Apart, GroupStrength::Must), &[app, db], &[]);
+    let other = pool.group("other", (GroupRule::AntiAffinity, GroupStrength::Must), &[app, db], &[]);
     let set = |group, rule| {
         let set = SetGroup { group, name: None, rule: Some(rule), strength: None, vms: None, hosts: None };
         Command::Group(GroupCommand::SetGroup(set))
     };
     assert_eq!(pool.reject(set(other, IN_ORDER)), "VM_HAS_ORDER");
     assert_eq!(pool.reject(set(shop, GroupRule::InOrder { delay_s: 121 })), "OUT_OF_RANGE");
-    pool.accept(set(shop, GroupRule::Together));
+    pool.accept(set(shop, GroupRule::Affinity));
     assert!(pool.state.group(shop).unwrap().vms.is_sorted());
     pool.accept(set(other, IN_ORDER));
 }
@@ -185,10 +185,10 @@ fn members_that_fail_or_leave_hold_nobody_up() {
     pool.runs(web);
 
     // Deleting the start order group also ends a VM's wait for its predecessor.
-    pool.accept(VmCommand::StopVmInTurn { vm: web }.into());
+    pool.accept(VmCommand::StopVmInOrder { vm: web }.into());
     ends(&mut pool, web);
     for vm in [db, web] {
-        pool.accept(VmCommand::StartVmInTurn { vm }.into());
+        pool.accept(VmCommand::StartVmInOrder { vm }.into());
     }
     assert_eq!(awaited(&pool, web), Some(db));
     pool.accept(Command::Group(GroupCommand::DeleteGroup { group }));

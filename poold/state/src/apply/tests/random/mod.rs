@@ -66,8 +66,8 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         1 => pool.create_vm(&format!("m{c}"), if b < 200 { vec![volume] } else { vec![] }, ha),
         2 => Command::Vm(VmCommand::DeleteVm { vm }),
         3 => Command::Volume(VolumeCommand::DeleteVolume { volume }),
-        4 if b > 200 => Command::Vm(VmCommand::StartVmInTurn { vm }),
-        5 if b > 220 => Command::Vm(VmCommand::StopVmInTurn { vm }),
+        4 if b > 200 => Command::Vm(VmCommand::StartVmInOrder { vm }),
+        5 if b > 220 => Command::Vm(VmCommand::StopVmInOrder { vm }),
         4 | 5 => Command::Vm(VmCommand::StartVm { vm, host: (a < 128).then_some(host) }),
         6 if b < 64 => Command::Vm(VmCommand::RebootVm { vm, mode }),
         6 => Command::Vm(VmCommand::StopVm { vm, mode }),
@@ -124,7 +124,7 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         47..=52 => settings::command(pool, (kind, a, b, c)),
         53..=55 => disks::command(pool, (kind, a, b, c)),
         56..KINDS => templates::command(pool, (kind, a, b, c)),
-        _ if a < 120 => Command::Pool(PoolCommand::SetBrake),
+        _ if a < 120 => Command::Pool(PoolCommand::SetRecoveryHold),
         _ => Command::Pool(PoolCommand::HaResume),
     }
 }
@@ -176,7 +176,7 @@ fn of_service(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         32 if a < 32 => Command::Host(HostCommand::ConfirmDead { host }),
         32 if a < 128 => Command::Pool(PoolCommand::StartBalance),
         32 => Command::Pool(PoolCommand::FinishTask { task }),
-        33 => Command::Migration(MigrationCommand::MoveVm {
+        33 => Command::Migration(MigrationCommand::QueueMigration {
             vm,
             target: host,
             cause: [MigrationCause::Drain, MigrationCause::Restore, MigrationCause::Balance]
@@ -225,7 +225,7 @@ fn of_volume_service(pool: &Pool, host: HostId, (kind, a, b, c): Roll) -> Comman
                 volumes.get(&volume).and_then(|volume| volume.service.as_ref()?.transfer_session);
             let key = transfer_session.map_or(TransferKey(1), |transfer_session| transfer_session.key);
             let failed = TransferEnd::Failed { problem: "it broke".into() };
-            Command::Volume(VolumeCommand::EndLoan {
+            Command::Volume(VolumeCommand::EndTransferSession {
                 volume,
                 key,
                 end: if a < 128 { TransferEnd::Done } else { failed },
@@ -325,8 +325,9 @@ fn of_vm_snapshot(pool: &Pool, vm: VmId, (a, b): (u8, u8)) -> Command {
 
 fn group(pool: &Pool, vm: VmId, host: HostId, choice: u8) -> Command {
     let in_order = GroupRule::InOrder { delay_s: 30 };
-    let rule = [GroupRule::Together, GroupRule::Apart, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order]
-        [usize::from(choice / 5 % 5)];
+    let rule =
+        [GroupRule::Affinity, GroupRule::AntiAffinity, GroupRule::OnHosts, GroupRule::NotOnHosts, in_order]
+            [usize::from(choice / 5 % 5)];
     let strength = if choice < 128 { GroupStrength::Must } else { GroupStrength::Should };
     match pool.state.groups.keys().next_back() {
         Some(group) if choice.is_multiple_of(5) => {

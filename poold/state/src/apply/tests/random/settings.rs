@@ -98,7 +98,8 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         })),
         50 | 51 => vm(pool, pick(&state.vms.keys().copied().collect::<Vec<_>>(), c, VmId(9_999)), a, b),
         _ => {
-            let rules = [GroupRule::Together, GroupRule::Apart, GroupRule::OnHosts, GroupRule::NotOnHosts];
+            let rules =
+                [GroupRule::Affinity, GroupRule::AntiAffinity, GroupRule::OnHosts, GroupRule::NotOnHosts];
             let hosts = pick(&state.hosts.keys().copied().collect::<Vec<_>>(), b, HostId(9_999));
             let vms: Vec<VmId> = state.vms.keys().copied().skip(usize::from(b % 3)).take(3).collect();
             Command::Group(GroupCommand::SetGroup(SetGroup {

@@ -5,7 +5,7 @@ use crate::{
     Command,
     command::TemplateCommand,
     fixture::Pool,
-    state::{GuestSeed, NewTemplate, NewVm, SeedText, TransferKey, VmSpec, WhenMade},
+    state::{AfterProvisioning, GuestSeed, NewTemplate, NewVm, SeedText, TransferKey, VmSpec},
 };
 use types::{ByteCount, TaskId, TemplateId, VmId, VolumeId};
 
@@ -42,13 +42,13 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
                 name: format!("m{b}"),
                 spec: VmSpec { seed: (a < 128).then(|| Box::new(seed)), ..spec },
                 disk_size: (c < 100).then(|| ByteCount(u64::from(c) << 26)),
-                then: if b < 128 { WhenMade::Start } else { WhenMade::Stay },
+                then: if b < 128 { AfterProvisioning::Start } else { AfterProvisioning::Stay },
             });
             TemplateCommand::CreateFromTemplate { template, version, vm, texts }
         }
         58 if a < 220 => {
-            let task = pick(&state.makings.keys().copied().collect::<Vec<_>>(), b, TaskId(9_999));
-            TemplateCommand::StepMaking { task }
+            let task = pick(&state.provisionings.keys().copied().collect::<Vec<_>>(), b, TaskId(9_999));
+            TemplateCommand::StepProvisioning { task }
         }
         58 => TemplateCommand::DeleteTemplate { template, version: (b < 128).then(|| u32::from(c % 4)) },
         _ if a < 10 => TemplateCommand::DropTemplateCopy { template, version: u32::from(c % 4) },

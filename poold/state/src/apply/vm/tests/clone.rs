@@ -195,7 +195,7 @@ fn a_full_copy_needs_its_snapshot_to_the_end_and_goes_if_it_fails() {
             "done" => TransferEnd::Done,
             _ => TransferEnd::Failed { problem: "the origin can't be read".into() },
         };
-        pool.accept(Command::Volume(VolumeCommand::EndLoan {
+        pool.accept(Command::Volume(VolumeCommand::EndTransferSession {
             volume: full,
             key: TransferKey(task.0),
             end: result,
@@ -237,7 +237,8 @@ fn a_full_copy_goes_on_at_another_host_when_its_own_is_lost() {
     assert!(second != first && pool.state.volume(full).unwrap().epoch.0 > epoch.0 + 1);
     assert_eq!(pool.state.task(task).unwrap().executor, Some(second));
     pool.accept(
-        VolumeCommand::EndLoan { volume: full, key: TransferKey(task.0), end: TransferEnd::Done }.into(),
+        VolumeCommand::EndTransferSession { volume: full, key: TransferKey(task.0), end: TransferEnd::Done }
+            .into(),
     );
     assert_eq!(pool.task_state(task), "done");
 }
@@ -254,7 +255,7 @@ fn a_vm_is_copied_with_disks_that_share_nothing_or_not_at_all() {
         let [(_, disk)] = copies(&pool)[..] else { panic!("its disk is copied") };
         assert_eq!(pool.reject(Command::Vm(VmCommand::StepVmClone { task })), "TASK_NOT_FINISHED");
         let end = if fails { TransferEnd::Failed { problem: "no".into() } } else { TransferEnd::Done };
-        pool.accept(VolumeCommand::EndLoan { volume: disk, key: TransferKey(disk.0), end }.into());
+        pool.accept(VolumeCommand::EndTransferSession { volume: disk, key: TransferKey(disk.0), end }.into());
         settle(&mut pool);
         assert_eq!(pool.task_state(task), if fails { "failed" } else { "done" });
         assert_eq!(pool.state.volumes.contains(&disk), !fails);

@@ -34,14 +34,14 @@ fn with_bus() -> (Pool, HostId, VmId) {
     (pool, host, vm)
 }
 
-/// Returns the VM's process as its host observes it, with `open` as its open volumes. `is_told` says whether the
+/// Returns the VM's process as its host observes it, with `open` as its open volumes. `is_notified` says whether the
 /// process has received its device list.
-fn seen(pool: &Pool, vm: VmId, open: &[VolumeId], is_told: bool) -> ObservedProcess {
+fn seen(pool: &Pool, vm: VmId, open: &[VolumeId], is_notified: bool) -> ObservedProcess {
     let (key, of_vm) = (ProcessKey::vm(vm, pool.epoch(vm)), pool.vm(vm));
     let volumes: Vec<_> = of_vm.open_volumes().collect();
     ObservedProcess {
         volumes: Some(VolumesDigest::of(&pool.state, &volumes)),
-        devices: is_told.then(|| DevicesDigest::of(of_vm)),
+        devices: is_notified.then(|| DevicesDigest::of(of_vm)),
         open: open.to_vec(),
         ..ObservedProcess::new(key, Some(ProcessState::Running))
     }
@@ -112,7 +112,7 @@ fn a_pulled_disk_has_no_place_and_stays_the_vms_until_it_is_closed() {
     let root = pool.disk(vm).id;
     let change = pool.set_vm(vm, |spec| spec.disks.clear());
     pool.accept(change);
-    pool.accept(VmCommand::PullVmDevices { vm }.into());
+    pool.accept(VmCommand::ForceUnplugVmDevices { vm }.into());
     assert!(pool.vm(vm).running_spec().pci.as_ref().unwrap().disks.is_empty());
     assert_eq!(volume(&pool, root).attached_to, Some(vm));
     let released = next(&pool, host, seen(&pool, vm, &[], true));
@@ -126,7 +126,7 @@ fn a_pulled_disk_that_is_wanted_again_comes_back_when_it_is_closed() {
     let root = pool.disk(vm).id;
     let change = pool.set_vm(vm, |spec| spec.disks.clear());
     pool.accept(change);
-    pool.accept(VmCommand::PullVmDevices { vm }.into());
+    pool.accept(VmCommand::ForceUnplugVmDevices { vm }.into());
     let change = pool.set_vm(vm, |spec| spec.disks = vec![root.into()]);
     pool.accept(change);
     assert_eq!(next(&pool, host, seen(&pool, vm, &[root], true)), None, "its process has it open still");
@@ -141,19 +141,19 @@ fn a_pulled_disk_that_is_wanted_again_comes_back_when_it_is_closed() {
 #[test]
 fn a_vm_moves_without_what_it_has_given_back() {
     // A migration's commit may still list a force-removed disk, if it was open when the migration started.
-    for (is_pulled, is_told) in [(false, false), (true, false), (true, true)] {
+    for (is_pulled, is_notified) in [(false, false), (true, false), (true, true)] {
         let (mut pool, _, vm) = with_bus();
         let (root, target) = (pool.disk(vm).id, pool.hosts()[1]);
         let change = pool.set_vm(vm, |spec| spec.disks.clear());
         pool.accept(change);
         if is_pulled {
-            pool.accept(VmCommand::PullVmDevices { vm }.into());
+            pool.accept(VmCommand::ForceUnplugVmDevices { vm }.into());
         }
         let migration = pool.copying(vm, target);
         let workload = pool.state.workload(Subject::Vm(vm)).unwrap();
         assert_eq!(workload.disks().is_empty(), is_pulled, "what its target is to build");
         let last = LastSequence { volume: root, sequence: Sequence(41) };
-        let last_sequences = if is_told { vec![last] } else { Vec::new() };
+        let last_sequences = if is_notified { vec![last] } else { Vec::new() };
         pool.accept(Command::Migration(MigrationCommand::MigrationCommit { migration, last_sequences }));
         let disk = volume(&pool, root);
         assert_eq!((pool.host_of(vm), disk.attached_to, disk.owner), (Some(target), None, None));
@@ -224,7 +224,7 @@ fn a_pulled_network_interface_takes_no_tap_of_another() {
         spec.nics.remove(0);
     });
     pool.accept(change);
-    pool.accept(VmCommand::PullVmDevices { vm }.into());
+    pool.accept(VmCommand::ForceUnplugVmDevices { vm }.into());
     assert_eq!((pool.vm(vm).running_spec().nics.len(), numbers(&pool)), (2, vec![1]));
 }
 
@@ -270,7 +270,7 @@ fn a_machine_is_suspended_with_its_room_for_memory_and_gets_no_devices_meanwhile
     assert!(volume(&pool, memory).size.0 >= max.0 + STORED_STATE_BYTES);
     // The VM process must get its device list before it saves its memory, and a pending hot-plug must not happen
     // meanwhile.
-    let step = |is_told| next(&pool, host, seen(&pool, vm, &[root], is_told));
+    let step = |is_notified| next(&pool, host, seen(&pool, vm, &[root], is_notified));
     assert!(matches!(step(false), Some(HostAction::SetDevices { .. })));
     assert!(matches!(step(true), Some(HostAction::SaveMemory { .. })));
     pool.accept(VmCommand::PlugVmDisk { vm, epoch, volume: data }.into());
@@ -303,7 +303,7 @@ fn a_disk_that_was_pulled_just_before_is_no_part_of_a_suspended_vm() {
     let root = pool.disk(vm).id;
     let change = pool.set_vm(vm, |spec| spec.disks.clear());
     pool.accept(change);
-    pool.accept(VmCommand::PullVmDevices { vm }.into());
+    pool.accept(VmCommand::ForceUnplugVmDevices { vm }.into());
     pool.accept(VmCommand::SuspendVm { vm }.into());
     let commit = saved(&pool, vm, &[root]);
     pool.accept(commit);

@@ -253,7 +253,7 @@ fn recovery_needs_a_lost_host_the_right_epoch_and_a_released_brake() {
     let epoch = pool.epoch(vm);
     assert_eq!(pool.reject(recover(vm, epoch, hosts[0])), "HOST_NOT_LOST");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
-    pool.accept(Command::Pool(PoolCommand::SetBrake));
+    pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
     assert_eq!(pool.reject(recover(vm, epoch, hosts[0])), "HA_BRAKED");
     pool.accept(Command::Pool(PoolCommand::HaResume));
     assert_eq!(pool.reject(recover(vm, Epoch(9), hosts[0])), "STALE_EPOCH");

@@ -35,7 +35,7 @@ mod snapshots;
 use super::lifecycle::check_size;
 use crate::{
     apply::{Applied, Change, check_length},
-    command::{ReportCopies, ReportedCopy},
+    command::{ReportInventory, ReportedReplica},
     features::Feature,
     limits::{FACT_BYTES_MAX, REPLICAS_MAX},
     outcome::Outcome,
@@ -109,7 +109,7 @@ impl PoolState {
             let since = |state: &&Self| {
                 let same = state.volumes.get(&volume.id).filter(|same| same.chosen == volume.chosen)?;
                 // If an earlier recovery's replica inventory was still incomplete, keep the epoch that it recorded.
-                Some(state.survey.chosen.get(&volume.id).copied().unwrap_or(same.epoch))
+                Some(state.inventory.chosen.get(&volume.id).copied().unwrap_or(same.epoch))
             };
             choices.insert(volume.id, known.iter().find_map(since).unwrap_or_default());
         }
@@ -119,12 +119,12 @@ impl PoolState {
     /// Starts the replica inventory, in which all stores report the last write of their replicas. Volumes that have
     /// lost all replicas, now or earlier, wait for an operator instead, because what remains of them may be stale.
     pub(crate) fn begin_inventory(&mut self, doubts: &InventoryBaseline<'_>) {
-        self.survey = ReplicaInventory::default();
+        self.inventory = ReplicaInventory::default();
         if !self.has_feature(Feature::FurthestCopies) || !Rule::FurthestCopiesCount.holds() {
             return;
         }
         let InventoryBaseline { lost, stale, chosen, before, named } = doubts;
-        let mut survey = ReplicaInventory::default();
+        let mut inventory = ReplicaInventory::default();
         // Leave out witnesses and hosts that never finished joining, so that they don't block the replica inventory.
         let counts = self.stores().filter(|it| it.host.state != HostState::Joining && !it.host.is_witness());
         for store in counts {
@@ -132,54 +132,54 @@ impl PoolState {
             // have recorded a replacement disk.
             let earlier = before.stores.get(&store.id()).and_then(|it| it.known_as.as_ref());
             let known_as = earlier.or_else(|| named.store(store.id())?.incarnation()).cloned();
-            survey.stores.insert(store.id(), InventoryStore { known_as, ..InventoryStore::default() });
+            inventory.stores.insert(store.id(), InventoryStore { known_as, ..InventoryStore::default() });
         }
         let has_any = |volume: &Volume| volume.isr.iter().any(|it| *it != IsrMember::gone(it.store));
         let waits = |volume: &&Volume| {
             let is_open = stale.contains(&volume.id) || before.volumes.contains(&volume.id);
             !lost.contains(&volume.id) && (is_open || has_any(volume))
         };
-        if !survey.stores.is_empty() {
+        if !inventory.stores.is_empty() {
             for volume in self.volumes.values().filter(waits) {
                 // Keep the stores' earlier replica reports as evidence, because their disks may be replaced before they
                 // report again.
                 let reported = before.volumes.get(&volume.id).into_iter().flatten();
-                let reported = reported.filter(|copy| survey.stores.contains(&copy.store));
-                survey.volumes.insert(volume.id, reported.cloned().map(as_evidence_only).collect());
+                let reported = reported.filter(|copy| inventory.stores.contains(&copy.store));
+                inventory.volumes.insert(volume.id, reported.cloned().map(as_evidence_only).collect());
                 if let Some(since) = chosen.get(&volume.id).filter(|_| volume.chosen.is_some()) {
-                    survey.chosen.insert(volume.id, *since);
+                    inventory.chosen.insert(volume.id, *since);
                 }
             }
         }
-        for id in stale.iter().filter(|id| survey.volumes.contains(id)) {
+        for id in stale.iter().filter(|id| inventory.volumes.contains(id)) {
             if let Some(volume) = self.volumes.get_mut(id) {
                 // This volume's replicas were being resynced and may still be empty, so none counts as in sync until it
                 // has reported.
                 volume.isr.iter_mut().for_each(|member| *member = IsrMember::gone(member.store));
             }
         }
-        if !survey.volumes.is_empty() {
-            self.survey = survey;
+        if !inventory.volumes.is_empty() {
+            self.inventory = inventory;
         }
     }
 
     /// Returns whether a volume is waiting for the replica inventory after a pool recovery.
     #[must_use]
     pub fn awaits_inventory(&self, volume: VolumeId) -> bool {
-        self.survey.volumes.contains(&volume)
+        self.inventory.volumes.contains(&volume)
     }
 
     /// Returns whether the replica inventory still needs a report from this incarnation of a store.
     #[must_use]
     pub fn wants_report(&self, store: StoreId, incarnation: &Incarnation) -> bool {
-        let known = self.survey.stores.get(&store).and_then(|store| store.incarnation.as_ref());
-        !self.survey.volumes.is_empty() && known != Some(incarnation)
+        let known = self.inventory.stores.get(&store).and_then(|store| store.incarnation.as_ref());
+        !self.inventory.volumes.is_empty() && known != Some(incarnation)
     }
 
     /// Returns whether the replica inventory is waiting for a report from a store that is up.
     pub(crate) fn awaits_reports(&self) -> bool {
         let is_up = |store: &StoreId| self.store(*store).is_some_and(|store| store.is_up());
-        self.survey.stores.iter().any(|(id, store)| store.incarnation.is_none() && is_up(id))
+        self.inventory.stores.iter().any(|(id, store)| store.incarnation.is_none() && is_up(id))
     }
 
     /// Returns the stores listed for a volume that have not reported to the replica inventory. Any of them may hold the
@@ -188,23 +188,23 @@ impl PoolState {
         if !self.awaits_inventory(volume.id) {
             return Vec::new();
         }
-        let silent = self.survey.stores.iter().filter(|(_, store)| store.incarnation.is_none());
+        let silent = self.inventory.stores.iter().filter(|(_, store)| store.incarnation.is_none());
         silent.map(|(id, _)| *id).filter(|id| is_listed_for(volume, *id)).collect()
     }
 
     /// Returns the volumes in the replica inventory whose newest replica may be on `store`, regardless of the recovered
     /// state. The store can't be removed while there are any.
     pub(crate) fn inventory_volumes_on(&self, store: StoreId) -> Vec<&Volume> {
-        let is_silent = self.survey.stores.get(&store).is_some_and(|it| it.incarnation.is_none());
+        let is_silent = self.inventory.stores.get(&store).is_some_and(|it| it.incarnation.is_none());
         let may_have =
             |copies: &[InventoryReplica]| is_silent || copies.iter().any(|copy| copy.store == store);
-        let volumes = self.survey.volumes.iter().filter(|(_, copies)| may_have(copies));
+        let volumes = self.inventory.volumes.iter().filter(|(_, copies)| may_have(copies));
         volumes.filter_map(|(id, _)| self.volumes.get(id)).collect()
     }
 
     /// Explains what a volume's replica inventory is waiting for. Returns `None` if the volume is not in the inventory.
     pub(crate) fn inventory_wait_reason(&self, volume: &Volume) -> Option<String> {
-        let copies = self.survey.volumes.get(&volume.id)?;
+        let copies = self.inventory.volumes.get(&volume.id)?;
         let (replica, replicas) = self.wording(("copy", "copies"), ("replica", "replicas"));
         let describe = |obstacle: InventoryObstacle| match obstacle {
             InventoryObstacle::Unreported(store) if is_listed_for(volume, store) => format!(
@@ -234,7 +234,7 @@ impl PoolState {
         if missing.is_empty() {
             return Some(format!("its {replicas} are being compared since the pool was recovered"));
         }
-        let have_all_reported = self.survey.stores.iter().all(|(_, store)| store.incarnation.is_some());
+        let have_all_reported = self.inventory.stores.iter().all(|(_, store)| store.incarnation.is_some());
         let otherwise = match copies.is_empty() && have_all_reported {
             true => {
                 format!("delete the volume if that disk is lost for good: no other store has a {replica}")
@@ -249,7 +249,7 @@ impl PoolState {
             store.incarnation.is_none() && (!store.is_given_up || is_listed_for(volume, **id))
         };
         let silent =
-            self.survey.stores.iter().filter(is_awaited).map(|(id, _)| InventoryObstacle::Unreported(*id));
+            self.inventory.stores.iter().filter(is_awaited).map(|(id, _)| InventoryObstacle::Unreported(*id));
         let members = self.admissible_members(volume);
         let was_in_sync =
             |copy: &InventoryReplica| members.iter().any(|member| belongs_to_member(copy, member));
@@ -266,7 +266,7 @@ impl PoolState {
             return obstacles;
         }
         if !has_one {
-            let unseen = self.survey.stores.iter().filter(|(_, store)| reports_from_other_disk(store));
+            let unseen = self.inventory.stores.iter().filter(|(_, store)| reports_from_other_disk(store));
             obstacles.extend(unseen.map(|(id, _)| InventoryObstacle::Unseen(*id)));
         }
         let best = self.newest_replicas(volume, copies);
@@ -279,14 +279,14 @@ impl PoolState {
 
     /// Returns whether an operator's choice of a replica is still valid, because all reported writes predate it.
     fn stays_chosen(&self, volume: VolumeId, copies: &[InventoryReplica]) -> bool {
-        let since = self.survey.chosen.get(&volume);
+        let since = self.inventory.chosen.get(&volume);
         since.is_some_and(|since| copies.iter().all(|copy| copy.last.epoch < *since))
     }
 
     /// Returns whether an in-sync member's store was replaced, i.e. now reports a different log ID.
     fn store_was_replaced(&self, member: &IsrMember) -> bool {
         let present =
-            self.survey.stores.get(&member.store).and_then(|reported| reported.incarnation.as_ref());
+            self.inventory.stores.get(&member.store).and_then(|reported| reported.incarnation.as_ref());
         present.is_some_and(|present| !is_same_log(&member.incarnation, present))
             && *member != IsrMember::gone(member.store)
     }
@@ -345,8 +345,8 @@ fn is_listed_for(volume: &Volume, store: StoreId) -> bool {
 }
 
 impl Change<'_> {
-    pub(crate) fn report_replicas(&mut self, report: &ReportCopies) -> Applied {
-        let ReportCopies { store, incarnation, copies, is_last } = report;
+    pub(crate) fn report_replicas(&mut self, report: &ReportInventory) -> Applied {
+        let ReportInventory { store, incarnation, copies, is_last } = report;
         check_length(Field::ShortText, incarnation.0.as_bytes(), FACT_BYTES_MAX)?;
         if self.state.store(*store).is_none_or(|store| !store.host.is_member()) {
             return Err(Rejection::NotFound { kind: ObjectKind::Disk, text: store.to_string() });
@@ -355,8 +355,8 @@ impl Change<'_> {
             return Ok(Outcome::Done);
         }
         self.outdate_reports(*store, incarnation);
-        for ReportedCopy { volume, last, promised, condition, size } in copies {
-            let Some(known) = self.state.survey.volumes.get_mut(volume) else { continue };
+        for ReportedReplica { volume, last, promised, condition, size } in copies {
+            let Some(known) = self.state.inventory.volumes.get_mut(volume) else { continue };
             known.retain(|copy| copy.store != *store || copy.incarnation != *incarnation);
             known.push(InventoryReplica {
                 store: *store,
@@ -368,9 +368,9 @@ impl Change<'_> {
             });
             known.sort_by_key(|copy| copy.store);
         }
-        let known = self.state.survey.stores.get(store).cloned().unwrap_or_default();
+        let known = self.state.inventory.stores.get(store).cloned().unwrap_or_default();
         let reported = InventoryStore { incarnation: is_last.then(|| incarnation.clone()), ..known };
-        self.state.survey.stores.insert(*store, reported);
+        self.state.inventory.stores.insert(*store, reported);
         if *is_last {
             self.settle_inventory()?;
         }
@@ -396,9 +396,9 @@ impl Change<'_> {
         is_meant: impl Fn(&InventoryReplica) -> bool,
         change: impl Fn(&mut Vec<InventoryReplica>),
     ) {
-        let volumes = self.state.survey.volumes.iter().filter(|(_, copies)| copies.iter().any(&is_meant));
+        let volumes = self.state.inventory.volumes.iter().filter(|(_, copies)| copies.iter().any(&is_meant));
         for id in volumes.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if let Some(copies) = self.state.survey.volumes.get_mut(&id) {
+            if let Some(copies) = self.state.inventory.volumes.get_mut(&id) {
                 change(copies);
             }
         }
@@ -413,17 +413,17 @@ impl Change<'_> {
     /// Removes a volume from the replica inventory, because an operator has chosen a replica or nothing is left to
     /// decide.
     pub(crate) fn end_inventory_of(&mut self, id: VolumeId) {
-        self.state.survey.chosen.remove(&id);
+        self.state.inventory.chosen.remove(&id);
         let was_last =
-            self.state.survey.volumes.remove(&id).is_some() && self.state.survey.volumes.is_empty();
+            self.state.inventory.volumes.remove(&id).is_some() && self.state.inventory.volumes.is_empty();
         if was_last {
-            self.state.survey = ReplicaInventory::default();
+            self.state.inventory = ReplicaInventory::default();
         }
     }
 
     /// Removes a store that no longer exists from the replica inventory, so that no volume waits for it.
     pub(crate) fn remove_store_from_inventory(&mut self, store: StoreId) -> Result<(), Rejection> {
-        if self.state.survey.stores.remove(&store).is_none() {
+        if self.state.inventory.stores.remove(&store).is_none() {
             return Ok(());
         }
         self.change_reports(|copy| copy.store == store, |copies| copies.retain(|copy| copy.store != store));
@@ -434,7 +434,7 @@ impl Change<'_> {
         let host = self.state.host(self.state.host_of_store(id))?;
         let not_due = Rejection::HostNotLost { host: host.name.clone(), state: host.state };
         let is_lost = self.state.is_store_lost_for_good(id, self.time_ms);
-        let store = self.state.survey.stores.get_mut(&id);
+        let store = self.state.inventory.stores.get_mut(&id);
         match store.filter(|store| is_lost && store.incarnation.is_none()) {
             None => return Err(not_due),
             Some(store) if store.is_given_up => return Ok(Outcome::Done),
@@ -453,7 +453,7 @@ impl Change<'_> {
     /// Completes the replica inventory of every volume for which all required reports have arrived.
     fn settle_inventory(&mut self) -> Result<(), Rejection> {
         let is_awaited = |store: &InventoryStore| store.incarnation.is_none() && !store.is_given_up;
-        if self.state.survey.stores.iter().any(|(_, store)| is_awaited(store)) {
+        if self.state.inventory.stores.iter().any(|(_, store)| is_awaited(store)) {
             // Complete no volume's inventory while any store has neither reported nor been given up on.
             return Ok(());
         }
@@ -462,9 +462,9 @@ impl Change<'_> {
             volume.is_some_and(|volume| self.state.inventory_obstacles(volume, copies).is_empty())
         };
         let known: Vec<VolumeId> =
-            self.state.survey.volumes.iter().filter(is_known).map(|(id, _)| *id).collect();
+            self.state.inventory.volumes.iter().filter(is_known).map(|(id, _)| *id).collect();
         for id in known {
-            let copies = self.state.survey.volumes.get(&id).cloned().unwrap_or_default();
+            let copies = self.state.inventory.volumes.get(&id).cloned().unwrap_or_default();
             let stays_chosen = self.state.stays_chosen(id, &copies);
             self.end_inventory_of(id);
             if !stays_chosen {

@@ -95,20 +95,26 @@ impl RecoveryReconciler<'_> {
     /// since the backup.
     fn end_provisioning(&mut self) {
         let state = &mut *self.change.state;
-        let (clonings, makings) = (std::mem::take(&mut state.clonings), std::mem::take(&mut state.makings));
+        let (clonings, provisionings) =
+            (std::mem::take(&mut state.clonings), std::mem::take(&mut state.provisionings));
         let clonings = clonings.values().map(|cloning| {
             let disks: Vec<VolumeId> = cloning.disks.iter().filter_map(|disk| disk.volume()).collect();
             (cloning.task, format!("vm {}", cloning.name), "being cloned", disks)
         });
-        let makings = makings.values().map(|making| {
-            let (object, work) = match &making.product {
+        let provisionings = provisionings.values().map(|provisioning| {
+            let (object, work) = match &provisioning.product {
                 Product::Vm(vm) => (format!("vm {}", vm.name), "being created"),
                 Product::Template(template) => (format!("template {}", template.name), "being created"),
                 Product::Copy(copy) => (format!("template {}", copy.name), "being copied to more hosts"),
             };
-            (making.task, object, work, making.disks.iter().filter_map(|disk| disk.volume).collect())
+            (
+                provisioning.task,
+                object,
+                work,
+                provisioning.disks.iter().filter_map(|disk| disk.volume).collect(),
+            )
         });
-        for (task, object, work, disks) in clonings.chain(makings) {
+        for (task, object, work, disks) in clonings.chain(provisionings) {
             let state = &mut *self.change.state;
             disks.iter().for_each(|disk| drop(state.template_disks.remove(disk)));
             let names = disks.iter().filter_map(|disk| Some(state.volumes.get(disk)?.name.as_str()));

@@ -4,7 +4,7 @@ use crate::{
     Command, Seed,
     apply::tests::volume,
     command::{
-        ChosenCopy, HostCommand, RecoverVolume, RemoveMode, ReportCopies, ReportedCopy, UpdateHost,
+        ChosenCopy, HostCommand, RecoverVolume, RemoveMode, ReportInventory, ReportedReplica, UpdateHost,
         VolumeCommand,
     },
     features::OLDEST,
@@ -54,14 +54,14 @@ fn recovered(pool: &mut Pool, survivors: &[HostId]) {
     pool.state = recover(&pool.state, &recovery).unwrap().0;
 }
 
-fn copy(volume: VolumeId, epoch: u64, sequence: u64) -> ReportedCopy {
+fn copy(volume: VolumeId, epoch: u64, sequence: u64) -> ReportedReplica {
     let last = Position { epoch: Epoch(epoch), sequence: Sequence(sequence) };
     let (promised, condition) = (Epoch(epoch), CopyCondition::Whole);
-    ReportedCopy { volume, last, promised, condition, size: ByteCount(0) }
+    ReportedReplica { volume, last, promised, condition, size: ByteCount(0) }
 }
 
 /// Applies a host's inventory report and marks the host as up.
-fn reports(pool: &mut Pool, host: HostId, copies: Vec<ReportedCopy>) {
+fn reports(pool: &mut Pool, host: HostId, copies: Vec<ReportedReplica>) {
     pool.report(host, life(host, 1), copies);
     serve(pool, host, life(host, 1));
 }
@@ -88,7 +88,7 @@ fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_w
     reports(&mut pool, hosts[3], Vec::new());
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (hosts[1..3].to_vec(), String::new()));
     assert!(pool.state.is_behind(volume(&pool, id), hosts[0].into()), "it gets what it lacks");
-    assert_eq!(pool.state.survey, ReplicaInventory::default());
+    assert_eq!(pool.state.inventory, ReplicaInventory::default());
 }
 
 /// If it did not wait for the unmounted disk, the volume would start empty or from a stale replica.
@@ -139,7 +139,7 @@ fn a_volume_that_has_moved_since_the_backup_goes_on_where_it_is() {
     reports(&mut pool, hosts[1], Vec::new());
     reports(&mut pool, hosts[2], Vec::new());
     let promised = Epoch(epoch.0 + 7);
-    let moved = ReportedCopy { promised, size: ByteCount(2 * GIB), ..copy(id, 9, 250) };
+    let moved = ReportedReplica { promised, size: ByteCount(2 * GIB), ..copy(id, 9, 250) };
     reports(&mut pool, hosts[3], vec![moved]);
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[3]], String::new()));
     let data = volume(&pool, id);
@@ -164,8 +164,8 @@ fn reports_in_any_order_and_more_than_once_come_to_the_same() {
             // First send an unfinished inventory report from an earlier boot, which lists more writes than the disk has
             // kept.
             let (incarnation, copies) = (life(host, 0), vec![copy(id, 8, 900)]);
-            let first = ReportCopies { store: host.into(), incarnation, copies, is_last: false };
-            pool.accept(Command::Volume(VolumeCommand::ReportCopies(first)));
+            let first = ReportInventory { store: host.into(), incarnation, copies, is_last: false };
+            pool.accept(Command::Volume(VolumeCommand::ReportInventory(first)));
             for _ in 0..2 {
                 pool.report(host, life(host, 1), held[at].iter().cloned().collect());
             }
@@ -228,7 +228,7 @@ fn a_host_that_the_state_does_not_name_for_a_volume_is_waited_for_until_it_is_lo
     let (mut pool, hosts, id) = pool();
     recovered(&mut pool, &hosts);
     hosts[..3].iter().for_each(|host| reports(&mut pool, *host, vec![copy(id, 1, 100)]));
-    let give_up = Command::Volume(VolumeCommand::GiveReportUp { store: hosts[3].into() });
+    let give_up = Command::Volume(VolumeCommand::SkipInventoryReport { store: hosts[3].into() });
     assert_eq!(pool.reject(give_up.clone()), "HOST_NOT_LOST");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[3] }));
     pool.plan();
@@ -326,7 +326,7 @@ fn half_made_copies_that_show_newer_data_than_any_whole_one_leave_the_choice_to_
     let (mut pool, hosts, id) = pool();
     recovered(&mut pool, &hosts);
     reports(&mut pool, hosts[0], vec![copy(id, 1, 100)]);
-    let half = ReportedCopy { condition: CopyCondition::Partial, ..copy(id, 4, 300) };
+    let half = ReportedReplica { condition: CopyCondition::Partial, ..copy(id, 4, 300) };
     reports(&mut pool, hosts[1], vec![half]);
     reports(&mut pool, hosts[2], Vec::new());
     reports(&mut pool, hosts[3], Vec::new());
@@ -353,7 +353,7 @@ fn newer_data_on_a_disk_that_was_taken_out_after_its_report_keeps_older_copies_f
         for disk in 0..5 {
             pool.report(hosts[0], Incarnation(format!("boot-2:other-{disk}")), vec![copy(id, 1, disk)]);
         }
-        let reported = pool.state.survey.volumes.get(&id).unwrap();
+        let reported = pool.state.inventory.volumes.get(&id).unwrap();
         let of_first = reported.iter().filter(|copy| copy.store == hosts[0].into());
         assert_eq!(of_first.map(|copy| copy.last.sequence.0).collect::<Vec<_>>(), [300, 4]);
         // The disk with the newest data reappears, installed in another host.
@@ -369,7 +369,7 @@ fn a_half_made_copy_is_ahead_of_others_by_what_is_on_its_way_and_by_no_more() {
         let (mut pool, hosts, id) = pool();
         recovered(&mut pool, &hosts);
         reports(&mut pool, hosts[0], vec![copy(id, 1, 100)]);
-        let half = ReportedCopy { condition: CopyCondition::Partial, ..copy(id, 1, 100 + ahead) };
+        let half = ReportedReplica { condition: CopyCondition::Partial, ..copy(id, 1, 100 + ahead) };
         reports(&mut pool, hosts[1], vec![half]);
         hosts[2..].iter().for_each(|host| reports(&mut pool, *host, Vec::new()));
         assert_eq!(why(&pool, id).is_empty(), is_open, "{ahead}: {}", why(&pool, id));
@@ -385,8 +385,8 @@ fn a_store_that_has_only_let_an_owner_in_is_no_empty_volume() {
     let start = pool.state.clone();
     for (held, members) in [(0, Vec::new()), (40, vec![hosts[2]])] {
         pool.state = start.clone();
-        reports(&mut pool, hosts[1], vec![ReportedCopy { promised: Epoch(1), ..copy(id, 0, 0) }]);
-        reports(&mut pool, hosts[2], vec![ReportedCopy { promised: Epoch(1), ..copy(id, 1, held) }]);
+        reports(&mut pool, hosts[1], vec![ReportedReplica { promised: Epoch(1), ..copy(id, 0, 0) }]);
+        reports(&mut pool, hosts[2], vec![ReportedReplica { promised: Epoch(1), ..copy(id, 1, held) }]);
         reports(&mut pool, hosts[3], Vec::new());
         assert_eq!(why(&pool, id).is_empty(), held > 0, "{}", why(&pool, id));
         let serving = pool.state.serving_members(volume(&pool, id));
@@ -413,7 +413,7 @@ fn a_chosen_copy_stays_the_only_one_unless_somebody_has_written_to_it_since() {
     recovered(&mut pool, &hosts);
     recovered(&mut pool, &hosts);
     let start = pool.state.clone();
-    let half = ReportedCopy { condition: CopyCondition::Partial, ..copy(id, 1, 50) };
+    let half = ReportedReplica { condition: CopyCondition::Partial, ..copy(id, 1, 50) };
     for (first, second, at) in [(half, copy(id, 6, 100), 0), (copy(id, 8, 120), copy(id, 9, 130), 1)] {
         pool.state = start.clone();
         reports(&mut pool, hosts[0], vec![first]);
@@ -447,7 +447,7 @@ fn a_store_in_the_place_of_the_one_with_a_copy_does_not_speak_for_it() {
 fn hosts_below_the_level_go_on_with_what_the_state_says() {
     let (mut pool, hosts, id) = pool_of(3, OLDEST);
     recovered(&mut pool, &hosts);
-    assert_eq!(pool.state.survey, ReplicaInventory::default());
+    assert_eq!(pool.state.inventory, ReplicaInventory::default());
     hosts.iter().for_each(|host| serve(&mut pool, *host, life(*host, 0)));
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (hosts, String::new()));
 }

@@ -86,7 +86,7 @@ fn nothing_is_copied_while_the_brake_is_on_and_the_last_copy_is_never_given_up()
     let mut pool = Pool::new(4);
     let (id, hosts) = (pool.volume("data"), pool.hosts());
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
-    pool.accept(Command::Pool(PoolCommand::SetBrake));
+    pool.accept(Command::Pool(PoolCommand::SetRecoveryHold));
     pool.now_ms += pool.state.settings.timing.replica_replace_ms;
     settle(&mut pool);
     assert_eq!(hosts_of(&volume(&pool, id).replicas), hosts[..3]);

@@ -180,7 +180,8 @@ fn an_import_ends_well_or_leaves_nothing() {
             key: TransferKey(7),
         })
     };
-    let end = |volume, end| Command::Volume(VolumeCommand::EndLoan { volume, key: TransferKey(7), end });
+    let end =
+        |volume, end| Command::Volume(VolumeCommand::EndTransferSession { volume, key: TransferKey(7), end });
     let begun = |pool: &mut Pool, name: &str| {
         let Outcome::Volume(id) = pool.accept(import(name)) else { panic!("it answers with its volume") };
         id

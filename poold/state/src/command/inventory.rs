@@ -4,21 +4,23 @@ use crate::state::{CopyCondition, Position};
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, Epoch, Incarnation, StoreId, VolumeId};
 
-/// Arguments of [`VolumeCommand::ReportCopies`](super::VolumeCommand::ReportCopies): a store's report of its replicas.
+/// Arguments of [`VolumeCommand::ReportInventory`](super::VolumeCommand::ReportInventory): a store's report of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportCopies {
+#[serde(rename = "ReportCopies")]
+pub struct ReportInventory {
     pub store: StoreId,
     /// The store's current incarnation.
     pub incarnation: Incarnation,
     /// A batch of the store's replicas; a log entry may be too small for all of them.
-    pub copies: Vec<ReportedCopy>,
+    pub copies: Vec<ReportedReplica>,
     /// Whether this is the last batch of replicas that the store reports.
     pub is_last: bool,
 }
 
 /// The state of one replica, as reported by its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedCopy {
+#[serde(rename = "ReportedCopy")]
+pub struct ReportedReplica {
     pub volume: VolumeId,
     /// Position of the replica's last write.
     pub last: Position,

@@ -18,10 +18,12 @@ pub enum CopyRejection {
     StoreAway { host: String },
     /// The host has no usable replica of the volume.
     #[error("host {host} has no replica of volume {volume}")]
-    NoCopy { volume: String, host: String },
+    #[serde(rename = "NoCopy")]
+    NoReplica { volume: String, host: String },
     /// The chosen replica is incomplete.
     #[error("a part of the replica of {volume} on host {host} is missing")]
-    HalfMade {
+    #[serde(rename = "HalfMade")]
+    IncompleteReplica {
         /// The volume's name, or its id if only lost-found data remains.
         volume: String,
         host: String,
@@ -78,8 +80,8 @@ impl CopyRejection {
             Self::NotLost { .. } => "VOLUME_NOT_LOST",
             Self::MayReturn { .. } => "COPY_MAY_RETURN",
             Self::StoreAway { .. } => "STORE_AWAY",
-            Self::NoCopy { .. } => "NO_COPY",
-            Self::HalfMade { .. } => "COPY_IS_PARTIAL",
+            Self::NoReplica { .. } => "NO_COPY",
+            Self::IncompleteReplica { .. } => "COPY_IS_PARTIAL",
             Self::NotUnclaimed { .. } => "NOT_UNCLAIMED",
             Self::Leaves { .. } => "UNCLAIMED_DATA_LEAVES",
             Self::VolumeExists { .. } => "VOLUME_EXISTS",
@@ -104,13 +106,13 @@ impl CopyRejection {
         match self {
             Self::NotLost { volume }
             | Self::MayReturn { volume, .. }
-            | Self::NoCopy { volume, .. }
+            | Self::NoReplica { volume, .. }
             | Self::VolumeExists { volume, .. } => format!("volume {volume}"),
             Self::StoreAway { host } => format!("host {host}"),
             Self::NotUnclaimed { volume, .. }
             | Self::Leaves { volume, .. }
             | Self::NotDue { volume, .. }
-            | Self::HalfMade { volume, .. } => volume.clone(),
+            | Self::IncompleteReplica { volume, .. } => volume.clone(),
             Self::UnclaimedFillsDisks { .. } => "the pool".to_owned(),
         }
     }
@@ -126,8 +128,8 @@ impl CopyRejection {
                 bring_back(host)
             ),
             Self::StoreAway { host } => format!("{}, or choose another replica", bring_back(host)),
-            Self::NoCopy { volume, .. } => format!("`poolctl volume recover {volume}` lists the replicas"),
-            Self::HalfMade { host, .. } => format!(
+            Self::NoReplica { volume, .. } => format!("`poolctl volume recover {volume}` lists the replicas"),
+            Self::IncompleteReplica { host, .. } => format!(
                 "choose a complete replica if there is one; `poolctl volume recover` says what is missing; to \
                  continue without it, add --give-up {host}"
             ),
