@@ -32,9 +32,7 @@ pub use hook::KeyReset;
 pub use image::{Extent, Image};
 pub use keys::{KEYS_BYTES_MAX, KeyError, check_keys_size, ssh_keys};
 pub use names::{NameError, check_host_name, check_password_hash, check_user_name, host_name_of};
-pub use network::{
-    Addresses, NETWORK_CONFIG_BYTES_MAX, NetworkConfigError, Nic, REWRITE_NETWORK_ARGUMENT, network_config,
-};
+pub use network::{NETWORK_CONFIG_BYTES_MAX, NetworkConfigError, REWRITE_NETWORK_ARGUMENT, network_config};
 pub use user_data::{USER_DATA_BYTES_MAX, UserDataError, has_network_section, user_data};
 pub use yaml::YamlError;
 
@@ -64,8 +62,8 @@ pub struct Seed {
     pub user_data: Vec<u8>,
     /// Custom network configuration, passed on unchanged. If `None`, one is generated from `nics`.
     pub network_config: Option<String>,
-    /// The VM's NICs, in order.
-    pub nics: Vec<Nic>,
+    /// MAC addresses of the guest's NICs, each of which uses DHCP.
+    pub nics: Vec<types::MacAddress>,
     /// Whether the NICs or the network configuration changed after the first boot. If so, the kernel command line also
     /// needs [`REWRITE_NETWORK_ARGUMENT`].
     pub network_changed: bool,

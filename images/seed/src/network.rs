@@ -6,7 +6,6 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Value, json};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
 use types::MacAddress;
 
 /// Maximum size of a user's network configuration, enough for a few hundred interfaces.
@@ -18,31 +17,6 @@ pub const NETWORK_CONFIG_BYTES_MAX: usize = 64 << 10;
 /// In vendor data this setting would take effect one boot late, because cloud-init configures the network before it reads vendor data.
 pub const REWRITE_NETWORK_ARGUMENT: &str =
     "cc:%7Bupdates:%20%7Bnetwork:%20%7Bwhen:%20%5Bboot%5D%7D%7D%7D end_cc";
-
-/// A network interface (NIC) of the guest.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Nic {
-    /// MAC address, by which the guest matches the NIC regardless of its interface name.
-    pub mac: MacAddress,
-    /// How the NIC gets its IP addresses.
-    pub addresses: Addresses,
-}
-
-/// Source of a NIC's IP addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Addresses {
-    /// Addresses come from the network's DHCP server.
-    Dhcp,
-    /// Addresses are configured statically.
-    Fixed {
-        /// IP addresses, each with its prefix length.
-        addresses: Vec<(IpAddr, u8)>,
-        /// Default gateway.
-        gateway: Option<Ipv4Addr>,
-        /// DNS servers.
-        dns: Vec<IpAddr>,
-    },
-}
 
 /// Error for a network configuration that cloud-init would reject.
 #[derive(Debug, thiserror::Error)]
@@ -135,28 +109,12 @@ pub fn network_config(file: &[u8]) -> Result<String, NetworkConfigError> {
 
 /// Generates a version 2 configuration for these NICs. The boot waits only for the first NIC, because the others may be
 /// on networks without a DHCP server.
-pub fn of_nics(nics: &[Nic]) -> Value {
-    let entry = |(index, nic): (usize, &Nic)| {
-        let mut entry = json!({ "match": { "macaddress": nic.mac.to_string() } });
-        match &nic.addresses {
-            Addresses::Dhcp => {
-                entry["dhcp4"] = true.into();
-                // Identify the DHCP client by MAC address. The default uses the machine ID, so clones of a disk would
-                // get the same IP address.
-                entry["dhcp-identifier"] = "mac".into();
-            }
-            Addresses::Fixed { addresses, gateway, dns } => {
-                let address = |(address, prefix): &(IpAddr, u8)| format!("{address}/{prefix}");
-                entry["addresses"] = addresses.iter().map(address).collect();
-                if let Some(gateway) = gateway {
-                    // Older cloud-init releases don't accept `default` as a route destination.
-                    entry["routes"] = json!([{ "to": "0.0.0.0/0", "via": gateway }]);
-                }
-                if !dns.is_empty() {
-                    entry["nameservers"] = json!({ "addresses": dns });
-                }
-            }
-        }
+pub fn of_nics(nics: &[MacAddress]) -> Value {
+    let entry = |(index, mac): (usize, &MacAddress)| {
+        // Identify the DHCP client by MAC address. The default uses the machine ID, so clones of a disk would get the
+        // same IP address.
+        let mut entry =
+            json!({ "match": { "macaddress": mac.to_string() }, "dhcp4": true, "dhcp-identifier": "mac" });
         if index > 0 {
             entry["optional"] = true.into();
         }
@@ -200,21 +158,5 @@ mod tests {
         }
         let large = "#".repeat(NETWORK_CONFIG_BYTES_MAX + 1);
         assert!(matches!(network_config(large.as_bytes()), Err(NetworkConfigError::TooLarge { .. })));
-    }
-
-    #[test]
-    fn a_nic_with_fixed_addresses_says_them_all() {
-        let addresses = vec![("10.7.0.2".parse().unwrap(), 24), ("fd00::2".parse().unwrap(), 64)];
-        let gateway = Some(Ipv4Addr::new(10, 7, 0, 1));
-        let dns = vec!["10.7.0.1".parse().unwrap()];
-        let mac = MacAddress([0x0a, 0, 0, 0, 0, 1]);
-        let config = of_nics(&[Nic { mac, addresses: Addresses::Fixed { addresses, gateway, dns } }]);
-        let wanted = json!({
-            "match": { "macaddress": "0a:00:00:00:00:01" },
-            "addresses": ["10.7.0.2/24", "fd00::2/64"],
-            "routes": [{ "to": "0.0.0.0/0", "via": "10.7.0.1" }],
-            "nameservers": { "addresses": ["10.7.0.1"] },
-        });
-        assert_eq!(config["ethernets"]["eth0"], wanted);
     }
 }

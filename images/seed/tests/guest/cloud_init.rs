@@ -1,7 +1,7 @@
 //! Runs Debian's real cloud-init on seed disks, without a VM: in namespaces, on a cached root file system.
 
 use crate::support::{KEY, PASSWORD_HASH, cached_directory, run, seed, unpacked};
-use seed::{Addresses, KeyReset, Nic, REWRITE_NETWORK_ARGUMENT, Seed};
+use seed::{KeyReset, REWRITE_NETWORK_ARGUMENT, Seed};
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
@@ -36,7 +36,7 @@ impl Guest {
         });
         let folders = boots.map(|(before, seed)| {
             let folder = unpacked(seed);
-            let macs: Vec<String> = seed.nics.iter().map(|nic| nic.mac.to_string()).collect();
+            let macs: Vec<String> = seed.nics.iter().map(ToString::to_string).collect();
             let cmdline = format!("ro {}", if seed.network_changed { REWRITE_NETWORK_ARGUMENT } else { "" });
             for (name, text) in [("before", before), ("macs", &macs.join(" ")), ("cmdline", &cmdline)] {
                 fs::write(folder.path().join(name), text).unwrap();
@@ -139,7 +139,7 @@ fn with_new_key(seed: Seed) -> Seed {
 
 #[test]
 fn the_next_boot_configures_a_replaced_nic_and_drops_a_removed_key() {
-    let nics = vec![Nic { mac: MacAddress([0x0a, 0, 0, 0, 0, 9]), addresses: Addresses::Dhcp }];
+    let nics = vec![MacAddress([0x0a, 0, 0, 0, 0, 9])];
     let changed = with_new_key(Seed { nics, network_changed: true, ..seed() });
     // Recreate the disk as release 0.2 leaves it, plus a symbolic link that root must not write through.
     let before = "rm -r /etc/systemd/network/* /var/lib/cloud/instance/boothooks/* /var/lib/cloud/instance/scripts/vendor/*

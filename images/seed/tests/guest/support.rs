@@ -1,6 +1,6 @@
 //! Test support: a fully populated seed, and helpers that run other programs on it.
 
-use seed::{Addresses, Nic, Seed, ssh_keys};
+use seed::{Seed, ssh_keys};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -17,8 +17,8 @@ pub const PASSWORD_HASH: &str =
 /// Test MAC addresses. A YAML 1.1 parser would read the second as a base-60 number.
 pub const MACS: [[u8; 6]; 2] = [[0x0a, 0, 0, 0, 0, 1], [0x12, 0x34, 0x56, 0x12, 0x34, 0x56]];
 
-pub fn nics() -> Vec<Nic> {
-    MACS.map(|mac| Nic { mac: MacAddress(mac), addresses: Addresses::Dhcp }).to_vec()
+pub fn nics() -> Vec<MacAddress> {
+    MACS.map(MacAddress).to_vec()
 }
 
 /// Returns a cloud-init seed with every setting except a custom network configuration.

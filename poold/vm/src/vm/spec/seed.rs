@@ -6,8 +6,8 @@ use crate::request::{Refusal, check};
 use guest_net::NetConfig;
 use proto::v1;
 use seed::{
-    Addresses, KEYS_BYTES_MAX, KeyReset, NETWORK_CONFIG_BYTES_MAX, Nic, REWRITE_NETWORK_ARGUMENT, Seed,
-    USER_DATA_BYTES_MAX, host_name_of,
+    KEYS_BYTES_MAX, KeyReset, NETWORK_CONFIG_BYTES_MAX, REWRITE_NETWORK_ARGUMENT, Seed, USER_DATA_BYTES_MAX,
+    host_name_of,
 };
 
 /// Maximum size in bytes of the seed's short text fields, more than the pool itself accepts.
@@ -49,7 +49,7 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<See
         user_data: message.user_data.clone(),
         network_config: given(&message.network_config),
         // DHCP works on every NIC, including those on the pool's own networks.
-        nics: nics.iter().map(|nic| Nic { mac: nic.mac, addresses: Addresses::Dhcp }).collect(),
+        nics: nics.iter().map(|nic| nic.mac).collect(),
         network_changed: message.network_changed,
         key_resets: message.key_resets.iter().map(reset).collect(),
     };
