@@ -78,7 +78,7 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// All lists of required tools. Installing a package must not remove any of their programs.
-const ALL_TOOLS: [&[(&str, &str)]; 14] = [
+const ALL_TOOLS: [&[(&str, &str)]; 16] = [
     &BUILD_TOOLS,
     &RUN_TOOLS,
     &CLIENT_TOOLS,
@@ -93,6 +93,8 @@ const ALL_TOOLS: [&[(&str, &str)]; 14] = [
     &PACKAGE_TEST_TOOLS,
     &LOGIN_TOOLS,
     &BROWSER_TOOLS,
+    &LAB_DEBIAN_TOOLS,
+    &GRUB_TOOLS,
 ];
 
 /// Ensures that the tools needed for a build are installed.
