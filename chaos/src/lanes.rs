@@ -115,7 +115,7 @@ fn migrations(observations: &[Observation]) -> Vec<Lane> {
         let done = outcome == "done" || outcome == "completed";
         let paint = if done { Paint::Migrated } else { Paint::NotMigrated };
         let downtime = whole_ms(*blackout_ms);
-        let label = format!("{vm}: {outcome}, blackout {downtime} ms");
+        let label = format!("{vm}: {outcome}, downtime {downtime} ms");
         bars.push(Bar { from_ms, to_ms, paint, label: label.clone() });
         if downtime > 0 {
             bars.push(Bar { from_ms: to_ms.saturating_sub(downtime), to_ms, paint: Paint::Downtime, label });

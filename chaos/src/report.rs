@@ -133,8 +133,9 @@ impl Report {
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        let mut line =
-            |args: std::fmt::Arguments<'_>| writeln!(text, "{args}").expect("a string takes all text");
+        let mut line = |args: std::fmt::Arguments<'_>| {
+            writeln!(text, "{args}").expect("writing to a string cannot fail")
+        };
         line(format_args!("seed {}: {:?}", self.seed, self.verdict));
         line(format_args!("faults {}: {}", self.faults.values().sum::<usize>(), counts(&self.faults)));
         line(format_args!(
@@ -142,10 +143,10 @@ impl Report {
             self.migrations.values().sum::<usize>(),
             counts(&self.migrations)
         ));
-        line(format_args!("longest blackout {:.1} ms", self.blackout_ms_max));
+        line(format_args!("longest downtime {:.1} ms", self.blackout_ms_max));
         line(format_args!("acknowledged guest writes {}", self.acknowledged_writes));
-        line(format_args!("calls of racing clients {}", self.calls));
-        line(format_args!("calls on stamped blocks {}", self.block_calls));
+        line(format_args!("concurrent API calls {}", self.calls));
+        line(format_args!("block reads and writes {}", self.block_calls));
         line(format_args!("comparisons with the model {}", self.model_reads));
         line(format_args!("longest outage without a fault {} ms", self.undisturbed_outage_ms_max));
         line(format_args!("recoveries {}", self.recovery_ms.len()));
@@ -201,7 +202,7 @@ impl std::fmt::Display for Sum {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} campaigns, {} red {:?}: {} faults, {} migrations, {} recoveries, {} calls, {} acknowledged guest writes",
+            "{} campaigns, {} failed {:?}: {} faults, {} migrations, {} recoveries, {} calls, {} acknowledged guest writes",
             self.runs,
             self.red.len(),
             self.red,
@@ -290,7 +291,9 @@ mod tests {
         let mut sum = Sum::default();
         sum.add(&report);
         sum.add(&Report { seed: 9, verdict: Verdict::Crash, ..report });
-        assert!(sum.to_string().starts_with("2 campaigns, 1 red [9]: 2 faults, 0 migrations, 2 recoveries"));
+        assert!(
+            sum.to_string().starts_with("2 campaigns, 1 failed [9]: 2 faults, 0 migrations, 2 recoveries")
+        );
     }
 
     #[test]

@@ -24,7 +24,7 @@ impl Guard {
         let mut command = Command::new("/proc/self/exe");
         // Use a separate process group, so that terminal signals such as Ctrl-C do not reach the guard.
         command.arg(COMMAND).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null());
-        let child = build::prebuilt(&mut command).spawn().context("start the process that cleans up")?;
+        let child = build::prebuilt(&mut command).spawn().context("start the cleanup process")?;
         Ok(Self(Running(child)))
     }
 }

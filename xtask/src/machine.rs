@@ -218,7 +218,9 @@ fn install(tools: &[(&str, &str)]) -> Result<()> {
         bail!("packages are missing; run `sudo apt-get install {packages}`");
     }
     if !is_installed("apt-get") {
-        bail!("packages are missing and there is no apt-get; install what Debian calls {packages}");
+        bail!(
+            "packages are missing and there is no apt-get; install the equivalents of the Debian packages {packages}"
+        );
     }
     let before: Vec<(&str, &str)> =
         ALL_TOOLS.iter().copied().flatten().copied().filter(|(program, _)| is_installed(program)).collect();
@@ -235,7 +237,7 @@ fn install(tools: &[(&str, &str)]) -> Result<()> {
     match missing_packages(tools).as_slice() {
         [] => Ok(()),
         clash => bail!(
-            "the packages {} and {} remove each other; install both from one release of Debian",
+            "the packages {} and {} conflict; install both from the same Debian release",
             clash.join(" "),
             removed.join(" ")
         ),
@@ -285,11 +287,11 @@ pub fn kvm_is_missing() -> Option<String> {
             "/dev/kvm is missing (turn on virtualisation in the firmware, or `modprobe kvm-intel` or `kvm-amd`)".to_owned(),
         ),
         Err(error) => return Some(format!(
-            "/dev/kvm can't be used: {error} (run as root or `usermod -aG kvm $USER`, then log in anew)"
+            "/dev/kvm can't be used: {error} (run as root or `usermod -aG kvm $USER`, then log in again)"
         )),
     }
     let number = stat(device).map(|found| (major(found.st_rdev), minor(found.st_rdev)));
-    (number != Ok(KVM_DEVICE)).then(|| "/dev/kvm is another device".to_owned())
+    (number != Ok(KVM_DEVICE)).then(|| "/dev/kvm is not the KVM device".to_owned())
 }
 
 /// Returns the reason why this machine cannot run full Linux guests, or `None` if it can.
@@ -304,6 +306,6 @@ pub fn linux_guests_are_missing() -> Result<Option<String>> {
 fn check_kvm() -> Result<()> {
     match kvm_is_missing() {
         None => Ok(()),
-        Some(why) => bail!("{why}; `cargo xtask test`, `demo` and `lab` do without"),
+        Some(why) => bail!("{why}; `cargo xtask test`, `demo` and `lab` work without KVM"),
     }
 }

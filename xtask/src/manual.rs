@@ -51,7 +51,7 @@ fn every_test_that_covers_a_hazard_exists() {
     let named: Vec<&str> = table.flat_map(|line| marked(line, '`')).filter(is_test).collect();
     assert!(named.len() > 50, "only {} tests are named", named.len());
     for name in named {
-        assert!(functions.contains(name), "there is no test {name}");
+        assert!(functions.contains(name), "test {name} does not exist");
     }
 }
 

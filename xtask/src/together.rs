@@ -14,9 +14,9 @@ pub struct Job {
 impl Job {
     fn run(&mut self, show: &impl Fn(&str, &str)) -> Result<()> {
         // Not a pipe: a process that the command leaves behind would keep it open.
-        let mut file = tempfile::tempfile().context("create a file for the output")?;
+        let mut file = tempfile::tempfile().context("create the output file")?;
         self.command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);
-        let status = self.command.status().context("start it")?;
+        let status = self.command.status().context("start the command")?;
         let mut output = Vec::new();
         file.rewind()?;
         file.read_to_end(&mut output)?;
@@ -34,7 +34,7 @@ pub fn run(lanes: Vec<Vec<Job>>, show: impl Fn(&str, &str) + Sync) -> Result<()>
     let failures: Vec<String> = thread::scope(|scope| {
         let start = |lane: Vec<Job>| scope.spawn(|| lane.into_iter().filter_map(failure).collect::<Vec<_>>());
         let running: Vec<_> = lanes.into_iter().map(start).collect();
-        running.into_iter().flat_map(|lane| lane.join().expect("a lane does not panic")).collect()
+        running.into_iter().flat_map(|lane| lane.join().expect("a worker thread panicked")).collect()
     });
     if !failures.is_empty() {
         bail!("{}", failures.join("\n"));

@@ -29,7 +29,7 @@ impl ComparisonRow {
 pub fn print(lines: Vec<ComparisonRow>) {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(["", "ours", "theirs", "ratio"]);
+    table.set_header(["", "poold", "reference", "ratio"]);
     for ComparisonRow { what, ours, theirs, ratio } in lines {
         table.add_row([what, ours, theirs, ratio]);
     }

@@ -19,11 +19,11 @@ use std::process::Command;
 
 /// Performance budgets as (label, key in the browser's results, divisor to convert to the unit, unit, budget).
 const BUDGETS: [(&str, &str, f64, &str, f64); 5] = [
-    ("first page of a new browser, until it is useful, p50", "usefulMs", 1.0, "ms", 1000.0),
-    ("its files, packed", "filesBytes", 1000.0, "KB", 230.0),
-    ("the whole pool, once", "liveBytes", 1000.0, "KB", 300.0),
-    ("a message while nothing changes", "beatBytes", 1000.0, "KB", 1.0),
-    ("work for a frame while all VMs are scrolled, mean", "frameMs", 1.0, "ms", 16.0),
+    ("first usable page with an empty cache, p50", "usefulMs", 1.0, "ms", 1000.0),
+    ("compressed assets", "filesBytes", 1000.0, "KB", 230.0),
+    ("initial pool state", "liveBytes", 1000.0, "KB", 300.0),
+    ("update message while idle", "beatBytes", 1000.0, "KB", 1.0),
+    ("work per frame while scrolling all VMs, mean", "frameMs", 1.0, "ms", 16.0),
 ];
 
 /// Options of the web console benchmark.
@@ -56,8 +56,8 @@ pub fn run(options: &Options) -> Result<()> {
 
     let file = pool.dir().join("figures.json");
     web::measure(&pool, &file)?;
-    let text = fs::read_to_string(&file).context("read the figures of the browser")?;
-    let figures: Value = serde_json::from_str(&text).context("read the figures of the browser")?;
+    let text = fs::read_to_string(&file).context("read the browser's metrics")?;
+    let figures: Value = serde_json::from_str(&text).context("read the browser's metrics")?;
     let mut report = Report::default();
     for (what, name, scale, unit, budget) in BUDGETS {
         let figure = figures[name].as_f64().with_context(|| format!("no {name} in {figures}"))?;

@@ -79,11 +79,11 @@ fn from_guest(pool: &Pool, job: Job) -> Result<f64> {
     pool.json(&[&create[..], &boots[..]].concat())?;
     pool.start_vm(name, Some(HOST))?;
     let done = || -> Result<Option<u64>> { Ok(requests(&pool.console(name)?)) };
-    wait_until(PATIENCE, "the guest loads its disk", || Ok(done()?.filter(|done| *done > 0)))?;
+    wait_until(PATIENCE, "the guest starts its disk load", || Ok(done()?.filter(|done| *done > 0)))?;
     std::thread::sleep(WARM_UP);
-    let (from, began) = (done()?.context("it counts")?, Instant::now());
+    let (from, began) = (done()?.context("the guest reported no I/O count")?, Instant::now());
     std::thread::sleep(MEASURE);
-    let (to, took) = (done()?.context("it counts")?, began.elapsed());
+    let (to, took) = (done()?.context("the guest reported no I/O count")?, began.elapsed());
     let errors =
         pool.console(name)?.lines().any(|line| line.starts_with("PROBE io") && !line.contains("errors=0"));
     ensure!(!errors, "the guest's disk has failed");

@@ -51,9 +51,10 @@ impl WalkProgress {
 
     /// Waits until the guest has walked `more` additional pages.
     pub fn wait(pid: i32, more: u64) -> Result<()> {
-        let memory = wait_until(PATIENCE, "the guest walks", || GuestMemory::of(pid).map(Some))?;
+        let memory =
+            wait_until(PATIENCE, "the guest starts its memory walk", || GuestMemory::of(pid).map(Some))?;
         let first = memory.pages_walked()?;
-        wait_until(PATIENCE, "the guest has walked on", || {
+        wait_until(PATIENCE, "the guest's memory walk advances", || {
             Ok((memory.pages_walked()? >= first + more).then_some(()))
         })
     }

@@ -33,7 +33,7 @@ const PAGE_BYTES: usize = 4096;
 /// Prefaults and frees `bytes` of memory. Call this right before the measurement: an outer hypervisor reclaims the
 /// memory again within seconds.
 fn prefault(bytes: usize) -> Result<()> {
-    let mut memory = MmapMut::map_anon(bytes).context("memory that is touched before a measurement")?;
+    let mut memory = MmapMut::map_anon(bytes).context("allocate the memory to prefault")?;
     // Guest memory uses huge pages, which the kernel keeps on separate free lists. Failure is harmless: without huge
     // pages, guests use small pages too.
     let _ = memory.advise(Advice::HugePage);

@@ -87,7 +87,7 @@ impl Qemu {
         });
         let stream = match listens? {
             Ok(stream) => stream,
-            Err(status) => bail!("qemu ended ({status}): {}", fs::read_to_string(&log)?.trim()),
+            Err(status) => bail!("qemu exited ({status}): {}", fs::read_to_string(&log)?.trim()),
         };
         stream.set_read_timeout(Some(PATIENCE))?;
         let mut qemu = Self { child, stream: BufReader::new(stream) };
@@ -119,7 +119,7 @@ impl Qemu {
         let process = PathBuf::from(format!("/proc/{}", self.child.id()));
         let read = |dir: &Path| -> Result<u64> {
             let stat = fs::read_to_string(dir.join("stat"))?;
-            ticks(&stat).with_context(|| format!("{stat} is no stat file"))
+            ticks(&stat).with_context(|| format!("{stat} is not a valid stat file"))
         };
         let mut spent = read(&process)?;
         for thread in fs::read_dir(process.join("task"))? {
@@ -134,7 +134,7 @@ impl Qemu {
     fn read(&mut self) -> Result<Value> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
-        serde_json::from_str(&line).with_context(|| format!("qemu says `{line}`"))
+        serde_json::from_str(&line).with_context(|| format!("unexpected output from qemu: `{line}`"))
     }
 
     fn ask(&mut self, command: &str, arguments: Value) -> Result<Value> {
@@ -146,7 +146,7 @@ impl Qemu {
                 return Ok(found.clone());
             }
             if let Some(error) = answer.get("error") {
-                bail!("qemu refuses {command}: {error}");
+                bail!("qemu rejected {command}: {error}");
             }
             // Any other QMP message is an event and is ignored.
         }
@@ -172,7 +172,7 @@ pub fn migrate(
     memory.prepare(TARGET_MEMORY_BYTES)?;
     let (cpu_s, before) = (source.cpu_s()? + target.cpu_s()?, WalkProgress::of(source.pid())?);
     source.ask("migrate", json!({"uri": uri}))?;
-    let found = wait_until(PATIENCE, "qemu has migrated", || {
+    let found = wait_until(PATIENCE, "qemu's migration completes", || {
         let found = source.ask("query-migrate", json!({}))?;
         match found["status"].as_str() {
             Some("completed") => Ok(Some(found)),

@@ -43,17 +43,17 @@ impl Report {
     pub fn end(&self, check: bool) -> Result<()> {
         let mut table = Table::new();
         table.load_style(presets::UTF8_FULL_CONDENSED);
-        table.set_header(["figure", "measured", "must reach", ""]);
+        table.set_header(["metric", "measured", "goal", ""]);
         for line in &self.lines {
             let Line { what, value, unit, limit } = line;
-            let verdict = if line.is_reached() { "reached" } else { "MISSED" };
+            let verdict = if line.is_reached() { "met" } else { "MISSED" };
             let row = [what.clone(), format!("{value:.2} {unit}"), format!("≤ {limit}"), verdict.to_owned()];
             table.add_row(row);
         }
         println!("{table}");
         let missed: Vec<&str> =
             self.lines.iter().filter(|line| !line.is_reached()).map(|line| line.what.as_str()).collect();
-        ensure!(!check || missed.is_empty(), "not reached: {}", missed.join(", "));
+        ensure!(!check || missed.is_empty(), "goals missed: {}", missed.join(", "));
         Ok(())
     }
 }

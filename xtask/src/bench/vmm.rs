@@ -82,7 +82,7 @@ pub fn first_line(command: &mut Command) -> Result<f64> {
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let began = Instant::now();
     let mut child = Running(command.spawn().with_context(|| format!("start {command:?}"))?);
-    let mut console = child.stdout.take().context("it has an output")?;
+    let mut console = child.stdout.take().context("the process has no stdout")?;
     let (mut text, mut buffer) = (Vec::new(), [0; 4096]);
     while !text.windows(READY.len()).any(|window| window == READY) {
         let len = console.read(&mut buffer)?;
@@ -100,7 +100,7 @@ fn boot_probe(example: &Path) -> Result<ComparisonRow> {
         let mut qemu = microvm(&probe, MEMORY_MIB);
         theirs.push(first_line(&mut qemu)?);
     }
-    let what = "boot of the probe guest, native; to reach: ≤ 1.0";
+    let what = "boot of the probe guest, native; goal: ≤ 1.0";
     Ok(ComparisonRow::of_times(what, quantile(ours, 0.5), quantile(theirs, 0.5), MICROVM))
 }
 
@@ -112,8 +112,8 @@ fn boot_in_lab() -> Result<Vec<ComparisonRow>> {
         Ok(ComparisonRow::of_times(what, seconds("ours_seconds")?, seconds("qemu_microvm_seconds")?, MICROVM))
     };
     Ok(vec![
-        line("small", "boot of a small Linux, in the lab; to reach: ≤ 1.0")?,
-        line("debian", "boot of Debian to its login, in the lab; to reach: ≤ 1.0")?,
+        line("small", "boot of a small Linux, in the lab; goal: ≤ 1.0")?,
+        line("debian", "boot of Debian to its login prompt, in the lab; goal: ≤ 1.0")?,
     ])
 }
 
@@ -124,9 +124,9 @@ fn memory(pool: &Pool) -> Result<ComparisonRow> {
     let extra = process.process.rss_bytes()?.saturating_sub(process.guest_resident_bytes()?);
     pool.json(&["vm", "stop", "small", "--force"])?;
     Ok(ComparisonRow {
-        what: "memory of poold-vm beyond the guest".to_owned(),
+        what: "memory overhead of poold-vm".to_owned(),
         ours: format!("{:.1} MiB", extra as f64 / f64::from(1 << 20)),
-        theirs: "to reach: ≤ 40 MiB".to_owned(),
+        theirs: "goal: ≤ 40 MiB".to_owned(),
         ratio: format!("{:.2} ×", extra as f64 / f64::from(40 << 20)),
     })
 }

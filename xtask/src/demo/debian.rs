@@ -40,7 +40,7 @@ const SYSTEM_INFO_COMMAND: &str =
 /// Runs the Debian demo.
 pub fn run() -> Result<()> {
     if let Some(why) = machine::linux_guests_are_missing()? {
-        println!("{why}: the demo runs in the lab, a machine in software.");
+        println!("{why}: the demo runs in the lab, under QEMU emulation.");
         announce(IN_LAB);
         return lab::show("demo-debian");
     }
@@ -69,7 +69,7 @@ pub fn run() -> Result<()> {
 
 fn announce(time: &str) {
     let image = if lab::has_cloud_image() { String::new() } else { format!(", {IMAGE} for Debian's image") };
-    println!("It takes about {time}{image}, and the build.");
+    println!("It takes about {time}{image}, plus the build time.");
 }
 
 /// Runs `poolctl` with its output going directly to the terminal, so that it draws its progress bar.
@@ -87,7 +87,7 @@ fn show_system_info(person: &SshClient<'_>, login: &Login) -> Result<()> {
 
 fn make_vm<'a>(pool: &'a Pool, image: &Path) -> Result<(SshClient<'a>, Login)> {
     title("A template from Debian's cloud image");
-    let image = image.to_str().context("the path of the image is text")?;
+    let image = image.to_str().context("the image path is not valid UTF-8")?;
     let import = ["template", "import", "debian-12", image, "--user", "debian"];
     let (disk_size, copies): (_, &[&str]) =
         if build::is_prebuilt() { (DISK_SIZE_IN_LAB, &["--replicas", "1"]) } else { (DISK_SIZE, &[]) };
@@ -101,10 +101,10 @@ fn make_vm<'a>(pool: &'a Pool, image: &Path) -> Result<(SshClient<'a>, Login)> {
     let create = ["vm", "create", "web", "--from", "debian-12", "--ssh-key", &key];
     let shape = ["--disk-size", disk_size, "--net", "lan", "--vcpus", "1", "--memory", "512MiB"];
     poolctl(pool, &[&create[..], &shape].concat())?;
-    println!("created in {:.1} s; Debian boots", began.elapsed().as_secs_f64());
+    println!("created in {:.1} s; Debian is booting", began.elapsed().as_secs_f64());
     let login = person.login("web")?;
     person.wait(&login, BOOT_PATIENCE)?;
-    println!("lets you in after {:.1} s", began.elapsed().as_secs_f64());
+    println!("SSH login succeeded after {:.1} s", began.elapsed().as_secs_f64());
     show_system_info(&person, &login)?;
     Ok((person, login))
 }
@@ -120,9 +120,9 @@ fn migrate_vm(pool: &Pool, person: &SshClient<'_>, login: &Login) -> Result<()> 
         arguments.extend(super::IN_LAB);
     }
     poolctl(pool, &arguments)?;
-    ensure!(pool.vm_host("web")? == to, "the VM is not at {to}");
+    ensure!(pool.vm_host("web")? == to, "the VM is not on {to}");
     let same = session.ask("test \"$here\" = $$ && echo same")?;
-    ensure!(same == "same", "the login did not outlive the move: {same:?}");
-    println!("the login is still open; another one at {to}:");
+    ensure!(same == "same", "the SSH session did not survive the migration: {same:?}");
+    println!("the SSH session is still open; a new session on {to}:");
     show_system_info(person, login)
 }

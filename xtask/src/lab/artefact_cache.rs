@@ -45,7 +45,7 @@ impl CacheEntry {
         for entry in fs::read_dir(cache).with_context(|| format!("list {}", cache.display()))? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with(&prefix) {
-                fs::remove_dir_all(entry.path()).context("remove what an older recipe made")?;
+                fs::remove_dir_all(entry.path()).context("remove an outdated artefact")?;
             }
         }
         Ok(())

@@ -29,7 +29,7 @@ const STARTS_MAX: u32 = 2;
 pub fn make(cache: &Path, cloud: &Cloud, scratch: &Path, lab: &LabMachine<'_>) -> Result<PathBuf> {
     let image = cloud.ext4();
     let made = CacheEntry::of("booted", &(&image, RECIPE)).make(cache, |folder| {
-        println!("Booting the cloud image for the first time (once, some minutes) …");
+        println!("Booting the cloud image for the first time (once, takes several minutes) …");
         let disk = folder.join("disk");
         for _ in 0..STARTS_MAX {
             build::run(Command::new("cp").arg("--sparse=always").arg(&image).arg(&disk))?;
@@ -38,7 +38,7 @@ pub fn make(cache: &Path, cloud: &Cloud, scratch: &Path, lab: &LabMachine<'_>) -
                 return Ok(());
             }
         }
-        bail!("the lab machine has died {STARTS_MAX} times during the first boot of the cloud image")
+        bail!("the lab machine died {STARTS_MAX} times during the first boot of the cloud image")
     })?;
     Ok(made.join("disk"))
 }
@@ -54,7 +54,7 @@ fn boot(lab: &LabMachine<'_>) -> Result<bool> {
     match (ending, exit) {
         (Ending::Done, Some(0)) => Ok(true),
         (Ending::Died { how }, _) => {
-            println!("the lab machine ended ({how}) during the first boot");
+            println!("the lab machine exited ({how}) during the first boot");
             Ok(false)
         }
         (ending, _) => {

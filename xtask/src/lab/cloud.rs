@@ -91,7 +91,7 @@ impl Cloud {
     pub fn make(cache: &Path) -> Result<Self> {
         let made = cache_entry().make(cache, |folder| {
             machine::prepare_lab_debian()?;
-            println!("Making a cloud image of Debian from its packages (once, a minute or two) …");
+            println!("Building a Debian cloud image from packages (once, a minute or two) …");
             let root = folder.join("root");
             build::run(&mut bootstrap(RELEASE, PACKAGES, &root))?;
             build::run(Command::new("sh").args(["-c", CUSTOMISE, "sh"]).arg(&root).arg(UUID))?;

@@ -63,7 +63,7 @@ impl Debian {
         let kept = CacheEntry::of("debian", &(RELEASE, PACKAGES, DISK_BYTES, UUID, CUSTOMISE));
         let made = kept.make(cache, |folder| {
             machine::prepare_lab_debian()?;
-            println!("making a disk with Debian (once, a minute or two)");
+            println!("building a Debian disk image (once, a minute or two)");
             fill(folder)
         })?;
         let file = |name: &str| made.join(name);
@@ -74,7 +74,7 @@ impl Debian {
 fn fill(folder: &Path) -> Result<()> {
     let root = folder.join("root");
     build::run(&mut bootstrap(RELEASE, PACKAGES, &root))?;
-    let text = root.to_str().context("the path is text")?;
+    let text = root.to_str().context("the path is not valid UTF-8")?;
     build::run(Command::new("sh").args(["-c", CUSTOMISE, "sh", text, UUID]))?;
     for (prefix, name) in [("vmlinuz-", "vmlinuz"), ("initrd.img-", "initrd")] {
         fs::copy(only_entry(&root.join("boot"), prefix)?, folder.join(name)).context("copy out of /boot")?;

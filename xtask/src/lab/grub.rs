@@ -57,7 +57,7 @@ fn link(first: &mut [u8], core: &mut [u8], sector: u64) -> Result<()> {
     ensure!(first.len() >= CODE_BYTES && core.len() as u64 > SECTOR, "GRUB's images are too short");
     ensure!(
         core.len() as u64 <= BIOS_BOOT_BYTES,
-        "GRUB's core has {} bytes, too many for its place",
+        "GRUB's core has {} bytes and does not fit in the space reserved for it",
         core.len()
     );
     first[NEXT_AT..NEXT_AT + 8].copy_from_slice(&sector.to_le_bytes());

@@ -151,7 +151,7 @@ impl Contents<'_> {
             archive.copy("lab/debian/initrd", &debian.initrd)?;
         }
         for library in programs::libraries(&packed)? {
-            let inside = library.to_str().context("the path of a library is text")?;
+            let inside = library.to_str().context("the library path is not valid UTF-8")?;
             archive.copy(inside.trim_start_matches('/'), &library)?;
         }
         Ok(())
@@ -210,7 +210,8 @@ pub fn pack_busybox(archive: &mut Archive, init: &str) -> Result<()> {
 pub fn pack_modules(archive: &mut Archive, kernel: &Kernel, names: &[&str]) -> Result<()> {
     let mut list = String::new();
     for module in kernel.modules(names)? {
-        let name = module.file_name().and_then(|name| name.to_str()).context("a module has a name")?;
+        let name =
+            module.file_name().and_then(|name| name.to_str()).context("the module has no file name")?;
         archive.copy(&format!("lab/ko/{name}"), &module)?;
         list.push_str(&format!("ko/{name}\n"));
     }

@@ -109,7 +109,7 @@ fn listed_package() -> Result<String> {
     let found = text.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
     found
         .map(str::to_owned)
-        .with_context(|| format!("{META_PACKAGE} is not known: the lab needs the main archive of a Debian"))
+        .with_context(|| format!("{META_PACKAGE} was not found: the lab needs Debian's main archive"))
 }
 
 /// Returns the one directory entry whose name starts with `prefix`; fails if there is not exactly one.

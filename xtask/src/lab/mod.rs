@@ -228,13 +228,13 @@ fn run_machines(
         match ending {
             Ending::Done => return Ok(()),
             Ending::Hung { scenario } => {
-                let scenario = scenario.unwrap_or("its boot");
+                let scenario = scenario.unwrap_or("boot");
                 results.hung(scenario);
-                bail!("the lab machine answers no more in {scenario}");
+                bail!("the lab machine stopped responding during {scenario}");
             }
             Ending::Died { how } => {
                 results.deaths.push(how.clone());
-                println!("the lab machine ended ({how}) before it was done:");
+                println!("the lab machine exited ({how}) before the scenarios finished:");
                 println!("{}", qemu::tail(&lab.dir.join("console.log")));
                 save_crash_logs(lab.dir, results.deaths.len())?;
             }

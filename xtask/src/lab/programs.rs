@@ -133,5 +133,5 @@ pub fn find(name: &str) -> Result<PathBuf> {
     // The sbin directories are not on every user's `PATH`.
     let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     let found = folders.map(|folder| folder.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("`{name}` is not on this machine"))
+    found.with_context(|| format!("`{name}` is not installed"))
 }

@@ -108,8 +108,8 @@ impl LabMachine<'_> {
         let mut shown = fs::metadata(&console)?.len().try_into()?;
         let child = command.spawn().context("start qemu-system-x86_64")?;
         let mut running = Running(child);
-        let mut keyboard = running.stdin.take().context("qemu has an input")?;
-        fcntl(&keyboard, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).context("never wait for qemu's input")?;
+        let mut keyboard = running.stdin.take().context("qemu has no stdin")?;
+        fcntl(&keyboard, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).context("make qemu's stdin non-blocking")?;
         let mut seen = 0;
         let mut left = scenarios.iter();
         let mut now = None;
@@ -122,7 +122,7 @@ impl LabMachine<'_> {
             let lines = complete_lines(&reports)?;
             for line in &lines[seen..] {
                 let value = serde_json::from_str(line.trim()).with_context(|| {
-                    format!("the lab's report {line:?} is no JSON; see {}", console.display())
+                    format!("the lab's report {line:?} is not valid JSON; see {}", console.display())
                 })?;
                 report(&value);
                 now = left.next();
@@ -189,5 +189,5 @@ pub fn tail(console: &Path) -> String {
     let text = String::from_utf8_lossy(&fs::read(console).unwrap_or_default()).into_owned();
     let lines: Vec<&str> = text.lines().collect();
     let from = lines.len().saturating_sub(LINES);
-    format!("{}\n(all of it: {})", lines[from..].join("\n"), console.display())
+    format!("{}\n(full log: {})", lines[from..].join("\n"), console.display())
 }

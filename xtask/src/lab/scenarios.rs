@@ -66,7 +66,7 @@ pub const QUICK_SECONDS_MAX: u64 = 600;
 pub static SCENARIOS: [Scenario; 25] = [
     Scenario {
         name: "machine",
-        about: "the machine's own tests, with the probe guest under a true KVM",
+        about: "the VMM's tests, with the probe guest on the lab's KVM",
         script: "exec /lab/target/debug/deps/vmm-machine --test-threads 2 --skip malice",
         ..SCENARIO
     },
@@ -78,20 +78,20 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "bus",
-        about: "a Debian kernel without virtio-mmio on the PCI bus: disks, a card and memory come and go, and it moves with them",
+        about: "a Debian kernel without virtio-mmio on the PCI bus: hot-plug of disks, a NIC and memory, and live migration",
         seconds: 600,
         script: "/lab/bin/vmm-lab bus && test -s $LAB_DETAILS",
         ..SCENARIO
     },
     Scenario {
         name: "hops",
-        about: "two vCPUs go from machine to machine and on under load of CPU, timers and disk",
+        about: "repeated live migration of a guest with two vCPUs under CPU, timer and disk load",
         script: "/lab/bin/vmm-lab hops 2 && test -s $LAB_DETAILS",
         ..SCENARIO
     },
     Scenario {
         name: "demo",
-        about: "`cargo xtask demo`: a pool of three hosts, a migration, a dead host",
+        about: "`cargo xtask demo`: a pool of three hosts, a live migration, a host failure",
         seconds: 420,
         needs: &[Need::Pool],
         script: "exec /lab/target/debug/xtask demo",
@@ -99,7 +99,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "host-check",
-        about: "`poolctl host check` in a pool of two hosts: it boots the machine's own kernel, migrates it, and passes",
+        about: "`poolctl host check` in a pool of two hosts: boots the host's kernel in a VM and migrates it",
         seconds: 900,
         needs: &[Need::Pool],
         script: include_str!("host-check.sh"),
@@ -107,7 +107,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "debian",
-        about: "a stock Debian boots its disk's own kernel: a login, the power button, a clean shutdown",
+        about: "a stock Debian boots the kernel on its disk: login, power button, clean shutdown",
         seconds: 600,
         needs: &[Need::Debian],
         script: "/lab/bin/vmm-lab debian && test -s $LAB_DETAILS",
@@ -115,7 +115,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "pool",
-        about: "two stock guests in a pool of three hosts: boot from their disks, networks, VLAN, a growing disk, four moves under load, dead hosts, reboot, power button",
+        about: "two guests on three hosts: networks, VLAN, resize, 4 migrations under load, host failures, reboot, power button",
         seconds: 1500,
         needs: &[Need::Pool, Need::Small],
         script: "/lab/target/debug/tests-stock_guest small /dev/lab/small 4 && test -s $LAB_DETAILS",
@@ -123,7 +123,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "pool-long",
-        about: "the same with fifty moves",
+        about: "the same with 50 migrations",
         seconds: 3000,
         usual: false,
         needs: &[Need::Pool, Need::Small],
@@ -131,7 +131,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "pool-debian",
-        about: "a stock Debian in a pool of three hosts: a login, a move under load, reboot, power button",
+        about: "a stock Debian in a pool of three hosts: login, live migration under load, reboot, power button",
         seconds: 3600,
         usual: false,
         needs: &[Need::Pool, Need::Debian],
@@ -139,7 +139,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "demo-debian",
-        about: "`cargo xtask demo --debian`: a cloud image, a template, a VM, a login over SSH, a move",
+        about: "`cargo xtask demo --debian`: cloud image, template, VM, SSH login, live migration",
         seconds: 3600,
         usual: false,
         needs: &[Need::Pool, Need::Cloud],
@@ -147,7 +147,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "life",
-        about: "cloud images of Debian on ext4 and XFS, from template to login over SSH; a move under that login; a clone with keys of its own",
+        about: "Debian cloud images on ext4 and XFS: template to SSH login, migration during the session, a clone with new keys",
         seconds: 7200,
         needs: &[Need::Pool, Need::Cloud, Need::CloudOnXfs],
         script: "/lab/target/debug/tests-stock_guest life /dev/lab/cloud /dev/lab/cloud-xfs && test -s $LAB_DETAILS",
@@ -155,7 +155,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "first-boot",
-        about: "the first boot of a cloud image by cloud-init, on the machine alone; what it leaves is the disk of the next five",
+        about: "first boot of a cloud image with cloud-init, without a pool; produces the disk for the next five scenarios",
         seconds: 1800,
         usual: false,
         needs: &[Need::Cloud],
@@ -163,7 +163,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "changed",
-        about: "a Debian with cloud-init and guest agent gets a disk, a network interface and memory while it runs, and gives them back",
+        about: "Debian with cloud-init and the guest agent: hot-plug and hot-unplug of a disk, a NIC and memory",
         seconds: 3600,
         needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted changed && test -s $LAB_DETAILS",
@@ -171,7 +171,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "suspended",
-        about: "the same system is suspended, and continues on another host with its programs and the right time",
+        about: "the same system is suspended, and resumes on another host with its processes and the correct time",
         seconds: 3600,
         needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted suspended && test -s $LAB_DETAILS",
@@ -179,7 +179,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "moved",
-        about: "the same system moves there and back under an open login, and its agent still answers",
+        about: "the same system migrates to another host and back during a login session, and its agent still responds",
         seconds: 3600,
         needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted moved && test -s $LAB_DETAILS",
@@ -187,7 +187,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "reverted",
-        about: "the same system goes back to a snapshot for which its file systems were frozen",
+        about: "the same system reverts to a file-system consistent snapshot",
         seconds: 3600,
         needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted reverted && test -s $LAB_DETAILS",
@@ -195,7 +195,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "cloned",
-        about: "a clone of such a snapshot is a system of its own",
+        about: "a clone of such a snapshot boots as an independent system",
         seconds: 3600,
         needs: &[Need::Pool, Need::Cloud, Need::Booted],
         script: "/lab/target/debug/tests-stock_guest booted /dev/lab/booted cloned && test -s $LAB_DETAILS",
@@ -203,21 +203,21 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "boots",
-        about: "two dozen boots of the Debian kernel, each with another timing",
+        about: "24 boots of the Debian kernel, each with different timing",
         seconds: 900,
         script: "/lab/bin/vmm-lab boots 24 && test -s $LAB_DETAILS",
         ..SCENARIO
     },
     Scenario {
         name: "hops-long",
-        about: "fifty hops",
+        about: "50 consecutive live migrations",
         seconds: 900,
         script: "/lab/bin/vmm-lab hops 50 && test -s $LAB_DETAILS",
         ..SCENARIO
     },
     Scenario {
         name: "process",
-        about: "the tests of a VM's process by itself",
+        about: "the tests of the VM process in isolation",
         seconds: 900,
         needs: &[Need::Pool, Need::Process],
         script: "exec sh /lab/tests.sh vm-process",
@@ -225,7 +225,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "tests",
-        about: "all tests that need KVM, one after the other: two hours and more",
+        about: "all tests that need KVM, run sequentially; takes two hours or more",
         seconds: 14_400,
         usual: false,
         needs: &[Need::Pool, Need::Process, Need::Tests],
@@ -233,7 +233,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "reboot",
-        about: "systemd as process 1: a guest goes on over a restart of the daemon, and is shut down in good order when its machine reboots",
+        about: "systemd as PID 1: a guest survives a daemon restart, and shuts down cleanly when its host reboots",
         seconds: 3600,
         usual: false,
         needs: &[Need::Pool, Need::Debian, Need::Small],
@@ -241,7 +241,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "bench",
-        about: "boot times beside qemu's microvm; part of `cargo xtask bench vmm`",
+        about: "boot times compared with qemu's microvm; part of `cargo xtask bench vmm`",
         seconds: 1200,
         usual: false,
         needs: &[Need::Debian, Need::Qemu],
@@ -249,7 +249,7 @@ pub static SCENARIOS: [Scenario; 25] = [
     },
     Scenario {
         name: "plug",
-        about: "how soon a running Linux has a new disk, beside qemu's q35; part of `cargo xtask bench life --changes`",
+        about: "disk hot-plug latency in Linux, compared with qemu's q35; part of `cargo xtask bench life --changes`",
         seconds: 600,
         usual: false,
         needs: &[Need::Qemu],
@@ -261,7 +261,7 @@ pub static SCENARIOS: [Scenario; 25] = [
 pub fn named<S: AsRef<str>>(names: &[S]) -> Result<Vec<&'static Scenario>> {
     let find = |name: &str| {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == name);
-        found.with_context(|| format!("there is no scenario {name}; see `cargo xtask lab --list`"))
+        found.with_context(|| format!("unknown scenario {name}; see `cargo xtask lab --list`"))
     };
     names.iter().map(|name| find(name.as_ref())).collect()
 }
@@ -275,9 +275,13 @@ mod tests {
         for (index, scenario) in SCENARIOS.iter().enumerate() {
             assert!(SCENARIOS[..index].iter().all(|other| other.name != scenario.name), "{}", scenario.name);
         }
-        assert!(named(&STAND_IN).is_ok(), "one is not there");
+        assert!(named(&STAND_IN).is_ok(), "a listed scenario does not exist");
         for scenario in named(&QUICK).unwrap() {
-            assert!(scenario.needs.is_empty(), "{} needs more than it may", scenario.name);
+            assert!(
+                scenario.needs.is_empty(),
+                "{} is a quick scenario and must have no prerequisites",
+                scenario.name
+            );
         }
     }
 }

@@ -81,7 +81,7 @@ pub fn make(cache: &Path, kernel: &Kernel) -> Result<PathBuf> {
 /// Installs busybox in `root`, with a symbolic link for each applet.
 fn add_busybox(root: &Path) -> Result<()> {
     fs::copy(BUSYBOX, root.join("bin/busybox")).context("copy busybox")?;
-    let list = Command::new(BUSYBOX).arg("--list").output().context("ask busybox for its names")?;
+    let list = Command::new(BUSYBOX).arg("--list").output().context("list the busybox applets")?;
     let names = String::from_utf8_lossy(&list.stdout);
     ensure!(names.contains("udhcpc"), "this busybox has no udhcpc");
     for name in names.lines().filter(|name| *name != "busybox") {

@@ -56,7 +56,7 @@ pub fn pack(packer: &Packer<'_>, package: &Package) -> Result<PathBuf> {
         copy(&overrides, &place(&tree, &format!("usr/share/lintian/overrides/{}", package.name))?)?;
     }
     if package.name == "poold" {
-        fs::create_dir_all(tree.join(DATA)).context("create the data folder")?;
+        fs::create_dir_all(tree.join(DATA)).context("create the data directory")?;
     }
     build::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
     if package.name == "poold" {
@@ -67,7 +67,7 @@ pub fn pack(packer: &Packer<'_>, package: &Package) -> Result<PathBuf> {
     write(&place(&tree, "DEBIAN/control")?, &control(packer, package, &tree, size)?)?;
     write(&place(&tree, "DEBIAN/md5sums")?, &sums)?;
     for script in SCRIPTS.iter().map(|name| from.join(name)).filter(|path| path.exists()) {
-        let to = tree.join("DEBIAN").join(script.file_name().context("a script has a name")?);
+        let to = tree.join("DEBIAN").join(script.file_name().context("the script has no file name")?);
         copy(&script, &to)?;
         fs::set_permissions(&to, fs::Permissions::from_mode(0o755))?;
     }
@@ -123,7 +123,8 @@ fn libraries(packer: &Packer<'_>, package: &Package, tree: &Path) -> Result<Stri
         package.programs.iter().map(|name| tree.join("usr/bin").join(name)).collect();
     let found = output(Command::new("dpkg-shlibdeps").arg("-O").args(&programs).current_dir(&source))?;
     fs::remove_dir_all(&source)?;
-    let found = found.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps names libraries")?;
+    let found =
+        found.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps reported no libraries")?;
     // `dpkg-shlibdeps` considers only symbols, so it misses the loader feature DT_RELR, which needs glibc 2.36.
     let needs = output(Command::new("readelf").args(["--version-info", "--wide"]).args(&programs))?;
     let is_libc = |one: &&str| one.starts_with("libc6 ") && needs.contains("GLIBC_ABI_DT_RELR");

@@ -54,11 +54,11 @@ pub const PACKAGES: [Package; 2] = [
         suggests: "",
         summary: "daemon for a pool of virtual machines",
         description: &[
-            "Some Linux hosts form one pool for virtual machines, without a manager",
-            "node or a shared disk array. VMs move between hosts while they run, their",
-            "disks are replicated, and VMs of a failed host start again on others.",
+            "Joins Linux hosts into one pool for virtual machines, without a manager",
+            "node or a shared disk array. VMs can be live-migrated between hosts, their",
+            "disks are replicated, and VMs of a failed host restart on other hosts.",
             "",
-            "This package has the daemon, which runs on each host.",
+            "This package contains the daemon, which runs on each host.",
         ],
     },
     Package {
@@ -75,7 +75,7 @@ pub const PACKAGES: [Package; 2] = [
         recommends: "",
         // qemu-utils converts image formats that the pool cannot read.
         suggests: "poold, qemu-utils",
-        summary: "command line for a pool of virtual machines",
+        summary: "command-line client for a pool of virtual machines",
         description: &[
             "Manages the hosts, virtual machines, volumes and networks of a pool of",
             "virtual machines. It runs on any computer that reaches one of the hosts.",
@@ -129,7 +129,7 @@ impl Package {
 /// Returns `path` joined to `tree`, after creating its parent directory.
 pub fn place(tree: &Path, path: &str) -> Result<PathBuf> {
     let path = tree.join(path);
-    let folder = path.parent().context("a file has a folder")?;
+    let folder = path.parent().context("the file has no parent directory")?;
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     Ok(path)
 }

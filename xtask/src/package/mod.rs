@@ -99,7 +99,7 @@ fn date() -> Result<String> {
     // Mark the checkout as a safe git directory, since another user than the package builder may own it.
     let safe = format!("safe.directory={}", workspace_dir().display());
     git.args(["-c", &safe, "log", "-1", "--format=%ct"]).current_dir(workspace_dir());
-    let date = output(&mut git).context("find the time of the commit; without git, set SOURCE_DATE_EPOCH")?;
+    let date = output(&mut git).context("read the commit time; without git, set SOURCE_DATE_EPOCH")?;
     Ok(date.trim().to_owned())
 }
 
@@ -108,5 +108,5 @@ fn output(command: &mut Command) -> Result<String> {
     let done = command.output().with_context(|| format!("run {command:?}"))?;
     let why = String::from_utf8_lossy(&done.stderr);
     ensure!(done.status.success(), "{command:?} failed ({}): {}", done.status, why.trim());
-    String::from_utf8(done.stdout).with_context(|| format!("read what {command:?} prints"))
+    String::from_utf8(done.stdout).with_context(|| format!("read the output of {command:?}"))
 }

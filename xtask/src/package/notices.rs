@@ -35,7 +35,8 @@ pub fn of(programs: &[&str]) -> Result<String> {
     let mut libraries = Vec::new();
     for package in linked.iter().filter_map(|id| packages.get(id)).filter(|it| !it["source"].is_null()) {
         let field = |name: &str| package[name].as_str().unwrap_or("unknown");
-        let folder = Path::new(field("manifest_path")).parent().context("a manifest has a folder")?;
+        let folder =
+            Path::new(field("manifest_path")).parent().context("the manifest has no parent directory")?;
         libraries.push(Library {
             name: format!("{} {}", field("name"), field("version")),
             licence: field("license").to_owned(),

@@ -22,7 +22,7 @@ pub fn check_release(programs: &Path) -> Result<()> {
     check_features()?;
     for name in PACKAGES.iter().flat_map(|package| package.programs) {
         let path = programs.join(name);
-        ensure!(!has_switch(&path)?, "{} can switch safety rules off: don't package it", path.display());
+        ensure!(!has_switch(&path)?, "{} can disable safety rules: don't package it", path.display());
     }
     Ok(())
 }
@@ -41,7 +41,7 @@ fn check_features() -> Result<()> {
         cargo(&["tree", "--locked", "--edges", "normal", "--prefix", "none", "--format", "{f} {p}"]);
     let tree = output(tree.args(RELEASED_PACKAGES))?;
     let wrong = with_switch(&tree);
-    ensure!(wrong.is_empty(), "a release could switch safety rules off:\n{}", wrong.join("\n"));
+    ensure!(wrong.is_empty(), "a release could disable safety rules:\n{}", wrong.join("\n"));
     Ok(())
 }
 

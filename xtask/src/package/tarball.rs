@@ -23,8 +23,8 @@ pub fn pack(packer: &Packer<'_>) -> Result<PathBuf> {
     let text = fs::read_to_string(&unit).with_context(|| format!("read {}", unit.display()))?;
     write(&unit, &text.replace("=/usr/bin/", "=/usr/local/bin/"))?;
     let to = files::place(&tree, ZSH_ELSEWHERE)?;
-    fs::rename(tree.join(ZSH), to).context("move the completion for zsh")?;
-    fs::remove_dir(tree.join(ZSH).parent().context("a file has a folder")?)?;
+    fs::rename(tree.join(ZSH), to).context("move the zsh completion file")?;
+    fs::remove_dir(tree.join(ZSH).parent().context("the file has no parent directory")?)?;
     fs::rename(tree.join("usr"), tree.join("files")).context("name the files")?;
     copy(&workspace_dir().join("poold/dist/install.sh"), &tree.join("install.sh"))?;
     copy(&workspace_dir().join("LICENSE"), &tree.join("LICENSE"))?;

@@ -23,7 +23,7 @@ impl<'a> Allowlist<'a> {
     /// Reports each unused allowlist entry as an error.
     pub fn end(self, wrong: &mut Vec<String>) {
         for (entry, _) in self.entries.iter().filter(|(_, needed)| !**needed) {
-            wrong.push(format!("xtask/{}: `{entry}` is not needed any more: remove the line", self.list));
+            wrong.push(format!("xtask/{}: `{entry}` is no longer needed: remove the line", self.list));
         }
     }
 }

@@ -46,7 +46,7 @@ pub fn read(sources: &Texts, wrong: &mut Vec<String>) -> Vec<Crate> {
     std::thread::scope(|scope| {
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        let read = workers.into_iter().map(|worker| worker.join().expect("reading does not panic"));
+        let read = workers.into_iter().map(|worker| worker.join().expect("a parser thread panicked"));
         let mut all = Vec::new();
         for (crates, errors) in read {
             all.extend(crates);

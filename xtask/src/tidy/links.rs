@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 pub fn check(pages: &Texts, sources: &Texts, exists: impl Fn(&Path) -> bool, wrong: &mut Vec<String>) {
     let mut refuse = |from: &Path, line: usize, link: &str, folder: &Path| {
         if let Some(why) = broken(pages, from, folder, link, &exists) {
-            wrong.push(format!("{}:{line}: the link to {link} leads nowhere: {why}", from.display()));
+            wrong.push(format!("{}:{line}: the link to {link} is broken: {why}", from.display()));
         }
     };
     for (path, text) in pages {
@@ -119,7 +119,7 @@ mod tests {
                     ```\n[code](nowhere.md)\n```\n";
         assert_eq!(found(good, ""), Vec::<String>::new());
         for (bad, why) in [
-            ("[a](attic.md)", "pages/page.md:1: the link to attic.md leads nowhere: there is no such file"),
+            ("[a](attic.md)", "pages/page.md:1: the link to attic.md is broken: there is no such file"),
             ("\n[a](storage.md#attic)", "pages/page.md:2: the link to storage.md#attic"),
             ("[a](storage.md#no-heading)", "the page has no such heading"),
             ("[a](../../LICENCE)", "there is no such file"),

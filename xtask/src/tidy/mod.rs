@@ -26,9 +26,9 @@ const ARCHITECTURE_LINES_MAX: usize = 300;
 /// Strings that must not be committed, each with the reason. They are split in two, so that this file passes its own
 /// check.
 const BANNED: [(&str, &str, &str); 6] = [
-    ("FIX", "ME", "do it, or put it into an issue"),
-    ("TO", "DO", "do it, or put it into an issue"),
-    ("XX", "X", "do it, or put it into an issue"),
+    ("FIX", "ME", "resolve it, or file an issue"),
+    ("TO", "DO", "resolve it, or file an issue"),
+    ("XX", "X", "resolve it, or file an issue"),
     ("#[ig", "nore", "a test that does not run proves nothing"),
     ("#[al", "low(", "use #[expect(…, reason = …)], which is reported when it is no longer needed"),
     ("dbg", "!(", "left over from debugging"),
@@ -167,11 +167,11 @@ fn check_folders<'a>(sources: impl Iterator<Item = &'a PathBuf>, wrong: &mut Vec
 fn check_text(path: &Path, text: &str, wrong: &mut Vec<String>) {
     for (number, line) in text.lines().enumerate() {
         if line.ends_with([' ', '\t']) {
-            wrong.push(format!("{}:{}: blanks at the end of the line", path.display(), number + 1));
+            wrong.push(format!("{}:{}: trailing whitespace", path.display(), number + 1));
         }
     }
     if !text.is_empty() && !text.ends_with('\n') {
-        wrong.push(format!("{}: no line feed at the end", path.display()));
+        wrong.push(format!("{}: no newline at the end of the file", path.display()));
     }
 }
 
@@ -194,10 +194,10 @@ fn check_members(root: &Path, wrong: &mut Vec<String>) -> Result<()> {
     let architecture = read(&root.join("ARCHITECTURE.md"))?;
     let manifest = read(&root.join("Cargo.toml"))?;
     let members = manifest.lines().find_map(|line| line.strip_prefix("members = "));
-    let members = members.context("Cargo.toml has a line `members = […]`")?;
+    let members = members.context("Cargo.toml has no line `members = […]`")?;
     for member in members.split(['[', ']', ',', '"', ' ']).filter(|word| !word.is_empty()) {
         if !read(&root.join(member).join("Cargo.toml"))?.contains("[lints]\nworkspace = true") {
-            wrong.push(format!("{member}/Cargo.toml: does not take the workspace's lints"));
+            wrong.push(format!("{member}/Cargo.toml: does not inherit the workspace's lints"));
         }
         if !architecture.contains(&format!("`{member}/`")) {
             wrong.push(format!("ARCHITECTURE.md: the code map lacks `{member}/`"));

@@ -27,7 +27,7 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     // Network namespaces are required, because one action creates a NAT network that must not affect this machine's
     // network.
     if !Uid::effective().is_root() {
-        println!("the actions of the web console were not run: network namespaces need root");
+        println!("skipped the web console action tests: network namespaces need root");
         return Ok(());
     }
     let binaries = Binaries::in_dir(programs)?;
@@ -35,7 +35,7 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     let mut pool = builder.binaries(binaries.clone()).start()?;
     pool.import_probe()?;
     let socket = pool.dir().join("control.sock");
-    let listener = UnixListener::bind(&socket).with_context(|| format!("listen at {}", socket.display()))?;
+    let listener = UnixListener::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
 
     let web = workspace_dir().join("web");
     let npm = node::npm(&web, &["run", "--silent", "journeys", "--", "actions.spec.ts"]);
@@ -53,7 +53,7 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     });
     serve(&listener, &mut pool)?;
     let status = waiter.join().ok().context("wait for npm")??;
-    ensure!(status.success(), "an action of the web console failed against real daemons ({status})");
+    ensure!(status.success(), "a web console action failed against real daemons ({status})");
     Ok(())
 }
 

@@ -43,7 +43,7 @@ fn messages(web: &Path) -> Result<Vec<(String, String)>> {
         .spawn()
         .context("start protoc-gen-es")?;
     // The plugin responds only after the end of its input; dropping the pipe closes it.
-    plugin.stdin.take().context("protoc-gen-es reads nothing")?.write_all(&request.encode_to_vec())?;
+    plugin.stdin.take().context("protoc-gen-es has no stdin")?.write_all(&request.encode_to_vec())?;
     let output = plugin.wait_with_output()?;
     ensure!(output.status.success(), "protoc-gen-es failed ({})", output.status);
     let answer = CodeGeneratorResponse::decode(output.stdout.as_slice())?;
@@ -65,7 +65,7 @@ fn systems() -> Result<String> {
 }
 
 fn write(path: &Path, content: &str) -> Result<()> {
-    let folder = path.parent().context("a generated file is in a folder")?;
+    let folder = path.parent().context("the generated file has no parent directory")?;
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     fs::write(path, content).with_context(|| format!("write {}", path.display()))
 }

@@ -80,7 +80,7 @@ pub fn check_at_length(programs: &Path) -> Result<()> {
 #[expect(clippy::print_stdout, reason = "a program that talks to a person")]
 fn is_ready() -> Result<bool> {
     if let Err(missing) = node::require() {
-        println!("the web console was not tried in a browser: {missing}");
+        println!("skipped the web console's browser tests: {missing}");
         return Ok(false);
     }
     prepare()?;
@@ -112,11 +112,11 @@ pub fn pictures() -> Result<()> {
     let pictures = sources::files(&folder)?;
     let sizes = pictures.iter().map(|path| Ok(fs::metadata(path)?.len())).collect::<Result<Vec<_>>>()?;
     let bytes: u64 = sizes.iter().sum();
-    println!("{} pictures in {}, {} KiB", pictures.len(), folder.display(), bytes >> 10);
-    ensure!(!pictures.is_empty(), "Chromium has drawn nothing");
+    println!("{} screenshots in {}, {} KiB", pictures.len(), folder.display(), bytes >> 10);
+    ensure!(!pictures.is_empty(), "Chromium produced no screenshots");
     ensure!(
         bytes <= PICTURES_BYTES_MAX,
-        "the pictures have {bytes} bytes, at most {PICTURES_BYTES_MAX}: leave one out"
+        "the screenshots total {bytes} bytes, the limit is {PICTURES_BYTES_MAX}: remove one"
     );
     Ok(())
 }
@@ -132,10 +132,10 @@ pub fn open(pool: &Pool) -> Result<(Running, String)> {
     let mut command = pool.poolctl_command(&["web"]);
     end_with_us(command.stdout(Stdio::piped()));
     let mut console = Running(command.spawn().context("start poolctl web")?);
-    let output = console.0.stdout.take().context("its output is a pipe")?;
+    let output = console.0.stdout.take().context("stdout is not piped")?;
     let mut address = String::new();
     BufReader::new(output).read_line(&mut address)?;
-    ensure!(!address.is_empty(), "`poolctl web` has ended");
+    ensure!(!address.is_empty(), "`poolctl web` exited");
     Ok((console, address.trim().to_owned()))
 }
 
@@ -148,7 +148,7 @@ fn fill(pool: &Pool) -> Result<()> {
     pool.poolctl(&group)?.ok()?;
     let image = pool.dir().join("golden.raw");
     File::create(&image)?.set_len(IMAGE_BYTES)?;
-    let image = image.to_str().context("the path of the image is text")?;
+    let image = image.to_str().context("the image path is not valid UTF-8")?;
     let import = ["template", "import", "golden", image, "--format", "raw", "--user", "ann"];
     let guest = ["--kernel", PROBE_IMAGE, "--cmdline", GUEST, "--vcpus", "1", "--memory", "64MiB"];
     pool.poolctl(&[&import[..], &guest[..]].concat())?.ok()?;
@@ -159,7 +159,7 @@ fn fill(pool: &Pool) -> Result<()> {
 fn set_password(pool: &Pool) -> Result<()> {
     let mut command = pool.poolctl_command(&["user", "password"]);
     let mut setting = Running(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?);
-    setting.0.stdin.take().context("its input is a pipe")?.write_all(PASSWORD.as_bytes())?;
+    setting.0.stdin.take().context("stdin is not piped")?.write_all(PASSWORD.as_bytes())?;
     let status = setting.0.wait()?;
     ensure!(status.success(), "`poolctl user password` failed ({status})");
     Ok(())

@@ -52,10 +52,10 @@ pub fn check() -> Result<()> {
     let known = fs::read_to_string(dist.join(HASH_FILE)).unwrap_or_default();
     ensure!(
         known.trim() == sources::hash(&web)?,
-        "web/dist was built from other sources: run `cargo xtask web` and commit what it changes"
+        "web/dist is out of date: run `cargo xtask web` and commit the changes"
     );
     if let Err(missing) = node::require() {
-        println!("web/dist has the hash of its sources; not built again: {missing}");
+        println!("web/dist matches its source hash; skipped the rebuild: {missing}");
         return Ok(());
     }
     node::prepare(&web)?;
@@ -81,7 +81,7 @@ fn check_and_build(web: &Path, dist: &Path) -> Result<()> {
     let bytes: u64 = read(dist)?.values().map(|content| content.len() as u64).sum();
     ensure!(
         bytes <= DIST_BYTES_MAX,
-        "web/dist has {bytes} bytes, at most {DIST_BYTES_MAX}: leave a library out"
+        "web/dist has {bytes} bytes, the limit is {DIST_BYTES_MAX}: remove a library"
     );
     Ok(())
 }

@@ -20,8 +20,8 @@ pub fn require() -> Result<()> {
         version.map(|answer| String::from_utf8_lossy(&answer.stdout).trim().to_owned()).unwrap_or_default();
     ensure!(
         major(&text).is_some_and(|major| major >= MAJOR_MIN),
-        "the web console is built by Node {MAJOR_MIN} or newer, and {}; install it with npm",
-        if text.is_empty() { "there is none".to_owned() } else { format!("this is {text}") }
+        "building the web console needs Node {MAJOR_MIN} or newer, but {}; install Node and npm",
+        if text.is_empty() { "Node was not found".to_owned() } else { format!("found {text}") }
     );
     Ok(())
 }

@@ -147,12 +147,12 @@ impl Bench {
             slowest = slowest.max(start.elapsed());
         }
         self.figures.push(Measurement::most(
-            "join of a host, until it is up",
+            "host join, until the host is up",
             slowest.as_secs_f64(),
             "s",
             3.0,
         ));
-        wait_until(Duration::from_secs(30), "three hosts vote", || {
+        wait_until(Duration::from_secs(30), "the pool has three voters", || {
             let status = self.pool.json(&["pool", "status"])?;
             Ok(status["voters"].as_array().filter(|voters| voters.len() == 3).map(|_| ()))
         })
@@ -163,7 +163,7 @@ impl Bench {
         // These sleeps are fixed measurement intervals, not waits for a condition.
         std::thread::sleep(SETTLE);
         let used = |host: &Host| {
-            let daemon = host.daemon().with_context(|| format!("poold of {} runs", host.name()))?;
+            let daemon = host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?;
             cpu_of(daemon.pid)
         };
         let before = self.pool.hosts().iter().map(used).collect::<Result<Vec<_>>>()?;
@@ -174,10 +174,10 @@ impl Bench {
         let mut highest = 0.0_f64;
         for ((host, before), after) in self.pool.hosts().iter().zip(before).zip(after) {
             let percent = after.saturating_sub(before).as_secs_f64() / seconds * 100.0;
-            println!("the idle daemon of {} takes {percent:.2} % of a core", host.name());
+            println!("the idle daemon on {} uses {percent:.2} % of a core", host.name());
             highest = highest.max(percent);
         }
-        self.figures.push(Measurement::most("idle daemon, of a core", highest, "%", 0.3));
+        self.figures.push(Measurement::most("idle daemon CPU use, share of a core", highest, "%", 0.3));
         Ok(())
     }
 
@@ -189,11 +189,11 @@ impl Bench {
         let p50 = of("leader", "p50_ms")?;
         self.figures.extend([
             Measurement::shown("durable 4 KiB write on this disk, p50", floor, "ms"),
-            Measurement::shown("change at the leader, p50", p50, "ms"),
+            Measurement::shown("commit at the leader, p50", p50, "ms"),
             Measurement::shown("… as a multiple of the durable write", p50 / floor, "×"),
-            Measurement::shown("change at another host, p50", of("follower", "p50_ms")?, "ms"),
-            Measurement::most("change at the leader, p99", leader, "ms", 20.0),
-            Measurement::most("change at another host, p99", follower, "ms", 20.0),
+            Measurement::shown("commit at a follower, p50", of("follower", "p50_ms")?, "ms"),
+            Measurement::most("commit at the leader, p99", leader, "ms", 20.0),
+            Measurement::most("commit at a follower, p99", follower, "ms", 20.0),
         ]);
         Ok(())
     }
@@ -201,9 +201,9 @@ impl Bench {
     fn storm(&mut self, clients: usize) -> Result<()> {
         let measured = self.load(&["storm", &VMS.to_string(), &clients.to_string()])?;
         let per_s = number(&measured, "per_s")?;
-        let (what, unit) = ("changes a second, VMs created by several clients", "/s");
+        let (what, unit) = ("commits per second, concurrent VM creation", "/s");
         self.figures.push(Measurement { what, measured: per_s, unit, aim: Some(Aim::AtLeast(500.0)) });
-        self.figures.push(Measurement::shown("… each, p99", number(&measured["each"], "p99_ms")?, "ms"));
+        self.figures.push(Measurement::shown("… latency, p99", number(&measured["each"], "p99_ms")?, "ms"));
         Ok(())
     }
 
@@ -228,7 +228,7 @@ impl Bench {
     fn memory(&mut self) -> Result<()> {
         let mut most = 0;
         for host in self.pool.hosts() {
-            let daemon = host.daemon().with_context(|| format!("poold of {} runs", host.name()))?;
+            let daemon = host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?;
             let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid))?;
             let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
             let kib: u64 =
@@ -236,7 +236,7 @@ impl Bench {
             most = most.max(kib);
         }
         let mib = most as f64 / 1024.0;
-        self.figures.push(Measurement::most("memory of poold with 2,000 VMs in state", mib, "MiB", 200.0));
+        self.figures.push(Measurement::most("memory use of poold with 2,000 VMs", mib, "MiB", 200.0));
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl Bench {
             self.all_vms_recovered()
         })?;
         let took = start.elapsed().as_secs_f64();
-        self.figures.push(Measurement::most("ten VMs of a killed host run again", took, "s", 25.0));
+        self.figures.push(Measurement::most("restart of ten VMs after a host failure", took, "s", 25.0));
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Bench {
     fn print(&self) {
         let mut table = Table::new();
         table.load_style(presets::UTF8_FULL_CONDENSED);
-        table.set_header(["", "measured", "aim", "of the aim"]);
+        table.set_header(["", "measured", "goal", "ratio to goal"]);
         for figure in &self.figures {
             let aim = match figure.aim {
                 Some(Aim::AtMost(most)) => format!("< {most} {}", figure.unit),
@@ -287,7 +287,7 @@ impl Bench {
                 ratio,
             ]);
         }
-        println!("{table}\nbelow 1.00 of the aim is good");
+        println!("{table}\na ratio below 1.00 meets the goal");
     }
 }
 

@@ -52,13 +52,9 @@ impl Bench {
         }
         let of = |key: &str| number(&measured["leader"], key);
         self.figures.extend([
-            Measurement::shown(
-                "change at the leader while guests write all they can, p50",
-                of("p50_ms")?,
-                "ms",
-            ),
+            Measurement::shown("commit at the leader under full guest write load, p50", of("p50_ms")?, "ms"),
             Measurement::shown("… p99", of("p99_ms")?, "ms"),
-            Measurement::most("… elections meanwhile", elections as f64, "", 1.0),
+            Measurement::most("… elections during the load", elections as f64, "", 1.0),
         ]);
         Ok(())
     }
@@ -75,7 +71,7 @@ impl Bench {
             self.pool.add_host()?;
         }
         self.pool.wait_hosts_up()?;
-        wait_until(PATIENCE, "five hosts vote", || {
+        wait_until(PATIENCE, "the pool has five voters", || {
             let status = self.pool.json(&["pool", "status"])?;
             Ok(status["voters"].as_array().filter(|voters| voters.len() == 5).map(|_| ()))
         })?;
@@ -88,7 +84,7 @@ impl Bench {
         let flapping = self.pool.host(4).daemon().context("the last host runs")?;
         self.pool.host(2).kill9_host()?;
         let start = Instant::now();
-        let back = wait_until(PATIENCE, "all VMs run elsewhere although a voter comes and goes", || {
+        let back = wait_until(PATIENCE, "all VMs run elsewhere while a voter is flapping", || {
             let is_away = (start.elapsed().as_secs() / FLAP_INTERVAL_S).is_multiple_of(2);
             flapping.signal(if is_away { Signal::SIGSTOP } else { Signal::SIGCONT })?;
             self.all_vms_recovered()
@@ -96,7 +92,7 @@ impl Bench {
         let took = start.elapsed().as_secs_f64();
         flapping.signal(Signal::SIGCONT)?;
         back?;
-        self.figures.push(Measurement::most("… while a voter of five comes and goes", took, "s", 25.0));
+        self.figures.push(Measurement::most("… while one of five voters is flapping", took, "s", 25.0));
         Ok(())
     }
 }

@@ -19,13 +19,13 @@ pub fn run() -> Result<()> {
     let (plug, changed) = (lab::details("plug")?, lab::details("changed")?);
     comparison::print(vec![
         ComparisonRow::of_times(
-            "a new disk is there; to reach: ≤ 2 ×",
+            "disk hot-plug, until the guest sees it; goal: ≤ 2 ×",
             seconds(&plug, "ours_seconds")?,
             seconds(&plug, "qemu_seconds")?,
             "qemu, q35",
         ),
         ComparisonRow::of_times(
-            "freed memory is back at the host; to reach: ≤ 1 ×",
+            "return of freed memory to the host; goal: ≤ 1 ×",
             seconds(&changed, "freed_memory_back_seconds")?,
             FREED_SECONDS_MAX,
             "the goal",

@@ -63,7 +63,7 @@ struct Seed {
 /// Runs the Debian boot benchmark and prints its results.
 pub fn run(rounds: usize, profile: Profile) -> Result<()> {
     if let Some(why) = machine::linux_guests_are_missing()? {
-        bail!("{why}: this figure needs a machine with a KVM that runs Linux");
+        bail!("{why}: this benchmark needs KVM that can run Linux guests");
     }
     machine::prepare_bench()?;
     machine::prepare_logins()?;
@@ -71,14 +71,14 @@ pub fn run(rounds: usize, profile: Profile) -> Result<()> {
     let binaries = Binaries::in_dir(&build::programs(profile)?)?;
     let pool =
         Pool::builder().name("bench").hosts(1).network(Network::Namespaces).binaries(binaries).start()?;
-    let text = image.to_str().context("the path of the image is text")?;
+    let text = image.to_str().context("the image path is not valid UTF-8")?;
     pool.json(&["template", "import", "debian", text, "--user", "debian", "--replicas", "1"])?;
     pool.connect_guests()?;
     pool.json(&LAN)?;
     let bench = Bench { person: SshClient::new(&pool)?, pool: &pool, image };
     // An unmeasured first start caches the image, so that the first measured run does not pay for reading it.
     let (_, seed) = bench.start_ours("first", true)?;
-    let seed = seed.context("the first one gives its seed disk")?;
+    let seed = seed.context("read the seed disk of the first VM")?;
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         let name = format!("round{round}");
@@ -90,11 +90,11 @@ pub fn run(rounds: usize, profile: Profile) -> Result<()> {
             let other = bench.start_theirs(&name, &seed)?;
             (measure_ours()?, other)
         };
-        println!("{}: ours {own:.2} s, qemu {other:.2} s, {:.2} ×", round + 1, own / other);
+        println!("{}: poold {own:.2} s, qemu {other:.2} s, {:.2} ×", round + 1, own / other);
         ours.push(own);
         theirs.push(other);
     }
-    let what = "start of Debian to a login over SSH; to reach: ≤ 0.8";
+    let what = "Debian start to SSH login; goal: ≤ 0.8";
     comparison::print(vec![ComparisonRow::of_times(
         what,
         quantile(ours, 0.5),
@@ -162,7 +162,7 @@ impl Bench<'_> {
         let began = Instant::now();
         let mut machine = Running(qemu.spawn().context("start qemu-system-x86_64")?);
         let greeted = self.wait_for_ssh_banner("127.0.0.1", PORT, Some(&mut machine));
-        greeted.with_context(|| format!("qemu says: {}", fs::read_to_string(&log).unwrap_or_default()))?;
+        greeted.with_context(|| format!("qemu output: {}", fs::read_to_string(&log).unwrap_or_default()))?;
         self.person.wait(&login, PATIENCE)?;
         let taken = began.elapsed().as_secs_f64();
         drop(machine);
@@ -203,13 +203,13 @@ impl Bench<'_> {
         let mut bash = self.pool.operator_command(Path::new("bash"));
         let greeting = bash.args(["-c", WAIT_FOR_SSH_BANNER, address, port]).stdin(Stdio::null()).spawn();
         let mut greeting = Running(greeting.context("start bash")?);
-        let greeted = wait_until(PATIENCE, "the guest's SSH server greets", || {
+        let greeted = wait_until(PATIENCE, "the guest's SSH server sends its banner", || {
             let ended = machine.as_mut().map(|machine| machine.try_wait()).transpose()?.flatten();
             Ok(match ended {
                 Some(status) => Some(Err(status)),
                 None => greeting.try_wait()?.map(|_| Ok(())),
             })
         })?;
-        greeted.map_err(|status| anyhow!("its machine has ended ({status})"))
+        greeted.map_err(|status| anyhow!("the VMM exited ({status})"))
     }
 }

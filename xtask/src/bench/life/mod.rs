@@ -94,7 +94,7 @@ pub fn run(options: &Options) -> Result<()> {
             ours.push(create_ours(&pool, size)?);
             theirs.push(create_theirs(&pool, &probe, &image, size)?);
         }
-        let what = format!("template to first line, disk of {size}; to reach: ≤ 500 ms");
+        let what = format!("template to first console line, {size} disk; goal: ≤ 500 ms");
         lines.push(ComparisonRow::of_times(
             &what,
             quantile(ours, 0.5),
@@ -107,7 +107,7 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 fn import(pool: &Pool, probe: &Path, image: &Path) -> Result<()> {
-    let text = |path: &Path| path.to_str().map(str::to_owned).context("a path is text");
+    let text = |path: &Path| path.to_str().map(str::to_owned).context("the path is not valid UTF-8");
     pool.json(&["image", "import", PROBE_IMAGE, &text(probe)?])?;
     let guest = ["--kernel", PROBE_IMAGE, "--cmdline", "wss=4K disk=0", "--vcpus", "1"];
     let memory = format!("{MEMORY_MIB}MiB");
@@ -119,7 +119,7 @@ fn import(pool: &Pool, probe: &Path, image: &Path) -> Result<()> {
 fn create_ours(pool: &Pool, size: &str) -> Result<f64> {
     let began = Instant::now();
     pool.poolctl(&["vm", "create", "web", "--from", "empty", "--disk-size", size])?.ok()?;
-    pool.wait_probe("web", PATIENCE, "says its first line", |guest| guest.boots >= 1)?;
+    pool.wait_probe("web", PATIENCE, "prints its first line", |guest| guest.boots >= 1)?;
     let taken = began.elapsed().as_secs_f64();
     pool.json(&["vm", "stop", "web", "--force"])?;
     pool.json(&["vm", "delete", "web"])?;

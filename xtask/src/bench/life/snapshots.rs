@@ -57,13 +57,13 @@ pub fn run(rounds: usize, profile: Profile) -> Result<()> {
     }
     comparison::print(vec![
         ComparisonRow::of_times(
-            "writes held up by a snapshot of the VM; to reach: ≤ 5 ×",
+            "write stall during a VM snapshot; goal: ≤ 5 ×",
             quantile(held, 0.5),
             flushed,
-            "a write with its flush",
+            "write and flush",
         ),
         ComparisonRow::of_times(
-            "downtime of a snapshot with memory; to reach: ≤ 1.5 ×",
+            "downtime of a snapshot with memory; goal: ≤ 1.5 ×",
             quantile(stands, 0.5),
             quantile(moves, 0.5),
             "a migration",
@@ -126,7 +126,7 @@ impl<'a> Guest<'a> {
         let from = self.pool.vm_host(self.name)?;
         let to = self.pool.host_besides(&[&from])?.name();
         let record = self.pool.json(&["vm", "migrate", self.name, "--to", to])?;
-        ensure!(record["outcome"] == "done", "not done: {record}");
+        ensure!(record["outcome"] == "done", "the operation did not complete: {record}");
         WalkProgress::wait(self.pid()?, WARM_UP)?;
         let downtime_ms = record["blackout_ms"].as_f64();
         Ok(downtime_ms.with_context(|| format!("{record} has no downtime"))? / 1e3)
@@ -140,7 +140,7 @@ fn longest_wait(count: &(impl Fn() -> Result<u64> + Sync), work: impl FnOnce() -
         let watch = scope.spawn(|| watch(count, &is_over));
         let worked = work();
         is_over.store(true, Ordering::Relaxed);
-        let longest = watch.join().map_err(|_| anyhow!("the watch has panicked"))?;
+        let longest = watch.join().map_err(|_| anyhow!("the monitoring thread panicked"))?;
         worked?;
         Ok(longest?.as_secs_f64())
     })

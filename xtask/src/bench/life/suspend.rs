@@ -30,16 +30,16 @@ pub fn run(rounds: usize, gib: u64, profile: Profile) -> Result<()> {
     let measured = (0..rounds).map(|_| pool.measure_resume(gib << 10)).collect::<Result<Vec<_>>>()?;
     let of = |get: fn(&Resume) -> f64| quantile(measured.iter().map(get).collect(), 0.5);
     let lines = [
-        ("suspend; to reach: ≤ 1.43 ×", of(|it| it.suspend), of(|it| it.write), "writing a volume"),
-        ("resume to its first page; to reach: ≤ 1 ×", of(|it| it.first), 1.0, "the goal"),
+        ("suspend; goal: ≤ 1.43 ×", of(|it| it.suspend), of(|it| it.write), "writing a volume"),
+        ("resume to the guest's first page; goal: ≤ 1 ×", of(|it| it.first), 1.0, "the goal"),
         (
-            "a walk over all of its memory; to reach: ≤ 1.5 ×",
+            "first pass over all guest memory; goal: ≤ 1.5 ×",
             of(|it| it.walk),
             of(|it| it.read),
             "reading a volume",
         ),
         (
-            "the same walk when all of it is there",
+            "second pass, with all memory resident",
             of(|it| it.walk_again),
             of(|it| it.read),
             "reading a volume",

@@ -44,8 +44,8 @@ pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Resu
         // Ignore the error: a kernel without huge pages uses small pages.
         let _ = target.advise(advice);
         let took = transfer(content, target)?;
-        ensure!(target.starts_with(content), "the target has another content");
-        println!("unavoidable work, {advice:?}: {:.0} ms, CPU {:.2} s", took.total_ms, took.cpu_s);
+        ensure!(target.starts_with(content), "the target's content differs from the source");
+        println!("baseline, {advice:?}: {:.0} ms, CPU {:.2} s", took.total_ms, took.cpu_s);
         least =
             BaselineCost { total_ms: least.total_ms.min(took.total_ms), cpu_s: least.cpu_s.min(took.cpu_s) };
     }
@@ -67,8 +67,9 @@ fn transfer(content: &[u8], target: &mut [u8]) -> Result<BaselineCost> {
             ends.push(scope.spawn(|| cpu_of(|| send(content, out))));
             ends.push(scope.spawn(|| cpu_of(|| receive(into, target).map(|()| touch(written)))));
         }
-        let spent =
-            ends.into_iter().map(|end| end.join().unwrap_or_else(|_| Err(anyhow!("a lane has panicked"))));
+        let spent = ends
+            .into_iter()
+            .map(|end| end.join().unwrap_or_else(|_| Err(anyhow!("a transfer thread panicked"))));
         spent.sum::<Result<Duration>>()
     })?;
     Ok(BaselineCost { total_ms: begun.elapsed().as_secs_f64() * 1e3, cpu_s: cpu.as_secs_f64() })
@@ -110,7 +111,7 @@ fn receive(mut into: TcpStream, target: &mut [u8]) -> Result<()> {
 }
 
 fn key() -> Result<LessSafeKey> {
-    UnboundKey::new(&AES_128_GCM, &[7; 16]).map(LessSafeKey::new).ok().context("16 bytes are a key")
+    UnboundKey::new(&AES_128_GCM, &[7; 16]).map(LessSafeKey::new).ok().context("invalid AES key length")
 }
 
 /// Returns a constant nonce, which is acceptable because the data is not secret.
@@ -129,6 +130,6 @@ mod tests {
         transfer(&content, &mut target).unwrap();
         let (arrived, written) = target.split_at(content.len());
         assert!(arrived == content);
-        assert_eq!(written.iter().filter(|byte| **byte != 0).count(), 2, "one of each further page");
+        assert_eq!(written.iter().filter(|byte| **byte != 0).count(), 2, "one byte per additional page");
     }
 }

@@ -71,7 +71,7 @@ impl Workload {
     fn name(self) -> &'static str {
         match self {
             Self::Small => "16 MiB",
-            Self::Equal => "256 MiB, equal pages",
+            Self::Equal => "256 MiB, identical pages",
             Self::Distinct => "256 MiB, distinct pages",
             Self::Random => "256 MiB, random bytes",
         }
@@ -212,11 +212,11 @@ impl<'a> Bench<'a> {
         let mut stage = Testbed::prepare(self.binaries, &self.busy_guest(guests[0]), HOSTS)?;
         let random = fs::read(self.initrd)?;
         for &busy in guests {
-            println!("── a guest that rewrites {}", busy.name());
+            println!("── working set: {}", busy.name());
             let guest = self.busy_guest(busy);
             let mut turns = Vec::new();
             for turn in 1..=pairs {
-                println!("turn {turn} of {pairs}");
+                println!("run {turn} of {pairs}");
                 // Alternate whether qemu's migration or ours runs first.
                 let (theirs, (there, back)) = if turn % 2 == 0 {
                     let theirs = self.by_qemu(&guest, mode)?;
@@ -271,7 +271,7 @@ impl<'a> Bench<'a> {
 
     /// Measures migrations of a guest that dirties incompressible memory faster than the link carries it.
     fn non_converging(&mut self) -> Result<()> {
-        println!("── a guest that outruns its link");
+        println!("── non-converging guest");
         let guest = self.guest("wss=128M light=1 initrd=1 disk=0", 128 << 20);
         let mut stage = Testbed::start(self.binaries, &guest, 3)?;
         let link = WalkProgress::speed(stage.pid()?)? * PAGE_BYTES as f64 * LINK_SHARE;
@@ -280,16 +280,16 @@ impl<'a> Bench<'a> {
             let record = stage.migrate(stage.next_host(), &how)?;
             describe(policy, &record);
             let left = number(&record["per_round"][0], "dirty_pages_after")? as u64;
-            ensure!(left * 10 > guest.working_set_pages * 9, "the guest did not outrun its link: {record}");
+            ensure!(left * 10 > guest.working_set_pages * 9, "the dirty rate was too low: {record}");
             let share = number(&record, "total_ms")? / number(&record["per_round"][0], "ms")?;
-            let what = format!("a guest that writes more than its link carries, {policy}: total");
+            let what = format!("non-converging guest, {policy}: total time");
             self.report.figure(what, share, "× one full copy", 1.5);
         }
         stage.no_errors()
     }
 
     fn post_copy(&mut self) -> Result<()> {
-        println!("── pages on demand");
+        println!("── post-copy");
         // One pass over this working set is shorter than a pre-copy round, so all of it is missing at switchover, and
         // the scattered order defeats prefetching. With a larger set, the guest would first visit pages that it has not
         // written recently, which the target already has.
@@ -299,12 +299,15 @@ impl<'a> Bench<'a> {
         for _ in 0..FEW_RUNS {
             let how = ["--policy", "post-copy", "--bandwidth", PUSH_LINK];
             let record = stage.migrate(stage.next_host(), &how)?;
-            describe("on demand", &record);
-            ensure!(record["pages"]["faulted"].as_u64() > Some(0), "the guest waited for nothing: {record}");
+            describe("post-copy", &record);
+            ensure!(
+                record["pages"]["faulted"].as_u64() > Some(0),
+                "the guest had no post-copy page faults: {record}"
+            );
             waits.push(number(&record, "fault_mean_ms")?);
         }
         self.report.figure(
-            "pages on demand while others are pushed, mean wait",
+            "post-copy page fault during background transfer, mean latency",
             quantile(waits, 0.5),
             "ms",
             0.5,
@@ -313,19 +316,24 @@ impl<'a> Bench<'a> {
     }
 
     fn return_migration(&mut self) -> Result<()> {
-        println!("── the way back of an idle guest");
+        println!("── return migration of an idle guest");
         let guest = self.guest("wss=1M rate=1M disk=0", 1 << 20);
         let mut stage = Testbed::start(self.binaries, &guest, 2)?;
         let there = number(&stage.migrate(1, &[])?, "bytes_sent")?;
         let back = number(&stage.migrate(0, &[])?, "bytes_sent")?;
-        self.report.figure("the way back of an idle guest, sent", back / there, "× the way there", 0.1);
+        self.report.figure(
+            "return migration of an idle guest, bytes sent",
+            back / there,
+            "× first migration",
+            0.1,
+        );
         stage.no_errors()
     }
 }
 
 fn describe(what: &str, record: &Value) {
     println!(
-        "{what}: {} ms, downtime {} ms, {} rounds, {} faults of {} ms in the mean, first round {} ms",
+        "{what}: {} ms, downtime {} ms, {} rounds, {} page faults (mean {} ms), first round {} ms",
         record["total_ms"],
         record["blackout_ms"],
         record["rounds"],

@@ -45,10 +45,14 @@ type MigrationRow = (&'static str, fn(&PairedRun) -> MigrationMetrics);
 pub fn compare(report: &mut Report, guest: &str, mode: Mode, turns: &[PairedRun], goals: Goals) {
     print_medians(mode, turns);
     let ratios: [Ratio; 4] = [
-        ("total beside qemu", |turn| turn.first.total_ms / turn.qemu.total_ms, goals.total),
-        ("downtime beside qemu", |turn| turn.first.downtime_ms / turn.qemu.downtime_ms, goals.downtime),
-        ("CPU time beside qemu", |turn| turn.first.cpu_s / turn.qemu.cpu_s, goals.cpu),
-        ("way back beside the way there", |turn| turn.back.total_ms / turn.first.total_ms, goals.back),
+        ("total time relative to qemu", |turn| turn.first.total_ms / turn.qemu.total_ms, goals.total),
+        ("downtime relative to qemu", |turn| turn.first.downtime_ms / turn.qemu.downtime_ms, goals.downtime),
+        ("CPU time relative to qemu", |turn| turn.first.cpu_s / turn.qemu.cpu_s, goals.cpu),
+        (
+            "return migration relative to first migration",
+            |turn| turn.back.total_ms / turn.first.total_ms,
+            goals.back,
+        ),
     ];
     let show = |what: &str, ratio: fn(&PairedRun) -> f64| {
         let at = |part| quantile(turns.iter().map(ratio).collect(), part);
@@ -58,21 +62,21 @@ pub fn compare(report: &mut Report, guest: &str, mode: Mode, turns: &[PairedRun]
     for (what, ratio, goal) in ratios {
         report.figure(format!("{guest}: {what}"), show(what, ratio), "×", goal);
     }
-    show("unavoidable work alone, total beside qemu", |turn| turn.baseline.total_ms / turn.qemu.total_ms);
-    show("unavoidable work alone, CPU time beside qemu", |turn| turn.baseline.cpu_s / turn.qemu.cpu_s);
+    show("baseline only, total time relative to qemu", |turn| turn.baseline.total_ms / turn.qemu.total_ms);
+    show("baseline only, CPU time relative to qemu", |turn| turn.baseline.cpu_s / turn.qemu.cpu_s);
     let downtimes = turns.iter().flat_map(|turn| [turn.first.downtime_ms, turn.back.downtime_ms]);
-    let what = format!("{guest}: longest downtime of {} moves", 2 * turns.len());
+    let what = format!("{guest}: longest downtime in {} migrations", 2 * turns.len());
     report.figure(what, quantile(downtimes.collect(), 1.0), "ms", DOWNTIME_MS);
 }
 
 fn print_medians(mode: Mode, turns: &[PairedRun]) {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(["median", "total", "downtime", "sent", "CPU time", "guest's work lost"]);
+    table.set_header(["median", "total", "downtime", "sent", "CPU time", "guest throughput lost"]);
     let moves: [MigrationRow; 3] = [
         (mode.name(), |turn| turn.qemu),
-        ("ours, encrypted, way there", |turn| turn.first),
-        ("ours, encrypted, way back", |turn| turn.back),
+        ("poold, encrypted, first migration", |turn| turn.first),
+        ("poold, encrypted, return migration", |turn| turn.back),
     ];
     for (name, of) in moves {
         let figures: Vec<MigrationMetrics> = turns.iter().map(of).collect();

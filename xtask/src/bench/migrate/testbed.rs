@@ -37,7 +37,7 @@ impl Testbed {
             .memory_verification(MemoryVerification::Default)
             .binaries(Binaries::in_dir(binaries)?)
             .start()?;
-        let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("a path is text");
+        let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("the path is not valid UTF-8");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
         pool.json(&["image", "import", "random", &path(guest.initrd)?])?;
         // The guest writes to no disk, as under qemu, but the handover of this volume still counts towards the
@@ -75,7 +75,7 @@ impl Testbed {
     pub fn migrate(&mut self, to: usize, more: &[&str]) -> Result<Value> {
         let name = self.pool.host(to).name().to_owned();
         let record = self.pool.json(&[&["vm", "migrate", VM, "--to", &name][..], more].concat())?;
-        ensure!(record["outcome"] == "done", "not done: {record}");
+        ensure!(record["outcome"] == "done", "the operation did not complete: {record}");
         self.at = to;
         Ok(record)
     }
@@ -92,7 +92,7 @@ impl Testbed {
         let before = WalkProgress::of(self.pid()?)?;
         let record = self.migrate(to, &[])?;
         let after = WalkProgress::of(self.pid()?)?;
-        ensure!(record["memory_proved"] == true, "not proved: {record}");
+        ensure!(record["memory_proved"] == true, "memory was not verified: {record}");
         let total_ms = number(&record, "total_ms")?;
         let figures = MigrationMetrics {
             total_ms,
@@ -103,7 +103,7 @@ impl Testbed {
         };
         let MigrationMetrics { downtime_ms: blackout_ms, bytes, cpu_s, .. } = figures;
         println!(
-            "ours: {total_ms:.0} ms, {:.0} MiB, {} rounds, CPU {cpu_s:.2} s, {blackout_ms:.1} ms {}",
+            "poold: {total_ms:.0} ms, {:.0} MiB, {} rounds, CPU {cpu_s:.2} s, {blackout_ms:.1} ms {}",
             bytes / super::MIB,
             record["rounds"],
             record["blackout_parts"]
@@ -114,7 +114,7 @@ impl Testbed {
     /// Fails if the guest has detected memory corruption.
     pub fn no_errors(&self) -> Result<()> {
         let errors = self.pool.probe(VM)?.errors;
-        ensure!(errors.is_empty(), "the guest has found errors in its memory: {errors:?}");
+        ensure!(errors.is_empty(), "the guest detected memory errors: {errors:?}");
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ impl Ceph {
         }
         ceph.run(&["osd", "pool", "create", POOL, &PLACEMENT_GROUPS.to_string()])?;
         ceph.run(&["osd", "pool", "application", "enable", POOL, "rbd"])?;
-        wait_for(PATIENCE, "all placement groups of Ceph are active and clean", || ceph.is_clean())?;
+        wait_for(PATIENCE, "all Ceph placement groups are active and clean", || ceph.is_clean())?;
         let mut create = ceph.command("rbd");
         build::run(create.args(["create", "--pool", POOL, "--image", IMAGE, "--size", &mib.to_string()]))?;
         Ok(ceph)
@@ -146,7 +146,10 @@ mod tests {
         assert!(!settings.clone().any(|line| line.contains('@')), "{config}");
         for paragraph in config.split("\n\n").filter(|paragraph| paragraph.contains(" = ")) {
             let mut lines = paragraph.lines().filter(|line| !line.starts_with('['));
-            assert!(lines.next().is_some_and(|line| line.starts_with('#')), "without a reason: {paragraph}");
+            assert!(
+                lines.next().is_some_and(|line| line.starts_with('#')),
+                "setting without an explanation: {paragraph}"
+            );
         }
     }
 }

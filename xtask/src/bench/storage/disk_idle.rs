@@ -35,7 +35,7 @@ pub fn wait() -> Result<()> {
 fn moved_kib(counters: &str) -> Result<u64> {
     let of = |name: &str| {
         let number = counters.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
-        number.with_context(|| format!("the kernel does not count {name}"))
+        number.with_context(|| format!("the kernel has no counter for {name}"))
     };
     Ok(of("pgpgin")? + of("pgpgout")?)
 }

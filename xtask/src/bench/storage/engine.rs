@@ -11,14 +11,14 @@ pub fn amplification(program: &Path, dir: &Path) -> Result<Row> {
     let report = measure(program, dir, "writes")?;
     let (measured, live) = (figure(&report, "write-amplification")?, figure(&report, "live-percent")?);
     let row = Row::new("write amplification, uniform overwrites", "×", "at 70 % live");
-    println!("{live:.0} % of the log in use were live while amplification was measured");
+    println!("{live:.0} % of the used log was live during the write amplification measurement");
     Ok(row.at_most(measured, 1.0, 2.2))
 }
 
 /// Measures the memory use of the block map of a full 1 TiB volume, using synthetic block locations.
 pub fn map(program: &Path, dir: &Path) -> Result<Row> {
     let report = measure(program, dir, "map")?;
-    let row = Row::new("map of a full volume of 1 TiB", "MiB", "allowed");
+    let row = Row::new("block map of a full 1 TiB volume", "MiB", "allowed");
     Ok(row.at_most(figure(&report, "map-mib")?, 256.0, 1.0))
 }
 
@@ -38,7 +38,7 @@ pub fn deep_reads(program: &Path, dir: &Path) -> Result<[Row; 2]> {
             0.9,
         ))
     };
-    Ok([row("4k", "4 KiB read, 127 clones deep")?, row("64k", "64 KiB read, 127 clones deep")?])
+    Ok([row("4k", "4 KiB read, clone depth 127")?, row("64k", "64 KiB read, clone depth 127")?])
 }
 
 fn measure(program: &Path, dir: &Path, what: &str) -> Result<String> {

@@ -136,7 +136,7 @@ fn report(fio: &mut Command, pattern: Pattern) -> Result<JobMetrics> {
     // fio may print notes before its JSON report.
     let text = String::from_utf8_lossy(&output.stdout);
     let json = text.find('{').map_or("", |at| &text[at..]);
-    figures(&serde_json::from_str(json).context("fio's report")?, pattern)
+    figures(&serde_json::from_str(json).context("parse fio's report")?, pattern)
 }
 
 fn figures(report: &Value, pattern: Pattern) -> Result<JobMetrics> {
@@ -187,6 +187,6 @@ mod tests {
         let of = |pattern| figures(&report, pattern).unwrap();
         assert_eq!((of(Pattern::WriteFlush).p99_us, of(Pattern::WriteFlush).p999_us), (250.0, 500.0));
         assert_eq!((of(Pattern::RandomWrite).p99_us, of(Pattern::RandomWrite).iops), (50.0, 10.0));
-        assert!(figures(&report, Pattern::RandomRead).is_err(), "a missing number is no zero");
+        assert!(figures(&report, Pattern::RandomRead).is_err(), "a missing number must not be read as zero");
     }
 }

@@ -126,7 +126,7 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            eprintln!("{} is left: {error}", self.0.display());
+            eprintln!("failed to remove {}: {error}", self.0.display());
         }
     }
 }
@@ -261,7 +261,7 @@ impl Bench<'_> {
             if pattern.written_bytes() > 0 {
                 // With three replicas on one disk, write amplification is at least 3.
                 let times = written / (pattern.written_bytes() as f64 * figures.requests.max(1.0));
-                println!("{pattern:?}: the disk gets {times:.1} times the data");
+                println!("{pattern:?}: write amplification {times:.1}");
             }
             Ok::<_, anyhow::Error>((figures, cpu_us))
         };
@@ -301,7 +301,7 @@ impl Bench<'_> {
             Job::Unaligned => {
                 let aligned = (self.product.target(), Pattern::RandomWrite, self.bytes());
                 let pairs = self.measure_pairs_against(Pattern::Unaligned, aligned, Cache::AsItIs)?;
-                let row = Row::new("4 KiB random write across blocks, depth 32", "IOPS", "within blocks");
+                let row = Row::new("4 KiB random write, unaligned, depth 32", "IOPS", "aligned");
                 row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(0.25))
             }
             Job::RandomRead => {
@@ -407,7 +407,7 @@ fn map_cache_misses(program: &Path, folder: &Path, options: &Options, pages: usi
         pairs.push(Pair { ours, reference, cpu_us });
     }
     cluster.stop()?;
-    let row = Row::new("4 KiB random read, depth 32, map not in memory", "IOPS", "raw");
+    let row = Row::new("4 KiB random read, depth 32, block map not cached", "IOPS", "raw");
     Ok(row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(0.4)))
 }
 
@@ -424,7 +424,7 @@ fn least_work(program: &Path, folder: &Path, options: &Options) -> Result<Row> {
         least.push(work);
         disk.push(share);
     }
-    let row = Row::new("1 MiB sequential write, unavoidable work alone", "MB/s", "three raw writers ÷ 3");
+    let row = Row::new("1 MiB sequential write, baseline only", "MB/s", "three raw writers ÷ 3");
     Ok(row.at_least(quantile(least, 0.5), quantile(disk, 0.5), 0.8))
 }
 
@@ -440,7 +440,7 @@ fn resync(program: &Path, dir: &Path) -> Result<Row> {
     let shipped = cluster.send_command("start", OFFLINE_HOST)?.saturating_sub(before);
     cluster.stop()?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    let row = Row::new("resync of a replica that was away", "MiB", "dirtied");
+    let row = Row::new("resync of an offline replica", "MiB", "dirtied");
     Ok(row.at_most(mib(shipped), RESYNC_DIRTY_MIB as f64, 1.2))
 }
 
@@ -450,7 +450,7 @@ fn rebuild(product: &Product) -> Result<Row> {
     let bytes = RESYNC_MIB << 20;
     let (written, took) = product.without_a_replica(|target| fio::fill(target, bytes))?;
     let rebuilt = bytes as f64 / took.as_secs_f64();
-    let row = Row::new("rebuild of a replica", "MB/s", "written meanwhile");
+    let row = Row::new("rebuild of a replica", "MB/s", "written while offline");
     Ok(row.at_least(rebuilt / 1e6, written.bytes_per_s / 1e6, 0.8))
 }
 
@@ -462,5 +462,5 @@ fn restart(program: &Path, dir: &Path) -> Result<Row> {
     fio::fill(&target, RESTART_MIB << 20)?;
     cluster.kill()?;
     let took = servers::restart_time(program, dir, RESTART_MIB)?;
-    Ok(Row::new("restart with a tail of 4 GiB", "s", "–").at_most(took.as_secs_f64(), 1.0, 1.0))
+    Ok(Row::new("restart with a 4 GiB log tail", "s", "–").at_most(took.as_secs_f64(), 1.0, 1.0))
 }

@@ -97,7 +97,7 @@ impl Product {
         away.kill9_daemon()?;
         let written = write(&self.target)?;
         let begun = Instant::now();
-        away.start_daemon().context("start the daemon that was away")?;
+        away.start_daemon().context("restart the offline daemon")?;
         self.pool.wait_in_sync(VOLUME, REPLICAS as usize, PATIENCE)?;
         Ok((written, begun.elapsed()))
     }

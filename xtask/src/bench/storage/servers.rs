@@ -39,7 +39,7 @@ impl Cluster {
         command.envs(map_pages.map(|pages| ("MAP_PAGES", pages.to_string())));
         let mut owner = Running(command.spawn().with_context(|| format!("start {}", program.display()))?);
         let input = owner.stdin.take();
-        let mut lines = BufReader::new(owner.stdout.take().context("its output")?).lines();
+        let mut lines = BufReader::new(owner.stdout.take().context("the process has no stdout")?).lines();
         let replicas = read_replicas(&mut lines)?;
         Ok(Self { owner, input, output: lines, replicas, socket })
     }
@@ -58,11 +58,11 @@ impl Cluster {
     /// Sends the owner a command for the replica on `host`, and returns the bytes that the owner has sent to that
     /// replica.
     pub fn send_command(&mut self, command: &str, host: u64) -> Result<u64> {
-        let input = self.input.as_mut().context("the volume's input")?;
+        let input = self.input.as_mut().context("the volume process has no stdin")?;
         writeln!(input, "{command} {host}")?;
-        let line = self.output.next().context("the volume's process has ended")??;
+        let line = self.output.next().context("the volume process exited")??;
         let sent = line.strip_prefix(&format!("{command} {host} "));
-        Ok(sent.with_context(|| format!("the volume says `{line}`"))?.parse()?)
+        Ok(sent.with_context(|| format!("unexpected output from the volume process: `{line}`"))?.parse()?)
     }
 
     /// Shuts the cluster down gracefully.
@@ -70,7 +70,7 @@ impl Cluster {
         drop(self.input.take());
         let status = self.owner.wait()?;
         if !status.success() {
-            bail!("the volume's processes ended with {status}");
+            bail!("the volume processes exited with {status}");
         }
         Ok(())
     }
@@ -95,25 +95,27 @@ fn read_replicas(lines: &mut Lines<BufReader<ChildStdout>>) -> Result<Vec<u32>> 
             return Ok(replicas);
         }
         let pid = line.strip_prefix("replica ").and_then(|rest| rest.split(' ').nth(1));
-        replicas.push(pid.with_context(|| format!("the volume says `{line}`"))?.parse()?);
+        replicas.push(
+            pid.with_context(|| format!("unexpected output from the volume process: `{line}`"))?.parse()?,
+        );
     }
-    bail!("the volume's process has ended before it was ready")
+    bail!("the volume process exited before it was ready")
 }
 
 /// Measures the time from starting a replica on an existing directory until it serves requests.
 pub fn restart_time(program: &Path, dir: &Path, mib: u64) -> Result<Duration> {
     // A killed process may hold its directory lock until its in-flight I/O has completed.
-    let lock = fs::File::open(dir.join("1/lock")).context("open the lock of a replica's folder")?;
-    wait_for(PATIENCE, "the killed replica lets go of its folder", || Ok(lock.try_lock().is_ok()))?;
+    let lock = fs::File::open(dir.join("1/lock")).context("open the lock of the replica's directory")?;
+    wait_for(PATIENCE, "the killed replica releases its directory lock", || Ok(lock.try_lock().is_ok()))?;
     drop(lock);
     let mut command = Command::new(program);
     command.args(["replica"]).arg(dir).args(["1", &mib.to_string()]);
     let begun = Instant::now();
     let mut replica = Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
     let mut line = String::new();
-    BufReader::new(replica.stdout.take().context("its output")?).read_line(&mut line)?;
+    BufReader::new(replica.stdout.take().context("the process has no stdout")?).read_line(&mut line)?;
     if line.is_empty() {
-        bail!("the replica has ended before it served");
+        bail!("the replica exited before it was ready");
     }
     Ok(begun.elapsed())
 }
@@ -130,12 +132,12 @@ pub fn drop_page_cache(dir: &Path) -> Result<()> {
 /// Returns the user and system CPU time of a process.
 pub fn cpu_of(pid: i32) -> Result<Duration> {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid));
-    Ok(clock.and_then(nix::time::clock_gettime).with_context(|| format!("process {pid} has ended"))?.into())
+    Ok(clock.and_then(nix::time::clock_gettime).with_context(|| format!("process {pid} has exited"))?.into())
 }
 
 /// Returns the bytes that a process has written to disk.
 pub fn written_by(pid: i32) -> Result<u64> {
-    let io = fs::read_to_string(format!("/proc/{pid}/io")).context("a process of the volume has ended")?;
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).context("a volume process has exited")?;
     let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
     written.with_context(|| format!("/proc/{pid}/io: `{io}`"))
 }

@@ -45,7 +45,7 @@ fn describe(circle: &BTreeSet<&Path>, ties: &FileDependencies) -> String {
     let mut inside: Vec<_> = ties.iter().filter(|(tie, _)| is_inside(tie)).collect();
     inside.sort_by_key(|(_, names)| names.len());
     let mut text = format!(
-        "{} files use each other in a circle: move what they share into a file of its own, which uses none of them",
+        "{} files form an import cycle: move the shared items into a separate file that imports none of them",
         circle.len()
     );
     for ((from, to), names) in inside.iter().take(SHOWN_MAX) {
@@ -53,7 +53,7 @@ fn describe(circle: &BTreeSet<&Path>, ties: &FileDependencies) -> String {
         text += &format!("\n    {} uses {} of {}", from.display(), names.join(", "), to.display());
     }
     if inside.len() > SHOWN_MAX {
-        text += &format!("\n    and {} more ties", inside.len() - SHOWN_MAX);
+        text += &format!("\n    and {} more dependencies", inside.len() - SHOWN_MAX);
     }
     text
 }

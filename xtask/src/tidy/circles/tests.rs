@@ -122,10 +122,10 @@ fn the_list_of_allowed_files_only_gets_shorter() {
         ("c/mod.rs", "pub struct C(crate::b::B);"),
     ];
     assert_eq!(found("a/src/b.rs\n\na/src/c/mod.rs\n", &files), Vec::<String>::new());
-    assert!(found("a/src/b.rs\n", &files)[0].contains("2 files use each other"));
+    assert!(found("a/src/b.rs\n", &files)[0].contains("2 files form an import cycle"));
     let wrong = found("a/src/b.rs\na/src/c/mod.rs\na/src/main.rs\n", &files);
     assert_eq!(wrong.len(), 1);
-    assert!(wrong[0].ends_with("`a/src/main.rs` is not needed any more: remove the line"), "{wrong:?}");
+    assert!(wrong[0].ends_with("`a/src/main.rs` is no longer needed: remove the line"), "{wrong:?}");
 }
 
 #[test]
