@@ -96,25 +96,29 @@ impl Mistake {
     #[must_use]
     pub fn says(self) -> &'static str {
         match self {
-            Self::DiskNotMounted => "A disk is not mounted: it is named, and used again as soon as it is.",
-            Self::DiskEmptied => "Somebody deletes everything on a disk: its copies are made anew.",
-            Self::DiskReplaced => "An empty disk is used in the place of another one once somebody says so.",
-            Self::DisksMixedUp => "Two hosts get each other's disks: neither is served until they are right.",
-            Self::OldDisk => "An older copy of a disk is not served for the disk.",
-            Self::StoreEmptied => "The block store of a host is deleted: its copies are made anew.",
-            Self::OldDataFolder => "A host does not start from an old copy of its data folder.",
-            Self::HostCloned => "Of two machines with one data folder only one stays in the pool.",
-            Self::OldBackup => "A pool that is recovered from an old backup still has what is newer.",
-            Self::RecoveredTwice => "A pool that is recovered twice has lost nothing.",
-            Self::RecoveryWithWrongName => "A recovery that names no host is refused and changes nothing.",
-            Self::RecoveryFromWrongHost => "A recovery where there is nothing to recover is refused.",
-            Self::HostRenamed => "A host whose configuration has another name stays the host that it was.",
-            Self::HostReaddressed => "A host gets another address, after one that it doesn't have.",
-            Self::HostNeverStarted => "A host that joined and never started is in nobody's way.",
-            Self::ClockAtInstallation => {
-                "A host that was installed with a wrong clock serves once it is right."
+            Self::DiskNotMounted => "An unmounted disk is reported, and used again once it is mounted.",
+            Self::DiskEmptied => "The replicas of an erased disk are rebuilt.",
+            Self::DiskReplaced => "An empty replacement disk is used once the operator confirms it.",
+            Self::DisksMixedUp => {
+                "Disks swapped between two hosts are not served until they are swapped back."
             }
-            Self::NamesArePrefixes => "A command hits what it names, whatever else begins like it.",
+            Self::OldDisk => "A stale copy of a disk is not served.",
+            Self::StoreEmptied => "The replicas of a deleted block store are rebuilt.",
+            Self::OldDataFolder => "A host does not start from an old copy of its data directory.",
+            Self::HostCloned => "Only one of two hosts with the same data directory stays in the pool.",
+            Self::OldBackup => "A recovery from an old backup keeps the newer data.",
+            Self::RecoveredTwice => "A second recovery of a pool loses nothing.",
+            Self::RecoveryWithWrongName => "A recovery that names no host is refused and changes nothing.",
+            Self::RecoveryFromWrongHost => "A recovery on a host without pool state is refused.",
+            Self::HostRenamed => "A host keeps its identity when its configured name changes.",
+            Self::HostReaddressed => "A host is given a wrong address, and then a valid new one.",
+            Self::HostNeverStarted => "A host that joined and never started does not block the pool.",
+            Self::ClockAtInstallation => {
+                "A host installed with a wrong clock works once the clock is corrected."
+            }
+            Self::NamesArePrefixes => {
+                "A command affects the named object, not one whose name begins the same way."
+            }
             Self::ClientInterrupted => "A command that is interrupted anywhere leaves nothing half done.",
         }
     }

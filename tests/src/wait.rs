@@ -38,8 +38,8 @@ pub fn wait_until<T>(
         };
         if start.elapsed() >= deadline {
             match last {
-                Some(error) => return Err(error.context(format!("waited {deadline:?} in vain: {what}"))),
-                None => bail!("waited {deadline:?} in vain: {what}"),
+                Some(error) => return Err(error.context(format!("timed out after {deadline:?}: {what}"))),
+                None => bail!("timed out after {deadline:?}: {what}"),
             }
         }
         std::thread::sleep(pause(start.elapsed()));
@@ -69,7 +69,7 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
         if let Some(found) = look().await {
             return found;
         }
-        assert!(start.elapsed() < deadline, "waited {deadline:?} in vain: {what}");
+        assert!(start.elapsed() < deadline, "timed out after {deadline:?}: {what}");
         tokio::time::sleep(pause(start.elapsed())).await;
     }
 }

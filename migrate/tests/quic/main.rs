@@ -43,7 +43,7 @@ async fn move_writing_guest(pages: usize, filled: usize) {
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let first = &stats.per_round[0];
     eprintln!(
-        "{} MiB guest, {} MiB filled: {:.0} MiB sent in {:.0?}, {} rounds, first at {:.0} MiB/s, blackout {:.1?} of {:.1?}",
+        "{} MiB guest, {} MiB filled: {:.0} MiB sent in {:.0?}, {} rounds, first at {:.0} MiB/s, downtime {:.1?} of {:.1?}",
         pages / 256,
         filled / 256,
         mib(stats.bytes_sent),

@@ -59,7 +59,7 @@ impl MigrationStats {
             output.stderr
         );
         let downtime = record["blackout_ms"].as_f64().context("the record has a blackout")?;
-        println!("{name} from {from} to {to}: {} ms, blackout {downtime} ms", record["total_ms"]);
+        println!("{name} from {from} to {to}: {} ms, downtime {downtime} ms", record["total_ms"]);
         self.max_downtime_ms = self.max_downtime_ms.max(downtime);
         Ok(true)
     }

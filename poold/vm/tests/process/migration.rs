@@ -150,7 +150,7 @@ async fn a_running_guest_moves_with_its_memory_and_its_disk() {
     assert!(record.memory_proved && record.memory_hash.len() == 64, "{record:?}");
     assert!(record.blackout_ms > 0.0 && record.rounds >= 1, "{record:?}");
     eprintln!(
-        "moved in {:.0} ms, blackout {:.1} ms: {:?}",
+        "moved in {:.0} ms, downtime {:.1} ms: {:?}",
         record.total_ms, record.blackout_ms, record.blackout_parts
     );
     let phases = watched.await.unwrap();
@@ -206,7 +206,7 @@ async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
     let last_round_ms = record.per_round.last().map_or(0.0, |round| round.ms);
     assert!(faulted >= 10 && record.fault_mean_ms < last_round_ms / 4.0, "{record:?}");
     eprintln!(
-        "on demand: moved in {:.0} ms, blackout {:.1} ms, {faulted} pages were waited for, {:.2} ms in the mean",
+        "on demand: moved in {:.0} ms, downtime {:.1} ms, {faulted} pages were waited for, {:.2} ms in the mean",
         record.total_ms, record.blackout_ms, record.fault_mean_ms
     );
     source
