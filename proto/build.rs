@@ -61,8 +61,8 @@ const JSON_MESSAGES: &[&str] = &[
     "VolumeScrub",
 ];
 
-/// Fields whose JSON key or value differs from the default, with the serde attribute that changes it. The named
-/// functions are in `src/json.rs`.
+/// Fields that need a custom JSON key or encoding, each with its serde attribute. The functions that the attributes
+/// name are in `src/json.rs`.
 const KEYS: &[(&str, &str)] = &[
     ("AccessToken.id", "serialize_with = \"crate::json::token\""),
     ("AccessToken.token", "skip_serializing_if = \"String::is_empty\""),
@@ -70,7 +70,7 @@ const KEYS: &[(&str, &str)] = &[
     ("AccessToken.addresses", "skip"),
     ("Cluster.id", "serialize_with = \"crate::json::cluster\""),
     ("Disk.id", "serialize_with = \"crate::json::disk\""),
-    // The JSON key `kind` is reserved for the type of the object.
+    // Rename this field, because the JSON key `kind` is reserved for the object's type.
     ("Event.kind", "rename = \"event\""),
     ("FiguresPoint.mean", "serialize_with = \"crate::json::or_default\""),
     ("FiguresPoint.peak", "serialize_with = \"crate::json::or_default\""),
@@ -90,7 +90,7 @@ const KEYS: &[(&str, &str)] = &[
     ("MigrationRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("RoundRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("Network.id", "serialize_with = \"crate::json::network\""),
-    // Skip the supported feature level, which only `poolctl upgrade status` shows.
+    // Leave the supported feature level out of the pool's JSON; only `poolctl upgrade status` shows it.
     ("Pool.feature_level_supported", "skip"),
     ("ReplicaSync.permille", "rename = \"percent\", serialize_with = \"crate::json::percent_if_known\""),
     ("Replica.obstacle", "skip_serializing_if = \"String::is_empty\""),
@@ -109,7 +109,7 @@ const KEYS: &[(&str, &str)] = &[
     ("Volume.attached_to", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.vm_state", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.boot", "skip_serializing_if = \"Option::is_none\""),
-    // `outgrows` and `damage` are warnings that almost no volume has, so they are omitted when empty.
+    // Omit the warning fields `outgrows` and `damage` from the JSON when empty, as they are for almost all volumes.
     ("Volume.outgrows", "skip_serializing_if = \"String::is_empty\""),
     ("Volume.damage", "skip_serializing_if = \"Option::is_none\""),
     ("Volume.operations_per_s_max", "rename = \"iops_max\""),
@@ -135,7 +135,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (field, attribute) in KEYS {
         builder = builder.field_attribute(format!(".pool.v1.{field}"), format!("#[serde({attribute})]"));
     }
-    // Box the large header fields, so that the data chunks in the same enum stay small.
+    // Box the large fields of the import header, which shares an enum with the data chunks and would inflate them.
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.template");
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.vms");
     builder.compile_fds(descriptors)?;

@@ -46,7 +46,8 @@ pub struct Target {
     pub faults: Option<PathBuf>,
 }
 
-/// Returns the `KIND` argument and the victim for a fault, or `None` if the fault program doesn't support it.
+/// Returns the `KIND` argument with which the external fault program injects `fault`, and the host to target. Returns
+/// `None` if the program doesn't support the fault.
 fn word_of(fault: Fault) -> Option<(&'static str, Victim)> {
     match fault {
         Fault::KillDaemon { victim, .. } => Some(("kill-daemon", victim)),
@@ -78,7 +79,7 @@ pub fn run(config: &Config, target: &Target) -> Result<Report> {
     html_report::write(&config.dir, &recorder.read_back(&config.dir)?)
 }
 
-/// Whether `name` is one that a campaign uses for its own objects.
+/// Returns whether `name` is one that a chaos campaign gives to the pool objects that it creates.
 fn is_ours(kind: &str, name: &str) -> bool {
     name.starts_with(PREFIX) || (kind == "image" && name == PROBE_IMAGE)
 }
@@ -122,7 +123,7 @@ fn drive(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms
         recorder.add(Seen::Part { part: Part::Healing });
         finale::wait_healed(pool, recorder, vms);
         recorder.add(Seen::Part { part: Part::Healed });
-        // The workload's last migrations may still be running.
+        // Wait for all tasks, since the workload's last migrations may still be running.
         finale::wait_tasks_end(pool, recorder);
         finale::reboot_all(pool, recorder, vms);
         stop_looking.store(true, Ordering::Relaxed);
@@ -131,7 +132,7 @@ fn drive(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms
     })
 }
 
-/// Injects and undoes the planned faults through the operator's program.
+/// Injects and undoes the planned faults by running the fault injection program that the operator supplied.
 fn inject(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms: &[String]) {
     let end = Instant::now() + config.duration;
     let lost_ms = u64::try_from(config.lost().as_millis()).unwrap_or(u64::MAX);

@@ -49,7 +49,7 @@ const HOST_DISK_BYTES: u64 = 2 << 30;
 /// Workload of the probe guests: a small working set, so that migrations converge, and steady disk writes. They
 /// busy-wait, because CPU time is how a running VM instance is detected.
 pub const GUEST_CMDLINE: &str = "wss=8M rate=20M disk=1 busy=1";
-/// Memory of each guest.
+/// Memory size of each guest in a chaos campaign.
 const GUEST_MEMORY: &str = "64MiB";
 /// Size of each guest's volume.
 const GUEST_DISK: &str = "16MiB";
@@ -185,8 +185,8 @@ fn disturb(
     let stamps = Stamps::new(pool, recorder, &stop_load, config.seed);
     std::thread::scope(|scope| {
         scope.spawn(move || load.change_objects());
-        // A campaign with only operator mistakes measures how fast the pool recovers from them, so it uses a lighter
-        // load.
+        // Skip this extra load in a campaign that injects only operator mistakes, since such a campaign measures how
+        // fast the pool recovers.
         if !matches!(config.course, FaultMix::People { .. }) {
             scope.spawn(move || load.migrate());
             scope.spawn(move || load.change_snapshots());
@@ -194,8 +194,9 @@ fn disturb(
                 scope.spawn(move || load.race(client));
             }
         }
-        // Run the model workload only with machine faults. One operator mistake empties a disk once the existing
-        // volumes have other replicas, which volumes that the model creates later may lack.
+        // Run the model-checked workload only in campaigns that inject machine faults alone. One of the simulated
+        // operator errors wipes a disk after checking that all volumes have other replicas; a volume that the workload
+        // creates after that check might have none.
         if config.course == FaultMix::Machines {
             scope.spawn(|| pace::every(MODEL_STEP_EVERY, &stop_load, || model.step()));
         }
@@ -234,7 +235,7 @@ pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[Strin
     vms.iter().try_for_each(|vm| finale::wait_beating(pool, vm, BOOT_DEADLINE).map(drop))
 }
 
-/// The context of the thread that injects faults.
+/// The parts of a chaos campaign that its fault injection thread uses.
 #[derive(Debug, Clone, Copy)]
 struct Faults<'a> {
     config: &'a Config,
@@ -358,10 +359,12 @@ fn record_floods(logs: &Path, recorder: &Recorder) {
     }
 }
 
-/// Describes the flood, if any, in a program's log between two starts.
+/// Returns a description of excessive logging in the log of one program run, or `None` if the log rate stayed
+/// acceptable.
 fn flood_in(log: &str) -> Option<String> {
     let mut seconds: BTreeMap<&str, usize> = BTreeMap::new();
-    // Group the lines by timestamp, truncated to the second: 2026-11-28T18:36:06
+    // Count the log lines per second. The first 19 characters of a line are its timestamp, such as
+    // `2026-11-28T18:36:06`.
     for second in log.lines().filter_map(|line| line.get(..19)).filter(|second| second.as_bytes()[10] == b'T')
     {
         *seconds.entry(second).or_default() += 1;

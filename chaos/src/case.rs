@@ -85,7 +85,7 @@ struct Case<'a> {
     pool: &'a Pool,
     recorder: &'a Recorder,
     people: Option<&'a People<'a>>,
-    /// The active faults, oldest first.
+    /// The injected faults that have not been healed yet, oldest first.
     struck: Vec<(usize, ActiveFault)>,
     number: usize,
     /// Source host, target host and id of the last requested migration.
@@ -119,7 +119,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Runs the steps. A step that fails or times out is recorded as stuck and ends the case.
+    /// Runs a scenario's steps for one phase. A step that fails or times out is recorded as stuck, and the rest are
+    /// skipped.
     fn run(&mut self, steps: &[Step], phase: &str) {
         self.note(format!("case begins {phase}"));
         for (index, step) in steps.iter().enumerate() {
@@ -345,8 +346,8 @@ impl<'a> Case<'a> {
     }
 
     fn poolctl(&self, run: &str, codes: &[i32]) -> Result<()> {
-        // Replace placeholders such as `OWNER` with host names on demand, since not all may resolve: a stopped VM has
-        // no host.
+        // Replace placeholders such as `OWNER` with host names. Resolve only those that the command uses, since others
+        // may have no value: a stopped VM has no host.
         let own = |word: &str| -> Result<String> {
             let role = match word {
                 "OWNER" => Role::Owner,
@@ -366,7 +367,8 @@ impl<'a> Case<'a> {
         Ok(())
     }
 
-    /// Reinstalls the machine and joins it as a new host, unless its daemon has come back as the old host.
+    /// Reinstalls the machine that has `role` and joins it to the pool as a new host, unless its daemon is already up
+    /// again under the old host identity.
     fn rejoin(&mut self, role: Role) -> Result<()> {
         let host = self.pool.host(self.role(role)?);
         if !self.outside.remove(&host.index()) {

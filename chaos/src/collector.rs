@@ -14,13 +14,13 @@ use tests::{Pool, VmProcess};
 
 use crate::observation::{CopyId, GuestLine, Recorder, Seen};
 
-/// Interval between two scans of the VM processes. A split brain shows after three scans.
+/// Interval between scans of the VM processes. Detecting a split brain (a VM running twice) takes three scans.
 const SCAN_EVERY: Duration = Duration::from_millis(200);
 
 /// Maximum length of a buffered console line; the probe guest never prints longer ones.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// The observer of a pool's VM processes during one run.
+/// Observes a pool's VM processes during a chaos run and records what it sees.
 #[derive(Debug, Clone, Copy)]
 pub struct Collector<'a> {
     pub pool: &'a Pool,
@@ -92,7 +92,8 @@ struct Tail<'a> {
 impl Tail<'_> {
     fn run(self) {
         let (_pace, ticks) = std::sync::mpsc::channel::<()>();
-        // Keep the log open, so that it can be read after the daemon has deleted its directory.
+        // Keep the VM process's log file open, so that it stays readable after the daemon has deleted the process's
+        // directory.
         let mut log = None;
         let mut machine = None;
         let mut console = Console::default();
@@ -105,7 +106,8 @@ impl Tail<'_> {
                 machine = Machine::connect(&self.process.dir).ok();
             }
             if let Some(connected) = machine.as_mut() {
-                // A stopped process doesn't answer, so ignore errors and retry while it is alive.
+                // Ignore read errors and keep polling while the VM process is alive: it doesn't answer while it is
+                // frozen by a fault.
                 self.read(connected, &mut console, &mut last).ok();
             }
             ticks.recv_timeout(SCAN_EVERY).ok();
@@ -124,7 +126,8 @@ impl Tail<'_> {
         }
         let name =
             format!("{}-vm-{}-e{}-{}.log", self.copy.host, self.copy.vm, self.copy.epoch, self.copy.process);
-        // The saved log is only for diagnosis, so failing to write it doesn't invalidate the run.
+        // Ignore a failure to save the VM's log: it is only for diagnosis and doesn't affect the result of the chaos
+        // run.
         std::fs::write(self.collector.logs.join(name), text).ok();
     }
 
@@ -183,7 +186,7 @@ impl Console {
     /// Adds a chunk and returns the lines that it completes, each with the offset of its first byte.
     fn feed(&mut self, offset: u64, data: &[u8]) -> Vec<(u64, String)> {
         if offset > self.next_offset {
-            // The console's ring buffer overflowed, so discard the partial line.
+            // A gap in the offsets means that the console's ring buffer overflowed, so discard the partial line.
             self.partial.clear();
         }
         let skip =
@@ -215,7 +218,8 @@ mod tests_of_console {
         // The console server may resend output from before the requested offset.
         assert_eq!(console.feed(3, b"cdef\n"), [(3, "cdef\n".to_owned())]);
         assert_eq!(console.feed(8, b"gh"), []);
-        // Skip bytes 10 to 19: the partial line that began at offset 8 must be discarded.
+        // Feed output at offset 20, so that bytes 10 to 19 are missing. The partial line that began at offset 8 must be
+        // discarded.
         assert_eq!(console.feed(20, b"ij\n"), [(20, "ij\n".to_owned())]);
         assert_eq!(console.next_offset, 23);
     }

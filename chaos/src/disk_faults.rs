@@ -16,7 +16,7 @@ use std::time::Duration;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum size of the ballast file. A disk that takes more is not the small disk of a test pool.
 const BALLAST_BYTES_MAX: usize = 4 << 30;
-/// Size of the chunks in which files are scanned for data; an all-zero chunk was probably never written.
+/// Granularity in bytes at which a file is searched for written data; an all-zero chunk is assumed to be unwritten.
 const PIECE_BYTES: usize = 512;
 
 /// Fills the disk that holds `dir` to the last byte, and returns the path of the ballast file.

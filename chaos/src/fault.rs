@@ -25,7 +25,7 @@ pub enum DiskPart {
     Reads,
     /// Writes to the block store's segment files.
     Writes,
-    /// Syncs of segments or of the Raft log.
+    /// Syncs of the block store's segment files or of the Raft log.
     Syncs,
 }
 
@@ -33,7 +33,7 @@ pub enum DiskPart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kept {
-    /// The Raft log.
+    /// The file that holds the Raft log.
     Log,
     /// The newest Raft snapshot of the pool state.
     Snapshot,
@@ -86,7 +86,8 @@ pub enum Fault {
     ShiftClock { victim: Victim, seconds: i64, away_ms: u64 },
     /// Delays `percent` percent of the calls to the host's daemon by up to `delay_ms`.
     DelayCalls { victim: Victim, delay_ms: u64, percent: u32, away_ms: u64 },
-    /// Duplicates `percent` percent of the calls to the host's daemon, up to `later_ms` later.
+    /// Delivers `percent` percent of the calls to the host's daemon twice. The duplicate follows after up to
+    /// `later_ms`.
     RepeatCalls { victim: Victim, later_ms: u64, percent: u32, away_ms: u64 },
     /// Limits further memory allocations of the host's processes to `mebibytes`.
     Squeeze { victim: Victim, mebibytes: u64, away_ms: u64 },
@@ -139,7 +140,7 @@ impl Fault {
         }
     }
 
-    /// Returns the fault's duration, or 0 for a fault that is not undone.
+    /// Returns how long the injected fault lasts, in milliseconds, or 0 for a fault that is never undone.
     #[must_use]
     pub fn away_ms(self) -> u64 {
         match self {

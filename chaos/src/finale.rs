@@ -29,7 +29,7 @@ pub fn run(pool: &Pool, recorder: &Recorder, vms: &[String]) -> Result<()> {
     run_beside(pool, recorder, vms, || {})
 }
 
-/// Like [`run`], with an additional verification that runs while the guests reboot.
+/// Runs the final phase of a campaign like [`run`], and also calls `verify` on another thread while the guests reboot.
 ///
 /// # Errors
 /// Fails if the pool is unreachable.
@@ -112,7 +112,7 @@ pub fn reboot_all(pool: &Pool, recorder: &Recorder, vms: &[String]) {
     }
 }
 
-/// Records the final list of the objects that the API clients created.
+/// Records which of the objects created by the API clients exist at the end of the chaos run.
 ///
 /// # Errors
 /// Fails if the pool is unreachable.
@@ -174,7 +174,7 @@ fn note_failure<T>(recorder: &Recorder, result: Result<T>) {
     }
 }
 
-/// Lists all leftovers as (kind, name).
+/// Lists the objects and resources that remain in the pool and on its hosts, as (kind, name).
 fn inventory(pool: &Pool) -> Result<Vec<(String, String)>> {
     let mut left = Vec::new();
     for kind in ["vm", "volume", "image"] {
@@ -207,7 +207,7 @@ fn inventory_of_host(host: &Host, left: &mut Vec<(String, String)>) {
         }
     }
     sockets_below(host.data_dir(), &mut |path| {
-        // Each of the host's disks legitimately has a `replica` socket.
+        // Don't report the `replica` sockets as leftovers, since each of the host's disks has one.
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if !name.starts_with("replica") && !path.ends_with(FAULT_SOCKET) {
             left.push(("socket".to_owned(), path.display().to_string()));

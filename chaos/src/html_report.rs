@@ -1,5 +1,5 @@
-//! The report of a run as a self-contained HTML file: the plotted timeline, a histogram of recovery times, faults and
-//! violations.
+//! Renders a chaos run's report as a self-contained HTML file: the timeline plot, a histogram of recovery times, the
+//! faults and the violations.
 
 use anyhow::Result;
 use std::fmt::Write;

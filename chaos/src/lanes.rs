@@ -13,16 +13,16 @@ use std::collections::BTreeMap;
 use crate::checkers::i1_single_copy::RAN_NS;
 use crate::observation::{CopyId, Observation, Seen};
 
-/// Maximum gap between two intervals in which a VM instance ran that are drawn as one bar. Scans come every 200 ms and
-/// may be late.
+/// Two periods in which a VM instance ran are drawn as one timeline bar if the gap between them is at most this long.
+/// Instances are sampled every 200 ms, and samples may be late.
 const SAME_RUN_MS: u64 = 800;
 
 /// What the colour of a bar in the timeline represents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Paint {
-    /// The bar shows the host with this name; each host has its own colour.
+    /// The host with this name; each host's bars have their own colour.
     Host(String),
-    /// The number of in-sync replicas.
+    /// The bar shows a volume's number of in-sync replicas.
     Replicas(usize),
     /// The period during which an injected fault is active.
     Fault,
@@ -39,7 +39,7 @@ pub enum Paint {
 pub struct Bar {
     /// Time at which the bar starts on the timeline, in milliseconds.
     pub from_ms: u64,
-    /// End time of the bar in the timeline plot, in milliseconds.
+    /// Time at which the bar ends on the timeline, in milliseconds.
     pub to_ms: u64,
     pub paint: Paint,
     /// Text shown inside the bar, if it fits.
@@ -192,7 +192,8 @@ fn placements(observations: &[Observation]) -> Vec<Lane> {
         let mut lanes = Vec::new();
         let mut last_to_ms = 0;
         for (_, mut bar) in bars {
-            // Trim a short overlap between two VM instances: it is only a hand-over that happened between two scans.
+            // Trim a short overlap between two instances of a VM: it only means that the VM changed hosts between two
+            // observations.
             if bar.from_ms < last_to_ms && bar.from_ms + SAME_RUN_MS >= last_to_ms && last_to_ms < bar.to_ms {
                 bar.from_ms = last_to_ms;
             }
@@ -208,7 +209,8 @@ fn in_sync(observations: &[Observation]) -> Vec<Lane> {
     let mut volumes: BTreeMap<&str, BTreeMap<u64, (u64, &Vec<String>)>> = BTreeMap::new();
     for observation in observations {
         if let Seen::InSync { volume, revision, hosts, .. } = &observation.seen {
-            // A lagging host may report an old revision late, so keep the first observation of each revision.
+            // Keep the time at which each revision was first observed, since a lagging host may report it again much
+            // later.
             volumes.entry(volume).or_default().entry(*revision).or_insert((observation.at_ms, hosts));
         }
     }
@@ -221,7 +223,7 @@ fn in_sync(observations: &[Observation]) -> Vec<Lane> {
         let name = format!("in sync: {name}");
         steps(&name, values, |hosts| Paint::Replicas(hosts.len()), |hosts| hosts.join(" "), observations)
     };
-    // Plot only the guests' disks; the many short-lived volumes would bury them.
+    // Plot only the VMs' disks; the many short-lived volumes would clutter the timeline.
     volumes.into_iter().filter(|(name, _)| name.ends_with("-disk")).filter_map(lane).collect()
 }
 

@@ -26,7 +26,8 @@ use std::time::{Duration, Instant};
 const LEG: Duration = Duration::from_secs(600);
 /// Time limit for a chaos run that injects operator mistakes; exceeding it means that something is wrong.
 const MISTAKES_MAX: Duration = Duration::from_secs(4 * 3600);
-/// Minimum remaining time for starting a final campaign; a shorter one would exercise nothing.
+/// Minimum time that must remain of a long chaos run to start one last campaign; a shorter campaign would exercise
+/// nothing.
 const LAST_LEG_MIN: Duration = Duration::from_secs(30);
 
 /// Injects faults into a pool of real processes under load, and checks its invariants.
@@ -309,7 +310,8 @@ fn attach_to(arguments: AttachArguments) -> Result<ExitCode> {
 fn scenarios(names: &[String]) -> Result<ExitCode> {
     let mut out = std::io::stdout();
     let all = scenario::load_all(&tests::binaries::workspace_dir().join("chaos/scenarios"))?;
-    // The name `all` excludes the operator-mistake scenarios, which the `people` command covers in one run.
+    // List the operator-mistake scenarios separately: the argument `all` omits them, since the `people` command runs
+    // them.
     let of_people: BTreeMap<String, Scenario> =
         Mistake::ALL.map(|mistake| (mistake.name().to_owned(), Scenario::of(mistake))).into();
     if names.is_empty() {
@@ -327,7 +329,8 @@ fn scenarios(names: &[String]) -> Result<ExitCode> {
     let chosen = all.iter().filter(|(name, _)| is_all || names.contains(name));
     let chosen = chosen.chain(of_people.iter().filter(|(name, _)| names.contains(name)));
     for (name, scenario) in chosen {
-        // Only `all` skips unsupported scenarios; one that is named explicitly fails with the reason.
+        // Skip an unsupported scenario only if `all` selected it. One that is named explicitly runs and fails with the
+        // reason.
         let lacks = case::unsupported_reason(scenario).filter(|_| is_all && !names.contains(name));
         series.run(name, lacks, || Ok(run_scenario(name, scenario, None)?.verdict));
     }

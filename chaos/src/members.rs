@@ -43,7 +43,8 @@ pub fn replace(pool: &Pool, recorder: &Recorder, host: &Host) -> Result<()> {
     join(pool, host)
 }
 
-/// Forgets a host once it is down, if the pool still lists it.
+/// Waits until the pool reports a host as down, then removes it with `poolctl host forget`. Does nothing if the pool no
+/// longer lists it.
 ///
 /// # Errors
 /// Fails if the pool refuses.
@@ -55,7 +56,7 @@ pub fn forget(pool: &Pool, host: &Host) -> Result<()> {
     pool.poolctl(&["host", "forget", host.name()])?.ok().map(drop)
 }
 
-/// Whether the pool lists a host; forgotten hosts are not listed.
+/// Returns whether `host` appears in `poolctl host list`, which omits forgotten hosts.
 ///
 /// # Errors
 /// Fails if the pool is unreachable.
@@ -70,7 +71,8 @@ pub fn is_listed(pool: &Pool, host: &Host) -> Result<bool> {
 pub fn remove(pool: &Pool, host: &Host) -> Result<()> {
     wait_for(DEADLINE, &format!("{} is removed", host.name()), || {
         let output = pool.poolctl(&["host", "remove", host.name()])?;
-        // If an NBD export blocks the removal, take its volume from the error's hint `poolctl volume nbd NAME --stop`.
+        // If an NBD export blocks the removal, stop it. The error's hint `poolctl volume nbd NAME --stop` names the
+        // volume.
         let served =
             output.stderr.split_once("poolctl volume nbd ").and_then(|(_, rest)| rest.split_once(' '));
         if let Some((volume, _)) = served {

@@ -10,13 +10,13 @@ pub enum Mistake {
     DiskNotMounted,
     /// All files on a disk are deleted while it is in use.
     DiskEmptied,
-    /// A disk is swapped for an empty one.
+    /// An operator replaces a host's disk with an empty one.
     DiskReplaced,
-    /// Two hosts get each other's disks.
+    /// The disks of two hosts are swapped.
     DisksMixedUp,
     /// A disk is restored from an outdated copy.
     OldDisk,
-    /// The block store of a host is deleted.
+    /// The operator deletes the contents of a host's block store.
     StoreEmptied,
     /// A host's data directory is restored from an outdated copy.
     OldDataFolder,
@@ -24,15 +24,15 @@ pub enum Mistake {
     HostCloned,
     /// A pool is recovered from a backup that lacks later changes.
     OldBackup,
-    /// The pool is recovered although all hosts are intact; the recovery is interrupted and then repeated.
+    /// An operator starts a pool recovery although all hosts are intact, interrupts it, and then runs it again.
     RecoveredTwice,
     /// A recovery names hosts that do not exist.
     RecoveryWithWrongName,
-    /// A recovery is started on a machine that is not a host, or on a host whose pool is working.
+    /// A pool recovery is started on a machine that is not a pool member, or on a host whose pool is healthy.
     RecoveryFromWrongHost,
     /// A host's name is changed in its configuration file.
     HostRenamed,
-    /// A host is configured with an address that its machine lacks, then with a new valid one.
+    /// The operator configures a host with an IP address that its machine doesn't have, and then with a valid new one.
     HostReaddressed,
     /// A host joins the pool but is never started.
     HostNeverStarted,
@@ -40,7 +40,7 @@ pub enum Mistake {
     ClockAtInstallation,
     /// The operator passes commands a name prefix that matches several objects.
     NamesArePrefixes,
-    /// A command is interrupted or killed, or its output is closed.
+    /// The operator interrupts or kills a `poolctl` command, or closes its output.
     ClientInterrupted,
 }
 
@@ -67,7 +67,7 @@ impl Mistake {
         Self::ClientInterrupted,
     ];
 
-    /// Returns the name of the mistake, which is also the name of its scenario.
+    /// Returns the name of this operator error, which is also the name of the chaos scenario that injects it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

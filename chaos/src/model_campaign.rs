@@ -64,7 +64,7 @@ fn kill_hosts(config: &Config, pool: &Pool, recorder: &Recorder) {
     }
 }
 
-/// Returns all hosts and disks to service, since a fault may have kept a step from exiting maintenance.
+/// Takes all hosts and disks out of maintenance, since an injected fault may have kept the test from doing so.
 fn end_maintenance(pool: &Pool) -> Result<()> {
     wait_for(HEALED_DEADLINE, "all hosts and disks are in service", || {
         for host in pool.hosts() {

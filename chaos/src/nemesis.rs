@@ -37,8 +37,8 @@ impl ActiveFault {
     pub fn takes_daemon(&self, host: usize) -> bool {
         match &self.undo {
             Undo::StartDaemons(hosts) => hosts.contains(&host),
-            // A daemon exits if its Raft log or block store can't be synced, and the OOM killer may end it under a
-            // memory limit.
+            // Disk and memory faults can end the daemon: it exits if its Raft log or block store can't be synced, and
+            // the OOM killer may end it under a memory limit.
             Undo::EmptyDisk { host: ill, .. } | Undo::HealDisk(ill) | Undo::Release { host: ill, .. } => {
                 *ill == host
             }
@@ -62,7 +62,7 @@ enum Undo {
     LiftLimit(usize),
     LiftFilter(String),
     HealDisk(usize),
-    /// The injection command that clears a fault inside a daemon, if it is still active.
+    /// Clears a fault inside a host's daemon, if it is still active, by sending this fault injection command.
     Inject(usize, &'static str),
     Release {
         host: usize,
@@ -143,7 +143,8 @@ fn cold_stop(pool: &Pool, order: u64, stop: impl Fn(&Host) -> Result<()>) -> Res
     Ok(Undo::StartDaemons(hosts))
 }
 
-/// Rejects a fault that would be meaningless at this host, or would legitimately lose data.
+/// Fails if injecting `fault` on `host` would be meaningless, or would lose data that the pool can't be expected to
+/// save.
 fn check_victim(pool: &Pool, host: &Host, fault: Fault) -> Result<()> {
     match fault {
         Fault::CutOneWay { to: other, .. } | Fault::CutPair { other, .. } if other == host.index() => {
@@ -290,8 +291,7 @@ fn send_injection(host: &Host, fault: &str) -> Result<()> {
 fn wait_for_exit_after_disk_fault(host: &Host) {
     let tail = host.log_tail();
     if DISK_FAILED.iter().any(|said| tail.contains(said)) {
-        // Ignore a timeout: the logged disk failure may predate the daemon's last start, in which case the daemon stays
-        // alive.
+        // Ignore a timeout: the daemon keeps running if the disk failure in its log dates from before its last start.
         wait_for(ENDS_WITHIN, "the daemon ends", || Ok(host.daemon().is_none())).ok();
     }
 }
@@ -350,7 +350,8 @@ fn filter_name() -> String {
     format!("lost{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Records the promised epochs on the disks of a host that was down, before its daemon can change them.
+/// Adds each volume's promised epoch, as found on a stopped host's disks, to the recording. Must run before the host's
+/// daemon restarts and can change them.
 fn record_promises(host: &Host, recorder: &Recorder) {
     let stores = [host.data_dir().join("store"), host.mount_point()];
     let entries = stores.iter().flat_map(|store| std::fs::read_dir(store.join("promises"))).flatten();

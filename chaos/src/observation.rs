@@ -15,11 +15,11 @@ use crate::fault::Fault;
 pub struct CopyId {
     /// Numeric id of the VM.
     pub vm: u64,
-    /// Epoch of the placement that the process was started for.
+    /// The VM's placement epoch for which this process was started.
     pub epoch: u64,
     /// Name of the host on which the VM instance runs.
     pub host: String,
-    /// Identifies the instance's process uniquely within the chaos run, even if its pid is reused.
+    /// Identifies this VM instance's process uniquely within the chaos run, even if its pid is reused.
     pub process: u64,
 }
 
@@ -31,16 +31,16 @@ pub enum Seen {
     Started { seed: u64, hosts: usize, lost_ms: u64 },
     /// The chaos run enters its next phase.
     Part { part: Part },
-    /// The VM is monitored: it is expected to keep running until the pool has healed.
+    /// The chaos run starts monitoring this VM, and expects it to keep running until the pool has healed.
     Watched { vm: u64, name: String },
     /// An injected fault begins; `struck` describes the affected component.
     FaultBegins { number: usize, fault: Fault, struck: String },
     /// A fault was undone, for example by restarting the daemon or restoring the network.
     FaultEnds { number: usize },
-    /// A scan found a VM instance. `vcpu_ns` is the guest's total CPU time at some instant between `from_ms` and the
-    /// observation.
+    /// A scan of the hosts' processes found an instance of a VM. `vcpu_ns` is the guest's total CPU time, read between
+    /// `from_ms` and the time of this observation.
     Copy { copy: CopyId, from_ms: u64, vcpu_ns: u64 },
-    /// A VM instance reported its status as a volume's owner.
+    /// A VM instance reported its epoch and write counters as the owner of a volume.
     Owner {
         copy: CopyId,
         volume: u64,
@@ -52,31 +52,33 @@ pub enum Seen {
         issued: u64,
         acknowledged: u64,
     },
-    /// The guest printed a line at `offset` in its instance's console.
+    /// A guest printed `line` at `offset` in the console output of VM instance `copy`.
     Guest { copy: CopyId, offset: u64, line: GuestLine },
-    /// The pool reported a volume's in-sync replicas and epoch as of a revision. Names may be reused, but `id` is
-    /// unique.
+    /// The pool reported a volume's in-sync replicas and epoch as of `revision`. `id` identifies the volume, since its
+    /// name may be reused.
     InSync { volume: String, revision: u64, hosts: Vec<String>, id: u64, epoch: u64, isr_version: u64 },
-    /// The epoch promised for each volume, read from the disk of a host that was down before its daemon restarts.
-    /// Stored as pairs, since JSON map keys can't be numbers.
+    /// The epoch that a host has promised for each volume, read from its disk while its daemon is down. Stored as
+    /// (volume, epoch) pairs, since JSON map keys can't be numbers.
     Promises { host: String, promises: Vec<(u64, u64)> },
     /// An operator replaced a host's store with an empty one, so its promises are gone.
     NewStore { host: String },
-    /// The pool refused a command. `before` and `after` list the objects that no other client changes, for comparison.
+    /// The pool refused a command. `before` and `after` list the objects that no other client changes, so that a
+    /// checker can verify that the command had no effect.
     Refused { command: String, said: String, before: Vec<String>, after: Vec<String> },
-    /// The pool reported its leader.
+    /// The pool reported `host` as its Raft leader.
     Leader { host: String },
     /// A host reported a VM's placement, as of the given revision of the VM.
     Placement { vm: u64, name: String, revision: u64, epoch: u64, host: String, state: String },
     /// A quorum read returned a VM's placement. The request was sent at `from_ms` and answered at the time of the
     /// observation.
     Located { vm: u64, from_ms: u64, revision: u64, epoch: u64, host: String },
-    /// A client's call on an object, sent at `from_ms` and answered or abandoned at the time of the observation.
+    /// A client's API request about a pool object. It was sent at `from_ms`, and answered or abandoned at the time of
+    /// this observation.
     Call { object: String, client: u64, from_ms: u64, asked: Asked, answer: Answer },
-    /// A client's call on a block of an exported volume, sent at `from_ms` and answered or abandoned at the time of the
-    /// observation.
+    /// A client's read or write of one block of an exported volume. It was sent at `from_ms`, and answered or abandoned
+    /// at the time of this observation.
     Block { volume: String, block: u64, client: u64, from_ms: u64, call: BlockCall },
-    /// The model-checked workload changed or read a volume.
+    /// The workload whose results are checked against a reference model changed or read a volume.
     Model { event: ModelEvent },
     /// The pool acknowledged that the object was created (or deleted).
     Acknowledged { object: String, exists: bool },
@@ -94,9 +96,9 @@ pub enum Seen {
     Crash { program: String, text: String },
     /// An operation missed its deadline.
     Stuck { what: String },
-    /// A log reports that a migration's memory verification found a mismatch.
+    /// A process's log shows that memory verification found a mismatch in a migration.
     MemoryDiffers { text: String },
-    /// A remark for the reader of the timeline.
+    /// A free-text annotation in the chaos run's timeline, meant for a human reader.
     Note { text: String },
 }
 
@@ -104,7 +106,7 @@ pub enum Seen {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Part {
-    /// Faults are being injected.
+    /// The main phase, in which faults are injected.
     Faults,
     /// Fault injection has ended, and the pool is expected to recover.
     Healing,
@@ -112,26 +114,27 @@ pub enum Part {
     Healed,
 }
 
-/// A call on a block and its outcome. Every stamp is written once; stamp 0 is the initial content.
+/// A client's read or write of one block, with its outcome. Each write stores a unique number, its stamp; stamp 0 is
+/// the initial content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "block-call", rename_all = "kebab-case")]
 pub enum BlockCall {
-    /// The write was acknowledged as durable.
+    /// The write with this stamp was acknowledged as durable.
     Wrote { stamp: u64 },
     /// The write got no reply: it may have taken effect, may do so later, or never.
     MayHaveWritten { stamp: u64 },
     /// A read returned the data of the write that `stamp` identifies.
     Read { stamp: u64 },
-    /// A read returned data that matches no single stamp.
+    /// A read returned data that is not the content of any single write.
     ReadTorn,
 }
 
-/// Consecutive sectors of one write.
+/// A run of consecutive sectors whose data comes from the same write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// Length of the run in 512-byte sectors.
     pub sectors: usize,
-    /// The stamp that identifies the write; 0 for zeros.
+    /// The unique value that the write stored in these sectors; 0 if they hold zeros.
     pub stamp: u64,
 }
 
@@ -140,31 +143,32 @@ pub struct Run {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum ModelEvent {
-    /// The creation of a zero-filled volume was requested.
+    /// The workload asked the pool to create a volume, which initially reads as zeros.
     Created { volume: String, sectors: usize },
     /// A volume was resized.
     Resized { volume: String, sectors: usize },
-    /// The snapshot, clone or imported volume `to` was created with the content of `from`.
+    /// A snapshot, clone or import created the object named `to` with the content of the object named `from`.
     Copied { from: String, to: String },
     /// A run of a volume's sectors, starting at `first`, was written, zeroed or discarded.
     Wrote { volume: String, first: usize, run: Run, is_sure: bool },
     /// A volume was reverted to a snapshot.
     Reverted { volume: String, snapshot: String, is_sure: bool },
-    /// The whole content of a volume or snapshot; empty if the pool says that it does not exist.
+    /// A volume or snapshot was read in full. `runs` is empty if the pool answered that it does not exist.
     Read { object: String, runs: Vec<Run> },
-    /// A volume's replica counts after the pool has healed. `requested` is `None` if a change to it got no response.
+    /// A volume's replica counts after the pool has healed. `requested` is `None` if a request to change the count got
+    /// no response.
     Replicas { volume: String, requested: Option<u64>, wanted: u64, in_sync: u64 },
-    /// A task is running; `obstacle` is what blocks it, or empty if it reports nothing.
+    /// A pool task is still running. `obstacle` describes what blocks it, and is empty if the task reports no obstacle.
     Running { task: String, progress: String, obstacle: String },
 }
 
-/// The operation that a client requested on an object.
+/// The operation that a chaos client requested on a pool object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Asked {
     /// Creates the object.
     Create,
-    /// Deletes the object.
+    /// Deletes the named VM or volume.
     Delete,
     /// Checks whether the object exists.
     Look,
@@ -176,11 +180,11 @@ pub enum Asked {
 pub enum Answer {
     /// The client's request succeeded.
     Done,
-    /// The object exists: a create failed for that reason, or a lookup found it.
+    /// The object exists: either a create call failed for that reason, or a lookup found the object.
     Exists,
     /// The object that the call named does not exist.
     Missing,
-    /// There was no response, or an inconclusive one: the operation may take effect later, or never.
+    /// The call got no response, or an inconclusive one, so it may or may not take effect later.
     Unknown,
 }
 
@@ -199,7 +203,7 @@ pub enum GuestLine {
 /// An observed event with its timestamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Observation {
-    /// Milliseconds since the start of the run.
+    /// Time of the observation, in milliseconds since the chaos run started.
     pub at_ms: u64,
     #[serde(flatten)]
     pub seen: Seen,

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 /// Sleeps for `time`.
 pub fn pause(time: Duration) {
-    // Nothing is ever sent on this channel, so the receive lasts for the full timeout.
+    // Sleep by waiting on a channel on which nothing is ever sent, so that the full timeout elapses.
     let (_pace, ticks) = mpsc::channel::<()>();
     ticks.recv_timeout(time).ok();
 }
 
-/// Repeats `step`, with a pause after each, until `stop` is set.
+/// Calls `step` repeatedly, pausing for `time` after each call, until `stop` is set.
 pub fn every(time: Duration, stop: &AtomicBool, mut step: impl FnMut()) {
     while !stop.load(Ordering::Relaxed) {
         step();

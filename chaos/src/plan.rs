@@ -15,7 +15,7 @@ const TWO_AT_ONCE: f64 = 0.2;
 /// Percentage of faults that are operator mistakes in a mixed campaign.
 const MISTAKES_PERCENT: u32 = 25;
 
-/// Pause between two mistakes in a run of only operator mistakes.
+/// Pause between two injected operator mistakes, in a campaign that injects no other faults.
 const MISTAKE_GAP_MS: u64 = 300;
 
 /// The kinds of faults that a campaign injects.
@@ -23,14 +23,14 @@ const MISTAKE_GAP_MS: u64 = 300;
 pub enum FaultMix {
     /// Failures of machines, disks and networks.
     Machines,
-    /// Both machine failures and operator mistakes.
+    /// Inject both infrastructure failures and operator mistakes.
     Mixed,
     /// Inject only operator mistakes, each `times` times.
     People { mistakes: Vec<Mistake>, times: u64 },
 }
 
 impl FaultMix {
-    /// Returns the fault plan's steps for a random seed. The sequence is finite only for [`Self::People`].
+    /// Returns the steps of the fault plan for `seed`. The iterator is endless, except for [`Self::People`].
     #[must_use]
     pub fn steps(&self, seed: u64, scale: Scale) -> Box<dyn Iterator<Item = Step>> {
         match self {
@@ -41,7 +41,7 @@ impl FaultMix {
     }
 }
 
-/// Returns each mistake `times` times, in random order.
+/// Returns a fault plan that injects each of the operator `mistakes` `times` times, in random order.
 fn only(mistakes: &[Mistake], seed: u64, times: u64) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(seed);
     let faults = |time| {
@@ -59,11 +59,11 @@ fn only(mistakes: &[Mistake], seed: u64, times: u64) -> Vec<Step> {
 pub struct Step {
     /// Fault-free time before the fault is injected, during which VMs migrate.
     pub gap_ms: u64,
-    /// Whether to wait for every VM's heartbeat first. Otherwise the fault may hit during the recovery from the
-    /// previous one.
+    /// Whether to wait for every VM's heartbeat before injecting the fault. Otherwise it may hit while the pool still
+    /// recovers from the previous fault.
     pub settle: bool,
     pub fault: Fault,
-    /// A second fault that is injected at the same time.
+    /// An optional second fault, injected at the same time as `fault`.
     pub also: Option<Fault>,
 }
 
@@ -84,7 +84,7 @@ pub struct Scale {
 pub struct Plan {
     random: StdRng,
     scale: Scale,
-    /// Number of operator mistakes so far; `None` if the plan has none.
+    /// Number of operator mistakes generated so far; `None` if this plan doesn't generate mistakes.
     mistakes: Option<u64>,
 }
 
@@ -208,8 +208,8 @@ impl Plan {
         }
     }
 
-    /// Picks how long a VM process is suspended: a third of the host-down timeout, which its lease survives, or four
-    /// fifths of that timeout.
+    /// Picks how long a VM process is stopped by SIGSTOP: either a third of the host-down timeout, which is short
+    /// enough to keep its lease, or four fifths of that timeout.
     fn stop_ms(&mut self) -> u64 {
         let lost = self.scale.lost_ms;
         if self.random.random_bool(0.5) { lost / 3 } else { lost * 4 / 5 }
@@ -266,7 +266,8 @@ mod tests {
     fn every_kind_of_fault_comes_and_absences_lie_around_the_loss() {
         let steps: Vec<Step> = Plan::new(1, SCALE).take(3000).collect();
         let kinds: BTreeSet<&str> = steps.iter().map(|step| step.fault.kind()).collect();
-        // Random plans omit bit flips, which only scenarios inject: a second fault could remove the good replicas.
+        // Expect every kind of fault except bit flips. Only fixed scenarios inject those, because in a random plan a
+        // second fault could remove the intact replicas.
         assert_eq!(kinds.len(), 29, "{kinds:?}");
         let aways: Vec<u64> = steps.iter().map(|step| step.fault.away_ms()).filter(|&ms| ms > 0).collect();
         assert!(aways.iter().any(|&ms| ms < SCALE.lost_ms / 3) && aways.iter().any(|&ms| ms > SCALE.lost_ms));

@@ -60,7 +60,7 @@ pub fn squeeze(host: &Host, mebibytes: u64) -> Result<Squeezed> {
 /// # Errors
 /// Fails if the cgroup can't be emptied.
 pub fn release(squeezed: &Squeezed) -> Result<()> {
-    // Loop until the cgroup is empty, since processes started meanwhile join it too.
+    // Loop until the memory-limited cgroup is empty, because processes forked in the meantime also belong to it.
     while let Some(pid) = first_process(&squeezed.group)? {
         enter(&squeezed.home, pid)?;
     }
@@ -68,7 +68,8 @@ pub fn release(squeezed: &Squeezed) -> Result<()> {
 }
 
 fn has_limit(root: &Path, limit: &str) -> bool {
-    // The cgroup v2 root has no limit file, so check whether it enables the controller for its children.
+    // The root of a cgroup v2 hierarchy has no limit file, so also check whether it enables the memory controller for
+    // its children.
     root.join(limit).exists()
         || fs::read_to_string(root.join("cgroup.subtree_control"))
             .is_ok_and(|controllers| controllers.split_ascii_whitespace().any(|name| name == "memory"))

@@ -24,7 +24,7 @@ pub enum Verdict {
     Correctness,
     /// A program crashed.
     Crash,
-    /// An operation missed its deadline.
+    /// A liveness check failed: some operation did not finish by its deadline.
     Liveness,
     /// All invariants held.
     Ok,
@@ -55,7 +55,7 @@ pub struct Report {
     pub migrations: BTreeMap<String, usize>,
     /// Longest downtime of a migration, in milliseconds.
     pub blackout_ms_max: f64,
-    /// Sum over all VMs of the highest write counter that the guest saw acknowledged.
+    /// Total number of disk writes acknowledged to the guests: the sum of each VM's highest acknowledged write counter.
     pub acknowledged_writes: u64,
     /// For each fault that killed a VM instance, the milliseconds until another instance ran.
     pub recovery_ms: Vec<u64>,
@@ -63,11 +63,11 @@ pub struct Report {
     pub undisturbed_outage_ms_max: u64,
     /// Number of recorded calls of the racing API clients.
     pub calls: usize,
-    /// Number of reads and writes of the exported volume's blocks.
+    /// Number of block reads and writes that the NBD clients made on the exported volume.
     pub block_calls: usize,
     /// Number of volumes and snapshots that were compared with the model.
     pub model_reads: usize,
-    /// Descriptions of the program crashes.
+    /// One description for each process that crashed during the chaos run.
     pub crashes: Vec<String>,
     /// The invariant violations found.
     pub violations: Vec<Violation>,
@@ -184,7 +184,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// Adds a run's report to the totals.
+    /// Adds the counts from one chaos run's report to the totals over all runs.
     pub fn add(&mut self, report: &Report) {
         self.runs += 1;
         if report.verdict != Verdict::Ok {

@@ -18,7 +18,7 @@ use tests::pool::Timing;
 use crate::mistake::Mistake;
 use crate::people::SPARES;
 
-/// Names of every scenario's VM and its volume.
+/// Names of the VM that every scenario runs, and of its volume.
 pub(crate) const VM: &str = "web";
 pub(crate) const VOLUME: &str = "web-disk";
 /// Phases of a migration in their order.
@@ -29,7 +29,7 @@ pub(crate) const PHASES: [&str; 7] =
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Scenario {
-    /// One-line description of the expected behaviour.
+    /// One-line description of the behaviour that the scenario expects from the pool.
     pub says: String,
     /// Number of hosts in the pool.
     #[serde(default = "three")]
@@ -43,10 +43,10 @@ pub struct Scenario {
     /// High-availability policy of the VM: `restart` or `none`.
     #[serde(default = "restart")]
     pub ha: String,
-    /// Timing profile of the pool.
+    /// Selects the pool's failure-detection timeouts: scaled down, or as in production.
     #[serde(default)]
     pub timing: Profile,
-    /// Migration phases. The steps run once for each, with `PHASE` replaced by its name.
+    /// Migration phases to test. The scenario's steps run once per phase, with `PHASE` replaced by the phase's name.
     #[serde(default)]
     pub phases: Vec<String>,
     /// The scenario's steps, in execution order.
@@ -124,11 +124,11 @@ pub enum Role {
     Source,
     /// The target host of the scenario's last `migrate` step.
     Target,
-    /// The VM's current host.
+    /// The host that currently runs the scenario's VM.
     Owner,
     /// The first host that has a replica and doesn't run the VM.
     Replica,
-    /// The second host that has a replica and doesn't run the VM.
+    /// The second of the hosts that store a replica of the VM's disk but don't run the VM.
     OtherReplica,
     /// The first host that neither runs the VM nor has a replica.
     Spare,
@@ -156,11 +156,11 @@ pub enum Blow {
     StopDaemon,
     /// Partitions the host from all other hosts.
     CutHost,
-    /// Cuts the link between the host and the host `from`.
+    /// Cuts the network link between the step's `at` and `from` hosts.
     CutPair,
     /// Drops all packets that the host sends to the host `from`.
     CutOneWay,
-    /// Partitions the host and the host `from` together from the rest.
+    /// Partitions the host and the host `from` from all other hosts; the two can still reach each other.
     CutTogether,
     /// Drops the host's control traffic between daemons; its replicas stay reachable.
     CutControl,
@@ -172,7 +172,7 @@ pub enum Blow {
     LosePackets,
     /// Limits the host's link to 8 Mbit/s.
     SlowLink,
-    /// Fills the host's disk.
+    /// Uses up all free space on the host's disk.
     FillDisk,
     /// Makes reads of segments fail with EIO.
     FailReads,
@@ -188,7 +188,7 @@ pub enum Blow {
     ClockBack,
     /// Delays half of the calls to the daemon by up to 0.8 s.
     DelayCalls,
-    /// Duplicates every call to the daemon, up to three seconds later.
+    /// Delivers every call to the daemon twice; the duplicate arrives up to three seconds later.
     RepeatCalls,
     /// Limits further memory allocations of the host's processes to 24 MiB.
     Squeeze,
@@ -206,7 +206,7 @@ pub enum Blow {
     CutAllPower,
 }
 
-/// One step of a scenario.
+/// One step of a chaos scenario.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Step {
@@ -223,12 +223,12 @@ pub enum Step {
         blow: Blow,
         /// The host to inject the fault into.
         at: Role,
-        /// The host at the other end of the link, for faults on a link.
+        /// For a fault on a network link, the host at the other end of the link from `at`.
         from: Option<Role>,
     },
     /// Keeps the faults active for this multiple of the host-down timeout.
     Hold(f64),
-    /// Undoes all faults, or only the oldest ones.
+    /// Undoes the injected faults: all of them, or the oldest `first`.
     Heal {
         /// Number of faults to undo, oldest first; `None` undoes all.
         first: Option<usize>,
@@ -239,7 +239,7 @@ pub enum Step {
     Poolctl {
         /// The arguments of `poolctl`.
         run: String,
-        /// The `poolctl` exit codes with which the step passes.
+        /// The `poolctl` exit codes that count as success for this scenario step.
         codes: Vec<i32>,
     },
     /// Waits until the migration has ended, and requires one of these outcomes.
@@ -248,7 +248,7 @@ pub enum Step {
     Runs {},
     /// Waits until every replica of the volume is in sync.
     InSync {},
-    /// Gives a host the role `marked`, so that later steps can refer to it.
+    /// Remembers the selected host, so that later scenario steps can refer to it by the role `marked`.
     Mark(Role),
     /// Waits until the pool reports a host in the given state.
     WaitHost {
@@ -257,9 +257,11 @@ pub enum Step {
         /// The host state to wait for, such as `lost`.
         state: String,
     },
-    /// Declares that the host may no longer be a member, so its daemon may exit until `rejoin`.
+    /// Tells the checks that the host may no longer be a pool member, so its daemon is allowed to exit until a `rejoin`
+    /// step.
     Outside(Role),
-    /// Reinstalls and rejoins a host named in an earlier `outside` step, unless it has come back by itself.
+    /// Reinstalls a host named in an earlier `outside` step and joins it to the pool again, unless it has come back by
+    /// itself.
     Rejoin(Role),
     /// Joins all spare machines concurrently.
     Join {},
@@ -316,7 +318,8 @@ mod tests_of_files {
         let all = load_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")).unwrap();
         assert!(all.len() >= 10, "{:?}", all.keys());
         for (name, scenario) in all {
-            // A scenario must end by waiting for recovery, or it would detect nothing.
+            // Every chaos scenario must end by waiting for the VM to run or its replicas to be in sync; otherwise it
+            // would detect no failure.
             assert!(matches!(scenario.steps.last(), Some(Step::Runs {} | Step::InSync {})), "{name}");
             let meant =
                 scenario.steps.iter().any(|step| matches!(step, Step::WaitPhase(phase) if phase == "PHASE"));

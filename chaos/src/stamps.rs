@@ -23,7 +23,7 @@ use crate::nbd::Export;
 use crate::observation::{BlockCall, Recorder, Seen};
 use crate::pace;
 
-/// Name of the stamped volume, which no other client uses.
+/// Name of the volume reserved for the clients that write stamped blocks.
 pub const VOLUME: &str = "chaos-stamped";
 /// Number of volume blocks that the clients use; few, so that their reads and writes contend.
 const BLOCKS: u64 = 6;
@@ -32,7 +32,7 @@ const BLOCK_BYTES: usize = 4096;
 pub const CLIENTS: u64 = 2;
 /// Pause between two calls of a client.
 const CALL_EVERY: Duration = Duration::from_millis(120);
-/// Interval between random decisions on whether to export the volume from another host.
+/// Interval at which the workload decides at random whether to move the volume's NBD export to another host.
 const MOVE_EVERY: Duration = Duration::from_secs(4);
 /// Deadline for exporting the volume once the pool has healed.
 const SERVED_DEADLINE: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ const SERVED_DEADLINE: Duration = Duration::from_secs(60);
 /// The socket of the volume's current NBD export, if any.
 type Served = Mutex<Option<PathBuf>>;
 
-/// The stamp-writing clients of one run.
+/// The NBD clients of a chaos run, which write uniquely identifiable values (stamps) to an exported volume.
 #[derive(Debug)]
 pub struct Stamps<'a> {
     pool: &'a Pool,
@@ -51,7 +51,7 @@ pub struct Stamps<'a> {
 }
 
 impl<'a> Stamps<'a> {
-    /// Creates clients that run until `stop` is set.
+    /// Creates the workload whose clients write and read stamped blocks until `stop` is set.
     #[must_use]
     pub fn new(pool: &'a Pool, recorder: &'a Recorder, stop: &'a AtomicBool, seed: u64) -> Self {
         Self { pool, recorder, stop, seed, served: Served::default() }
@@ -92,7 +92,8 @@ impl<'a> Stamps<'a> {
             let block = random.random_range(0..BLOCKS);
             let is_well = if random.random_bool(0.5) {
                 next += 1;
-                // The client id and a counter make the stamp unique and non-zero; 0 means never written.
+                // Stamp the block with a unique, non-zero value made of the client id and a counter; 0 marks a block
+                // that was never written.
                 self.write(open, client, block, (client + 1) << 32 | next)
             } else {
                 self.read(open, client, block)
@@ -125,16 +126,16 @@ impl<'a> Stamps<'a> {
     }
 }
 
-/// Exports the volume from a host and returns the socket's path.
+/// Serves the test volume over NBD from `host`, and returns the path of the NBD socket.
 fn serve(pool: &Pool, host: &str) -> Result<PathBuf> {
     let uri = pool.serve_nbd(VOLUME, host)?;
     socket_of(&uri).map(ToOwned::to_owned)
 }
 
-/// Reads every block once more after the pool has healed, then stops the export.
+/// Reads every block of the test volume once more after the pool has healed, then stops serving it over NBD.
 ///
 /// # Errors
-/// Fails if the volume can't be exported, which makes acknowledged writes unavailable.
+/// Fails if the volume can't be served or read, which means that acknowledged writes are unavailable.
 pub fn read_back(pool: &Pool, recorder: &Recorder) -> Result<()> {
     if !pool.items(&["volume", "list"])?.iter().any(|volume| volume["name"] == VOLUME) {
         return Ok(());
@@ -153,13 +154,13 @@ pub fn read_back(pool: &Pool, recorder: &Recorder) -> Result<()> {
     pool.json(&["volume", "nbd", VOLUME, "--stop"]).map(drop)
 }
 
-/// Returns the block content for a stamp. Every word differs, so that a torn block is detected.
+/// Returns the content of a block written with the given stamp. All its words differ, so that a torn block is detected.
 fn content(stamp: u64) -> Vec<u8> {
     let words = 0..(BLOCK_BYTES / size_of::<u64>()) as u64;
     words.flat_map(|word| if stamp == 0 { 0 } else { stamp.wrapping_add(word << 48) }.to_le_bytes()).collect()
 }
 
-/// Decodes a block into its stamp, or reports it as torn.
+/// Identifies the write whose stamp a block's data carries, or reports a torn read if the data matches no write.
 fn seen_in(data: &[u8]) -> BlockCall {
     let stamp = data.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     if content(stamp) == data { BlockCall::Read { stamp } } else { BlockCall::ReadTorn }

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 /// Maximum number of characters of a finding shown in the table.
 const SHOWN_CHARS: usize = 160;
 
-/// Limits on the effort spent to detect one disabled rule.
+/// Limits on the chaos campaigns that are run to check whether disabling one safety rule is detected.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
     /// Seed of the first campaign; later campaigns use consecutive seeds.
@@ -52,12 +52,12 @@ fn aimed_at(sabotage: Sabotage) -> Option<&'static str> {
     }
 }
 
-/// Whether the checkers detected a disabled rule.
+/// Whether the chaos checkers noticed that a safety rule was deliberately disabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detection {
-    /// A chaos campaign failed with the rule disabled, as it should.
+    /// A chaos campaign failed while the safety rule was disabled, so the checkers detect the rule's absence.
     Caught,
-    /// All campaigns passed despite the disabled rule.
+    /// All chaos campaigns passed with the safety rule disabled, so the checkers missed its violation.
     Missed,
 }
 
@@ -80,8 +80,8 @@ pub fn chosen(names: &[String]) -> Result<Vec<Sabotage>> {
     Ok(Sabotage::ALL.into_iter().filter(is_chosen).collect())
 }
 
-/// Runs campaigns, or the rule's targeted scenario, with the rule disabled until one fails. Prints a row for the table
-/// in `README.md`.
+/// Disables one safety rule and runs campaigns, or that rule's dedicated scenario, until one of them fails. Prints a
+/// row for the table in `README.md`.
 ///
 /// # Errors
 /// Fails if a campaign can't be run.

@@ -14,7 +14,7 @@ use crate::pace;
 
 /// Pause between two migrations, so that the guest also runs undisturbed for a moment.
 const MIGRATE_EVERY: Duration = Duration::from_millis(700);
-/// Pause between two changes of objects.
+/// Pause between two API calls with which a workload client creates or deletes objects.
 const CHANGE_EVERY: Duration = Duration::from_millis(1500);
 /// Kernel command line of the short-lived VMs that clients race to create and delete; a near-idle workload.
 const RACER_CMDLINE: &str = "wss=1M rate=1M busy=1";
@@ -25,7 +25,8 @@ const OBJECTS_MAX: usize = 4;
 const RACED: [&str; 4] = ["volume chaos-race1", "volume chaos-race2", "vm chaos-racer1", "vm chaos-racer2"];
 /// Prefix of every name that the clients use, so that no other object is ever touched.
 pub const PREFIX: &str = "chaos-";
-/// The conclusive exit codes of `poolctl`: success, no such object, and forbidden by the current state.
+/// The `poolctl` exit codes that tell a call's outcome for certain: success, no such object, and blocked by the current
+/// state.
 const DONE: i32 = 0;
 const NOT_FOUND: i32 = 3;
 const BLOCKED: i32 = 4;
@@ -33,11 +34,11 @@ const BLOCKED: i32 = 4;
 /// The clients of one campaign.
 #[derive(Debug, Clone, Copy)]
 pub struct Workload<'a> {
-    /// The pool under load.
+    /// The pool that the workload runs against.
     pub pool: &'a Pool,
     /// Receives the results of all calls.
     pub recorder: &'a Recorder,
-    /// Names of the VMs.
+    /// Names of the VMs in the pool under load.
     pub vms: &'a [String],
     /// Flag that stops the workload when set.
     pub stop: &'a AtomicBool,
@@ -135,7 +136,7 @@ impl Workload<'_> {
         });
     }
 
-    /// Starts, stops or migrates a VM that may not exist, without recording the result.
+    /// Starts, force-stops or migrates the named VM and ignores the result, since the VM may not exist.
     fn disturb(self, name: &str, starts: bool, random: &mut StdRng) {
         let target = self.pool.host(random.random_range(0..self.pool.hosts().len())).name();
         let arguments = match (starts, random.random_bool(0.5)) {
@@ -167,7 +168,8 @@ impl Workload<'_> {
                 if asked == Asked::Create && !output.stderr.contains("exists") {
                     return;
                 }
-                // A blocked deletion, such as that of a running VM, shows that the object exists.
+                // The call was refused either because the name is taken or because the object can't be deleted now
+                // (e.g. a running VM). Both show that the object exists.
                 Answer::Exists
             }
             _ => Answer::Unknown,
@@ -184,7 +186,7 @@ impl Workload<'_> {
     }
 }
 
-/// Records the tasks, the volumes' epochs and the leader, as an arbitrary host reports them.
+/// Records the pool's tasks, volume epochs and leader, as reported by whichever host answers.
 pub fn record_state(pool: &Pool, recorder: &Recorder) {
     let text =
         |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
@@ -249,7 +251,7 @@ fn placement(vm: &serde_json::Value) -> Option<(u64, u64, u64, String)> {
     Some((id, vm["revision"].as_u64()?, vm["epoch"].as_u64()?, host))
 }
 
-/// Records which of the contended objects exist, after all clients have stopped.
+/// Records which of the objects that the clients raced to create and delete still exist, once all clients have stopped.
 ///
 /// # Errors
 /// Fails if the pool is unreachable.

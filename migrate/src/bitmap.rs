@@ -28,7 +28,7 @@ impl PageBitmap {
         self.pages
     }
 
-    /// Returns the raw bitmap words.
+    /// Returns the bitmap's underlying 64-bit words, with one bit per page.
     #[must_use]
     pub fn words(&self) -> &[u64] {
         &self.words

@@ -12,20 +12,23 @@
 
 use std::time::Duration;
 
-/// Batches per measurement window (2 MiB): long enough to smooth out scheduling noise, short compared with a round.
+/// Number of page batches per throughput measurement window (2 MiB in total): enough to smooth out scheduling noise,
+/// yet short compared with a pre-copy round.
 const WINDOW_BATCHES: u32 = 8;
 
-/// Number of measurement windows to wait before compression is tried again after it turned out slower.
+/// Number of measurement windows to wait before retrying compression, after it proved slower than sending raw pages.
 const HOLD_WINDOWS: u32 = 32;
 
-/// Largest compressed size, in percent of the raw size, that justifies decompression time on the target.
+/// Compression is used only if it shrinks pages to at most this percentage of their size; a smaller gain isn't worth
+/// the target's decompression time.
 const RATIO_PERCENT_MAX: u64 = 85;
 
-/// Number of batches after which a compression trial ends if the pages do not compress.
+/// Number of batches after which a compression attempt is abandoned if the pages turn out to be incompressible.
 const TRIAL_BATCHES: u32 = 2;
 
-/// Number of measurement windows before compression is first retried on incompressible pages. The interval doubles with
-/// each retry up to [`HOLD_WINDOWS`], because a retry costs as much as sending its pages twice.
+/// Number of measurement windows to wait before trying compression again after pages proved incompressible. The wait
+/// doubles after each failed attempt, up to [`HOLD_WINDOWS`], because an attempt costs as much as sending its pages
+/// twice.
 const TRIAL_WINDOWS: u32 = 8;
 
 /// Encoding currently used for page data.
@@ -37,16 +40,16 @@ pub enum Codec {
     Compact,
 }
 
-/// The sender's size and timing measurements for one batch.
+/// Size and timing of one batch of pages, as measured by the migration source.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BatchTiming {
     /// Bytes of uncompressed page content in the batch.
     pub raw_bytes: u64,
-    /// Bytes handed to the link.
+    /// Bytes that the encoded batch takes on the migration link.
     pub sent_bytes: u64,
     /// Time from the end of the previous page batch to the end of this batch.
     pub elapsed: Duration,
-    /// Part of `elapsed` spent waiting for the link.
+    /// The part of `elapsed` that was spent waiting for the network link to accept data.
     pub waited: Duration,
 }
 
@@ -64,9 +67,9 @@ pub struct CodecChoice {
     window: BatchTiming,
     batches: u32,
     hold_windows: u32,
-    /// Number of measurement windows to wait if the next attempt at compression finds nothing to compress.
+    /// Number of measurement windows for which compression stays off if its next trial finds the pages incompressible.
     next_hold: u32,
-    /// Page bytes per second that the link carried without compression.
+    /// Throughput of the migration link without compression, in bytes of page content per second.
     raw_rate: f64,
 }
 
@@ -84,13 +87,13 @@ impl Default for CodecChoice {
 }
 
 impl CodecChoice {
-    /// Returns the codec for the next run of pages.
+    /// Returns the compression codec to use for the next run of pages.
     #[must_use]
     pub fn codec(&self) -> Codec {
         self.codec
     }
 
-    /// Records the measurements of a batch that was handed to the link.
+    /// Records the size and timing of a batch of pages sent to the migration target, as input for the codec choice.
     pub fn on_batch(&mut self, batch: BatchTiming) {
         self.window.raw_bytes += batch.raw_bytes;
         self.window.sent_bytes += batch.sent_bytes;

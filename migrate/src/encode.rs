@@ -30,35 +30,35 @@ use types::PageIndex;
 /// their clear, so more pages are sent twice; smaller chunks need more calls.
 pub(crate) const CHUNK_WORDS: usize = 16;
 
-/// Number of pages per chunk.
+/// Number of guest pages in a chunk, the unit in which the dirty log is cleared and pages are read.
 const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * WORD_PAGES;
 
 /// Selects the guest pages that a migration round sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoundScope {
-    /// The round covers all guest pages. Pages not in the bitmap are unchanged from the target's retained image and are
-    /// not read.
+    /// The round covers all guest pages. Those not in the round's page bitmap are unchanged from the target's retained
+    /// memory image, and are not read.
     Everything,
-    /// The pages marked in the dirty bitmap, sent while the guest runs.
+    /// A pre-copy round that sends the pages marked in the dirty bitmap while the guest keeps running.
     Dirty,
-    /// The dirty pages in the final round, with the guest paused. No page can become dirty any more, so no dirty bit is
-    /// cleared.
+    /// The final round, which sends the remaining dirty pages while the guest is paused. It doesn't clear their dirty
+    /// bits, since no page can be dirtied again.
     Last,
 }
 
-/// Error indicating that the link accepts no more batches or that the round was cancelled.
+/// Error that ends a round of page sending early, because the link accepts no more batches or the round was cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stopped;
 
 /// Destination of encoded page batches.
 pub trait BatchSink {
-    /// Hands over a batch that carries `page_bytes` of non-zero pages; blocks while the link is busy.
+    /// Sends an encoded batch that contains `page_bytes` bytes of non-zero pages. Blocks while the link is busy.
     ///
     /// # Errors
-    /// [`Stopped`] if the round must end early.
+    /// [`Stopped`] if the pre-copy round must end early.
     fn send(&mut self, stream: u8, batch: Bytes, page_bytes: u64) -> Result<(), Stopped>;
 
-    /// Returns the codec for the next run of pages.
+    /// Returns the compression codec to use for the next run of pages.
     fn codec(&self) -> Codec;
 
     /// Reports the number of pages that are still to be sent in the current pre-copy round.
@@ -100,21 +100,21 @@ pub struct RoundTotals {
 #[derive(Debug, Clone, Copy)]
 pub struct RoundPlan<'a> {
     pub round: Round,
-    /// Which pages the round covers, and whether the guest can still change them.
+    /// Which pages this migration round covers, and whether the guest can still modify them.
     pub scope: RoundScope,
-    /// Pages to send.
+    /// The guest pages to send in this migration round.
     pub pages: &'a PageBitmap,
     /// The part of `pages` to send, as a range of bitmap words; `None` sends all.
     pub window: Option<(usize, usize)>,
-    /// Number of bulk streams, which must be the same in all rounds.
+    /// Number of QUIC streams that carry page batches. It must be the same in all pre-copy rounds.
     pub streams: u8,
 }
 
-/// Encodes and sends one round. `held` tracks the pages that the target already has, and is updated with this round's
-/// pages.
+/// Encodes and sends the pages of one migration round. `held` tracks the pages that the target already has, and is
+/// updated with those sent now.
 ///
 /// # Errors
-/// An operation on the VM failed, or the sink stopped the round.
+/// Fails if an operation on the VM fails, or if `sink` stops the round.
 pub fn send_round<V: SourceVm, S: BatchSink>(
     vm: &V,
     plan: RoundPlan<'_>,
@@ -179,9 +179,9 @@ enum Kind {
 /// copy of those pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PagePrediction {
-    /// All of the next pages are predicted to be sent raw.
+    /// The encoder expects to send all of the next pages uncompressed.
     Plain,
-    /// Some of the next pages will be zero, or for another reason won't be sent uncompressed.
+    /// Some of the next pages are predicted not to be sent raw, for example because they are zero.
     Mixed,
 }
 
@@ -201,7 +201,7 @@ struct Encoder<'a, S> {
 }
 
 impl<S: BatchSink> Encoder<'_, S> {
-    /// Sends one run of selected pages: resident parts as data, the rest as zero pages.
+    /// Sends a contiguous range of guest pages: resident pages with their data, the others as zero pages.
     fn run<V: SourceVm>(
         &mut self,
         vm: &V,
@@ -271,7 +271,8 @@ impl<S: BatchSink> Encoder<'_, S> {
             }
             plain += 1;
         }
-        // Move the first page that can't be sent raw, and all pages after it, to the scratch buffer.
+        // Copy the first page that can't be sent raw, and all later pages, to the scratch buffer so that they can be
+        // encoded separately.
         self.scratch.clear();
         self.scratch.extend_from_slice(&bytes[plain * PAGE_BYTES..]);
         if plain > 0 {
@@ -291,7 +292,8 @@ impl<S: BatchSink> Encoder<'_, S> {
     }
 
     /// Classifies pages as zero, data, or a `Shortcut` that avoids sending the full page, and sends them in runs.
-    /// `known` is a shortcut already found for the first page, which `held` has already recorded.
+    /// `known` is a shortcut that the caller has already found for the first page and recorded in `held`, the model of
+    /// the target's memory.
     fn classify(
         &mut self,
         lane: usize,
@@ -306,8 +308,8 @@ impl<S: BatchSink> Encoder<'_, S> {
             let kind = if known.is_none() && is_zero(content) {
                 Kind::Zero
             } else {
-                // `held`, the record of the target's memory, learns of zero pages only when they are sent, so send the
-                // pending run of zeros before looking up this page.
+                // Send the pending run of zero pages before looking this page up in `held`: that record of the target's
+                // memory is updated only when pages are sent.
                 if open.as_ref().is_some_and(|stretch| stretch.kind == Kind::Zero) {
                     self.stretch(lane, open.take(), first, bytes)?;
                 }
@@ -315,8 +317,8 @@ impl<S: BatchSink> Encoder<'_, S> {
                 match known.take().or_else(look) {
                     None => Kind::Data,
                     Some(Shortcut::Kept) => Kind::Kept,
-                    // Send the pending run of pages first, so that frames go out in the order in which `held` recorded
-                    // the pages.
+                    // Send the pending run of pages before this page, so that frames go out in the order in which their
+                    // pages were recorded in `held`, the model of the target's memory.
                     Some(shortcut) => {
                         self.stretch(lane, open.take(), first, bytes)?;
                         self.shortcut(lane, PageIndex(at), &shortcut)?;
@@ -354,7 +356,8 @@ impl<S: BatchSink> Encoder<'_, S> {
         }
     }
 
-    /// Announces pages that are unchanged from the target's retained image, including its zero pages.
+    /// Sends frames without data for pages that equal those in the target's retained memory image. Pages that are zero
+    /// in that image are announced as zero pages.
     fn unchanged(&mut self, lane: usize, pages: Range<u64>) -> Result<(), EncodeError> {
         let mut at = pages.start;
         while at < pages.end {

@@ -27,8 +27,8 @@ const HEAD_BYTES: usize = 4 + 2 + 8;
 const RUN_HEAD_BYTES: usize = 4 + 8;
 const HASH_BYTES: usize = size_of::<MemoryHash>();
 
-/// Maximum index size in bytes, which covers 8 GiB of non-zero pages. A larger guest is transferred in full on its
-/// return migration.
+/// Maximum size in bytes of a retained memory image's page hash index; enough for 8 GiB of non-zero pages. A larger
+/// guest is transferred in full on its return migration.
 pub const INDEX_BYTES_MAX: usize = 64 << 20;
 
 /// Upper bound on the number of page hashes in an index.
@@ -37,14 +37,14 @@ pub const PAGES_MAX: u64 = (INDEX_BYTES_MAX / size_of::<MemoryHash>()) as u64;
 /// Description of the memory image that a host retained after a VM migrated away.
 #[derive(Debug, Clone)]
 pub struct RetainedPages {
-    /// Hashes of all pages of the image.
+    /// Hashes of all pages of the retained memory image.
     pub hashes: PageHashes,
-    /// Migration by which the VM left the host, if known.
+    /// The migration that took the VM away from this host and left this memory image behind, if known.
     pub left_by: Option<MigrationId>,
 }
 
-/// Encodes the index in the format that peers of version `reader` understand. Returns `None` if it would exceed
-/// [`INDEX_BYTES_MAX`].
+/// Encodes the page hashes of a retained memory image for a peer with wire version `reader`. Returns `None` if the
+/// result would exceed [`INDEX_BYTES_MAX`].
 #[must_use]
 pub fn encode(kept: &RetainedPages, reader: WireVersion) -> Option<Vec<u8>> {
     let hashes = &kept.hashes;
@@ -57,7 +57,7 @@ pub fn encode(kept: &RetainedPages, reader: WireVersion) -> Option<Vec<u8>> {
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&hashes.page_count().to_le_bytes());
     if version > VERSIONS[0] {
-        // Write the id of the migration that left this image, or 0 if it is unknown; no migration has id 0.
+        // Write the id of the migration after which this memory image was retained, or 0 (never a valid id) if unknown.
         out.extend_from_slice(&kept.left_by.map_or(0, |migration| migration.0).to_le_bytes());
     }
     let mut page = 0;
@@ -144,7 +144,8 @@ mod tests {
         assert_eq!(decode(&encode(&unknown, WireVersion::V5).unwrap(), 1000).unwrap().left_by, None);
     }
 
-    /// The encoding must match byte for byte, because 0.1 hosts abort the migration on any other format.
+    /// The page hash index sent to a release 0.1 host must keep its exact bytes, since that host aborts the migration
+    /// on any other format.
     #[test]
     fn a_peer_of_the_first_release_gets_its_version() {
         let bytes = encode(&kept(&[3]), WireVersion::V4).unwrap();
@@ -170,7 +171,7 @@ mod tests {
             }
             let longer = [&bytes[..], &[0]].concat();
             assert_eq!(decode(&longer, 1000).err(), Some(WireError::Index));
-            // Invalid runs: one followed by a lower page number, and one that ends past the end of memory.
+            // Corrupt the first page run's start, so that it lies after the next run or extends past the end of memory.
             for value in [999_u64, u64::MAX] {
                 let (mut wrong, at) = (bytes.clone(), runs_at + 4);
                 wrong[at..at + 8].copy_from_slice(&value.to_le_bytes());

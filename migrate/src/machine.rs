@@ -17,7 +17,7 @@ pub const PAGE_BYTES: usize = types::limits::BLOCK_BYTES;
 #[derive(Debug, thiserror::Error)]
 #[error("the VM failed to {action}: {cause}")]
 pub struct VmError {
-    /// The failed operation, e.g. "save its state".
+    /// The operation that failed, worded to follow "the VM failed to", e.g. "save its state".
     pub action: &'static str,
     /// Underlying error reported by the VM.
     #[source]
@@ -54,10 +54,10 @@ pub struct VcpuActivity {
 /// Point in time since which the dirty bitmap records guest writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrackedSince {
-    /// Dirty tracking has just started.
+    /// Dirty tracking has only just started, so earlier guest writes are not recorded.
     Now,
-    /// Dirty tracking has been on since the given migration brought the VM here, before it first ran on this host, and
-    /// no dirty bit has been cleared.
+    /// Dirty tracking began when the given migration brought the VM to this host, before the VM ran here. No dirty bit
+    /// has been cleared since.
     Arrival(MigrationId),
 }
 
@@ -153,7 +153,7 @@ pub type FaultSink = Box<dyn Fn(PageIndex) + Send>;
 /// Whether the source can currently deliver missing post-copy pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageSupply {
-    /// The source is connected and answers page requests.
+    /// The migration source is connected and answers requests for missing pages.
     Flows,
     /// The connection to the migration source is down.
     Broken,

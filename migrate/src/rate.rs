@@ -6,15 +6,15 @@
 use crate::moment::Moment;
 use std::{num::NonZeroU64, time::Duration};
 
-/// Maximum idle time for which the bucket accumulates credit. It is short so that a pause in sending is not followed by
-/// a burst.
+/// Maximum idle time for which the token bucket accumulates tokens. It is short so that a pause in sending is not
+/// followed by a burst.
 const BURST_TIME: Duration = Duration::from_millis(5);
 
 /// Token bucket that enforces a limit in bytes per second.
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
     bytes_per_s: NonZeroU64,
-    /// Time at which the rate limit has caught up with all bytes taken from the bucket so far.
+    /// Time by which the bucket's refill rate has made up for all bytes taken so far.
     paid_at: Moment,
 }
 

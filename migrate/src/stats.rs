@@ -48,7 +48,7 @@ impl PageCounts {
 /// Post-copy page fault statistics, as measured by the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FaultStats {
-    /// Number of waits for a missing page.
+    /// Number of page faults that had to wait for a page from the source.
     pub waits: u64,
     /// Total wait time, measured from the kernel's fault report until the page is installed.
     pub waited: Duration,
@@ -66,26 +66,27 @@ impl FaultStats {
 /// Statistics of one round of a migration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RoundStats {
-    /// Round number, starting at 1.
+    /// Number of the migration round, starting at 1.
     pub round: u32,
     /// Total size of the round's batches in bytes.
     pub bytes: u64,
     /// Pages sent in the round, by encoding.
     pub pages: PageCounts,
-    /// Time from the round's first page to the target's confirmation.
+    /// Time from sending the pre-copy round's first page until the migration target confirmed the round.
     pub took: Duration,
     /// Number of pages that the guest dirtied during the round.
     pub dirty_pages_after: u64,
 }
 
-/// Breakdown of the downtime at points that both sides agree on; the parts add up to the total.
+/// Breakdown of a migration's downtime into consecutive phases, which add up to the total. Source and target agree on
+/// the phase boundaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DowntimeParts {
     /// Time to stop the vCPUs.
     pub pause: Duration,
-    /// Time to drain the devices.
+    /// Time to complete the I/O that the VM's devices had in flight.
     pub drain: Duration,
-    /// Time to send the last pages, until the target confirmed them.
+    /// Time to send the last dirty pages and receive the target's confirmation.
     pub last_pages: Duration,
     /// Time to save the VM state, plus any time by which its transfer and restore took longer than sending the last
     /// pages.
@@ -132,9 +133,9 @@ pub struct MigrationStats {
     pub pages: PageCounts,
     /// Size of the saved VM state in bytes.
     pub state_bytes: u64,
-    /// Root hash of the verified memory; set if the hashes of both sides matched.
+    /// Root hash of the verified guest memory; set only if the source's and the target's hashes matched.
     pub memory_hash: Option<MemoryHash>,
-    /// Whether verification covered all memory rather than a sample.
+    /// Whether `memory_hash` covers all guest memory rather than a sample.
     pub memory_hash_is_full: bool,
     /// Pages still to send in this round.
     pub pages_remaining: u64,

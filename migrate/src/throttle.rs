@@ -20,7 +20,7 @@ const VCPU_PERCENT_MAX: u8 = 90;
 /// dirty pages.
 const EXPLAINED_PERCENT_MIN: u64 = 50;
 
-/// Estimates the dirty rate of each vCPU and derives its throttling.
+/// Estimates how fast each vCPU dirties memory, and computes how much to throttle it.
 #[derive(Debug, Default)]
 pub struct VcpuThrottler {
     before: Vec<VcpuActivity>,
@@ -31,7 +31,8 @@ pub struct VcpuThrottler {
 }
 
 impl VcpuThrottler {
-    /// Updates the estimates after a round that left `dirty_pages`. `vcpus` holds the current cumulative counters.
+    /// Updates the per-vCPU dirty rate estimates after a pre-copy round that ended with `dirty_pages` dirty pages.
+    /// `vcpus` holds each vCPU's cumulative activity counters.
     pub fn learn(&mut self, dirty_pages: u64, vcpus: Vec<VcpuActivity>) {
         let before = std::mem::replace(&mut self.before, vcpus);
         if before.len() != self.before.len() || before.is_empty() {
@@ -52,8 +53,8 @@ impl VcpuThrottler {
         }
     }
 
-    /// Returns the throttling of each vCPU that reduces the guest's dirty rate by `percent`, or `None` if it is
-    /// unchanged.
+    /// Computes per-vCPU throttle percentages that reduce the guest's dirty rate by `percent`. Returns `None` if they
+    /// equal the current ones.
     pub fn slow(&mut self, percent: u8) -> Option<Vec<u8>> {
         let percents = if percent == 0 { Vec::new() } else { self.percents_for(percent) };
         if percents == self.percents {
@@ -65,7 +66,8 @@ impl VcpuThrottler {
 
     fn percents_for(&self, percent: u8) -> Vec<u8> {
         if self.rates.is_empty() {
-            // Without estimates, throttle all vCPUs equally; assume a single vCPU if there are no counters.
+            // Without per-vCPU dirty rate estimates, throttle all vCPUs equally. If even the number of vCPUs is
+            // unknown, assume one.
             return vec![percent.min(VCPU_PERCENT_MAX); self.before.len().max(1)];
         }
         let limit = limit(&self.rates, f64::from(100 - percent.min(100)) / 100.0);
@@ -74,7 +76,8 @@ impl VcpuThrottler {
     }
 }
 
-/// Returns the per-vCPU rate cap that reduces the sum of `rates` to `share` of its value.
+/// Returns the cap on each vCPU's dirty rate at which the capped `rates` add up to the fraction `share` of their
+/// current sum.
 fn limit(rates: &[f64], share: f64) -> f64 {
     let mut sorted = rates.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -128,7 +131,7 @@ mod tests {
         dirtiers.learn(9_000, vec![activity(8_000, 0), activity(1_000, 0)]);
         assert_eq!(dirtiers.slow(50), Some(vec![56, 0]));
         assert_eq!(dirtiers.slow(50), None, "nothing new");
-        // Throttled by 56 %, the first vCPU dirties pages at 44 % of its full rate.
+        // Simulate the 56 % throttle: the first vCPU now dirties pages at 44 % of its full rate.
         dirtiers.learn(4_520, vec![activity(8_000 + 3_520, 0), activity(2_000, 0)]);
         assert_eq!(dirtiers.slow(50), None, "and it goes on to be slowed by as much");
         assert_eq!(dirtiers.slow(0), Some(Vec::new()));

@@ -19,7 +19,8 @@ const PIECE_WORDS: usize = 4;
 #[derive(Debug)]
 pub struct Unsent {
     words: Vec<AtomicU64>,
-    /// Bitmap of the missing pages that have not yet been sent on the urgent path, in response to a fault.
+    /// Bitmap of the missing pages that have not yet been sent urgently, that is, in response to a page fault on the
+    /// target.
     urgent: Vec<AtomicU64>,
     /// Index of the bitmap word at which the background sender continues. A page fault moves it to the faulted page,
     /// since the next faults are likely nearby.

@@ -24,7 +24,7 @@ pub enum WireVersion {
 }
 
 impl WireVersion {
-    /// All supported versions, newest first.
+    /// All supported versions of the migration protocol, newest first.
     pub const ALL: [Self; 2] = [Self::V5, Self::V4];
 
     /// The newest supported version of the migration protocol.

@@ -39,7 +39,8 @@ impl Tally {
     }
 }
 
-/// Adds the number and state of the remaining objects to a timeout failure, which names only one object.
+/// Extends a timeout failure, which names only one object of a batch, with the number of other unfinished objects and
+/// their state, `fate`.
 fn with_others(failure: Failure, fate: &str, others: usize) -> Failure {
     if others == 0 || failure.exit != Exit::TimedOut {
         return failure;

@@ -34,7 +34,7 @@ fn gone() -> Failure {
 
 /// Waits until the read end of the pipe is closed. Never returns if the output is a regular file.
 async fn pipe_closed(output: BorrowedFd<'_>) {
-    // Don't make the pipe non-blocking: other programs may share it, and nothing is written here.
+    // Leave the pipe in blocking mode: other programs may share it, and this function only polls it for an error.
     let watched = output.try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
     let Ok(watched) = watched else { return pending().await };
     if watched.ready(Interest::ERROR).await.is_err() {

@@ -19,12 +19,12 @@ pub fn is_kind(kind: &str, wanted: &str) -> bool {
     kind.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Returns whether `wanted` names an object such as `vm web`, with or without its kind.
+/// Returns whether `wanted` matches `object` (such as `vm web`), either in full or by its name alone (`web`).
 pub fn is_object(object: &str, wanted: &str) -> bool {
     object == wanted || object.split_once(' ').is_some_and(|(_, name)| name == wanted)
 }
 
-/// Keeps only the final `last` items, if a count is given.
+/// Drops all but the last `last` items; `None` keeps them all.
 pub fn keep_last<T>(items: &mut Vec<T>, last: Option<u32>) {
     let surplus = last.map_or(0, |last| items.len().saturating_sub(last as usize));
     items.drain(..surplus);

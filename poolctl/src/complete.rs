@@ -20,7 +20,7 @@ const VARIABLE: &str = "POOLCTL_COMPLETE";
 /// Timeout for fetching names from the pool during completion.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// Returns the kind of object that an argument takes, from its value name.
+/// Maps an argument's placeholder in the help text, such as `VM`, to the kind of object to complete.
 fn kind_of(value: &str) -> Option<Kind> {
     Some(match value {
         "VM" | "VM[@SNAPSHOT]" => Kind::Vm,

@@ -12,14 +12,15 @@ use std::{
     time::Duration,
 };
 
-/// Extra time before the command is dropped, so that the client's own deadline, which gives a more specific error,
-/// expires first.
+/// Grace period after `--timeout` before the running command is cancelled. It lets the API client's own deadline expire
+/// first, which gives a more specific error.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Time that a timed-out command has to finish before the watchdog thread intervenes.
+/// Time that a timed-out command gets to clean up before the watchdog thread ends the process.
 const END_LIMIT: Duration = Duration::from_secs(1);
 
-/// Runs a command with a time limit. A watchdog thread calls `stuck` if the command can't be dropped in time.
+/// Runs a `poolctl` command and cancels it at the time limit. If the command blocks and can't be cancelled, a watchdog
+/// thread calls `stuck`.
 ///
 /// # Errors
 /// Fails if the command fails or times out.

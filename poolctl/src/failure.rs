@@ -15,7 +15,7 @@ pub enum Exit {
     Usage = 2,
     /// An object that the command names does not exist.
     NotFound = 3,
-    /// The request is not possible in the pool's current state.
+    /// The pool's current state does not allow the requested operation.
     Blocked = 4,
     /// No host is reachable, or the reachable hosts have no quorum.
     NoQuorum = 5,
@@ -80,14 +80,14 @@ impl Failure {
         .with_remedy("upgrade poold on all hosts; `poolctl upgrade status` shows which ones are behind")
     }
 
-    /// Creates a failure without a remedy.
+    /// Creates a command failure with no suggested remedy.
     #[must_use]
     pub fn new(exit: Exit, reason: &str, object: impl Into<String>, cause: impl Into<String>) -> Self {
         let (object, cause) = (object.into(), cause.into());
         Self { exit, reason: reason.to_owned(), object, cause, remedy: String::new() }
     }
 
-    /// Returns the cause for a terminal, prefixed with the object unless the cause already names it.
+    /// Returns the error's headline for terminal output: `cause`, prefixed with `object` unless it already mentions it.
     #[must_use]
     pub fn headline(&self) -> String {
         let Self { object, cause, .. } = self;
@@ -119,7 +119,8 @@ impl Failure {
         Self::new(Exit::Failed, "LOCAL_ERROR", object, error.to_string())
     }
 
-    /// Returns the failure for an expired client-side deadline. `then` tells the operator what becomes of the request.
+    /// Returns the error for an expired client-side deadline. `then` is appended to the message, and says what happens
+    /// to the unfinished request.
     #[must_use]
     pub fn timed_out(object: impl Into<String>, limit: std::time::Duration, then: &str) -> Self {
         Self::new(Exit::TimedOut, "TIMED_OUT", object, format!("not finished within {limit:?}; {then}"))

@@ -15,17 +15,17 @@ use std::{
 };
 
 thread_local! {
-    /// Unix time in milliseconds of the oldest stale state used. Thread-local, because one thread makes all calls and
-    /// prints their results.
+    /// Unix time in milliseconds of the oldest stale pool state that a response was based on. It can be thread-local
+    /// because one thread makes all API calls and prints their results.
     static SINCE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Returns the Unix time in milliseconds of the stale state being shown, or `None` if the state is current.
+/// If the displayed pool state is stale, returns the Unix time in milliseconds at which it was last current.
 pub fn since_ms() -> Option<u64> {
     SINCE.get()
 }
 
-/// Converts the age of a state to a Unix time in milliseconds.
+/// Returns the Unix time in milliseconds at which a pool state that is `age` old was current.
 pub fn time_of(age: Duration) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(u64::MAX)
@@ -36,15 +36,15 @@ pub fn note(since_ms: u64) {
     SINCE.set(Some(SINCE.get().map_or(since_ms, |other| other.min(since_ms))));
 }
 
-/// Forgets that a stale pool state was used. Called when a watch is reopened.
+/// Clears the record that the command used a stale pool state. Called when a watch is reopened.
 pub fn forget() {
     SINCE.set(None);
 }
 
-/// A state time below this value means that the responding host has no pool state yet.
+/// A pool state timestamp (Unix milliseconds) below this value means that the responding host has no state yet.
 const NO_STATE_MS: u64 = 86_400_000;
 
-/// Returns the notice that is printed above stale output.
+/// Returns the warning printed above output that is stale because the responding host has no quorum.
 pub fn sentence(since_ms: u64) -> String {
     if since_ms < NO_STATE_MS {
         return "this host has no state of the pool yet, and has no quorum".to_owned();
@@ -61,7 +61,7 @@ pub fn check_result(result: Result<(), Failure>, is_change: bool) -> Result<(), 
     let Some(since_ms) = since_ms().filter(|_| !is_change) else { return result };
     let (object, cause) = match result {
         Ok(()) => ("pool".to_owned(), sentence(since_ms)),
-        // Not-found, blocked and usage errors were derived from stale state, so report them as no-quorum too.
+        // A not-found, blocked or usage error may be due to the stale state, so report it as a no-quorum failure too.
         Err(Failure { exit: Exit::NotFound | Exit::Blocked | Exit::Usage, object, cause, .. }) => {
             (object, format!("{cause}; {}", sentence(since_ms)))
         }
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(seen.exit, Exit::NoQuorum);
         assert!(seen.cause.starts_with("there is no vm `a`; as of 2000"), "{seen}");
         assert!(sentence(300).starts_with("this host has no state of the pool yet"));
-        // A command that changed the pool successfully doesn't fail just because it also read a stale state.
+        // Check that a command that successfully changed the pool still succeeds if it also read a stale pool state.
         assert_eq!(check_result(Ok(()), true), Ok(()));
         forget();
         assert_eq!(check_result(Ok(()), false), Ok(()));

@@ -9,13 +9,14 @@ use proto::v1::{Vm, VmRef, vm_service_client::VmServiceClient};
 
 /// Outcome of an idempotent request.
 pub enum RequestOutcome<T, O> {
-    /// The request was carried out; holds the response.
+    /// The pool applied the request and returned this response.
     Applied(T),
     /// Nothing was changed, because the returned object was already in the requested state.
     Unchanged(O),
 }
 
-/// Treats a rejected VM request as success if it was rejected for `reason` and the VM satisfies `is_so`.
+/// Makes a VM request idempotent: a rejection with code `reason` counts as success if `is_so` finds the VM already in
+/// the requested state.
 ///
 /// # Errors
 /// Returns the original failure in all other cases.

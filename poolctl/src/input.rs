@@ -36,7 +36,8 @@ pub fn open(path: &Path) -> io::Result<File> {
     let mut input = open_once(path)?;
     let kind = input.metadata()?.file_type();
     let is_named_device = kind.is_block_device() && path != Path::new(STANDARD);
-    // A file that is already partly read is copied from its current position.
+    // Use the input directly only if it is a block device or an unread file. Otherwise copy it from its current
+    // position.
     if is_named_device || kind.is_file() && input.stream_position()? == 0 {
         return Ok(input);
     }

@@ -33,7 +33,8 @@ pub fn watch() -> std::io::Result<oneshot::Receiver<Signal>> {
         // Sending the signal fails only if the program is already exiting.
         let _ = sender.send(signal);
         thread::sleep(CLOSE_LIMIT * 2);
-        // The command could not be dropped because it is blocked in a system call, so force the exit.
+        // The program is still running, so its command is blocked in a system call and can't be cancelled. Force the
+        // exit.
         let _ = crossterm::terminal::disable_raw_mode();
         std::process::exit(code(signal).into());
     })?;

@@ -32,7 +32,7 @@ pub const COMPARE_LIMIT: Duration = Duration::from_secs(2);
 pub enum Kind {
     Vm,
     Host,
-    /// A disk of a host.
+    /// A host's storage disk, as opposed to a VM's disk.
     Disk,
     Volume,
     /// A snapshot of a volume.
@@ -49,7 +49,7 @@ pub enum Kind {
     User,
     /// A snapshot of a VM.
     VmSnapshot,
-    /// A task, whose ID serves as its name.
+    /// A task. Tasks have no names, so the ID is shown instead.
     Task,
     /// A migration, whose ID serves as its name.
     Migration,

@@ -39,9 +39,9 @@ pub enum Format {
 
 /// An object that can be printed in every output format.
 pub trait Object: Serialize {
-    /// Value of `kind` in JSON. For a list, `List` is appended.
+    /// Value of the `kind` key in the object's JSON output. A list of such objects has `List` appended to it.
     const KIND: &'static str;
-    /// Column headings of the default table.
+    /// Column headings of the default table output.
     const COLUMNS: &'static [&'static str];
     /// Additional column headings for `-o wide`.
     const WIDE: &'static [&'static str];
@@ -55,10 +55,11 @@ pub trait Object: Serialize {
 struct One<'a, T> {
     #[serde(rename = "apiVersion")]
     api_version: &'static str,
-    /// Omitted if the object has its own `kind` field.
+    /// The object's kind; omitted if the object has its own `kind` field.
     #[serde(skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
-    /// Unix time in milliseconds since which the displayed pool state is stale; omitted if it is current.
+    /// If the displayed pool state is stale, the Unix time in milliseconds at which it was last current; otherwise
+    /// omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_since_ms: Option<u64>,
     #[serde(flatten)]
@@ -71,7 +72,7 @@ struct Many<'a, T> {
     api_version: &'static str,
     kind: String,
     revision: u64,
-    /// If the pool state is stale, the Unix time in milliseconds since which it has been.
+    /// Unix time in milliseconds at which the answering host's pool state became stale; `None` if it is current.
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_since_ms: Option<u64>,
     items: &'a [T],
@@ -144,7 +145,7 @@ impl<W: Write> Output<W> {
         self.write(&text)
     }
 
-    /// Prints `text` in the human-readable formats, and the object in all others.
+    /// Prints `text` if the output format is human-readable; otherwise prints `object` in the selected format.
     ///
     /// # Errors
     /// Fails if the output can't be written.
@@ -228,7 +229,8 @@ impl<W: Write> Output<W> {
 }
 
 fn one<T: Object>(object: &T) -> One<'_, T> {
-    // Avoid a duplicate `kind` key: many YAML parsers reject it, and the others keep the object's own value.
+    // Omit the `kind` key if the object has its own. Many YAML parsers reject a duplicate key, and the others would
+    // keep the object's value anyway.
     let has_kind = serde_json::to_value(object).is_ok_and(|value| value.get("kind").is_some());
     let kind = (!has_kind).then_some(T::KIND);
     One { api_version: API_VERSION, kind, stale_since_ms: freshness::since_ms(), object }
@@ -339,7 +341,7 @@ pub fn report_usage(error: &clap::Error, arguments: impl Iterator<Item: Into<OsS
         return ExitCode::SUCCESS;
     }
     if error.kind() == ErrorKind::InvalidUtf8 {
-        // Print clap's error without advice, because the arguments are not valid UTF-8.
+        // Print only clap's error: a suggested command can't be derived from arguments that are not valid UTF-8.
         error.print().ok();
         return ExitCode::from(Exit::Usage as u8);
     }
@@ -392,7 +394,7 @@ fn advice(kind: ErrorKind, words: &[String]) -> Option<String> {
 /// Condenses a clap error to one line, including the missing arguments that clap lists below its first line.
 fn usage_cause(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        // This clap error has no message, only the help text.
+        // Supply a message for this kind of clap error, whose text is only the command's help.
         return "the command is incomplete".to_owned();
     }
     let text = error.to_string();

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Redraw interval of a spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-/// Progress bar templates for a transfer and for the check of a file that precedes it.
+/// Progress bar templates: one for transferring a file, and one for checking the file before the transfer.
 const SENT: &str = "{bar:30} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} ETA {eta}";
 const CHECKED: &str = "{bar:30} {binary_bytes}/{binary_total_bytes} checked, ETA {eta}";
 
@@ -65,7 +65,7 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Creates a bar for a transfer of `bytes` bytes.
+    /// Creates a progress bar for a transfer of `bytes` bytes.
     #[must_use]
     pub fn new(bytes: u64) -> Self {
         let bar = ProgressBar::new(bytes);
@@ -73,7 +73,7 @@ impl Upload {
         Self { bar }
     }
 
-    /// Creates a bar for checking a file of `bytes` bytes before it is sent.
+    /// Creates a progress bar for verifying a file of `bytes` bytes before its upload.
     #[must_use]
     pub fn checked(bytes: u64) -> Self {
         let upload = Self::new(bytes);
@@ -81,7 +81,7 @@ impl Upload {
         upload
     }
 
-    /// Sets the number of bytes processed so far.
+    /// Moves the progress bar to `bytes`, the number of bytes processed so far.
     pub fn sent(&self, bytes: u64) {
         self.bar.set_position(bytes);
     }
@@ -100,7 +100,7 @@ pub struct MigrationBar {
 }
 
 impl MigrationBar {
-    /// Creates an empty migration bar.
+    /// Creates an empty progress bar for a live migration.
     #[must_use]
     pub fn new() -> Self {
         let bar = ProgressBar::new(1);
@@ -114,7 +114,8 @@ impl MigrationBar {
         self.bar.set_length((migration.memory_bytes / BLOCK_BYTES as u64).max(1));
         let remaining = migration.record.as_ref().map(|record| record.pages_remaining);
         let pages = migration.memory_bytes / BLOCK_BYTES as u64;
-        // `pages_remaining` is also 0 before the first page is sent, which must not look like completion.
+        // Keep the bar empty until data has been sent. `pages_remaining` is 0 before the first page too, which would
+        // otherwise look like completion.
         let begun = migration.record.as_ref().is_some_and(|record| record.bytes_sent > 0);
         self.bar.set_position(if begun { pages.saturating_sub(remaining.unwrap_or(pages)) } else { 0 });
         self.bar.set_message(line(migration));
@@ -154,7 +155,8 @@ fn line(migration: &v1::Migration) -> String {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // The default style is never used: the templates are literals in this file, and a test parses each.
+    // The fallback to the default style is unreachable: all templates are literals in this file, and a test parses each
+    // of them.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 

@@ -17,29 +17,29 @@ pub enum ValueError {
     /// A command-line value is below its minimum.
     #[error("`{text}` is too small; it must be at least {least}")]
     TooSmall {
-        /// The value that is too small, as it was typed.
+        /// The rejected value, exactly as the user typed it.
         text: String,
-        /// The smallest valid value.
+        /// The smallest valid value, as text for the error message.
         least: &'static str,
     },
     /// The label argument is neither `KEY=VALUE` nor `KEY-`.
     #[error("`{text}` is not a label; write KEY=VALUE to set a label or KEY- to remove it")]
     Label {
-        /// The argument that is not a valid label.
+        /// The invalid argument, as the user typed it.
         text: String,
     },
     /// A label has an empty value.
     #[error("`{key}=` has no value; to remove the label write `{key}-`")]
     NoLabelValue {
-        /// Key of the label.
+        /// Key of the label whose value is empty.
         key: String,
     },
-    /// One argument contains several labels.
+    /// The user put several labels into one command-line argument.
     #[error("`{text}` looks like several labels; separate them with spaces: {apart}")]
     SeveralLabels {
-        /// The argument that contains several labels.
+        /// The command-line argument, as typed, in which several labels are run together.
         text: String,
-        /// Suggested correction: the labels separated by spaces.
+        /// Suggested replacement for the argument: its labels, separated by spaces.
         apart: String,
     },
     /// The text is not an IPv4 address.
@@ -47,7 +47,7 @@ pub enum ValueError {
     Ipv4 {
         /// The invalid address, as the user typed it.
         text: String,
-        /// Suggested correction if the text is an address with a prefix length.
+        /// The address to suggest instead, if the user typed one with a prefix length.
         meant: Option<String>,
     },
     /// The argument does not name a pool setting.
@@ -57,20 +57,20 @@ pub enum ValueError {
          nbd-listen=DIR,PORTS (or any)"
     )]
     Setting {
-        /// The argument that names no pool setting.
+        /// The command-line argument that was not recognized as a pool setting.
         text: String,
     },
     /// The value is invalid for the pool setting.
     #[error("`{value}` is not a valid {name}: {wanted}")]
     SettingValue {
-        /// Name of the setting.
+        /// Name of the pool setting.
         name: String,
         /// The invalid value, as the operator wrote it.
         value: String,
-        /// Description of the valid values.
+        /// Description of the values that the pool setting accepts.
         wanted: &'static str,
     },
-    /// The path is not absolute.
+    /// A directory argument is not an absolute path.
     #[error("`{text}` is not an absolute path; write one such as /mnt/ssd2")]
     Folder { text: String },
     /// The text is neither an id of the expected kind nor a number.
@@ -78,7 +78,7 @@ pub enum ValueError {
     Id {
         /// The invalid ID as the user typed it.
         text: String,
-        /// Prefix of the expected kind of id, including the hyphen.
+        /// The prefix that the id should have, including the hyphen, such as `task-`.
         prefix: &'static str,
     },
 }
@@ -186,7 +186,7 @@ where
 {
     move |text| {
         let number = number::parse(text, least.into()..=most.into())?;
-        // The conversion can't fail, because both bounds fit into `T`.
+        // The fallback is never used: `number` is at most `most`, so it fits into `T`.
         Ok(T::try_from(number).unwrap_or(most))
     }
 }
@@ -231,7 +231,7 @@ fn some_bytes(text: &str, count: ByteCount) -> Result<ByteCount, AnyError> {
 /// Whether a new size is absolute or relative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SizeFrom {
-    /// The size is absolute.
+    /// The given size is the new total size, not an increase.
     Zero,
     /// The given size is an increase over the current size.
     Current,
@@ -262,7 +262,7 @@ pub fn new_size(text: &str) -> Result<NewSize, AnyError> {
 /// A change to one host label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Label {
-    /// Sets a label: `KEY=VALUE`.
+    /// `KEY=VALUE`: sets the label.
     Set(String, String),
     /// `KEY-`: removes the label.
     Remove(String),
@@ -297,17 +297,18 @@ pub enum Setting {
     Name(String),
     /// Default replica count of new volumes: `replicas-default=N`.
     ReplicasDefault(u32),
-    /// `cpu-overcommit=N`
+    /// CPU overcommit ratio: `cpu-overcommit=N`.
     CpuOvercommit(u32),
-    /// `cpu-profile=NAME`
+    /// The pool's default CPU profile: `cpu-profile=NAME`.
     CpuProfile(CpuProfile),
     /// Interval between periodic scrubs: `scrub-interval=DURATION` or `scrub-interval=never`.
     ScrubInterval(Duration),
-    /// `scrub-rate=BYTES`
+    /// Read rate of periodic scrubs, in bytes per second: `scrub-rate=BYTES`.
     ScrubRate(ByteCount),
-    /// `unclaimed-keep=DURATION`, `unclaimed-keep=never`
+    /// How long lost-found data is kept: `unclaimed-keep=DURATION` or `unclaimed-keep=never`.
     UnclaimedKeep(Duration),
-    /// `nbd-listen=DIR,FIRST-LAST`; the pool validates the value.
+    /// `nbd-listen=DIR,FIRST-LAST`: the socket directory and port range allowed for NBD servers. Validated by the pool,
+    /// not here.
     NbdListen(String),
 }
 
@@ -340,7 +341,7 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
         return Err(error());
     }
     let wrong = |wanted| ValueError::SettingValue { name: key.to_owned(), value: value.to_owned(), wanted };
-    // Reject zero, which means "unchanged" in the API.
+    // Parse a positive number. Zero is rejected because the API would read it as "leave unchanged".
     let number = || {
         value.parse().ok().filter(|number| *number > 0).ok_or_else(|| wrong("write a number of at least 1"))
     };

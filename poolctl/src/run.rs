@@ -44,8 +44,8 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     let mut session = Session { client, output, config_path };
     let stuck = move |limit| end(limit, global.output);
     let result = deadline::bounded(global.timeout, dispatch(noun, &mut session), stuck).await;
-    // Check for staleness before any further call, which might reach a current host. A no-quorum failure needs no extra
-    // warning, and scripts must see only that failure.
+    // Warn of a stale pool state before making any further call, which might reach an up-to-date host and hide the
+    // staleness. Skip the warning after a no-quorum failure, so that scripts see only that failure.
     let is_reported = result.as_ref().is_err_and(|failure| failure.exit == Exit::NoQuorum);
     if let Some(since_ms) = freshness::since_ms().filter(|_| is_change() && !is_reported) {
         warning(&format!("warning: {}", freshness::sentence(since_ms)));
@@ -61,7 +61,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     result
 }
 
-/// Exits the process when a timed-out command can't be dropped.
+/// Reports the timeout and exits `poolctl`. Used when a timed-out command is blocked and can't be cancelled.
 fn end(limit: Duration, format: Format) {
     // Restore the terminal, which is in raw mode if the command was at a password prompt.
     let _ = crossterm::terminal::disable_raw_mode();
@@ -94,7 +94,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::User(command) => user::run(command, session).await,
         Noun::Upgrade(command) => upgrade::run(command, session).await,
         Noun::Support(command) => support::run(command, session).await,
-        // `run` handles these commands before it creates a session.
+        // Not reached: `run` handles the completion and man page commands before it creates a session.
         Noun::Completion { .. } | Noun::Man { .. } => Ok(()),
     }
 }

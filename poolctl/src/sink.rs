@@ -14,7 +14,7 @@ use std::{
 pub enum Sink {
     /// A new file that appears under its final name only once it is complete.
     File(Box<NewFile>),
-    /// Standard output. Only the exit code shows whether the data is complete.
+    /// Standard output. The reader can tell only from `poolctl`'s exit code whether the data is complete.
     Output(io::Stdout),
 }
 

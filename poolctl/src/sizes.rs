@@ -19,7 +19,8 @@ pub fn whole(what: &str, given: ByteCount) -> u64 {
 }
 
 fn rounded(ByteCount(given): ByteCount) -> u64 {
-    // An unaligned size below 1 MiB probably lacks its unit. Pass it on, so that the pool suggests the intended size.
+    // Don't round an unaligned size below 1 MiB: the user probably forgot the unit, and the pool's error will suggest
+    // one.
     if given.is_multiple_of(BLOCK_BYTES as u64) || given < MIB {
         return given;
     }

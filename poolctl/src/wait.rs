@@ -44,7 +44,7 @@ pub async fn task(client: &Client, id: TaskId, object: &str, what: &str) -> Resu
     task_result(&last, id, object)
 }
 
-/// Prints each obstacle that persists for `OBSTACLE_DELAY`, so that it appears in the logs of scripts.
+/// Prints the reason why a task is blocked once it has persisted for `OBSTACLE_DELAY`, so that scripts log it.
 async fn print_obstacles(mut obstacles: watch::Receiver<String>, id: TaskId) -> Infallible {
     let mut printed = String::new();
     loop {

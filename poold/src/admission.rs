@@ -24,7 +24,7 @@ use poold_host::{
 use std::{io, path::Path, time::Duration};
 use tokio::net::TcpListener;
 
-/// How long a freshly booted host waits for the others, which may be booting too.
+/// How long the daemon on a freshly booted host waits for the pool's other hosts, which may be booting too.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why this host must not start.
@@ -36,7 +36,7 @@ pub enum AdmissionError {
     /// The start counter can't be read or written.
     #[error("{file}: {source}", file = .data.join("starts").display())]
     Starts {
-        /// The data directory that holds the start counter.
+        /// The data directory whose `starts` file counts the daemon's starts.
         data: std::path::PathBuf,
         source: io::Error,
     },
@@ -45,11 +45,10 @@ pub enum AdmissionError {
     Server(#[from] ServerError),
 }
 
-/// The host that asks to be admitted.
+/// A host whose daemon is starting and asks the pool to admit it.
 pub struct StartingHost<'a> {
     /// The host's data directory.
     pub data: &'a Path,
-    /// The host's configuration.
     pub config: &'a HostConfig,
     /// The host's TLS identity.
     pub identity: &'a SharedIdentity,
@@ -58,8 +57,8 @@ pub struct StartingHost<'a> {
 }
 
 impl StartingHost<'_> {
-    /// Checks this daemon start with the other hosts, then increments and announces the start counter. Returns the
-    /// listener and the start counters.
+    /// Asks the other hosts whether this daemon may start, then increments the host's start counter and announces it.
+    /// Returns the listener and the start counters.
     ///
     /// # Errors
     /// Fails if the host must not start.
@@ -67,7 +66,8 @@ impl StartingHost<'_> {
         let at = |source| AdmissionError::Starts { data: self.data.to_owned(), source };
         let (starts, exists) = Starts::open(self.data).map_err(at)?;
         if !exists {
-            // Without a start counter file, read the other hosts' addresses from the Raft log, which alone has them.
+            // The start counter file, which normally lists the other hosts' addresses, is missing. Read the addresses
+            // from the Raft log instead.
             let state = self.held_state().await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the pool's state can't be read before the start");
                 PoolState::default()
@@ -107,7 +107,8 @@ impl StartingHost<'_> {
         let RoundResult { known, answered, .. } = ask(&options, starts.own()).await?;
         let start = starts.count(known, self.boot_id).map_err(at)?;
         options.others.retain(|(host, _)| answered.contains(host));
-        // Announce the new start count. A peer that already knows it has seen a copy of this data directory start.
+        // Announce the incremented start counter. If a peer has already recorded this value, a copy of this data
+        // directory was started too, and the peer refuses this start.
         let own = OwnStarts::Counted(start.saturating_sub(1));
         if let Err(refused) = announce(&options, own, starts, self.config.listen).await {
             starts.take_back(start).map_err(at)?;

@@ -27,18 +27,18 @@ fn log_filter(settings: [(&str, Option<String>); 3]) -> (Targets, Vec<String>) {
 }
 
 fn main() -> ExitCode {
-    // Tune the allocator for the block store's buffers. Also, the Raft log library allocates 23 MiB of zeros and
-    // touches little of it, which costs nothing if it gets pages of its own.
+    // Tune the allocator for the block store's buffers. This also gives the Raft log library's 23 MiB zeroed allocation
+    // its own pages, so that the large part that it never touches uses no memory.
     poold_host::replica::heap::tune_allocator();
     let cli = Cli::parse();
-    // Ignore configuration errors here; the command itself reports them.
+    // Load the host configuration for its log settings only. Ignore errors here, because `serve` reports them itself.
     let config = match &cli.command {
         CliCommand::Serve { data, .. } => HostConfig::load(data).ok().flatten(),
         _ => None,
     };
     let log_json = matches!(cli.command, CliCommand::Serve { log_json: true, .. })
         || config.as_ref().is_some_and(|config| config.log_format == Some(LogFormat::Json));
-    // Write no log file into a directory that isn't a host's data directory.
+    // Write a log file only if the given directory has a host configuration, and so is a real data directory.
     let is_member = config.is_some();
     let usual = match &cli.command {
         CliCommand::Serve { .. } => LOG_FILTER,

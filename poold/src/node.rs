@@ -84,7 +84,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Failure to start the node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The supervisor of VM processes can't be opened.
+    /// Initialising the supervisor of this host's VM processes failed.
     #[error(transparent)]
     Processes(#[from] ProcessError),
     /// The image store can't be opened.
@@ -93,7 +93,7 @@ pub enum NodeError {
     /// The block store can't be opened.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// A system file can't be read.
+    /// A system file that the daemon needs at startup can't be read.
     #[error("{what}: {source}")]
     System {
         /// Path of the system file that can't be read.
@@ -114,9 +114,9 @@ pub enum NodeFailure {
     Panic(tokio::task::JoinError),
 }
 
-/// The running node.
+/// Handles to the running components of this host's daemon.
 pub struct Node {
-    /// The node's gRPC services.
+    /// The gRPC services that this host's daemon serves.
     pub routes: Routes,
     /// Receives the node's fatal failure, if one occurs.
     pub failed: oneshot::Receiver<NodeFailure>,
@@ -206,7 +206,8 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
     tasks.spawn(meter.run(context.shutdown.clone()));
-    // A witness runs no VMs and stores no data, so it needs none of these tasks.
+    // Start the background tasks for networks, volumes and images, except on a witness, which runs no VMs and stores no
+    // data.
     if !context.witness {
         tasks.spawn(networks.run(supervisor.clone()));
         tasks.spawn(copies.clone().watch_damage());
@@ -290,7 +291,7 @@ async fn watch(
                     stopped = Some(NodeFailure::Panic(error));
                     break;
                 }
-                // A task returns normally only at shutdown, so this is not a failure.
+                // Background tasks return normally only at shutdown, so a normal return is not a failure.
                 Some(Ok(())) => {}
                 None => break,
             },

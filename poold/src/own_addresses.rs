@@ -8,10 +8,10 @@ use std::{
 };
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Interval for polling whether a missing local IP address has appeared.
+/// Interval between checks of whether this machine has acquired an IP address that the daemon is waiting for.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Interval between warnings about an address that is still missing.
+/// Interval between warnings that this machine doesn't have a configured IP address yet.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Listen backlog of the metrics port.

@@ -51,7 +51,7 @@ pub struct TestHost {
     pub address: SocketAddr,
     /// The host's data directory.
     pub data_dir: PathBuf,
-    /// The running daemon parts, or `None` while the host is down.
+    /// The running components of the host's daemon, or `None` while the host is down.
     running: Option<Running>,
 }
 
@@ -105,9 +105,10 @@ impl TestHost {
         let dir = IdentityDir::open(&self.data_dir).unwrap();
         let keeper = IdentityTask { consensus: consensus.clone(), dir, identity }.run(shutdown.clone());
         let counts = starts::monitor_starts(starts, consensus.clone(), self.address);
-        // Ignore the monitor's result: a real daemon exits when the pool rejects its start, but here the test decides.
+        // Ignore the result of `monitor_starts`. A real daemon exits if the pool rejects its start; a test host runs
+        // until the test stops it.
         let counts = async { drop(counts.await) };
-        // Answer UDP probes in place of the block store.
+        // This test host runs no block store, so open its UDP port and answer reachability probes in its place.
         let port = udp_port(self.address).await;
         let tasks = vec![
             tokio::spawn(answer_for(port, SOON * 20)),
@@ -180,7 +181,8 @@ pub fn free_address() -> SocketAddr {
     }
 }
 
-/// Binds the UDP port at an address, waiting for the join's probe responder to release it.
+/// Binds a UDP socket to `address`, retrying while the port is still held by the responder that answers a join's
+/// connectivity probes.
 async fn udp_port(address: SocketAddr) -> UdpSocket {
     let start = Instant::now();
     loop {
@@ -266,7 +268,7 @@ impl TestPool {
         .await;
     }
 
-    /// Joins a host with this name without starting it.
+    /// Joins a new host named `name` to the test pool, without starting its daemon.
     pub async fn join(&self, name: &str, token: &str) -> Result<TestHost, JoinError> {
         let (config, _) = join(self.join_options(name, token)).await?;
         Ok(TestHost {
@@ -347,8 +349,8 @@ impl TestPool {
     }
 }
 
-/// Returns whether a state contains a change made by [`TestPool::change`]. Compares all bytes, since real token hashes
-/// can begin with any byte.
+/// Returns whether `state` contains the token that [`TestPool::change`] created for `secret`. Compares the whole hash,
+/// since a real token's hash could start with the same byte.
 pub fn has_change(state: &PoolState, secret: u8) -> bool {
     state.tokens.values().any(|token| token.secret_hash == [secret; 32])
 }

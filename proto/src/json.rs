@@ -49,7 +49,7 @@ pub fn ordered<S: Serializer>(map: &HashMap<String, String>, serializer: S) -> R
     map.iter().collect::<BTreeMap<_, _>>().serialize(serializer)
 }
 
-/// Serializes an absent record as its default, so that scripts find every key.
+/// Serializes `None` as the type's default value, so that the JSON output has every key that scripts expect.
 pub fn or_default<T: Default + Serialize, S: Serializer>(
     record: &Option<T>,
     serializer: S,

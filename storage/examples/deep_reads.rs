@@ -24,7 +24,7 @@ use storage::{HashedBlocks, ReplicaHistory, Tail, View, VolumeOp};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
-/// Prints a line.
+/// Like `println!`, but returns a write error to the caller instead of panicking.
 macro_rules! say {
     ($($part:tt)*) => { writeln!(std::io::stdout(), $($part)*)? };
 }
@@ -38,7 +38,8 @@ const GENERATIONS: u64 = 127;
 /// Size of each volume in blocks (256 MiB).
 const BLOCKS: u64 = 1 << 16;
 
-/// Writes per generation and blocks per write: 1 MiB in total, or 1/256 of the volume.
+/// Number of writes to each generation of clones, and blocks per write. Together they cover 1 MiB, or 1/256 of the
+/// volume.
 const WRITES: usize = 16;
 const WRITE_BLOCKS: u64 = 16;
 
@@ -145,8 +146,8 @@ fn main() -> Result<()> {
     for count in [1, 16] {
         let (mut of_plain, mut of_clone) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
-            // Use different offsets for each volume: their blocks with the same index are adjacent in the log, which
-            // would favor the second volume.
+            // Read different random blocks from each volume. Blocks with the same index in the two volumes are adjacent
+            // in the log, so reading the same ones would favor the volume that is read second.
             let mut places =
                 || (0..READS).map(|_| random.random_range(0..=BLOCKS - count)).collect::<Vec<u64>>();
             of_plain.push(store.read(PLAIN, count, &places())?);

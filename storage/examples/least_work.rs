@@ -97,7 +97,7 @@ fn replicate(file: &File, place: ReplicaLocation, writes: &Receiver<()>) -> Resu
     let (key, mut data) = (key()?, buffer());
     for (write, ()) in writes.iter().enumerate() {
         if place == ReplicaLocation::Remote {
-            // Model a remote replica's decryption by encrypting, which costs the same.
+            // Simulate the cost of a remote replica's decryption by encrypting, which takes as long.
             encrypt(&key, &mut data)?;
         }
         file.write_all_at(&data, write as u64 % FILE_WRITES * WRITE_BYTES as u64)?;
@@ -110,7 +110,7 @@ fn key() -> Result<LessSafeKey> {
     Ok(LessSafeKey::new(key))
 }
 
-/// Encrypts `data` in place. The ciphertext is never used, so reusing the nonce is harmless.
+/// Encrypts `data` in place to measure the cost. The ciphertext is never used, so reusing the nonce is harmless.
 fn encrypt(key: &LessSafeKey, data: &mut [u8]) -> Result<()> {
     let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
     let sealed = key.seal_in_place_separate_tag(nonce, Aad::empty(), data);

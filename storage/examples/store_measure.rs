@@ -45,7 +45,7 @@ const BLOCKS: u64 = 1 << 18;
 /// Number of writes per group commit, as at queue depth 32.
 const DEPTH: usize = 32;
 
-/// Capacity of the store in bytes; small enough that garbage collection must keep most of the log live.
+/// Capacity of the store in bytes: only twice the data written, so that garbage collection has to relocate live blocks.
 const CAPACITY: u64 = 2 * BLOCKS * BLOCK_BYTES as u64;
 
 /// A disk wrapper that counts the bytes written.

@@ -28,7 +28,8 @@ const PIECE_BYTES: usize = BLOCK_BYTES;
 /// Maximum number of chunks in one vectored write: a header and a data chunk per frame.
 const CHUNKS_MAX: usize = 2 * FRAMES_MAX;
 
-/// Size of the coalescing buffer. It holds the headers of a few dozen frames until they are sent or acknowledged.
+/// Size of the buffer in which small pieces of outgoing frames are coalesced. It holds the headers of a few dozen
+/// frames until they are sent or acknowledged.
 const SMALL_BYTES: usize = 8 << 10;
 
 /// Size of the frame prefix, which holds the header length and the data length.
@@ -88,7 +89,7 @@ pub struct ChunkQueue {
 }
 
 impl ChunkQueue {
-    /// Returns the buffer for appending small pieces.
+    /// Returns the buffer in which small writes are coalesced, with space for at least a frame prefix.
     pub fn small(&mut self) -> &mut BytesMut {
         if self.small.capacity() - self.small.len() < PREFIX_BYTES {
             self.small.reserve(SMALL_BYTES);

@@ -6,15 +6,17 @@
 
 use libc::c_int;
 
-/// Free memory that an arena retains (the trim threshold); matches the data in flight on one connection.
+/// Bytes of free memory that a malloc arena keeps instead of returning them to the kernel (`M_TRIM_THRESHOLD`). Equal
+/// to the data in flight on one connection.
 const TRIM_THRESHOLD_BYTES: c_int = 16 << 20;
 
-/// Allocations of at least this size are mapped separately and unmapped when freed. The library that stores the Raft
-/// log allocates 45 buffers of this size for statistics and barely touches them; served from reused heap memory, all of
-/// them would have to be zeroed.
+/// Allocations of at least this size get their own mapping, which is unmapped when they are freed. The library that
+/// stores the Raft log allocates 45 statistics buffers of this size and barely touches them. Fresh mappings are already
+/// zero, whereas reused heap memory would have to be cleared in full.
 const MMAP_THRESHOLD_BYTES: c_int = 512 << 10;
 
-/// Configures the allocator to retain free memory. Must be called before any thread is spawned.
+/// Configures malloc to keep freed memory for reuse instead of returning it to the kernel. Must be called before any
+/// thread is spawned.
 pub fn tune_allocator() {
     // SAFETY: the arguments are plain integers, and no other thread is allocating.
     let kept = unsafe {

@@ -17,20 +17,22 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Buffer space reserved for each read from a socket.
 pub const READ_BYTES: usize = 128 << 10;
 
-/// Remaining payload size from which a separate read system call is cheaper than a copy.
+/// If at least this many bytes of a payload are still to come, a separate read system call for them is cheaper than
+/// copying them from the buffer.
 pub const LARGE_BYTES: usize = 32 << 10;
 
 /// Maximum number of chunks taken from a QUIC stream at once; enough for a few dozen blocks in minimum-size packets.
 const PIECES_MAX: usize = 64;
 
-/// Maximum number of buffered chunks before they are coalesced: one full batch after a partial frame.
+/// Maximum number of received chunks buffered before they are coalesced. Allows one full read on top of a partial
+/// frame.
 const WAITING_MAX: usize = 2 * PIECES_MAX;
 
 /// The buffered receive side of a stream.
 pub trait Incoming: Send + Unpin {
     /// Returns the number of buffered bytes.
     fn buffered_len(&self) -> usize;
-    /// Waits until more bytes have been buffered.
+    /// Waits until more bytes from the stream have arrived in the receive buffer.
     fn fill(&mut self) -> impl Future<Output = io::Result<()>> + Send;
     /// Returns the first `len` bytes as a contiguous slice. They must already be buffered.
     fn first(&mut self, len: usize) -> &[u8];
@@ -44,8 +46,8 @@ pub trait Incoming: Send + Unpin {
     /// Appends the next `len` bytes to `out`, waiting for any that are not buffered yet.
     fn read(&mut self, len: usize, out: &mut BytesMut) -> impl Future<Output = io::Result<()>> + Send {
         async move {
-            // If only a few bytes are missing, read them through the buffer together with the following frames;
-            // otherwise read directly into `out`.
+            // If only a few bytes are missing, refill the receive buffer, which also fetches the following frames. Read
+            // a larger remainder directly into `out`.
             while self.buffered_len() < len && len - self.buffered_len() < LARGE_BYTES {
                 self.fill().await?;
             }
@@ -67,7 +69,7 @@ pub struct Buffered<S> {
 }
 
 impl<S> Buffered<S> {
-    /// Wraps a stream with an empty buffer.
+    /// Creates a buffered reader over `stream`, with nothing buffered yet.
     pub fn new(stream: S) -> Self {
         Self { stream, buffer: BytesMut::new() }
     }
@@ -115,7 +117,7 @@ impl<S: AsyncRead + Send + Unpin> Incoming for Buffered<S> {
 pub struct QuicChunks {
     stream: quinn::RecvStream,
     waiting: PendingChunks,
-    /// Reusable slots for the next chunks read from the stream.
+    /// Reusable array into which the next chunks are read from the QUIC stream.
     slots: Box<[Bytes]>,
 }
 
@@ -206,7 +208,7 @@ impl PendingChunks {
         self.bytes -= len;
     }
 
-    /// Coalesces the first `len` bytes into one chunk.
+    /// Copies the first `len` buffered bytes into one contiguous chunk.
     fn join(&mut self, len: usize) {
         let mut joined = BytesMut::with_capacity(len);
         self.consume(len, |part| joined.extend_from_slice(part));

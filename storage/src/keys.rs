@@ -12,7 +12,7 @@ pub struct TreeId(pub u64);
 pub struct BlockVersion {
     /// Epoch of the write that produced the block.
     pub epoch: Epoch,
-    /// Sequence number of the write.
+    /// Sequence number of the write that produced the block.
     pub sequence: Sequence,
 }
 
@@ -22,6 +22,6 @@ pub struct PageKey {
     pub tree: TreeId,
     /// Height of the page in the tree; leaves have level 0.
     pub level: u8,
-    /// Index of the page among the pages of its level.
+    /// Position of this block map page among the pages on the same tree level.
     pub index: u64,
 }

@@ -10,37 +10,44 @@ use types::Sabotage;
 /// A safety rule of the block store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
-    /// A replica durably records a new owner's epoch, its promise to reject older ones, before it accepts that owner.
+    /// Before a replica accepts a new owner, it durably records that owner's epoch as a promise to reject all older
+    /// epochs.
     PromiseIsDurable,
     /// A replica accepts only operations from the owner epoch that it has promised.
     EpochIsChecked,
-    /// A replica accepts only operations of the latest attachment.
+    /// A replica accepts operations only from the owner's most recent attachment session.
     SessionIsChecked,
-    /// An older owner's batched operations are either written before a newer epoch is promised, or never written.
+    /// Once a replica promises a newer epoch, it writes none of the operations that it had batched from an older owner;
+    /// they are written before the promise or never.
     PromiseIsABarrier,
     /// A replica accepts writes only in sequence order, without gaps.
     NoGap,
-    /// Writes at the end of a replica that diverge from the volume's history are invalidated before a resync.
+    /// Before a resync, a replica's latest writes are invalidated if they diverge from the volume's history.
     DivergentTailIsCut,
-    /// A voided block is remembered until it is overwritten, even across a restart of the replica.
+    /// A block that was invalidated for a resync stays marked as invalid until it is overwritten, even if the replica
+    /// restarts.
     VoidIsRemembered,
     /// A replica that is being resynced stores a tombstone for every discarded block, also for one that it has not received yet.
     ResyncKeepsDiscards,
-    /// A batch is admitted only if the disk still has space for a checkpoint and for garbage collection.
+    /// A log batch is accepted only if it leaves enough disk space for a checkpoint and for garbage collection.
     CheckpointHasRoom,
     /// A log batch is replayed only if it is complete.
     BatchIsWhole,
     /// A write is acknowledged when every member of the in-sync set has it.
     AllMembersAcknowledge,
-    /// Acknowledgements also wait for a joining replica, which may enter the in-sync set at any moment.
+    /// A write is acknowledged only once a joining replica has it too, since that replica may enter the in-sync set at
+    /// any time.
     JoiningCounts,
     /// A replica leaves the in-sync set only through a committed Raft entry.
     LeavesByCommit,
-    /// Members with a shorter tail are extended to the longest tail before a new owner serves I/O.
+    /// Before a new owner serves I/O, it copies missing writes to every in-sync replica that has fewer writes than
+    /// another.
     TailIsExtended,
-    /// Members that are missing during a recovery leave the in-sync set before the new owner serves I/O.
+    /// In-sync replicas that are unreachable when a new owner recovers the volume leave the in-sync set before it
+    /// serves I/O.
     MissingAreRemoved,
-    /// The source of a resync holds all writes up to the point from which the target receives live writes.
+    /// A resync copies only from a replica that has every write up to the position at which the resyncing replica
+    /// starts to receive new writes directly.
     SourceHoldsAll,
     /// A read completes only after the overlapping writes in flight are acknowledged.
     ReadsAwaitWrites,
@@ -50,7 +57,7 @@ pub enum Rule {
     SnapshotIsDurable,
     /// A resync also copies the snapshots that a replica has missed.
     SnapshotsFollow,
-    /// Batches cut off by a power loss are never resurrected by a later replay.
+    /// Log batches that were discarded after a power loss never reappear in a later log replay.
     LostBatchesStayLost,
     /// A log segment is freed only after a durable checkpoint no longer needs it.
     SegmentAwaitsCheckpoint,
@@ -58,30 +65,33 @@ pub enum Rule {
     PageIsTheLatest,
     /// If durable batches are missing from the log, only the state from before the gap is trusted.
     GapIsDistrusted,
-    /// After a power loss of all hosts, a member counts only if it still has the log with which it was admitted. The
-    /// guard is in `pool-state`; this simulation shows why it is needed.
+    /// After all hosts lose power, an in-sync replica is trusted only if its store still has the log with which it
+    /// joined the in-sync set. `pool-state` enforces this; the simulation here shows why it is needed.
     #[cfg(test)]
     MemberKeepsItsLog,
-    /// A store without any data of a volume that an owner has opened on it reports the replica as lost, not as empty.
+    /// If a store has no data for a volume that an owner once opened there, it reports the replica as lost, not empty.
     LostIsNotEmpty,
     /// Blocks that a clone inherits from its origin count as written at the time of cloning, even next to blocks copied
     /// by a resync.
     OriginCountsAsCloned,
-    /// Layers that no log record names are numbered separately, because a replay assigns them different numbers than
-    /// the original run did.
+    /// Block map layers that no log record refers to get their ids from a separate counter, because a log replay
+    /// numbers them differently than the original run did.
     UnnamedLayersKeepApart,
     /// A clone keeps the position at which it was cloned even if a resync rebases its live data, because its snapshots
     /// still depend on the origin.
     CloneRemembersItsStart,
-    /// A clone's replica is based on the origin snapshot only in a store where that snapshot is complete.
+    /// A store builds a clone's replica on the origin snapshot only if its own copy of that snapshot is complete.
     CloneOfWholeSnapshot,
-    /// A revert of a clone's origin does not count as the start of the clone's own data.
+    /// Only a clone's own layers determine the sequence number at which its data begins; reverts in its origin are
+    /// ignored.
     CloneBeginsByItself,
     /// A resync reads each block from any replica that has it intact, and copies it as damaged if none does.
     ResyncPassesDamage,
-    /// A replica that the pool has dropped or keeps refusing stops joining, so that it does not block other replicas.
+    /// The owner stops trying to add a replica to the in-sync set if the pool has dropped it or keeps refusing it, so
+    /// that other replicas can join.
     FormerReplicasStopJoining,
-    /// A new replica of a linked clone shares blocks with its origin or another relative in the same store.
+    /// A resynced replica of a linked clone shares blocks with the clone's origin, or with a related volume, in its
+    /// store.
     ResyncKeepsSharing,
 }
 
@@ -170,7 +180,8 @@ impl Rule {
 
 #[cfg(any(test, feature = "simulation"))]
 impl Rule {
-    /// Rules that matter when several volumes share a store and its layers. The whole-pool simulation can disable them.
+    /// Safety rules for linked clones, which share block map layers with other volumes in a store. The whole-pool
+    /// simulation can disable them.
     pub const OF_CLONES: [Self; 5] = [
         Self::OriginCountsAsCloned,
         Self::UnnamedLayersKeepApart,

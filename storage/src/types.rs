@@ -15,7 +15,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub struct IsrMember {
     /// The store that holds the replica.
     pub store: StoreId,
-    /// The incarnation of the store in which the replica was in sync.
+    /// The incarnation that the store had when its replica was known to be in sync.
     pub incarnation: Incarnation,
 }
 
@@ -23,7 +23,8 @@ pub struct IsrMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     pub epoch: Epoch,
-    /// First sequence of the epoch; `None` until its owner has activated the volume, and for an epoch that never wrote.
+    /// Sequence number of the epoch's first write. `None` until the epoch's owner has activated the volume, and for an
+    /// epoch without writes.
     pub start: Option<Sequence>,
 }
 
@@ -64,7 +65,7 @@ pub enum VolumeProposal {
 }
 
 impl VolumeProposal {
-    /// Returns the volume of the proposal and the epoch of the proposing owner.
+    /// Returns the volume that this proposal changes, and the epoch of the owner that proposed it.
     #[must_use]
     pub fn of(&self) -> (VolumeId, Epoch) {
         match self {
@@ -84,7 +85,7 @@ pub enum ProposalError {
     /// The in-sync set has changed since the version that the proposal was based on.
     #[error("the in-sync set has changed; it is at version {} now", view.isr_version)]
     Conflict { view: VolumeView },
-    /// The pool has definitively rejected the proposal.
+    /// The pool has rejected the owner's proposal, so it was certainly not committed.
     #[error("refused: {cause}")]
     Refused { cause: String },
     /// The pool did not respond; the proposal may or may not have been committed.
@@ -92,22 +93,24 @@ pub enum ProposalError {
     Unavailable { cause: String },
 }
 
-/// A replica's history according to the pool state, which tells its store what data it should hold.
+/// What the pool state knows about a replica's past. The store uses it to tell whether it should hold data for the
+/// replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaHistory {
     /// The replica may be empty: it is new or out of sync, or no owner has activated the volume yet.
     Blank,
-    /// The replica is in sync and an owner has activated the volume, so the store has at least promised an epoch. If it
-    /// has no data, its disk was replaced, wiped or not mounted.
+    /// The replica is in sync and an owner has activated the volume, so the store must have at least a promised epoch
+    /// for it. If the store has nothing, its disk was replaced, wiped or not mounted.
     Opened,
-    /// An operator chose this replica as complete, because no in-sync replica was left. It is rejected if any part is
-    /// missing.
+    /// No in-sync replica was left, and an operator chose to recover from this one as a complete replica. Its store
+    /// refuses to serve it if any part is missing.
     Chosen,
-    /// An operator chose this replica although its resync was unfinished, and accepted the data loss, so it is used as
-    /// it is.
+    /// An operator chose to recover from this replica although its resync was unfinished, and accepted the data loss.
+    /// The replica is served with whatever blocks it has.
     ChosenIncomplete,
-    /// The replica belongs to a linked clone that another replica serves. If empty, it can start from the blocks of a
-    /// related volume. Requires feature level 6, because the store may write records that older releases don't know.
+    /// The replica belongs to a linked clone whose data another replica already holds. If this replica is empty, it can
+    /// start from the blocks of a related volume. Requires feature level 6, because the store may write records that
+    /// older releases don't know.
     LinkedClone(RelatedVolumes),
 }
 
@@ -116,10 +119,10 @@ pub enum ReplicaHistory {
 pub struct RelatedVolumes {
     /// The snapshot that the clone was made from, unless it was deleted.
     pub origin: Option<Origin>,
-    /// Another volume with the same ancestry that is in sync in this store.
+    /// Another volume that shares the clone's ancestry and has an in-sync replica in this store.
     pub relative: Option<Relative>,
-    /// Whether the origin or an older related volume is still being copied to this store. If so, delaying the clone's
-    /// resync saves space.
+    /// Whether the clone's origin, or an older volume with the same ancestry, is still being copied to this store. If
+    /// so, delaying the clone's resync lets it share that volume's blocks.
     pub is_awaited: bool,
 }
 
@@ -128,11 +131,10 @@ pub struct RelatedVolumes {
 pub struct Origin {
     /// The volume that the snapshot belongs to.
     pub volume: VolumeId,
-    /// Id of the snapshot.
     pub snapshot: SnapshotId,
-    /// Position in the origin's write order at which the snapshot was taken.
+    /// Position in the origin volume's write order at which the cloned snapshot was taken.
     pub at: Tail,
-    /// The clone's epoch at the time of cloning, if the pool still remembers it.
+    /// The epoch that the clone had when it was created, if its epoch history still goes back that far.
     pub cloned_in: Option<Epoch>,
     /// The oldest epoch in the clone's epoch history in the pool state.
     pub oldest_epoch: Epoch,
@@ -141,21 +143,19 @@ pub struct Origin {
 /// A volume that probably has many blocks in common with a linked clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Relative {
-    /// Id of the related volume.
     pub volume: VolumeId,
-    /// The related volume's newest snapshot that the pool has recorded as taken. A resync may still discard a newer
-    /// snapshot, along with everything based on it.
+    /// The newest snapshot of `volume` that the pool has recorded as taken. Newer ones are unsafe to build on, because
+    /// a resync may still discard them.
     pub newest_snapshot: Option<SnapshotId>,
 }
 
 /// The pool's authorization for an owner to attach to a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
-    /// Current epoch of the volume.
+    /// The volume's current epoch, for which this attachment is valid.
     pub epoch: Epoch,
-    /// The secret that the owner of this epoch must present.
+    /// The attachment secret that the volume's owner must present to the replica in this epoch.
     pub secret: AttachmentSecret,
-    /// Size of the volume.
     pub size: ByteCount,
     /// The data that the pool expects the replica to hold.
     pub history: ReplicaHistory,
@@ -202,23 +202,23 @@ pub trait Authority: Send + Sync + 'static {
 /// A position in a volume's write order, typically the last write that a replica holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Tail {
-    /// Epoch of the write.
+    /// Epoch of the owner that issued the write at this position.
     pub epoch: Epoch,
-    /// Sequence number of the write.
+    /// The write's sequence number in the volume's write order.
     pub sequence: Sequence,
 }
 
 /// A snapshot, revert or clone operation. It is ordered with the owner's writes but carries no data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeOp {
-    /// Takes a snapshot of all earlier writes under this id.
+    /// Takes a snapshot with the given id, which contains all earlier writes.
     Snapshot { snapshot: SnapshotId },
     /// Deletes a snapshot.
     DeleteSnapshot { snapshot: SnapshotId },
     /// Reverts the volume to a snapshot.
     Revert { snapshot: SnapshotId },
-    /// Initializes a new volume as a linked clone of another volume's snapshot, which was taken at `at`. Must be the
-    /// volume's first operation.
+    /// Initializes a new volume as a linked clone of `snapshot`, which was taken at position `at` in the write order of
+    /// volume `origin`. Must be the new volume's first operation.
     Clone { origin: VolumeId, snapshot: SnapshotId, at: Tail },
 }
 
@@ -227,7 +227,7 @@ pub enum VolumeOp {
 pub enum View {
     /// The current contents of the volume.
     Live,
-    /// The contents of a snapshot.
+    /// The contents of the volume at the time this snapshot was taken.
     Snapshot(SnapshotId),
 }
 
@@ -235,12 +235,13 @@ pub enum View {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotInfo {
     pub snapshot: SnapshotId,
-    /// Position in the write order at which the snapshot was taken. The same id at another position is a different
-    /// snapshot.
+    /// Position in the write order at which the snapshot was taken. Snapshots with the same id but different positions
+    /// count as different.
     pub tail: Tail,
-    /// The parent snapshot, if any.
+    /// The snapshot on which this one is based; `None` for a root of the volume's snapshot tree.
     pub parent: Option<SnapshotId>,
-    /// Sequence after which the snapshot's own writes begin: that of its parent, or of a later revert.
+    /// Sequence number after which the snapshot's own writes begin: the parent snapshot's position, or that of a later
+    /// revert.
     pub begun: Sequence,
 }
 
@@ -249,9 +250,10 @@ pub struct SnapshotInfo {
 pub struct Lineage {
     /// The volume's snapshots in creation order.
     pub snapshots: Vec<SnapshotInfo>,
-    /// The parent snapshot of the live data, if any.
+    /// The snapshot on which the volume's current data is based, if any.
     pub parent: Option<SnapshotId>,
-    /// Sequence after which the live data's own writes begin: that of its parent snapshot, or of a later revert.
+    /// Sequence number after which the writes in the volume's top layer begin: the sequence of its parent snapshot, or
+    /// of a later revert.
     pub begun: Sequence,
     /// Position of the operation that made the volume a clone, if it is one.
     pub cloned_at: Option<Tail>,

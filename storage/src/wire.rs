@@ -17,8 +17,9 @@ use types::{AttachmentSecret, BlockIndex, Epoch, Incarnation, Sequence, Snapshot
 /// negotiated afterwards: see [`VERSION_6_OFFER`].
 pub const WIRE_VERSION: u32 = 5;
 
-/// Id of the answer that a version 6 replica sends after its `Welcome`. No request uses this id, so a version 5 owner
-/// ignores it. Without this offer, an owner sends no request that [needs version 6](Request::needs_version_6).
+/// Request id of the unsolicited answer with which a replica offers protocol version 6, right after its `Welcome`. No
+/// request uses this id, so a version 5 owner ignores the answer. Until it gets this offer, an owner sends no request
+/// that [needs version 6](Request::needs_version_6).
 pub const VERSION_6_OFFER: RequestId = RequestId(u64::MAX);
 
 /// Cause of [`Answer::Failed`] when the replica's release or the pool's feature level does not allow a request.
@@ -66,12 +67,11 @@ pub struct WireVersion {
 /// A run of adjacent blocks with the same version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireRun {
-    /// Index of the first block of the run.
     pub first: BlockIndex,
     pub count: u32,
-    /// Version of the blocks; zero for blocks that were never written.
+    /// Epoch and sequence of the write that produced the run's blocks; zero if they were never written.
     pub version: WireVersion,
-    /// Whether the blocks are all zeros, in which case no data is sent for them.
+    /// Whether all blocks of the run are zero, in which case no data is sent for them.
     pub zero: bool,
 }
 
@@ -82,7 +82,7 @@ impl WireRun {
         self.first.0.checked_add(u64::from(self.count)).map(BlockIndex)
     }
 
-    /// Returns the number of data bytes sent with the run.
+    /// Returns the size of this block run's payload in bytes; a run of zeros has none.
     #[must_use]
     pub fn data_bytes(&self) -> usize {
         if self.zero { 0 } else { self.count as usize * BLOCK_BYTES }
@@ -94,12 +94,13 @@ impl WireRun {
 pub enum Request {
     /// The first request on a connection; carries the protocol version.
     Hello { version: u32 },
-    /// Attaches as the volume's owner at an epoch, which the replica promises to honor by rejecting older ones.
+    /// Attaches to a replica as the volume's owner at `epoch`. The replica then promises to reject owners of older
+    /// epochs.
     Attach { id: RequestId, volume: VolumeId, epoch: Epoch, secret: AttachmentSecret },
-    /// The next write in sequence order, with one checksum per block. Without checksums, it carries no data and writes
-    /// zeros.
+    /// Writes blocks; writes are sent in sequence order. `checksums` has one entry per block, or is empty for a request
+    /// that writes zeros and carries no data.
     Write { sequence: Sequence, first: BlockIndex, count: u32, checksums: Checksums },
-    /// The next snapshot, revert or clone operation in sequence order.
+    /// A snapshot, revert or clone operation that takes the next sequence number in the volume's write order.
     Op { sequence: Sequence, op: VolumeOp },
     /// Makes all earlier writes durable.
     Flush,
@@ -107,7 +108,7 @@ pub enum Request {
     Read { id: RequestId, view: View, first: BlockIndex, count: u32 },
     /// Reads blocks with their versions, for a resync.
     Fetch { id: RequestId, view: View, first: BlockIndex, count: u32 },
-    /// Replaces damaged blocks with the intact data that follows.
+    /// Replaces damaged blocks with intact data, which follows the frame header.
     Repair { id: RequestId, first: BlockIndex },
     /// Verifies the blocks that a view doesn't share with its parent snapshot against their checksums, starting at
     /// `from`.
@@ -116,8 +117,8 @@ pub enum Request {
     Allocated { id: RequestId, view: View, from: BlockIndex, end: BlockIndex },
     /// Stores blocks copied by a resync, with a checksum for each non-zero block.
     Copy { id: RequestId, runs: Vec<WireRun>, checksums: Checksums },
-    /// Lists the blocks from `from` on in which a view differs from snapshot `since` (or from an empty volume), and
-    /// that were written after `after` and up to `upto`.
+    /// Lists the blocks in which `view` differs from snapshot `since` (or from an empty volume), starting at block
+    /// `from`. Includes only blocks whose write sequence number is above `after` and at most `upto`.
     Changed {
         id: RequestId,
         view: View,
@@ -126,24 +127,28 @@ pub enum Request {
         upto: Sequence,
         from: BlockIndex,
     },
-    /// Lists the voided blocks, starting at `from`.
+    /// Lists the replica's void blocks, whose content was invalidated and must be copied again, starting at block
+    /// `from`.
     Voided { id: RequestId, from: BlockIndex },
-    /// Reads the write that follows sequence `after`.
+    /// Fetches from the replica the write that follows sequence number `after`.
     NextWrite { id: RequestId, after: Sequence },
-    /// Appends the next write of a previous owner to the replica's tail.
+    /// Appends a write that a previous owner of the volume made and that this replica lacks, advancing the replica's
+    /// tail.
     Extend { id: RequestId, tail: Tail, first: BlockIndex, count: u32, checksums: Checksums },
-    /// Appends the next snapshot, revert or clone operation of a previous owner to the replica's tail.
+    /// Replays a previous owner's next snapshot, revert or clone operation on a replica that lacks it.
     ExtendOp { id: RequestId, tail: Tail, op: VolumeOp },
-    /// Discards the replica's live data and starts a new top layer on snapshot `parent`, or an empty one. `begun` is
-    /// the sequence at which the layer began: that of the snapshot or of a revert.
+    /// Discards the replica's live data and starts a new top layer, based on snapshot `parent` or, without one, on an
+    /// empty volume. `begun` is the sequence number at which the new layer begins: that of `parent`, or of a later
+    /// revert.
     Rebase { id: RequestId, parent: Option<SnapshotId>, begun: Sequence },
-    /// Turns the data that the resync has copied so far into the given snapshot.
+    /// Freezes the data that a resync has copied to the replica so far, and records it as snapshot `snapshot`.
     Freeze { id: RequestId, snapshot: SnapshotId, tail: Tail },
-    /// Deletes a snapshot that the in-sync replicas don't have.
+    /// Deletes a snapshot that the replica being resynced has but the in-sync replicas don't.
     Forget { id: RequestId, snapshot: SnapshotId },
-    /// Voids all writes after position `cut`.
+    /// Invalidates all of the replica's writes after position `cut`.
     Truncate { id: RequestId, cut: Tail },
-    /// Tells a replica under resync that live writes follow, starting after position `last`.
+    /// Tells a replica under resync that it will now also receive the volume's new writes, starting after position
+    /// `last`.
     Begin { id: RequestId, last: Tail },
     /// Completes a resync: the replica holds all writes up to `tail`.
     Complete { id: RequestId, tail: Tail },
@@ -157,7 +162,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns the request's id if it requires protocol version 6.
+    /// Returns the request's id if the request needs version 6 of the block protocol, and `None` otherwise.
     #[must_use]
     pub fn needs_version_6(&self) -> Option<RequestId> {
         match self {
@@ -202,20 +207,20 @@ impl Request {
 pub enum Response {
     /// The replica's handshake reply to `Hello`, with its protocol version and incarnation.
     Welcome { version: u32, incarnation: Incarnation },
-    /// Answer to the request identified by `id`.
+    /// The replica's answer to the owner's request `id`.
     Answer { id: RequestId, answer: Answer },
     /// The highest write sequences that the replica has logged and made durable, and whether its disk is full.
     Watermark { written: Sequence, durable: Sequence, full: bool },
-    /// Writes are refused: a newer owner exists.
+    /// The replica refuses this owner's writes, because it has promised a newer epoch to another owner.
     Fenced { promised: Epoch },
     /// The replica refuses further writes until the owner attaches again.
     Broken,
 }
 
-/// The answer to a request with an id.
+/// A replica's response to a request that carries a request id.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Answer {
-    /// The attach request succeeded; the fields report the replica's state.
+    /// The owner is now attached to the replica. The fields describe the replica's state.
     Attached {
         tail: Tail,
         incomplete: bool,
@@ -226,29 +231,30 @@ pub enum Answer {
         /// The replica's snapshot lineage.
         lineage: Lineage,
     },
-    /// The attach request was refused.
+    /// The replica refused the owner's attach request.
     AttachRefused(AttachRefused),
-    /// The request succeeded.
+    /// The request succeeded and has no result to return.
     Done,
-    /// The read succeeded; its data follows the header.
+    /// The read succeeded, and the data follows the response header in the frame.
     Data,
     /// The fetched blocks as ordered runs; the data of the non-zero runs follows the header.
     Runs(Vec<WireRun>),
-    /// A page of changed, voided or allocated blocks. If `full` is set, more may follow after the last one.
+    /// One batch of a listing of changed, voided or allocated blocks. If `full` is set, more blocks may follow the last
+    /// one.
     Blocks { blocks: Vec<BlockIndex>, full: bool },
-    /// The write requested by `NextWrite`; its data follows unless it is a write of zeros.
+    /// Answers a `NextWrite` request with a write. The write's data follows this header, unless it is a write of zeros.
     Write { tail: Tail, first: BlockIndex, count: u32, zero: bool },
     /// The snapshot, revert or clone operation requested by `NextWrite`.
     Op { tail: Tail, op: VolumeOp },
     /// Result of a checksum verification: the number of blocks checked, the damaged ones, and where to continue.
     Verified { checked: u64, damaged: Vec<BlockIndex>, next: Option<BlockIndex> },
-    /// The pool's result for a proposal.
+    /// Reply to `Propose`: the volume's resulting pool state, or the reason why the proposal failed.
     Proposed(Result<VolumeView, ProposalError>),
     /// The data is damaged on this replica; the owner should try another one.
     Damaged,
     /// The request is refused because a newer owner exists.
     Fenced { promised: Epoch },
-    /// The request failed for the given reason.
+    /// The replica failed to execute the request; `cause` says why.
     Failed { cause: String },
     /// The owner's session is out of sync, or the replica has lost its data; the owner must attach again.
     Broken,

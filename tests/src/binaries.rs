@@ -38,7 +38,8 @@ impl Binaries {
             if std::env::var_os(PREBUILT).is_some() {
                 return check_prebuilt().map_err(|e| format!("{e:#}"));
             }
-            // Cargo's own lock on the target directory makes concurrent builds wait for each other.
+            // No extra locking is needed across test processes: Cargo's lock on the target directory serialises
+            // concurrent builds.
             cargo(&[&["build"][..], &ALL_PACKAGES, &[PROGRAMS]].concat()).map_err(|e| format!("{e:#}"))
         });
         if let Err(error) = built {
@@ -164,7 +165,8 @@ fn try_build_probe() -> Result<PathBuf> {
     if std::env::var_os(PREBUILT).is_none() {
         let mut command = Command::new(cargo_path());
         command.args(["build", "--quiet", "--release", "--target-dir"]).arg(&target);
-        // The probe guest is a separate workspace and is not linted.
+        // Don't build the probe guest through an inherited clippy wrapper: it is a separate workspace and is not
+        // linted.
         command.env_remove("RUSTC_WORKSPACE_WRAPPER");
         // Cargo reads the guest's cargo configuration only when run in the guest's directory.
         run_cargo(command.current_dir(&folder))?;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Shell script that closes inherited file descriptors and runs `mmdebstrap`, which passes its own descriptors to a
-/// shell that supports only single-digit numbers.
+/// Shell script that closes file descriptors 3 to 9 and runs `mmdebstrap`. It needs them free, because it passes
+/// descriptors to a shell that supports only single-digit ones.
 const BOOTSTRAP: &str = "exec 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&-; exec mmdebstrap \"$@\"";
 
 /// Returns the command that bootstraps a Debian release with the comma-separated `packages`. It must run as root.

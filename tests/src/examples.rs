@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// One example command from the manual.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Example {
-    /// Location of the example, as `file:line`.
+    /// Location of the example command in the manual, as `file:line`.
     pub place: String,
     /// The program's name and its arguments.
     pub words: Vec<String>,

@@ -57,13 +57,13 @@ const UNUSED_MAC: &str = "02:00:00:00:00:01";
 pub enum Network {
     /// One loopback address in 127/8 per host. Needs no privileges.
     Loopback,
-    /// One port of `::1` per host, since IPv6 has only one loopback address. Needs no privileges.
+    /// Each host uses its own port on `::1`, since IPv6 has only one loopback address. Needs no privileges.
     LoopbackIpv6,
     /// One network namespace per host. Needs root and iproute2, and supports partitions.
     Namespaces,
 }
 
-/// The network of one pool.
+/// The network that connects the hosts of one test pool.
 #[derive(Debug)]
 pub(crate) enum Fabric {
     Loopback {

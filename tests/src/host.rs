@@ -36,7 +36,7 @@ pub struct Host {
 /// Whether a host is run by the harness or is external.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostLocation {
-    /// The daemon is a child process of this test run.
+    /// The host's daemon runs on this machine, as a child process of the test.
     Local,
     /// The host is an external machine that the harness does not control.
     External,
@@ -150,7 +150,7 @@ impl Host {
         let path = self.data_dir.join("poold.toml");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let is_other = |line: &&str| line.split('=').next().is_none_or(|name| name.trim() != key);
-        // Strings, numbers and arrays have the same syntax in JSON and TOML.
+        // Format the value as JSON, whose strings, numbers and arrays are also valid TOML.
         let value: Value = value.into();
         let mut changed = format!("{key} = {value}\n");
         for line in text.lines().filter(is_other) {
@@ -179,7 +179,7 @@ impl Host {
         self.start_daemon()
     }
 
-    /// Returns the number of the latest daemon start that the log reports as counted.
+    /// Returns the daemon's start counter from the last "this start is counted" line in its log.
     #[must_use]
     pub fn counted_start(&self) -> Option<u64> {
         let log = fs::read_to_string(&self.log_path).unwrap_or_default();
@@ -284,7 +284,7 @@ impl Host {
         vm_processes_below(&self.data_dir)
     }
 
-    /// Returns this host's processes that own a volume without a VM.
+    /// Returns this host's volume processes, which own a volume but run no VM.
     #[must_use]
     pub fn volume_processes(&self) -> Vec<ProcessId> {
         volume_processes_below(&self.data_dir).into_iter().map(|(process, _)| process).collect()

@@ -32,7 +32,8 @@ impl HugePages {
     /// # Errors
     /// Fails in the same cases as [`Self::add`].
     pub fn set(&mut self, more: u64) -> Result<()> {
-        // Ignore write errors: reading the count back shows how many huge pages the kernel has reserved.
+        // Ignore write errors, since the count read back afterwards shows how many huge pages the kernel has actually
+        // reserved.
         let _ = fs::write(COUNT, (self.before + more).to_string());
         self.count = read()?;
         Ok(())
@@ -47,13 +48,13 @@ impl HugePages {
 
 impl Drop for HugePages {
     fn drop(&mut self) {
-        // Huge pages that are still in use are released when the processes that hold them exit.
+        // Restore the original huge page count. Pages that are still in use are released when their processes exit.
         let _ = fs::write(COUNT, self.before.to_string());
     }
 }
 
 fn read() -> Result<u64> {
-    // A kernel without huge page support lacks this file, so the count is zero.
+    // Treat an unreadable `COUNT` file as zero huge pages: it is missing on kernels without huge page support.
     let text = fs::read_to_string(COUNT).unwrap_or_else(|_| "0".to_owned());
     text.trim().parse().with_context(|| format!("`{text}` of {COUNT} is no number"))
 }

@@ -21,7 +21,7 @@ pub const RUNS_DIR: &str = "/tmp/pool-tests";
 /// Maximum time to wait for a process to exit after its files were closed.
 const DEATH_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Directory and tag of a new run.
+/// The scratch directory of one test run, and the tag that identifies the run's resources.
 #[derive(Debug)]
 pub struct Run {
     pub(crate) tag: String,
@@ -46,7 +46,7 @@ impl Run {
     }
 }
 
-/// Removes the runs below `root` whose owner process has exited.
+/// Cleans up each test run below `root` whose test process has exited.
 pub fn collect(root: &Path) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let dir = entry.path();
@@ -54,7 +54,7 @@ pub fn collect(root: &Path) {
         let mut numbers = owner.split_ascii_whitespace();
         let pid = numbers.next().and_then(|n| n.parse().ok());
         let start = numbers.next().and_then(|n| n.parse().ok());
-        // A directory without an owner file is either not a run or still being created.
+        // Skip a directory without an `owner` file: it either doesn't belong to a test run or is still being created.
         let (Some(pid), Some(start_ticks)) = (pid, start) else { continue };
         if !(ProcessId { pid, start_ticks }).alive() {
             remove_run(&dir);
@@ -62,19 +62,20 @@ pub fn collect(root: &Path) {
     }
 }
 
-/// Runs [`collect`] once `owner` has exited. `alive` is the read end of a pipe whose write end the kernel closes when
-/// `owner` dies, for any reason. That happens just before the process disappears, so this also waits for the exit.
+/// Runs [`collect`] after the process `owner` has exited. `alive` is the read end of a pipe that reaches end of file
+/// when `owner` dies. The kernel closes the pipe just before the process is gone, so this function then waits for the
+/// exit itself.
 pub fn collect_after(mut alive: impl Read, owner: ProcessId, root: &Path) {
-    // Treat a read error like end of file.
+    // Block until the pipe's write end is closed; treat a read error the same way.
     let _ = io::copy(&mut alive, &mut io::sink());
-    // Ignore a timeout: `collect` keeps the test runs of an owner process that is still alive.
+    // Ignore a timeout: if `owner` is still alive, `collect` leaves its test runs alone.
     let _ = owner.wait_gone(DEATH_DEADLINE);
     collect(root);
 }
 
 /// Kills all processes that refer to `dir`, then removes the run's mounts, namespaces and files.
 pub fn remove_run(dir: &Path) {
-    // Kill the daemons first, since a daemon would restart its VM processes. The second round catches a process that
+    // Kill daemons before VM processes, since a live daemon would restart them. Do it twice, to catch a process that
     // was just starting.
     for _ in 0..2 {
         let (vms, others): (Vec<ProcessId>, Vec<ProcessId>) = processes_below(dir)
@@ -93,7 +94,7 @@ pub fn remove_run(dir: &Path) {
     fs::remove_dir_all(dir).ok();
 }
 
-/// Removes the symlinks that the run's daemons created to shorten paths.
+/// Removes the symlinks into a test run's directory that its daemons created to shorten paths.
 fn remove_links_to(dir: &Path) {
     for link in process::LINKS.iter().flat_map(fs::read_dir).flatten().flatten() {
         if fs::read_link(link.path()).is_ok_and(|target| target.starts_with(dir)) {
@@ -138,8 +139,8 @@ mod tests {
         crate::wait::wait_for(DEATH_DEADLINE, "the child shows", || Ok(anything_runs_below(&dead))).unwrap();
         // Write an owner file with a start time that no process has, so that the run's owner counts as dead.
         fs::write(dead.join("owner"), format!("{} 1", pid_of_this())).unwrap();
-        // Simulate that the run's owner process has died: its pipe is at end of file, and no process has its start
-        // time.
+        // Run the cleanup as if the test process had died: the pipe from it is at end of file, and no process has its
+        // start time.
         collect_after(io::empty(), ProcessId { pid: pid_of_this(), start_ticks: 1 }, root.path());
         assert!(live.dir.exists());
         assert!(!dead.exists());

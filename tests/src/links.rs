@@ -64,7 +64,7 @@ pub fn within<T: Send + 'static>(
     run: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let path = format!("/run/netns/{namespace}");
-    // Use a temporary thread, so that the caller's thread stays in its own namespace.
+    // Enter the network namespace on a temporary thread, so that the calling thread stays in its own.
     let thread = std::thread::spawn(move || {
         let file = File::open(&path).with_context(|| format!("open {path}"))?;
         setns(file, CloneFlags::CLONE_NEWNET).context("enter the namespace")?;
@@ -83,7 +83,7 @@ pub fn echo(namespace: &str, address: &str) -> Result<()> {
     std::thread::spawn(move || {
         let mut datagram = [0; 2048];
         while let Ok((len, from)) = socket.recv_from(&mut datagram) {
-            // Ignore send errors: the guest may be gone.
+            // Ignore send errors: the guest that sent the datagram may no longer be reachable.
             socket.send_to(&datagram[..len], from).ok();
         }
     });
@@ -158,7 +158,7 @@ impl Drop for EchoStream {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
-            // Ignore the thread's result: the test has checked it already or no longer needs it.
+            // Ignore the echo thread's result: the test has already checked it or no longer needs it.
             thread.join().ok();
         }
     }

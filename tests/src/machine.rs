@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// Timeout for a reply. A stopped process never replies, and the caller retries later.
+/// Timeout for a VM process's reply. A process suspended by a signal never replies; the caller then retries later.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(500);
 
 /// A blocking connection to one VM process.

@@ -19,7 +19,7 @@ pub struct Output {
     pub stdout: String,
     /// Captured standard error.
     pub stderr: String,
-    /// Run time of the command.
+    /// Wall-clock time that the command took.
     pub took: Duration,
 }
 

@@ -45,7 +45,7 @@ impl Timing {
 pub enum MemoryVerification {
     /// Verifies all memory while the VM is paused, so that a lost write is detected on any page.
     Full,
-    /// The verification mode of a production pool.
+    /// Uses the same memory verification as a production pool does by default.
     Default,
 }
 
@@ -172,7 +172,7 @@ impl PoolBuilder {
         };
         let run = Run::new(&self.root)?;
         let fabric = Fabric::new(self.network, &run.tag).inspect_err(|_| leftovers::remove_run(&run.dir))?;
-        // From here on, dropping the pool cleans up after an error.
+        // Create the `Pool` before its hosts, so that its `Drop` cleans up if a later step fails.
         let (hosts, spares) = (self.hosts, self.spares);
         let mut pool = Pool { settings: self, binaries, run, fabric, hosts: Vec::new(), config: None };
         for _ in 0..hosts {
@@ -199,7 +199,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Returns a builder with the default settings.
+    /// Returns a builder for a test pool with the default settings: three hosts on loopback addresses.
     #[must_use]
     pub fn builder() -> PoolBuilder {
         PoolBuilder {

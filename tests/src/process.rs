@@ -216,7 +216,8 @@ fn process_dir(pid: i32) -> Option<PathBuf> {
 /// Directories in which daemons create symlinks to data directories whose paths are too long for Unix sockets.
 pub(crate) const LINKS: [&str; 2] = ["/run/poold", "/tmp/poold-0"];
 
-/// Resolves a leading symlink from [`LINKS`] in `path`; other paths are returned unchanged.
+/// If `path` starts with a symlink in one of the [`LINKS`] directories, resolves that symlink; otherwise returns `path`
+/// unchanged.
 fn resolve_short_link(path: &Path) -> PathBuf {
     let mut parts = path.components();
     let link: PathBuf = parts.by_ref().take(4).collect();

@@ -17,7 +17,7 @@ pub const POOLS_VARIABLE: &str = "POOL_TESTS_POOLS";
 /// for its turn.
 pub const TIMES_VARIABLE: &str = "POOL_TESTS_TIMES";
 
-/// Maximum number of concurrent pools.
+/// Maximum number of test pools that this process runs at the same time.
 static POOLS: LazyLock<usize> = LazyLock::new(|| match std::env::var(POOLS_VARIABLE) {
     Ok(text) => text.parse().ok().filter(|pools| *pools >= 2).expect("POOL_TESTS_POOLS is at least 2"),
     Err(_) => 2,
@@ -31,7 +31,7 @@ struct Turns {
     given_up: Condvar,
 }
 
-/// The pool slots and the machine-wide lock that this process holds.
+/// The number of test pools that this process is running, and the machine-wide lock if the process holds it.
 #[derive(Debug)]
 struct Held {
     pools: usize,
@@ -68,8 +68,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// Appends how long the test held this reservation to the file of test times, if there is one. The test's name is
-    /// taken from the current thread.
+    /// Appends the test's run time to the file named by `TIMES_VARIABLE`, if set. The test's name is taken from the
+    /// current thread.
     fn record_time(&self) -> Option<()> {
         let path = std::env::var_os(TIMES_VARIABLE)?;
         let thread = std::thread::current();
@@ -101,8 +101,8 @@ pub fn alone() -> Turn {
     TURNS.take(*POOLS)
 }
 
-/// Waits for a pool slot. At most one other test of the same process runs concurrently, unless [`POOLS_VARIABLE`]
-/// allows more.
+/// Waits until this test may start a pool. At most one other test of the same process runs concurrently, unless
+/// [`POOLS_VARIABLE`] allows more.
 ///
 /// # Panics
 /// Panics if the lock file can't be created or locked.

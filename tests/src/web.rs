@@ -10,18 +10,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub enum Answer {
     /// Sends the file, or the requested range of it.
     File(Vec<u8>),
-    /// Sends only the given number of bytes of the requested range, then closes the connection.
+    /// Sends only the given number of bytes of the file or requested range, then closes the connection.
     Broken(Vec<u8>, usize),
     /// Sends the whole file and ignores any `Range` header.
     Whole(Vec<u8>),
-    /// Sends this status line and these headers, with an empty body.
+    /// Responds with the given HTTP status line and headers, and an empty body.
     Head(String),
 }
 
 /// A scripted HTTP server that runs until the process exits.
 #[derive(Debug, Clone)]
 pub struct Web {
-    /// Listen address of the server.
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
 }

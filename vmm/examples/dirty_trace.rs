@@ -38,7 +38,7 @@ fn main() -> Result<()> {
     let machine = Machine::new(MachineConfig::bare(types::ByteCount(mib << 20), exits))?;
     machine.boot(&BootConfig { kernel, initrd: None, cmdline: cmdline.clone() })?;
     machine.resume();
-    // A fixed sleep is right here: the trace may start at any time, so there is no condition to wait for.
+    // Let the guest warm up. A fixed sleep suffices, because the trace doesn't have to start at any particular event.
     std::thread::sleep(WARM);
     machine.start_dirty_log()?;
     let mut out = std::io::stdout().lock();
@@ -50,7 +50,7 @@ fn main() -> Result<()> {
         machine.fetch_dirty(|_, of_slot| words.extend_from_slice(of_slot))?;
         machine.clear_dirty(types::PageIndex(0), &words)?;
         std::thread::sleep(step.saturating_sub(begun.elapsed()));
-        // Don't print the first time step, because all pages are marked dirty when logging starts.
+        // Don't print the first sample, because all pages are marked dirty when dirty logging starts.
         if number > 0 {
             write!(out, "{}", begun.elapsed().as_micros())?;
             runs(&words).iter().try_for_each(|(first, count)| write!(out, " {first}+{count}"))?;

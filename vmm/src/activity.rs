@@ -29,7 +29,7 @@ const HEADER_BYTES: usize = 24;
 /// Size of `struct kvm_stats_desc` without its name.
 const DESCRIPTOR_BYTES: usize = 16;
 
-/// Sanity limits on the number of counters and the length of their names, far above any real kernel's.
+/// Sanity limits on the number of KVM statistics counters and the length of their names, far above any real kernel's.
 const DESCRIPTORS_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 4096;
 

@@ -69,7 +69,8 @@ impl SerialPort {
         }
         let next: Vec<u8> = self.pending_input.iter().take(room).copied().collect();
         match self.uart.enqueue_raw_bytes(&next) {
-            // In loopback mode the UART accepts no bytes, so they stay pending.
+            // Remove only the input bytes that the UART accepted. In loopback mode it accepts none, so all stay
+            // pending.
             Ok(taken) => drop(self.pending_input.drain(..taken)),
             Err(error) => tracing::debug!(?error, "serial input"),
         }
@@ -234,7 +235,7 @@ impl Bus {
                 data[0] = serial.uart.read((port - SERIAL_PORT) as u8);
                 serial.refill();
             }
-            // The keyboard controller is always ready.
+            // Report a status of 0, which for the i8042 keyboard controller means that it is ready for a command.
             I8042_COMMAND | SLEEP_STATUS_PORT if data.len() == 1 => data[0] = 0,
             CMOS_DATA if data.len() == 1 => data[0] = self.cmos().read(SystemTime::now()),
             CONFIG_ADDRESS..=CONFIG_END | PLUG_CHANGED..=PLUG_END => {

@@ -45,12 +45,12 @@ impl Cmos {
         self.index = usize::from(index) % BYTES;
     }
 
-    /// Returns the index of the selected register.
+    /// Returns the index of the CMOS register that the guest selected last.
     pub fn index(&self) -> u8 {
         u8::try_from(self.index).expect("below 128")
     }
 
-    /// Returns the value of the selected register at time `now`.
+    /// Returns the value of the selected CMOS register, given the wall-clock time `now`.
     pub fn read(&self, now: SystemTime) -> u8 {
         let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let (year, month, day) = date_of(seconds / SECONDS_PER_DAY);
@@ -59,7 +59,7 @@ impl Cmos {
             REGISTER_SECONDS => bcd(of_day % 60),
             REGISTER_MINUTES => bcd(of_day / 60 % 60),
             REGISTER_HOURS => bcd(of_day / 3600),
-            // Sunday is 1; the epoch was a Thursday.
+            // The weekday register counts from Sunday = 1, and the Unix epoch was a Thursday.
             REGISTER_WEEKDAY => bcd((seconds / SECONDS_PER_DAY + 4) % 7 + 1),
             REGISTER_DAY => bcd(day),
             REGISTER_MONTH => bcd(month),

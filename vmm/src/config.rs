@@ -20,7 +20,7 @@ pub struct Seed {
     pub uuid: [u8; 16],
 }
 
-/// The configuration of a machine.
+/// The VMM's configuration of a virtual machine.
 pub struct MachineConfig {
     /// Machine version, which determines the virtual hardware. A running guest keeps the version that it booted with.
     pub version: MachineVersion,

@@ -39,7 +39,8 @@ const UFFD_FEATURE_MISSING_SHMEM: u64 = 1 << 5;
 const UFFDIO_REGISTER_MODE_MISSING: u64 = 1;
 const UFFD_EVENT_PAGEFAULT: u8 = 0x12;
 
-/// Size of one userfaultfd event, and the number of events per read, which is about a machine's number of threads.
+/// Size of one userfaultfd event, and the number of events to read at once, which is about the number of threads in a
+/// VM.
 const MESSAGE_BYTES: usize = 32;
 const MESSAGES: usize = 64;
 
@@ -105,9 +106,10 @@ struct Shared {
     /// Bitmap of the pages that haven't arrived yet.
     missing: Vec<AtomicU64>,
     left: AtomicU64,
-    // Keeps the guest memory that is registered with the userfaultfd mapped.
+    // Held so that the guest memory stays mapped for as long as it is registered with the userfaultfd.
     _memory: Arc<Memory>,
-    /// Suspends free page reporting, because a page that the guest frees could be filled again.
+    /// Keeps free page reporting suspended during post-copy: a page that the guest frees could otherwise be filled
+    /// again.
     _held: ReportsHeld,
 }
 
@@ -205,7 +207,8 @@ impl DemandPaging {
         self.shared.fill(first.0, data)
     }
 
-    /// Marks pages as never written, so that current waiters and later accesses get zero pages immediately.
+    /// Marks guest pages as never written, so that threads waiting for them, and later accesses, get zero pages
+    /// immediately.
     ///
     /// # Errors
     /// A page is outside guest memory, or an ioctl fails.
@@ -276,7 +279,7 @@ impl Shared {
         }
     }
 
-    /// Removes pages from the missing set.
+    /// Marks pages as present, so that they no longer count as missing for demand paging.
     fn mark_present(&self, pages: Range<u64>) {
         for (word, bits) in words(pages) {
             let Some(missing) = self.missing.get(word) else { return };
@@ -329,7 +332,8 @@ impl Shared {
             let copied = checked(unsafe { ioctl_with_mut_ref(&self.uffd, UFFDIO_COPY(), &mut copy) });
             let pages = match copied {
                 Ok(()) => len / PAGE,
-                // Partial copy: the kernel reached a present page or was interrupted.
+                // `UFFDIO_COPY` copied only some pages, because it reached a page that is already present or was
+                // interrupted.
                 Err(_) if copy.copy > 0 => copy.copy.cast_unsigned() / PAGE,
                 Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => 0,
                 Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
@@ -346,7 +350,8 @@ impl Shared {
     }
 
     fn leave_empty(&self, pages: Range<u64>) -> Result<(), MemoryError> {
-        // Clear the missing bits before waking, or a woken thread's new fault would wait again.
+        // Mark the pages as present before waking the threads that wait for them. Otherwise a woken thread would fault
+        // again and keep waiting.
         self.mark_present(pages.clone());
         let mut page = pages.start;
         while page < pages.end {

@@ -32,7 +32,7 @@ const IRQS: u32 = 24;
 /// Maximum number of virtio devices on a machine that uses virtio-mmio.
 pub const DEVICES_MAX: usize = (IRQS - VIRTIO_IRQ) as usize;
 
-/// Serial number of the seed disk, unless an earlier disk already has this name.
+/// Serial number of the cloud-init seed disk, unless an earlier disk of the VM already uses it.
 const SEED_SERIAL: &str = "seed";
 
 /// The resources of a device: guest memory, its interrupt, and the eventfd that wakes its thread.
@@ -41,7 +41,7 @@ type DeviceResources = (Arc<GuestRam>, Interrupt, EventFd);
 /// Creates a virtio device from its guest memory, interrupt and wake-up eventfd.
 type DeviceFactory<'a> = dyn FnOnce(DeviceResources) -> Result<Arc<dyn VirtioDevice>, MachineError> + 'a;
 
-/// A device that is yet to be created and connected.
+/// The description of a virtio device that has yet to be created and connected to its transport.
 struct DevicePlan<'a> {
     kind: &'static str,
     slot: u8,
@@ -80,7 +80,7 @@ impl<'a> DevicePlan<'a> {
 /// Connects devices to KVM, when the machine is built and for hot-plug.
 pub(crate) struct Connector {
     vm: Arc<VmFd>,
-    // All devices share this mapping. Cloning it costs two reference counts per region.
+    // Guest memory mapping, shared by all devices because each clone of it costs two reference counts per region.
     ram: Arc<GuestRam>,
     /// Number of virtqueues of each disk.
     disk_queues: u16,
@@ -257,7 +257,7 @@ impl MessageSink for KvmMessages {
         let (address_lo, address_hi) = (address as u32, (address >> 32) as u32);
         if let Err(error) = self.0.signal_msi(kvm_msi { address_lo, address_hi, data, ..Default::default() })
         {
-            // Delivery fails if the guest addressed the MSI to a vCPU that doesn't exist.
+            // Only log a failure, which happens if the guest addressed the MSI to a vCPU that doesn't exist.
             tracing::debug!(%error, address, data, "an MSI message of the guest can't be delivered");
         }
     }
@@ -284,8 +284,8 @@ impl Doorbell for KvmDoorbell {
         if let Some(new) = address {
             match self.vm.register_ioevent(&self.kick, &IoEventAddress::Mmio(new), NoDatamatch) {
                 Ok(()) => self.at = address,
-                // The guest has overlapped two BARs. Its notifications then exit to user space and reach the first
-                // device.
+                // Registration fails if the guest has overlapped two devices' BARs. Queue notifications then exit to
+                // user space, where the first of the devices gets them.
                 Err(error) => tracing::warn!(%error, new, "can't register a device's ioeventfd"),
             }
         }

@@ -18,7 +18,7 @@ const KVMIO: u32 = 0xAE;
 
 ioctl_iowr_nr!(KVM_CLEAR_DIRTY_LOG, KVMIO, 0xc0, kvm_clear_dirty_log);
 
-/// A cleared range must be a multiple of this many pages, unless it ends at the end of the slot.
+/// `KVM_CLEAR_DIRTY_LOG` requires a multiple of this many pages, unless the range reaches the end of the memory slot.
 pub const CLEAR_GRANULE_PAGES: u64 = 64;
 
 /// Dirty bitmap of the pages that devices wrote. As with KVM's log of guest writes, fetching doesn't clear it.
@@ -29,7 +29,7 @@ pub struct DeviceWrites {
 }
 
 impl DeviceWrites {
-    /// Clears the bitmaps of all slots.
+    /// Clears the dirty bitmaps of all KVM memory slots.
     pub fn reset(&self) {
         self.slots().clear();
     }
@@ -46,7 +46,8 @@ impl DeviceWrites {
         words.iter_mut().zip(&*kept).for_each(|(word, kept)| *word |= kept);
     }
 
-    /// Clears the bits that are set in `words`, starting at word `first` of the slot.
+    /// Clears the dirty bits that are set in `words` from the device-write bitmap of memory slot `slot`, starting at
+    /// word `first`.
     pub fn clear(&self, slot: usize, first: usize, words: &[u64]) {
         if let Some(kept) = self.slots().get_mut(slot).and_then(|kept| kept.get_mut(first..)) {
             kept.iter_mut().zip(words).for_each(|(kept, word)| *kept &= !word);
@@ -82,7 +83,8 @@ pub fn clear(vm: &VmFd, slot: u32, first_page: u64, pages: u32, words: &[u64]) -
         num_pages: pages,
         first_page,
         __bindgen_anon_1: kvm_clear_dirty_log__bindgen_ty_1 {
-            // The kernel only reads the bitmap, although the header declares it mutable.
+            // The cast is harmless: the kernel only reads the bitmap, although KVM's struct declares the pointer
+            // mutable.
             dirty_bitmap: words.as_ptr().cast_mut().cast(),
         },
     };

@@ -1,4 +1,4 @@
-//! The error type of machine operations.
+//! The error type for building and operating a virtual machine.
 
 use crate::boot_error::BootError;
 use crate::memory_error::MemoryError;
@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 use types::MachineVersion;
 
-/// An error in building or operating a machine.
+/// An error in creating or running a KVM virtual machine.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     /// A KVM ioctl failed.

@@ -27,7 +27,8 @@ struct Access {
 /// The source of userfaultfd descriptors.
 enum UserfaultfdSource {
     Device(File),
-    /// A single userfaultfd that was created in advance. The first caller takes it.
+    /// Fallback if `/dev/userfaultfd` can't be opened: one userfaultfd, created before privileges were dropped. The
+    /// first caller takes it.
     Early(Mutex<Option<OwnedFd>>),
 }
 
@@ -35,14 +36,16 @@ impl Access {
     fn open() -> Self {
         let faults = match File::options().read(true).write(true).open("/dev/userfaultfd") {
             Ok(device) => UserfaultfdSource::Device(device),
-            // Ignore a failure here; it is reported when a userfaultfd is needed.
+            // Fall back to the userfaultfd system call. If that fails too, the error is reported only when a
+            // userfaultfd is needed.
             Err(_) => UserfaultfdSource::Early(Mutex::new(from_system_call().ok())),
         };
         Self { kvm: Kvm::new(), faults }
     }
 }
 
-/// Opens the host resources before privileges are dropped. Failures are reported when a resource is used.
+/// Opens KVM and the other privileged host resources before the process drops privileges. A failure is reported later,
+/// on first use of the resource.
 pub fn open_early() {
     ACCESS.get_or_init(Access::open);
     crate::memory_file::make_early();

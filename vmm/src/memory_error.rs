@@ -6,7 +6,7 @@ use types::{ByteCount, PageIndex};
 /// An error in allocating or accessing guest memory.
 #[derive(Debug, thiserror::Error)]
 pub enum MemoryError {
-    /// The size is not a positive multiple of the page size, or differs from the file's size.
+    /// The guest memory size is not a positive multiple of the page size, or differs from the size of its backing file.
     #[error(
         "guest memory of {size} is not a whole number of 4 KiB pages, or differs from the size of its file"
     )]
@@ -38,7 +38,7 @@ pub enum MemoryError {
     /// Demand paging is unavailable with huge pages, because the kernel installs only whole huge pages.
     #[error("guest memory in huge pages can't be fetched on demand; choose a policy other than post-copy")]
     HugeOnDemand,
-    /// A discarded page is still resident, so an access to it would not fault.
+    /// A page is still resident after it was discarded, so a guest access would not trigger demand paging.
     #[error(
         "page {page} of guest memory is still resident after it was discarded, so it can't be fetched on demand"
     )]
@@ -46,10 +46,10 @@ pub enum MemoryError {
     /// A userfaultfd operation for demand paging failed.
     #[error("pages of guest memory can't be fetched on demand")]
     Demand(#[source] io::Error),
-    /// Writing to the memory file failed.
+    /// Writing to the file that backs guest memory failed.
     #[error("guest memory can't be filled")]
     Fill(#[source] io::Error),
-    /// The memory file can't be examined.
+    /// Querying the file that backs guest memory failed.
     #[error("the memory file can't be examined")]
     Examine(#[source] io::Error),
 }

@@ -27,7 +27,7 @@ const MODE: libc::mode_t = 0o600;
 /// The guest memory file created before privileges were dropped, held until the process builds its machine.
 static EARLY: OnceLock<Mutex<Option<File>>> = OnceLock::new();
 
-/// Creates the memory file now, before privileges are dropped.
+/// Creates the guest memory file in advance. Call this before the process drops its privileges.
 pub(crate) fn make_early() {
     EARLY.get_or_init(|| Mutex::new(try_make()));
 }
@@ -47,7 +47,7 @@ fn try_make() -> Option<File> {
 fn make() -> io::Result<File> {
     // SAFETY: the name is NUL-terminated, and the other arguments are integers.
     let context = owned(unsafe { libc::syscall(libc::SYS_fsopen, c"tmpfs".as_ptr(), FSOPEN_CLOEXEC) })?;
-    // Set no size limit on the tmpfs, because the pool limits guest memory.
+    // Mount with `size=0` (unlimited), because the pool already limits how much memory guests get.
     for (key, value) in [(c"huge", c"always"), (c"size", c"0"), (c"mode", c"0700")] {
         configure(&context, FSCONFIG_SET_STRING, Some((key, value)))?;
     }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::{FileExt, MetadataExt};
 
-    /// Runs only if the process may create a tmpfs, as root may.
+    /// Skipped if the process is not allowed to create a tmpfs; fails if root is refused.
     #[test]
     fn a_file_of_its_own_file_system_holds_what_is_written() {
         let Ok(file) = make() else {

@@ -78,7 +78,7 @@ const ALWAYS: [RangeInclusive<u32>; 9] = [
 /// The CPUID position of a feature flag: leaf, subleaf, register, bit.
 type FeatureBit = (u32, u32, Register, u32);
 
-/// MSR ranges, each with the CPU features of which any one provides it.
+/// MSRs that depend on CPU features. Each MSR range exists if the CPU has at least one of the features listed with it.
 const FEATURE_MSRS: [(RangeInclusive<u32>, &[FeatureBit]); 19] = [
     // The paravirtual clock's legacy MSR number.
     (0x12..=0x12, &[(KVM, 0, Eax, 0)]),
@@ -132,11 +132,10 @@ const BITMAP_BYTES: usize = 4;
 /// Whether an MSR migrates with its guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MsrPolicy {
-    /// The MSR is migrated.
+    /// The MSR's value is always migrated with the guest.
     Migrate,
-    /// The MSR is not migrated.
     Skip,
-    /// The MSR is migrated only if it differs from its initial value.
+    /// The MSR is migrated only if its value differs from that of a new vCPU.
     MigrateIfChanged,
 }
 

@@ -30,13 +30,15 @@ const CHUNK_PAGES: u64 = (CHUNK_BYTES / BLOCK_BYTES) as u64;
 /// Lower bound on the time to prefault one chunk with small pages.
 const SMALL_COST_MIN: Duration = Duration::from_micros(500);
 
-/// One in this many chunks uses the slower mode, to detect when its cost has fallen.
+/// One in this many chunks is prefaulted with the page size that has been slower so far, to detect when it becomes
+/// faster.
 const TRIAL_EVERY: u32 = 16;
 
 /// Prefaults the guest memory of one machine.
 pub struct MemoryPrefaulter {
     memory: Arc<Memory>,
-    /// A second mapping of the whole memory file, for huge page faults. Pages are unmapped from it immediately.
+    /// A second mapping of the whole guest memory file, used only to fault in huge pages. Each page is unmapped from it
+    /// right after the fault.
     huge_mapping: MmapRegion,
     costs: Mutex<PrefaultCosts>,
 }
@@ -60,8 +62,8 @@ impl MemoryPrefaulter {
         Some(Self { memory, huge_mapping: large, costs: Mutex::default() })
     }
 
-    /// Prefaults the chunks that contain these pages. Pages outside the memory or in a partial chunk are left to be
-    /// allocated on write.
+    /// Prefaults the chunks of guest memory that contain `pages`. Skips pages beyond the last whole chunk; those that
+    /// exist are allocated on first write.
     pub fn prefault(&self, pages: Range<PageIndex>) {
         let end = pages.end.0.div_ceil(CHUNK_PAGES).min(self.memory.page_count() / CHUNK_PAGES);
         for piece in pages.start.0 / CHUNK_PAGES..end {
@@ -152,7 +154,8 @@ mod tests {
     use super::*;
     use types::ByteCount;
 
-    /// Returns how many of 160 chunks use huge pages, given each mode's cost in microseconds.
+    /// Simulates prefaulting 160 chunks, with the given cost per chunk in microseconds for huge and for small pages.
+    /// Returns for how many chunks huge pages were chosen.
     fn large_ones(prices: &mut PrefaultCosts, large_us: u64, small_us: u64) -> usize {
         let mut take = || {
             let way = prices.choose();

@@ -23,7 +23,7 @@ struct State {
 }
 
 impl MemorySlots {
-    /// Creates the slots and maps the guest's boot memory.
+    /// Creates the KVM memory slots, and maps those that hold the guest's boot memory.
     pub(crate) fn new(vm: Arc<VmFd>, memory: Arc<Memory>) -> Result<Self, MachineError> {
         let first_part = memory.first_part();
         let shown = (0..memory.regions().count()).map(|slot| slot < first_part).collect();
@@ -45,7 +45,7 @@ impl MemorySlots {
         shown.map(|(slot, _)| slot).try_for_each(|slot| self.register(slot, flags, true))
     }
 
-    /// Records whether the machine is being migrated. Dirty logging doesn't imply this, because it stays on after an
+    /// Records whether the VM is being migrated. This can't be inferred from dirty logging, which stays on after an
     /// incoming migration.
     pub(crate) fn set_migrating(&self, is_moving: bool) {
         self.state().is_migrating = is_moving;

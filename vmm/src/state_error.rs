@@ -6,7 +6,7 @@ const CAUSE_CHARS_MAX: usize = 200;
 /// An error in saving, restoring, encoding or decoding machine state.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// KVM failed to get or set part of the state.
+    /// A KVM ioctl failed to get or set a part of the machine state.
     #[error("KVM failed to {action} {part}: {source}")]
     Kvm {
         action: &'static str,
@@ -20,24 +20,24 @@ pub enum StateError {
     /// The data is not a machine state, or is corrupt.
     #[error("the saved state can't be read: {cause}")]
     Decode { cause: String },
-    /// The state uses a format version that this release can't read.
+    /// The saved machine state has a format version that this release can't read.
     #[error(
         "the saved state is of version {version}, and this release reads {oldest} to {newest}: install the newer release on this host"
     )]
     Version { version: u8, oldest: u8, newest: u8 },
-    /// The state contains a field or device from a newer release.
+    /// The saved machine state contains a field or device that only a newer release knows.
     #[error(
         "the VM uses a feature that this release does not support ({cause}): install the newer release on this host, or \
          choose another host"
     )]
     Unknown { cause: String },
-    /// The format version that the other host reads can't represent part of the state.
+    /// The VM state contains something that the older state format of the other host's release can't represent.
     #[error(
         "the VM has {what}, which the release on the other host does not support: install the newer release there, or choose \
          another host"
     )]
     TooOld { what: String },
-    /// The state belongs to a machine with a different configuration.
+    /// The saved state is from a VM with a different configuration.
     #[error("the saved state has {there} {what}, but this VM has {here}")]
     Mismatch { what: &'static str, here: usize, there: usize },
     /// The guest booted with a different machine version.

@@ -25,8 +25,8 @@ use vmm_sys_util::signal::{SIGRTMIN, register_signal_handler};
 /// Interval at which the signal that kicks a vCPU out of guest mode is repeated.
 const KICK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Interval at which a vCPU polls for the renewal of an expired lease. The fencing thread pauses it properly within
-/// about this time.
+/// Interval at which a vCPU that found its lease expired polls for a renewal. The fencing thread normally pauses the
+/// vCPU within about this time.
 const LEASE_POLL: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ enum TargetState {
 
 struct Control {
     wanted: TargetState,
-    /// Whether the thread is outside the guest and will stay outside until `wanted` is `Run`.
+    /// Whether the vCPU thread has left guest mode and will not re-enter it until `wanted` is `Run`.
     stopped: bool,
     /// If set, the vCPU is throttled and stays out of the guest until this time.
     throttled_until: Option<Instant>,
@@ -181,7 +181,8 @@ impl Shared {
     }
 
     fn run(&self, bus: &Bus, deadline_ns: &AtomicU64, exits: &Sender<GuestExit>) {
-        // Ignore a failed send: the machine may already be dropped when an exit is reported.
+        // On a guest exit, stop the vCPU and report the exit. Sending may fail because the VM was already dropped,
+        // which is harmless.
         let report = |exit: Option<GuestExit>| {
             if let Some(exit) = exit {
                 self.stop();
@@ -257,9 +258,9 @@ impl Shared {
         }
     }
 
-    /// Lets KVM complete the I/O access that caused the last exit, without running further instructions. Otherwise the
-    /// saved registers would predate the access, and the target would repeat it. A string instruction exits up to a
-    /// thousand times before KVM checks `immediate_exit`.
+    /// Lets KVM complete the I/O access that caused the last VM exit, without running further instructions. Otherwise
+    /// the saved registers would predate the access, and the migration target would repeat it. Loops because a string
+    /// I/O instruction can exit up to a thousand times before KVM checks `immediate_exit`.
     fn complete_pending_io(&self, bus: &Bus) -> Option<GuestExit> {
         let mut fd = self.fd();
         fd.set_kvm_immediate_exit(1);
@@ -277,7 +278,7 @@ impl Shared {
 
 /// The outcome of one `KVM_RUN` call.
 enum RunOutcome {
-    /// The guest caused an exit, which was handled. `Some` means that the guest has terminated.
+    /// The guest caused a VM exit, which the VMM has handled. `Some` means that the guest has terminated.
     Exit(Option<GuestExit>),
     /// The VMM interrupted `KVM_RUN`, and no guest instruction is half completed.
     Interrupted,

@@ -13,7 +13,7 @@ use std::process::Command;
 /// features that can switch safety rules off, so a release is built from these packages alone.
 pub const RELEASED_PACKAGES: [&str; 6] = ["-p", "poold", "-p", "poold-vm", "-p", "poolctl"];
 
-/// The build profile.
+/// The Cargo profile and features with which the programs are built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
     /// The development build, which is quick to compile and used by the tests.
@@ -90,7 +90,7 @@ fn build(profile: Profile, packages: &[&str], targets: &[&str]) -> Result<PathBu
     Ok(folder)
 }
 
-/// Builds an example; returns its path.
+/// Builds the Cargo example `name` and returns the path of its binary.
 pub fn example(profile: Profile, name: &str) -> Result<PathBuf> {
     Ok(build(profile, &ALL_PACKAGES, &["--example", name])?.join("examples").join(name))
 }
@@ -100,7 +100,7 @@ pub fn load_program(profile: Profile) -> Result<PathBuf> {
     Ok(build(profile, &ALL_PACKAGES, &["--features", "tests/load", "--bin", "pool-load"])?.join("pool-load"))
 }
 
-/// Tells the test harness in a child process that all programs are already built.
+/// Sets the environment variable that tells the test harness in `command` that all programs are already built.
 pub fn prebuilt(command: &mut Command) -> &mut Command {
     command.env(::tests::binaries::PREBUILT, "1")
 }
@@ -134,7 +134,7 @@ mod tests {
             command.spawn().unwrap()
         });
         let mut child = starter.join().unwrap();
-        // The spawning thread has exited, so only the parent-death signal can end the child.
+        // The thread that spawned the child has exited, so the parent-death signal must now kill the child.
         let deadline = Instant::now() + Duration::from_secs(10);
         while child.try_wait().unwrap().is_none() {
             if Instant::now() >= deadline {

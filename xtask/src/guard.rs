@@ -14,12 +14,12 @@ use std::process::{Command, Stdio};
 /// Name of the hidden subcommand that the guard process runs.
 pub const COMMAND: &str = "collect-leftovers";
 
-/// Handle of the guard process, which is killed on drop.
+/// Handle of the guard process, which cleans up if xtask dies. Dropping the handle kills that process.
 #[derive(Debug)]
 pub struct Guard(#[expect(dead_code, reason = "nothing is left to clean up when it is dropped")] Running);
 
 impl Guard {
-    /// Starts the guard process, which cleans up after this process.
+    /// Starts the guard process, which cleans up leftover VMs and daemons if xtask is killed.
     pub fn start() -> Result<Self> {
         let mut command = Command::new("/proc/self/exe");
         // Use a separate process group, so that terminal signals such as Ctrl-C do not reach the guard.
@@ -31,7 +31,7 @@ impl Guard {
 
 /// Entry point of the guard process: waits for the parent to exit, then removes its leftovers.
 pub fn run() {
-    // Wait for the parent process only if it has not exited yet.
+    // If the parent process still exists, wait for it to exit and then remove its leftovers.
     let parent = nix::unistd::getppid().as_raw();
     if let Some(parent) = ProcessId::of(parent) {
         leftovers::collect_after(std::io::stdin(), parent, Path::new(RUNS_DIR));

@@ -224,11 +224,11 @@ fn install(tools: &[(&str, &str)]) -> Result<()> {
     }
     let before: Vec<(&str, &str)> =
         ALL_TOOLS.iter().copied().flatten().copied().filter(|(program, _)| is_installed(program)).collect();
-    // The package lists of a fresh machine may be empty or outdated.
+    // Update apt's package lists first: on a fresh machine they may be empty or outdated.
     apt_get(&["update", "-qq"])?;
     apt_get_install(&missing)?;
-    // apt may have removed a conflicting package from another source, such as backports. Reinstall it, because its
-    // program is still needed.
+    // apt may have removed a required tool's package because of a conflict, e.g. with backports. Reinstall any such
+    // package.
     let removed = missing_packages(&before);
     if removed.is_empty() {
         return Ok(());

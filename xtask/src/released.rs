@@ -17,8 +17,8 @@ const NEWEST: &str = "d682a4e8";
 /// The compatibility scripts that start VMs and therefore need KVM.
 const NEED_KVM: [&str; 2] = ["mixed", "interface"];
 
-/// Opens the stored pools of all releases with the programs in `programs`. With KVM, also tests them together with the
-/// newest release.
+/// Checks that the binaries in `programs` can open the stored pool data of all earlier releases. With KVM, also runs
+/// them together with the newest release.
 pub fn run(programs: &Path, has_kvm: bool) -> Result<()> {
     for release in [OLDER, NEWEST] {
         script("check", release, programs)?;

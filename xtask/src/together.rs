@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::process::{Command, Stdio};
 use std::thread;
 
-/// A command, and its name for messages.
+/// An external command to run concurrently with others, and the name that identifies it in messages.
 pub struct Job {
     pub name: String,
     pub command: Command,
@@ -13,7 +13,7 @@ pub struct Job {
 
 impl Job {
     fn run(&mut self, show: &impl Fn(&str, &str)) -> Result<()> {
-        // Not a pipe: a process that the command leaves behind would keep it open.
+        // Capture the output in a file. A pipe would never reach EOF if the command left a child process running.
         let mut file = tempfile::tempfile().context("create the output file")?;
         self.command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);
         let status = self.command.status().context("start the command")?;

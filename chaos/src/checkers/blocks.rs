@@ -20,20 +20,21 @@ use crate::observation::{BlockCall, Observation, Seen};
 pub struct Call {
     /// Time at which the block read or write was sent.
     pub from_ms: u64,
-    /// Time at which the response arrived.
+    /// Time at which the response to the block read or write arrived.
     pub to_ms: u64,
-    /// The operation and its result.
+    /// The block read or write, with its result.
     pub call: BlockCall,
 }
 
-/// Timing of the write of one stamp (a unique block value) and of the reads that returned it.
+/// The time span covered by one write of a stamp (a unique block value) and by the reads that returned that stamp.
 #[derive(Debug, Clone, Copy)]
 struct Cluster {
     /// Start time of the write; 0 for the block's initial content.
     written_from_ms: u64,
     earliest_end_ms: u64,
     latest_begin_ms: u64,
-    /// Time of the last response to this write or to a read of its value, for the violation report.
+    /// Time of the last response to this write or to a read that returned its value. Used to report a linearizability
+    /// violation.
     seen_ms: u64,
 }
 

@@ -20,7 +20,7 @@ use crate::observation::{CopyId, Observation, Seen};
 /// some CPU time.
 pub const RAN_NS: u64 = 3_000_000;
 
-/// An interval between two scans in which a VM instance ran.
+/// The time between two consecutive scans of the VM processes, during which one VM instance ran guest code.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     from_ms: u64,
@@ -35,7 +35,7 @@ impl Run {
 
 #[derive(Debug, Default)]
 struct Track {
-    /// Start time of the last scan of this VM instance, and the vCPU time that the scan read.
+    /// Start time of the last process scan that saw this VM instance, and the instance's vCPU time in that scan.
     last: Option<(u64, u64)>,
     runs: Vec<Run>,
     reported: bool,
@@ -86,7 +86,8 @@ mod tests {
     use super::super::examples::{at, copy};
     use super::*;
 
-    /// Builds one scan per 200 ms; the letters name the instances that ran since the previous scan.
+    /// Builds the observations of one process scan per `pattern` entry, 200 ms apart. An entry's letters name the VM
+    /// instances that ran since the previous scan.
     fn scans(pattern: &[&str]) -> Vec<Observation> {
         let copies = [("a", copy(3, "h1")), ("b", copy(4, "h2"))];
         let mut used = [0; 2];

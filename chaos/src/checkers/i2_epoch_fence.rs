@@ -23,11 +23,11 @@ pub fn check(observations: &[Observation]) -> Vec<Violation> {
     violations
 }
 
-/// Maps each pool state revision to a volume's epoch at that revision and the time at which it was observed.
+/// Maps a pool state revision to (the volume's epoch at that revision, the time of the observation).
 type Epochs = BTreeMap<u64, (u64, u64)>;
 
 fn check_volume_epochs(observations: &[Observation]) -> Vec<Violation> {
-    // Key the volumes by id too, since a name may be reused by a later volume.
+    // Key the volumes by id as well as by name, since a deleted volume's name may be reused.
     let mut volumes: BTreeMap<(u64, &str), Epochs> = BTreeMap::new();
     for observation in observations {
         if let Seen::InSync { volume, id, revision, epoch, .. } = &observation.seen {
@@ -49,10 +49,10 @@ fn check_volume_epochs(observations: &[Observation]) -> Vec<Violation> {
     violations
 }
 
-/// The observations of one volume's owner at one epoch.
+/// The writes that a volume's owner was seen to issue and acknowledge during one epoch.
 #[derive(Debug, Clone, Copy)]
 struct Ownership {
-    /// Highest sequence that the owner had issued when it was first seen active.
+    /// Highest write sequence number that the volume's owner had issued when it was first seen active.
     first_issued: Option<u64>,
     /// Highest write sequence number that the owner ever acknowledged; `at_ms` is when that was observed.
     acknowledged: u64,
@@ -96,7 +96,8 @@ fn check_counters(observations: &[Observation]) -> Vec<Violation> {
         let mut acked = 0;
         for lines in copies {
             let first = &lines[0];
-            // Skip the guest's boot lines: the checker of invariant I4 compares their counters.
+            // Check only instances whose first line is a write acknowledgement. The counter in a boot line is checked
+            // under invariant I4 instead.
             if let GuestLine::Acked { counter, .. } = first.line
                 && *counter < acked
             {
@@ -116,7 +117,8 @@ fn check_counters(observations: &[Observation]) -> Vec<Violation> {
     violations
 }
 
-/// Checks that promises persist. An owner is active only once every member of the in-sync set has promised its epoch.
+/// Checks that no host forgets an epoch that it has promised. An active owner implies that every member of the in-sync
+/// set has promised the owner's epoch.
 fn check_promises(observations: &[Observation]) -> Vec<Violation> {
     let mut active: BTreeSet<(u64, u64, u64)> = BTreeSet::new();
     let mut spoken: BTreeMap<(&str, u64), u64> = BTreeMap::new();
@@ -126,8 +128,8 @@ fn check_promises(observations: &[Observation]) -> Vec<Violation> {
             Seen::Owner { volume, epoch, isr_version, active: true, .. } => {
                 active.insert((*volume, *epoch, *isr_version));
             }
-            // A lagging host may still list members that left before the owner became active, so the set's version must
-            // match the owner's.
+            // Use only in-sync sets with the same version as an active owner's: a lagging host may still list members
+            // that left before the owner became active.
             Seen::InSync { hosts, id, epoch, isr_version, .. }
                 if active.contains(&(*id, *epoch, *isr_version)) =>
             {
@@ -140,7 +142,8 @@ fn check_promises(observations: &[Observation]) -> Vec<Violation> {
             Seen::Promises { host, promises } => {
                 let of_host = spoken.iter().filter(|((of, _), _)| of == host);
                 for ((_, volume), promised) in of_host {
-                    // Each of the host's disks that has held a replica reports a promised epoch; take the highest.
+                    // The host reports a promised epoch for each of its disks that has held a replica of the volume;
+                    // take the highest.
                     let of_volume = promises.iter().filter(|(of, _)| of == volume);
                     let kept = of_volume.map(|(_, epoch)| *epoch).max().unwrap_or(0);
                     if kept < *promised {
@@ -175,7 +178,7 @@ mod tests {
         // A lower epoch at a lower revision is a stale answer from a lagging host, not a violation.
         assert_eq!(check(&[volume(5, 20, 4), volume(5, 10, 3)]), []);
         assert_eq!(check(&[volume(5, 20, 4), volume(5, 30, 3)]).len(), 1);
-        // A lower epoch is valid for a new volume that reuses a deleted volume's name.
+        // A lower epoch is not a violation if it belongs to a new volume that reuses a deleted volume's name.
         assert_eq!(check(&[volume(5, 20, 4), volume(6, 30, 0)]), []);
     }
 
@@ -206,7 +209,8 @@ mod tests {
         };
         let left = at(4, Seen::Promises { host: "h3".to_owned(), promises: Vec::new() });
         assert_eq!(check(&[served[0].clone(), at(2, stale), left]), []);
-        // The pool state has epoch 4, but no owner was seen active in it, so a promise of epoch 3 is enough.
+        // The pool state has reached epoch 4, but no owner was seen active in that epoch, so it is enough that the
+        // replica has promised epoch 3.
         assert_eq!(check(&[served.to_vec(), vec![promises(4, 3)]].concat()), []);
         assert_eq!(check(&[served.to_vec(), vec![promises(4, 2)]].concat()).len(), 1);
         let gone = at(4, Seen::Promises { host: "h2".to_owned(), promises: Vec::new() });

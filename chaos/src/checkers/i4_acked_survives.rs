@@ -50,7 +50,8 @@ fn check_guests(observations: &[Observation]) -> Vec<Violation> {
                         violation(format!(
                             "{who}: found counter {disk_counter} at boot, but {acked} was acknowledged"
                         ));
-                        // Lower the expected counter, so that the lost writes are reported only once.
+                        // Continue from the counter found on the disk, so that the same lost writes are not reported
+                        // again.
                         acked = *disk_counter;
                     }
                     if *errors > 0 {
@@ -97,7 +98,7 @@ fn check_objects(observations: &[Observation]) -> Vec<Violation> {
             _ => {}
         }
     }
-    // An aborted run has no final list of objects to compare with.
+    // Skip the check if the run was aborted before it recorded the pool's final list of objects.
     let Some((at_ms, found)) = found else { return Vec::new() };
     let wrong = expected.into_iter().filter(|&(object, exists)| found.contains(object) != exists);
     wrong
@@ -120,7 +121,8 @@ mod tests {
         assert_eq!(check(&good), []);
         let bad = [guest(1, &a, 0, boot(0)), guest(2, &a, 40, acked(9)), guest(3, &b, 0, boot(8))];
         assert_eq!(check(&bad).len(), 1);
-        // The old instance's console line is observed last, but the checker orders the lines by epoch.
+        // The violation must also be found if the old VM instance's console line is observed last, since the checker
+        // orders lines by epoch.
         let late = [guest(1, &a, 0, boot(0)), guest(2, &b, 0, boot(8)), guest(3, &a, 40, acked(9))];
         assert_eq!(check(&late).len(), 1);
     }

@@ -21,7 +21,8 @@ pub fn check(observations: &[Observation]) -> Vec<Violation> {
             Seen::Task { id, kind, state } => {
                 let ended = tasks.get(id.as_str()).is_some_and(|(_, state, _)| ENDS.contains(state));
                 if ended && !ENDS.contains(&state.as_str()) {
-                    // Keep the task's final state: a lagging host may still report a finished task as running.
+                    // Ignore a non-final state for a task that has ended: a lagging host may still report the task as
+                    // running.
                     continue;
                 }
                 tasks.insert(id, (kind, state, observation.at_ms));

@@ -17,8 +17,8 @@ use crate::observation::{CopyId, Observation, Part, Seen};
 /// After the last fault ends, a VM must run again within this multiple of the host-down timeout. That covers detecting
 /// the failure, a new leader waiting out the old leases, and a boot.
 const BOUND_LOST_FACTOR: u64 = 6;
-/// Fixed allowance added to the recovery bound, since booting and verifying a disk take the same time in every timing
-/// profile.
+/// Time allowed for a guest to boot and verify its disk, added to the limit on a VM's recovery time. It doesn't scale
+/// with the pool's timeouts.
 const BOUND_BOOT_MS: u64 = 10_000;
 /// Minimum length of an outage. A guest that pauses for less was only preempted or migrated.
 const STANDS_MS: u64 = 1000;
@@ -27,7 +27,7 @@ const STANDS_MS: u64 = 1000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outage {
     pub vm: u64,
-    /// Time at which an instance of the VM last ran.
+    /// Start of the outage: the time at which an instance of the VM last ran.
     pub from_ms: u64,
     /// End of the outage: the time at which the VM ran again, or the end of the checked period.
     pub to_ms: u64,

@@ -1,9 +1,9 @@
-//! I8: a command that is refused changes nothing.
+//! Checks invariant I8: a command that is refused changes nothing.
 
 use super::Violation;
 use crate::observation::{Observation, Seen};
 
-/// Reports every refused command that changed some state.
+/// Returns a violation for each command that the pool refused but that still changed the observed state.
 #[must_use]
 pub fn check(observations: &[Observation]) -> Vec<Violation> {
     let changed = |observation: &Observation| {

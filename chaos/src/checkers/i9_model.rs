@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Violation;
 use crate::observation::{ModelEvent, Observation, Run, Seen};
 
-/// Time without progress or a reported obstacle, while no fault is active, after which a task counts as hung. The
-/// workload's volumes are copied in seconds.
+/// A task counts as hung after this many milliseconds with no progress, no reported obstacle and no active fault.
+/// Copying one of the workload's volumes takes only seconds.
 const SILENT_MS_MAX: u64 = 45_000;
 
 /// The model's content of a volume: for each sector, the write stamps that it may hold.
@@ -33,7 +33,8 @@ pub fn check(observations: &[Observation]) -> Vec<Violation> {
 struct Model(BTreeMap<String, Content>);
 
 impl Model {
-    /// Applies an event to the model, and returns a description if the event contradicts it.
+    /// Applies an observed event to the expected volume contents. Returns a description of the mismatch if the event
+    /// contradicts them.
     fn apply(&mut self, event: &ModelEvent) -> Option<String> {
         match event {
             ModelEvent::Created { volume, sectors } => {

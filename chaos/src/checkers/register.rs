@@ -16,15 +16,15 @@ pub struct Call {
     pub from_ms: u64,
     /// Time at which the response arrived.
     pub to_ms: u64,
-    /// The operation that the client requested.
+    /// The operation that the client requested on the object: create, delete or look up.
     pub asked: Asked,
-    /// The response that the client received.
+    /// The pool's response to the requested operation, as the client saw it.
     pub answer: Answer,
 }
 
 impl Call {
-    /// Returns whether the object exists after this call, or `None` if the response is impossible given `exists` before
-    /// it.
+    /// Given whether the object existed before this call, returns whether it exists afterwards, or `None` if the call's
+    /// response contradicts `exists`.
     fn apply(self, exists: bool) -> Option<bool> {
         match (self.asked, self.answer) {
             (Asked::Create, Answer::Done) => (!exists).then_some(true),
@@ -42,7 +42,8 @@ impl Call {
     }
 }
 
-/// Maximum number of sets of linearized calls that the search visits. A history that needs more passes unchecked.
+/// Maximum number of search states, each a set of already linearized calls, that the checker visits. A history that
+/// would need more is accepted unchecked.
 const SETS_MAX: usize = 200_000;
 
 /// Returns the first answered call that is inconsistent with the calls answered before it, or `None` if the history is
@@ -83,8 +84,8 @@ fn explains(calls: &[Call]) -> bool {
         for (index, call) in left().filter(|(_, call)| call.from_ms <= first_end) {
             let Some(exists_after) = call.apply(exists) else { continue };
             if call.answer == Answer::Unknown && exists_after == exists {
-                // This unanswered call would have no effect here, so leave it for a later position in the
-                // linearization.
+                // A call with an unknown outcome would have no effect at this point of the linearization, so try it
+                // later.
                 continue;
             }
             let mut placed = placed.clone();
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(check(&[unknown, call(5, 6, Look, Missing), call(7, 8, Look, Missing)]), None);
         let twice = [unknown, call(2, 3, Delete, Done), call(4, 5, Look, Exists)];
         assert_eq!(check(&twice), Some(twice[2]));
-        // A call can't take effect before its request was sent.
+        // The checker must reject a read that sees an object before the request to create it was sent.
         assert!(check(&[call(0, 1, Look, Exists), call(2, 3, Create, Unknown)]).is_some());
         assert!(
             check(&[call(0, 1, Create, Done), call(2, 3, Delete, Done), call(4, 5, Delete, Done)]).is_some()

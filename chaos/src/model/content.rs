@@ -5,10 +5,11 @@ use crate::observation::Run;
 
 pub const SECTOR_BYTES: usize = 512;
 
-/// Write stamp reported for a sector that matches no write: it is torn, damaged, or misplaced.
+/// Placeholder stamp for a sector whose content matches no write, because it is torn, damaged or misplaced.
 const GARBAGE: u64 = u64::MAX;
 
-/// Returns the bytes of a run of equally stamped sectors that starts at sector `first`. Stamp 0 yields zeros.
+/// Returns the test data for a run of sectors that starts at sector `first`, derived from the run's write stamp. Stamp
+/// 0 yields zeros.
 pub fn bytes(first: usize, run: Run) -> Vec<u8> {
     const WORDS: usize = SECTOR_BYTES / size_of::<u64>();
     let word = |at: usize| match at % WORDS {
@@ -18,7 +19,7 @@ pub fn bytes(first: usize, run: Run) -> Vec<u8> {
     (first * WORDS..(first + run.sectors) * WORDS).flat_map(|at| word(at).to_le_bytes()).collect()
 }
 
-/// Decodes a volume's content into runs of stamps.
+/// Decodes a volume's content into runs of consecutive sectors that carry the same write stamp.
 pub fn runs(content: &[u8]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (at, sector) in content.chunks(SECTOR_BYTES).enumerate() {

@@ -34,12 +34,12 @@ const COMMAND_TIMEOUT: &str = "10s";
 /// detection, recovery and resync at default timings, with a margin.
 pub(crate) const HEALED_DEADLINE: Duration = Duration::from_secs(90);
 
-/// The load, if any, that runs alongside the model-checked volume workload.
+/// Whether a chaos campaign runs on the pool alongside the volume workload that is checked against the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OtherLoad {
-    /// The model workload runs alone, so it may also drain hosts and disks and create volumes with one replica.
+    /// No other load runs, so the volume workload may also drain hosts and disks, and create volumes with one replica.
     Alone,
-    /// A chaos campaign runs at the same time, and its VMs need their hosts to stay in service.
+    /// A chaos campaign runs alongside the model workload, which must not drain the hosts that the campaign's VMs need.
     Campaign,
 }
 
@@ -47,19 +47,20 @@ pub enum OtherLoad {
 #[derive(Debug, Clone, Default)]
 struct Volume {
     sectors: usize,
-    /// The requested number of replicas; `None` after an unanswered change.
+    /// The requested number of replicas; `None` if a request to change it got no answer, so the number is unknown.
     replicas: Option<u64>,
     /// The volume's snapshots with their sizes in sectors, oldest first.
     snapshots: Vec<(String, usize)>,
-    /// Whether the workload no longer uses the volume, since it may not exist or a failed command may still change it.
+    /// Whether the workload has stopped using the volume, because its existence is uncertain or a failed command may
+    /// still change it.
     is_retired: bool,
-    /// A failed command on this volume may still take effect, so its name is not reused.
+    /// Whether a failed command on this volume may still take effect later. If so, the volume's name is not reused.
     has_late_calls: bool,
     /// Whether the volume may be exported over NBD, in which case an unanswered write may still take effect.
     is_served: bool,
 }
 
-/// The model-checked workload and its view of the volumes.
+/// A random volume workload, together with the model of the volumes that its results are checked against.
 #[derive(Debug)]
 pub struct Model<'a> {
     pool: &'a Pool,
@@ -69,7 +70,7 @@ pub struct Model<'a> {
     volumes: BTreeMap<String, Volume>,
     /// Names of deleted volumes, available for reuse.
     free_names: Vec<String>,
-    /// The last serial number used for an object name or for stamping written data.
+    /// Last value of the counter that makes object names and the stamps in written data unique.
     serial: u64,
 }
 
@@ -82,7 +83,8 @@ impl<'a> Model<'a> {
         Self { pool, recorder, company, random, volumes: BTreeMap::new(), free_names: Vec::new(), serial: 0 }
     }
 
-    /// After the last fault: checks the replicas and every byte of every volume and snapshot, then deletes them.
+    /// Verifies the model's volumes after the last fault: their replicas, and every byte of each volume and snapshot.
+    /// Then deletes the volumes.
     pub fn finish(mut self) {
         let names: Vec<String> = self.volumes.keys().cloned().collect();
         for name in names {
@@ -130,7 +132,8 @@ impl<'a> Model<'a> {
         let mut export = vec!["volume", "export", name, &file];
         export.extend(snapshot.iter().flat_map(|snapshot| ["--snapshot", snapshot]));
         if !self.run(&export) {
-            // Stop the NBD export again: a delayed request may have restarted it and so blocked this read.
+            // A delayed request may have restarted the volume's NBD export, which would block this read. Stop the NBD
+            // export again.
             self.volume(name).is_served = true;
             self.unserve(name);
             return false;
@@ -140,7 +143,8 @@ impl<'a> Model<'a> {
         true
     }
 
-    /// Stops a volume's NBD export, if it may have one. On success no earlier write can arrive any more.
+    /// Stops a volume's NBD export, if one may exist. Returns true if none is left, so no delayed write can still
+    /// arrive.
     fn unserve(&mut self, name: &str) -> bool {
         if self.volume(name).is_served && self.change(name, &["volume", "nbd", name, "--stop"]) {
             self.volume(name).is_served = false;
@@ -170,7 +174,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Records the progress and the obstacle of each running task on volumes, disks and hosts.
+    /// Records the progress of each running volume, disk or host task, and what is blocking it, if anything.
     fn record_tasks(&self) {
         let tasks = self.pool.items(&["--timeout", COMMAND_TIMEOUT, "task", "list", "--state", "running"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -190,7 +194,7 @@ impl<'a> Model<'a> {
         is_done
     }
 
-    /// Runs a command, and notes it in the timeline. Returns whether it succeeded.
+    /// Runs a `poolctl` command and records its result in the chaos run's timeline. Returns whether it succeeded.
     fn run(&self, arguments: &[&str]) -> bool {
         let output = self.pool.poolctl(&[&["--timeout", COMMAND_TIMEOUT], arguments].concat());
         let failure = match &output {

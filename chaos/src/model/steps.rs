@@ -128,7 +128,7 @@ impl Model<'_> {
         self.volume(name).is_retired = !self.change(name, arguments);
     }
 
-    /// Creates an empty volume or imports one.
+    /// Creates a volume of random size, either empty or by importing data, and records it in the model.
     fn create(&mut self) {
         let name = self.new_name();
         let sectors = self.random.random_range(1..=3) * MIB + self.random.random_range(0..2) * 127 * BLOCK;
@@ -176,7 +176,7 @@ impl Model<'_> {
             [1, 3, BLOCK, 3 * BLOCK, 137, 130 * BLOCK, MIB].choose(&mut self.random).map_or(1, |it| *it);
         let mut first = self.random.random_range(0..=total - sectors);
         let kind = self.random.random_range(0..6);
-        // Only whole blocks are sure to read as zeros after a discard.
+        // Discard only whole, aligned blocks, because only those are guaranteed to read as zeros afterwards.
         let is_discard = kind == 0 && sectors.is_multiple_of(BLOCK);
         if is_discard || self.random.random_bool(0.6) {
             first -= first % BLOCK;
@@ -192,7 +192,8 @@ impl Model<'_> {
         done.is_ok()
     }
 
-    /// Takes a snapshot. An unanswered request may take effect at any later time, so such a snapshot is never read.
+    /// Takes a snapshot. If the request gets no answer, the model never reads that snapshot, since it may be taken at
+    /// any later time.
     fn snapshot(&mut self, name: &str) {
         let snapshot = format!("s{:07}", self.next_serial());
         if self.change(name, &["volume", "snapshot", name, &snapshot]) {
@@ -231,7 +232,7 @@ impl Model<'_> {
             self.record(ModelEvent::Resized { volume: name.to_owned(), sectors });
             self.volume(name).sectors = sectors;
         } else {
-            // The volume's size is now unknown, so its reads can't be checked.
+            // The resize may or may not have happened, so reads of the volume can't be checked any more. Delete it.
             self.delete(name);
             self.volumes.remove(name);
         }
@@ -258,13 +259,13 @@ impl Model<'_> {
     fn set_replicas(&mut self, name: &str) {
         let replicas = self.some_replicas();
         let is_done = self.change(name, &["volume", "set", name, "--replicas", &replicas.to_string()]);
-        // The replica count stays unknown once a call went unanswered, since that call may take effect after later
-        // ones.
+        // After any unanswered call, the model treats the replica count as unknown for good, since that call may take
+        // effect after later ones.
         let volume = self.volume(name);
         volume.replicas = volume.replicas.filter(|_| is_done).map(|_| replicas);
     }
 
-    /// Reads and deletes a retired volume if there is one, otherwise the volume `name`.
+    /// Reads back and then deletes one volume: a random retired one if there is any, otherwise `name`.
     fn delete_one(&mut self, name: &str) {
         let retired = self.volumes.iter().filter(|(_, volume)| volume.is_retired).choose(&mut self.random);
         let name = retired.map_or(name, |(name, _)| name).to_owned();
@@ -272,7 +273,7 @@ impl Model<'_> {
         self.delete(&name);
     }
 
-    /// Drains a host or empties its disk, creates a volume meanwhile, and exits maintenance.
+    /// Drains a random host or its disk, creates a volume while it is out of service, and then returns it to service.
     fn maintain(&mut self) {
         let host = self.pool.host(self.random.random_range(0..self.pool.hosts().len())).name();
         let (kind, begin, end) = if self.random.random_bool(0.5) {
@@ -283,8 +284,8 @@ impl Model<'_> {
         self.run(&[kind, begin, host]);
         self.record_tasks();
         self.create();
-        // Retry until maintenance ends: the default replica count depends on the disks in service, so two must never be
-        // out at once.
+        // Retry until the host or disk is back in service. Two must never be out at once, because the default replica
+        // count depends on the disks in service.
         wait_for(HEALED_DEADLINE, "the maintenance ends", || Ok(self.run(&[kind, end, host]))).ok();
     }
 }

@@ -11,7 +11,7 @@ use tests::{Host, Output, Pool, output};
 use super::{OWN, PATIENCE, Person};
 use crate::members;
 
-/// Size of the small pool's volumes.
+/// Size in bytes of each volume in the single-host test pool.
 const BYTES: usize = 2 << 20;
 
 /// A single-host pool on a spare machine of the campaign's pool.
@@ -92,7 +92,8 @@ pub(super) fn old(person: &Person<'_>) -> Result<()> {
     ensure!(said.contains("volume since: newer than the backup"), "{said}");
     small.check("before", 0x11)?;
     if person.variant(2) == 0 {
-        // Variant 1: the operator follows the recovery's advice and restores the volume from lost-found data.
+        // Variant 1: the operator restores the newer volume from lost-found data, as the recovery command's output
+        // advises.
         let id = wait_until(PATIENCE, "the newer volume is listed", || {
             let list = small.ask(&["volume", "lost-found", "list", "-o", "json"])?.json()?;
             Ok(list["items"][0]["id"].as_str().map(ToOwned::to_owned))

@@ -16,7 +16,7 @@ use crate::pace::pause;
 /// Number of evenly spaced points in a command's run time at which it may be interrupted.
 const STEPS: u32 = 10;
 
-/// Volume names, each a prefix of the following ones.
+/// Volume names for testing incomplete names: each is a prefix of the following ones.
 const NAMES: [&str; 3] = ["people-a", "people-ab", "people-ab-old"];
 
 pub(super) fn half_names(person: &Person<'_>) -> Result<()> {
@@ -55,7 +55,7 @@ pub(super) fn half_names(person: &Person<'_>) -> Result<()> {
 enum End {
     /// SIGINT, as from Ctrl-C.
     Interrupted,
-    /// SIGKILL, which leaves the command no chance to clean up.
+    /// The command is killed with SIGKILL, so it can't clean up.
     Killed,
     /// The command's standard output is closed.
     Unread,
@@ -112,8 +112,8 @@ impl Work {
         Ok(words.into_iter().map(ToOwned::to_owned).collect())
     }
 
-    /// Runs the command once to measure its duration, runs it again and interrupts it, then checks the result and
-    /// cleans up.
+    /// Runs this client command once to measure its duration, then runs it again and interrupts it partway. Checks the
+    /// result and cleans up.
     fn interrupt(self, person: &Person<'_>, (end, step): (End, u32), content: &[u8]) -> Result<()> {
         let pool = person.pool();
         let command = |name: &str, file: &Path| -> Result<Command> {
@@ -134,7 +134,8 @@ impl Work {
         result
     }
 
-    /// Checks that the interrupted command's result soon is either complete or absent.
+    /// Checks that the interrupted command leaves no partial result: its file or volume must soon be either complete or
+    /// absent.
     fn check(self, pool: &Pool, name: &str, file: &Path, content: &[u8]) -> Result<()> {
         match self {
             Self::Export | Self::Backup => {
@@ -152,12 +153,12 @@ impl Work {
                     _ => bail!("{}", found.stderr),
                 }
             }),
-            // Create, snapshot and migrate are atomic, so there is nothing to check whether or not they took effect.
+            // Create, snapshot and migrate are atomic, so an interrupted command leaves no partial result to check for.
             Self::Create | Self::Snapshot | Self::Migrate => Ok(()),
         }
     }
 
-    /// Deletes any file or object that the command created.
+    /// Deletes the local file, volume or snapshot that this client operation may have created.
     fn undo(self, pool: &Pool, name: &str, file: &Path) -> Result<()> {
         let _ = fs::remove_file(file);
         match self {
@@ -177,7 +178,7 @@ fn delete(pool: &Pool, name: &str) -> Result<()> {
     delete_object(pool, "volume", name)
 }
 
-/// Deletes an object, retrying while it is busy.
+/// Deletes a volume or snapshot with `poolctl`, retrying while it is busy.
 fn delete_object(pool: &Pool, kind: &str, name: &str) -> Result<()> {
     wait_for(PATIENCE, &format!("{kind} {name} is deleted"), || {
         let output = pool.poolctl(&[kind, "delete", name])?;

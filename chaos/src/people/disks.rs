@@ -14,7 +14,7 @@ use crate::observation::Seen;
 /// Size of an extra disk, far more than a run writes. Only written blocks take memory.
 const DISK_BYTES: u64 = 4 << 30;
 
-/// The command that a host suggests when it finds a new disk that can replace the previous one.
+/// The command that a host suggests to the operator after finding a new disk where one of its known disks used to be.
 const REPLACE: &str = "poolctl disk replace";
 
 /// A host's extra disk and its mount point.
@@ -24,7 +24,7 @@ pub(super) struct Slot {
     name: String,
     point: PathBuf,
     disk: SpareDisk,
-    /// Number of disks created so far for this mount point, used to give each a unique name.
+    /// Number of test disks created so far for this mount point, used to give each new disk a unique name.
     made: u32,
 }
 
@@ -43,13 +43,14 @@ impl Slot {
         self.host
     }
 
-    /// Unmounts anything at the mount point and mounts the correct disk.
+    /// Unmounts whatever is at this slot's mount point, and mounts the disk that belongs there.
     pub fn remount(&mut self) -> Result<()> {
         while unmount(&self.point).is_ok() {}
         self.disk.mount_at(&self.point)
     }
 
-    /// Resets the disk slot after a failed recovery: mounts the correct disk, empties it and has the pool replace it.
+    /// Restores this disk after the pool has failed to recover from an operator mistake: mounts the correct disk,
+    /// empties it, and runs `poolctl disk replace`.
     pub fn reset(&mut self, pool: &Pool) -> Result<()> {
         self.remount()?;
         empty_folder(&self.point)?;
@@ -77,7 +78,7 @@ impl Person<'_> {
         act(slot.with_context(|| format!("{} has no further disk", host.name()))?)
     }
 
-    /// Unmounts a host's extra disk while another machine acts as that host.
+    /// Unmounts a host's extra disk. Used for the time in which another machine acts as that host.
     pub(super) fn unplug(&self, host: &Host) -> Result<()> {
         self.with_slot(host, |slot| unmount(&slot.point))
     }
@@ -167,7 +168,8 @@ pub(super) fn old(person: &Person<'_>) -> Result<()> {
         host.kill9_host()?;
         copy_folder(&slot.point, copy.content())?;
         host.start_daemon()?;
-        // The saved copy of the disk is outdated only once the disk's label has changed, so wait for that.
+        // Wait until the restarted daemon has rewritten the disk's label file. Only then is the copy taken above
+        // outdated.
         let label = |folder: &Path| Ok::<_, anyhow::Error>(fs::read(folder.join("disk"))?);
         wait_for(PATIENCE, "the disk is used again", || Ok(label(&slot.point)? != label(copy.content())?))?;
         wait_up(pool, &slot.name)?;

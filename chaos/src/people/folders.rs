@@ -10,7 +10,7 @@ use tests::wait::wait_for;
 use super::{PATIENCE, Person, Unchanged};
 use crate::members;
 
-/// The message of a daemon that refuses to start from an outdated data directory.
+/// Part of the error message with which a daemon refuses to start from an outdated data directory.
 const IS_OLD: &str = "is an old copy";
 
 /// The message of a daemon whose peers did not answer at startup, and which later finds that its host was also started
@@ -49,7 +49,8 @@ impl Person<'_> {
         let data = host.data_dir().to_string_lossy().into_owned();
         let ended = self.pool().poold_at(host.index(), &["serve", "--data", &data])?.expect_code(4)?;
         ensure!([IS_OLD, IS_ELSEWHERE].iter().any(|word| ended.stderr.contains(word)), "{}", ended.stderr);
-        // Start it again: contacting the pool must not have made the duplicate data directory count as the newer one.
+        // Start the daemon again, to check that its contact with the pool has not made its duplicate data directory
+        // count as the newer one.
         self.does_not_start(host, IS_OLD).map(drop)
     }
 
@@ -91,7 +92,8 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
         let before = original.counted_start();
         original.start_daemon()?;
         wait_for(PATIENCE, "its start is counted", || Ok(original.counted_start() > before))?;
-        // The cloned host is configured with the original's address, which its machine doesn't have.
+        // The clone of the host must wait for the original's IP address, which is in its configuration but not on its
+        // machine.
         person.waits_for_address(machine, original.address())?;
         machine.configure("listen", machine.address().to_string())?;
         person.does_not_start(machine, IS_OLD)?;
@@ -100,7 +102,8 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
         members::join(pool, machine)?;
         return members::remove(pool, machine);
     }
-    // The machine with the copied data directory starts first, without the original host's disks.
+    // Second variant: the machine with the copied data directory starts before the original host, and without that
+    // host's disks.
     person.unplug(original)?;
     machine.configure("listen", machine.address().to_string())?;
     machine.start_daemon()?;
@@ -109,7 +112,8 @@ pub(super) fn cloned(person: &Person<'_>) -> Result<()> {
         Ok(shown["state"] == "up" && shown["address"] == machine.address().to_string())
     })?;
     person.gives_way(original)?;
-    // Do as the daemon's error message advises: give the original host the newest data directory, the clone's.
+    // Follow the advice in the daemon's error message: copy the newest data directory, which is the cloned machine's,
+    // back to the original host.
     machine.kill9_host()?;
     copy_folder(machine.data_dir(), original.data_dir())?;
     machine.wipe()?;

@@ -94,7 +94,8 @@ pub(super) fn never_started(person: &Person<'_>) -> Result<()> {
     pool.json(&["volume", "delete", &volume])?;
     person.people.vms.iter().try_for_each(|vm| pool.wait_beats(vm, 3, PATIENCE).map(drop))?;
     if person.variant(2) == 0 {
-        // Variant: the operator starts the joined host's daemon before removing the host.
+        // In one variant of this mistake, the operator starts the joined host's daemon and then removes the host
+        // normally.
         host.start_daemon()?;
         pool.wait_host_state(host.name(), "up", PATIENCE)?;
         return members::remove(pool, host);
@@ -112,7 +113,7 @@ pub(super) fn clock_at_installation(person: &Person<'_>) -> Result<()> {
     let machine = members::spare(pool, person.recorder())?;
     let offset_s = OFFSETS_S[usize::try_from(person.variant(OFFSETS_S.len() as u64))?];
     let wrong = clock::wrong_by(offset_s, pool.dir())?;
-    // The join is refused, because the clock differs from that of the other hosts.
+    // Check that the join is refused, because the joining machine's clock differs from those of the pool's hosts.
     let token = wait_until(PATIENCE, "a token is made", || pool.create_token(&[]).map(Some))?;
     let join = || {
         let mut command = pool.join_command(machine.index(), &token);
@@ -123,7 +124,8 @@ pub(super) fn clock_at_installation(person: &Person<'_>) -> Result<()> {
         members::join(pool, machine)?;
         return members::remove(pool, machine);
     }
-    // Found a new pool with the wrong clock, which succeeds because the first host has no other clock to compare with.
+    // Create a new pool on the machine with the wrong clock. This succeeds, because a pool's first host has no other
+    // clock to compare with.
     found_alone(person, machine, &wrong)?;
     machine.wipe()
 }
@@ -135,7 +137,8 @@ fn found_alone(person: &Person<'_>, machine: &Host, wrong: &[(String, String)]) 
     let found = ["init", "--data", &data, "--name", "early", "--host-name", "first", "--listen", &listen];
     let mut command = pool.poold_command(machine.index(), &found);
     output::run(command.envs(wrong.iter().cloned()), COMMAND_DEADLINE)?.ok()?;
-    // Retry while the new pool has no quorum yet, or is renewing a certificate that expired because of the wrong clock.
+    // Runs `poolctl` against the new pool. Retries while that pool has no quorum yet, or is still renewing a
+    // certificate that expired because of the wrong clock.
     let ask = |config: &str, words: &[&str], clock: &[(String, String)]| {
         let config = machine.data_dir().join(config);
         wait_until(PATIENCE, "the new pool answers", || {
@@ -155,8 +158,8 @@ fn found_alone(person: &Person<'_>, machine: &Host, wrong: &[(String, String)]) 
     let create = ["volume", "create", "people-early", "--size", "1MiB"];
     let created = ask("admin.toml", &create, &[])?;
     if created.code != 0 {
-        // The command may fail because the administrator's certificate, issued under the wrong clock, has already
-        // expired.
+        // The volume creation may fail because the admin certificate, issued under the wrong clock, has already
+        // expired. The error must then say how to get a new one.
         ensure!(created.stderr.contains("poold admin"), "it does not say what to do: {}", created.stderr);
         let out = machine.data_dir().join("again.toml").to_string_lossy().into_owned();
         pool.poold_at(machine.index(), &["admin", "again", "--out", &out, "--data", &data])?.ok()?;

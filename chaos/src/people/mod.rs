@@ -39,11 +39,11 @@ use crate::observation::{Recorder, Seen};
 use crate::{disk_faults, finale, members, stamps};
 use disks::Slot;
 
-/// Timeout for each wait: several times what failure detection, elections, boots and resyncs of a few megabytes take on
-/// two busy cores.
+/// Timeout for each wait on the pool. It is several times what failure detection, an election, a boot or a small resync
+/// takes on two busy cores.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Name prefix of the objects that these scenarios create, which no other client touches.
+/// Name prefix of the objects that the operator mistake scenarios create. No other client touches these objects.
 const OWN: &str = "people-";
 
 /// Entries of a data directory that are excluded from comparisons, because they change even while the host is down or
@@ -60,7 +60,7 @@ pub struct People<'a> {
     slots: RefCell<Vec<Slot>>,
 }
 
-/// Number of spare machines that the mistakes need, for installing a new host.
+/// Number of spare machines needed by the simulated operator mistakes that involve installing a new host.
 pub const SPARES: usize = 1;
 
 impl<'a> People<'a> {
@@ -112,7 +112,7 @@ impl<'a> People<'a> {
         })
     }
 
-    /// Restores the pool as far as possible after a failed recovery, so that the next mistake can run.
+    /// Repairs the pool as far as possible after it failed to recover, so that the next operator error can be injected.
     fn tidy_up(&self) {
         for host in self.pool.hosts().iter().filter(|host| host.is_member() && host.daemon().is_none()) {
             host.start_daemon().ok();
@@ -127,7 +127,7 @@ impl<'a> People<'a> {
     }
 }
 
-/// The simulated operator who makes one mistake.
+/// A simulated operator, created to make one mistake.
 #[derive(Debug)]
 struct Person<'a> {
     people: &'a People<'a>,
@@ -138,8 +138,8 @@ struct Person<'a> {
 /// The state that a refused command must leave unchanged.
 #[derive(Debug, Clone, Copy)]
 enum Unchanged<'a> {
-    /// The pool's hosts and disks, and the objects that the operator scenarios created. The background load changes
-    /// everything else.
+    /// The pool's hosts and disks, and the objects that the operator scenarios created. Other objects are excluded,
+    /// because the background load changes them.
     Pool,
     /// The data directory of a host whose daemon is down.
     Folder(&'a Path),
@@ -177,12 +177,13 @@ impl Person<'_> {
         self.people.recorder
     }
 
-    /// Selects one of `count` variants of the mistake.
+    /// Selects which of `count` variants of the current operator mistake to simulate.
     fn variant(&self, count: u64) -> u64 {
         self.nth % count
     }
 
-    /// Picks a random host, and waits until all its volumes have an in-sync replica elsewhere.
+    /// Picks a random member host, and waits until each volume with a replica on it has an in-sync replica on another
+    /// host.
     fn victim(&self) -> Result<&Host> {
         let members = self.pool().hosts().iter().filter(|host| host.is_member());
         let host = members.choose(&mut *self.random.borrow_mut()).context("the pool has hosts")?;

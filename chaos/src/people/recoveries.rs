@@ -13,7 +13,8 @@ use crate::pace::pause;
 /// The flag with which the operator confirms that the other hosts won't come back.
 const SURE: &str = "--the-majority-is-gone";
 
-/// Upper bound on the duration of a small pool's recovery, which is interrupted at a random earlier time.
+/// Upper bound on the time that `poold recover` takes for a small pool. The test interrupts it at a random time below
+/// this bound.
 const RECOVERY_MS: u64 = 5_000;
 
 fn recover<'a>(data: &'a str, more: &[&'a str]) -> Vec<&'a str> {
@@ -34,7 +35,7 @@ pub(super) fn twice(person: &Person<'_>) -> Result<()> {
     let pool = person.pool();
     let hosts: Vec<&Host> = pool.hosts().iter().filter(|host| host.is_member()).collect();
     hosts.iter().try_for_each(|host| host.kill9_host())?;
-    // As the recovery command advises, find the host with the newest state and start the recovery there.
+    // Follow the advice of `poold recover`: find the host with the newest pool state, and start the recovery there.
     let mut newest = None;
     for host in &hosts {
         let data = data_of(host);
@@ -80,7 +81,7 @@ pub(super) fn with_wrong_name(person: &Person<'_>) -> Result<()> {
         person.refused(|| pool.poold_at(host.index(), &arguments), says, Unchanged::Folder(host.data_dir()))
     };
     host.kill9_host()?;
-    // A prefix of the hosts' names must be refused like an unknown name.
+    // Check that `--survivor` refuses a mere prefix of a host's name just as it refuses an unknown name.
     for name in ["h7", "h", "host-"] {
         refused(&["--survivor", name, SURE], (4, "the pool has no such host; its hosts are"))?;
     }
@@ -101,7 +102,8 @@ pub(super) fn from_wrong_host(person: &Person<'_>) -> Result<()> {
         person.refused(run, (4, "belongs to no pool"), Unchanged::Folder(machine.data_dir()))?;
         return Ok(());
     }
-    // Kill one host and try to recover the pool from it, as an operator who wrongly believes the others are lost.
+    // Kill one host and try to recover the pool from its data directory, like an operator who wrongly believes that the
+    // other hosts are lost.
     let host = person.victim()?;
     host.kill9_host()?;
     let data = data_of(host);

@@ -8,10 +8,10 @@ use crate::fault::Fault;
 use crate::mistake::Mistake;
 use crate::observation::{Observation, Seen};
 
-/// Maximum number of characters shown of a problem; the report has the full text.
+/// Maximum number of characters of a problem description in the summary table; the chaos report has the full text.
 const SHOWN_CHARS: usize = 160;
 
-/// The report's table row for one kind of operator mistake.
+/// One row of the chaos report's table of operator mistakes, with the results for one kind of mistake.
 #[derive(Debug, Default)]
 struct Row {
     times: usize,

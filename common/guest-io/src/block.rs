@@ -19,7 +19,7 @@ pub enum BlockError {
     Io { cause: String },
 }
 
-/// Size of a read or write that every backend accepts, which is the block store's largest frame.
+/// Size up to which every block backend accepts a single read or write. It equals the block store's largest frame.
 pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
 
 /// Completion callback of a block request. It is called once, on any thread.
@@ -59,6 +59,7 @@ pub trait BlockBackend: Send + Sync + 'static {
     fn flush(&self, done: BlockCompletion<()>);
     /// Discards a range that the guest no longer needs.
     fn discard(&self, offset: u64, len: u64, done: BlockCompletion<()>);
-    /// Zeroes a range, possibly freeing its space. Zeros that must stay allocated are sent as ordinary writes.
+    /// Zeroes a range, and may deallocate it. If the guest wants the range to stay allocated, the device writes zeros
+    /// with `write` instead.
     fn write_zeroes(&self, offset: u64, len: u64, done: BlockCompletion<()>);
 }

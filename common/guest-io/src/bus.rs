@@ -9,20 +9,20 @@ pub const NICS_MAX: u8 = 8;
 /// Bus on which the guest finds its devices.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum MachineBus {
-    /// virtio-mmio, on which devices change only at boot.
+    /// virtio-mmio, which has no hot-plug: devices change only at boot.
     #[default]
     Mmio,
     /// virtio-pci, which supports hot-plug.
     Pci(PciPositions),
 }
 
-/// Positions of the disks and NICs on the PCI bus, in the order of the VM's device lists. A device without an entry gets
-/// its index in that list as its position.
+/// Positions of the disks and NICs on the PCI bus, in the order of the VM's device lists. A device without an entry
+/// here uses its index in the VM's list as its position.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PciPositions {
-    /// Position of each disk, below [`DISKS_MAX`].
+    /// Position of each disk on the PCI bus; less than [`DISKS_MAX`].
     pub disks: Vec<u8>,
-    /// Position of each NIC, below [`NICS_MAX`].
+    /// Each NIC's position among the PCI slots for NICs; less than [`NICS_MAX`].
     pub nics: Vec<u8>,
 }
 

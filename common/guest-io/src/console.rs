@@ -37,7 +37,7 @@ impl ConsoleRing {
         (ring.bytes.iter().skip(skip).copied().collect(), from)
     }
 
-    /// Returns a copy of the buffer, to migrate with the machine.
+    /// Returns a copy of the buffered console output, which a live migration sends to the target.
     #[must_use]
     pub fn history(&self) -> ConsoleHistory {
         let ring = self.ring();

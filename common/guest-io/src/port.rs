@@ -36,7 +36,7 @@ struct Streams {
 }
 
 impl PortLink {
-    /// Creates a link whose port is closed.
+    /// Creates the host end of a guest agent port that the guest has not opened yet.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::default()
@@ -57,7 +57,7 @@ impl PortLink {
         streams.is_open.then_some(streams.openings)
     }
 
-    /// Takes the bytes that the guest has written so far.
+    /// Removes and returns the bytes that the guest has written to the port so far.
     #[must_use]
     pub fn receive(&self) -> Vec<u8> {
         let taken = std::mem::take(&mut self.streams().from_guest);
@@ -87,7 +87,8 @@ impl PortLink {
 
     /// Registers the eventfd that wakes the device's worker thread.
     pub fn connect(&self, wake: EventFd) {
-        // Setting the eventfd can't fail: a link has only one device, which connects once.
+        // `set` fails only if an eventfd is already registered, which can't happen: the link's only device connects
+        // once.
         let _ = self.wake.set(wake);
     }
 
@@ -103,8 +104,8 @@ impl PortLink {
         self.notify();
     }
 
-    /// Returns whether the link accepts more data from the guest. A closed port accepts none, because a program's data
-    /// may arrive before its open message.
+    /// Returns whether the link accepts more data from the guest. It accepts none while the port is closed, because a
+    /// guest program's data can arrive before the control message that opens the port.
     pub fn has_capacity(&self) -> bool {
         let streams = self.streams();
         streams.is_open && streams.from_guest.len() < FROM_GUEST_BYTES_MAX

@@ -79,7 +79,7 @@ impl Addressing {
     }
 }
 
-/// The relevant fields of a DHCP message.
+/// A guest's DHCP request, reduced to the fields that the server uses.
 struct Request<'a> {
     message: &'a [u8],
     kind: u8,
@@ -90,7 +90,7 @@ struct Request<'a> {
     /// The address that the client requests or renews.
     requested_ip: Option<Ipv4Addr>,
     server: Option<Ipv4Addr>,
-    /// The client identifier option.
+    /// Value of the DHCP client identifier option, if the request has one.
     client: Option<&'a [u8]>,
 }
 
@@ -219,7 +219,8 @@ fn options(kind: u8, request: &Request<'_>, addressing: &Addressing, mtu: Option
     let mut put = |code: u8, value: &[u8]| {
         // Truncate the value, because an option's length field is one byte.
         let value = &value[..value.len().min(255)];
-        // Leave one byte for the end option. Only the host name can fail to fit, after a very long client identifier.
+        // Skip an option that doesn't fit, keeping one byte free for the end option. This can only happen to the host
+        // name, after a very long client identifier.
         if options.len() + 2 + value.len() < OPTIONS_BYTES_MAX {
             options.push(code);
             options.push(value.len() as u8);
@@ -321,7 +322,7 @@ mod tests {
         message.push(OPTION_END);
         let to = Destination { ip: Ipv4Addr::BROADCAST, port: DHCP_SERVER };
         let mut frame = envelope(MAC, Ipv4Addr::UNSPECIFIED, &to, &message);
-        // Set the UDP ports for the direction from client to server.
+        // Set the UDP ports of a DHCP request: from client port 68 to server port 67.
         frame[34..38].copy_from_slice(&[0, 68, 0, 67]);
         frame
     }
@@ -407,8 +408,8 @@ mod tests {
         let given = answer(&request(REQUEST, &wanted), MAC, &addressing()).unwrap();
         assert_eq!(confirmed(&given, MAC), Some(IP));
         assert_eq!(confirmed(&given, MacAddress([2; 6])), None);
-        // A reply that is truncated before the end of its message type, the first option, confirms nothing. Later
-        // options are optional.
+        // A DHCP reply confirms no address if it is cut off before the end of its first option, the message type. The
+        // options after that are not needed.
         for len in 0..ETHERNET_BYTES + 28 + BOOTP_BYTES + COOKIE.len() + 3 {
             assert_eq!(confirmed(&given[..len], MAC), None, "{len}");
         }

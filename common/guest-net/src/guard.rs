@@ -55,9 +55,9 @@ pub struct Identity {
 /// The IPv6 policy of a NIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ipv6Use {
-    /// Any IPv6 source address is allowed, because the LAN has an IPv6 router.
+    /// The guest may send from any IPv6 address. Used on a LAN that has its own IPv6 router.
     Lan,
-    /// Only link-local source addresses are allowed.
+    /// The guest may send IPv6 traffic only from link-local addresses.
     LinkLocal,
     /// The NIC's IPv6 traffic is dropped in both directions.
     Off,
@@ -70,7 +70,7 @@ pub enum Verdict {
     Pass,
     /// The frame is a request for the built-in DHCP server.
     Dhcp,
-    /// The frame is dropped; holds the reason.
+    /// The frame is dropped, for the given reason.
     Drop(&'static str),
 }
 
@@ -127,8 +127,8 @@ fn ipv4(packet: &[u8], own: Option<Ipv4Addr>) -> Option<Verdict> {
     })
 }
 
-/// Returns the UDP ports of a packet or first fragment, or `Some(None)` if it has none. Returns `None` if a first
-/// fragment ends before the ports, because it can't be checked.
+/// Returns the UDP ports of an IPv4 packet, or `Some(None)` if it is not UDP or is a later fragment. Returns `None` if
+/// the packet ends before the ports, so that it can't be checked.
 fn udp_ports(packet: &[u8]) -> Option<Option<(u16, u16)>> {
     const OFFSET: u16 = 0x1fff;
     let header = usize::from(*packet.first()? & 0xf) * 4;
@@ -173,8 +173,8 @@ struct Upper<'a> {
     is_fragment: bool,
 }
 
-/// Finds the upper-layer payload after all extension headers (RFC 8200, 4). Returns `Some(None)` if there are too many.
-/// Non-first fragments are not inspected, because they are useless without the first.
+/// Finds an IPv6 packet's upper-layer payload behind its extension headers (RFC 8200, 4). Returns `Some(None)` if there
+/// are too many headers. Fragments after the first are not inspected, because they are useless without the first.
 fn upper_of(packet: &[u8]) -> Option<Option<Upper<'_>>> {
     const HOP_BY_HOP: u8 = 0;
     const ROUTING: u8 = 43;
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn no_extension_header_hides_a_routers_message() {
         let advertisement = [134, 0, 0, 0, 0, 0, 0, 0];
-        // A destination options header that holds only padding.
+        // Builds an IPv6 destination options header that holds only padding.
         let options = |next: u8| [next, 0, 1, 4, 0, 0, 0, 0];
         let fragment = |next: u8, offset: u16| {
             let [a, b] = (offset << 3 | 1).to_be_bytes();
@@ -340,7 +340,7 @@ mod tests {
             [&options(PROTOCOL_ICMPV6)[..], &advertisement].concat(),
             [&options(60)[..], &options(PROTOCOL_ICMPV6), &advertisement].concat(),
             [&options(44)[..], &fragment(PROTOCOL_ICMPV6, 0), &advertisement].concat(),
-            // The ICMPv6 type would only arrive in the next fragment.
+            // A first fragment that ends before the ICMPv6 header, so the message type can't be checked.
             [&options(44)[..], &fragment(PROTOCOL_ICMPV6, 0)].concat(),
             [&options(PROTOCOL_UDP)[..], &547_u16.to_be_bytes(), &[0; 6]].concat(),
             [options(60); 9].concat(),

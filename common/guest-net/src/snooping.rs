@@ -71,8 +71,8 @@ pub fn of_sent(frame: &[u8]) -> Option<IpAddr> {
             if *packet.get(6)? != PROTOCOL_ICMPV6 || *message.first()? != NEIGHBOUR_SOLICITATION {
                 return None;
             }
-            // A solicitation without a source is duplicate address detection; its target is the guest's new address
-            // (RFC 4862, 5.4.2).
+            // A neighbour solicitation with an unspecified source address is duplicate address detection, and its
+            // target is the guest's new address (RFC 4862, 5.4.2).
             let source = ipv6_at(packet, IPV6_SOURCE_OFFSET)?;
             let own = if source.is_unspecified() { ipv6_at(message, SOLICITED_OFFSET)? } else { source };
             Some(own.into())

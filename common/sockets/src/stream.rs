@@ -75,7 +75,8 @@ where
             match read {
                 Ok(Ok(count)) => {
                     if 0 < count && count < wanted {
-                        // A short read has drained the socket; new data triggers another wakeup.
+                        // A short read means that the socket is empty, so clear its readiness; new data will set it
+                        // again.
                         ready.clear_ready();
                     }
                     return Poll::Ready(Ok(()));
@@ -88,7 +89,7 @@ where
     }
 }
 
-/// Receives into `out` without initialising the buffer first.
+/// Receives from `socket` into the unfilled part of `out`, without zeroing that part first.
 fn receive(socket: &impl AsRawFd, out: &mut ReadBuf<'_>) -> io::Result<usize> {
     // SAFETY: the unfilled part of the buffer is never read, and no uninitialised bytes are written to it.
     let room = unsafe { out.unfilled_mut() };

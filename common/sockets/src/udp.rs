@@ -53,7 +53,7 @@ impl QuietUdp {
         Ok(Self { incoming: register(socket, Interest::READABLE)?, state, is_full: AtomicBool::new(false) })
     }
 
-    /// Sends with a single system call, and records whether the send buffer is full.
+    /// Sends `transmit` with a single system call, and records whether the socket's send buffer is full.
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.state.send(self.incoming.get_ref().into(), transmit).inspect_err(|error| {
             self.is_full.fetch_or(error.kind() == io::ErrorKind::WouldBlock, Ordering::Relaxed);
@@ -112,7 +112,8 @@ impl AsyncUdpSocket for QuietUdp {
         self.state.max_gso_segments()
     }
 
-    /// Determines the buffer size of a receive call; the kernel never returns more than this at once.
+    /// Returns the maximum number of datagrams per receive call, from which quinn sizes its buffer. The kernel never
+    /// coalesces more than this.
     fn max_receive_segments(&self) -> usize {
         RECEIVE_BYTES_MAX / usize::from(DATAGRAM_BUFFER_BYTES)
     }
@@ -137,7 +138,8 @@ impl UdpPoller for WritablePoller {
             ready!(room.poll(socket.incoming.get_ref(), cx))?;
             socket.is_full.store(false, Ordering::Relaxed);
         } else {
-            // Cancel any pending wait: another connection on this socket may have seen it become writable first.
+            // The socket is writable, so cancel any pending wait for that. One can be left if another connection on
+            // this socket noticed first.
             *room = WritableWaiter::default();
         }
         Poll::Ready(Ok(()))

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// The faults injected into a host's disks; none by default.
+/// I/O errors and delays that a test injects into a host's disks. The default value injects none.
 #[derive(Debug, Default)]
 pub struct DiskFaults {
     reads_fail: AtomicBool,
@@ -19,14 +19,13 @@ pub struct DiskFaults {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskOperation {
     Read,
-    /// A write to the disk.
     Write,
-    /// Syncing written data to stable storage.
+    /// A sync of written data to stable storage.
     Sync,
 }
 
 impl DiskFaults {
-    /// Makes all later operations of this kind fail with EIO.
+    /// Makes every later disk operation of type `operation` fail with EIO.
     pub fn fail(&self, operation: DiskOperation) {
         self.flag(operation).store(true, Ordering::SeqCst);
     }

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-/// Limit for configuration files, catalogues, keys and certificates. Real ones have a few KiB.
+/// Maximum size in bytes of a configuration file, catalogue, key or certificate. Real ones have a few KiB.
 pub const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a file of at most `bytes_max` bytes. A pipe is read if it has a writer, as the shell's `<(…)` does.
@@ -19,7 +19,7 @@ pub const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// Fails if the file can't be read, is too large ([`io::ErrorKind::FileTooLarge`]), or is a pipe without data.
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    // A blocking open of a named pipe would wait for a writer.
+    // Open with `O_NONBLOCK`, because opening a named pipe would otherwise block until it has a writer.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     // SAFETY: `file` owns the descriptor, and F_SETFL takes an integer.
     if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, 0) } < 0 {

@@ -106,7 +106,8 @@ impl From<HostId> for StoreId {
     }
 }
 
-/// Largest position accepted from external input. It is far below 2^64, so that incrementing it can't overflow.
+/// Largest epoch, sequence number or similar counter accepted when deserialising. It is far below 2^64, so that
+/// incrementing it can't overflow.
 const POSITION_MAX: u64 = 1 << 63;
 
 /// Deserialises a position, rejecting values above [`POSITION_MAX`].
@@ -128,7 +129,8 @@ macro_rules! position {
         pub struct $name(#[serde(deserialize_with = "bounded")] pub u64);
 
         impl $name {
-            /// The largest position accepted from external input; as an upper bound it includes every position.
+            /// The largest value of this counter that is accepted from external input, and so an upper bound for all
+            /// valid values.
             pub const MAX: Self = Self(POSITION_MAX);
 
             /// Returns the next position.
@@ -159,7 +161,7 @@ position!(
     Sequence
 );
 position!(
-    /// Generation of a volume's in-sync set.
+    /// Version of a volume's in-sync set, incremented whenever the set changes.
     IsrVersion
 );
 position!(

@@ -57,7 +57,7 @@ pub struct Ipv4Subnet {
     "`{text}` is not an IPv4 subnet; write an address and a prefix length from 8 to 30, such as 10.7.0.0/24"
 )]
 pub struct ParseSubnetError {
-    /// The input that could not be parsed.
+    /// The text that could not be parsed as an IPv4 subnet.
     pub text: String,
 }
 
@@ -159,7 +159,7 @@ pub struct Ipv4Range {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a range of IPv4 addresses; write 10.7.0.100-10.7.0.199, or one address")]
 pub struct ParseRangeError {
-    /// The input that could not be parsed.
+    /// The text that is not a valid IPv4 range.
     pub text: String,
 }
 
@@ -208,7 +208,8 @@ impl FromStr for Ipv4Range {
                 return Self::new(only, only);
             };
             let (first, last) = (first.trim().parse::<Ipv4Addr>().ok()?, last.trim());
-            // Also accept the common short form 10.7.0.100-199.
+            // Also accept the common short form of an address range, such as 10.7.0.100-199, whose end is only the last
+            // octet.
             let short =
                 || Some(Ipv4Addr::from_bits(first.to_bits() & !0xff | u32::from(last.parse::<u8>().ok()?)));
             Self::new(first, last.parse().ok().or_else(short)?)

@@ -48,10 +48,12 @@ pub fn whole_size(boot: ByteCount, max: ByteCount, pages: MemoryPages) -> ByteCo
     if pages.is_huge() { boot } else { size_with_hotplug(boot, max) }
 }
 
-/// Returns the size of small page memory including its hot-plug region up to `max`.
+/// Returns the total size of guest memory that uses small pages: `boot` plus a hot-plug region large enough to reach
+/// `max`.
 #[must_use]
 pub fn size_with_hotplug(boot: ByteCount, max: ByteCount) -> ByteCount {
-    // No word of the dirty bitmap may span the boundary between boot and hot-plug memory.
+    // Add no hot-plug region unless boot memory is a multiple of 64 pages, because a word of the dirty bitmap must not
+    // span both.
     if !boot.0.is_multiple_of(64 * limits::BLOCK_BYTES as u64) {
         return boot;
     }

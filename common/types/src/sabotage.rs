@@ -11,19 +11,19 @@ pub const VARIABLE: &str = "POOL_SABOTAGE";
 pub enum Sabotage {
     /// Injected bug: a replica does not sync its promised epoch to disk.
     PromiseNotSynced,
-    /// A replica accepts writes of any epoch.
+    /// Injected bug: a replica accepts writes from an owner of any epoch.
     EpochUnchecked,
-    /// A migrated VM runs on the target before the migration is committed.
+    /// Injected bug: a migrating VM runs on the target before the migration is committed.
     ResumeBeforeCommit,
-    /// An owner continues without a replica that is still in the pool's in-sync set.
+    /// A volume's owner stops writing to a replica before the pool has removed that replica from the in-sync set.
     LeaveWithoutCommit,
     /// Injected bug: a resync keeps the last, divergent writes of a superseded owner.
     DivergentTailKept,
-    /// vCPUs keep running after the host's lease has expired.
+    /// Injected bug: vCPUs keep running after the host's lease has expired.
     LeaseIgnored,
-    /// Some pages that are dirtied during pre-copy are not sent again.
+    /// Injected bug: some pages that the guest dirties during pre-copy are not sent again.
     DirtyBitsLost,
-    /// The owner acknowledges a write as soon as one in-sync replica has it, instead of waiting for all.
+    /// A volume's owner acknowledges a write as soon as one in-sync replica has it, instead of waiting for all of them.
     AcknowledgedEarly,
 }
 
@@ -40,7 +40,7 @@ impl Sabotage {
         Self::AcknowledgedEarly,
     ];
 
-    /// Returns the value of the environment variable that selects this sabotage.
+    /// Returns the name by which the environment variable selects this injected bug.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl Sabotage {
         false
     }
 
-    /// Returns whether this sabotage is enabled in the current process.
+    /// Returns whether an environment variable enables this deliberate bug in the current process.
     #[cfg(feature = "sabotage")]
     #[must_use]
     pub fn is_on(self) -> bool {

@@ -21,12 +21,13 @@ fn is_root(word: &str) -> bool {
     word.trim_start_matches('"').starts_with("root=")
 }
 
-/// Joins the disk's arguments (`own`) and the caller's (`more`), and adds the serial console if neither names it. A
-/// `root=` in `more` replaces the disk's.
+/// Builds a kernel command line from the disk's own arguments (`own`) and the caller's (`more`), adding the serial
+/// console if neither names it. A `root=` in `more` replaces the one in `own`.
 pub fn cmdline(own: &str, more: &str) -> String {
     let own = words(own).filter(|word| !(names_root(more) && is_root(word)));
     let mut line: Vec<&str> = own.chain(words(more)).collect();
-    // Linux uses the last `console=` for /dev/console, so inserting ours first doesn't displace the guest's choice.
+    // Insert the serial console first: Linux uses the last `console=` for /dev/console, so any console that the
+    // arguments already name keeps that role.
     if !line.iter().any(|word| word.starts_with(CONSOLE)) {
         line.insert(0, CONSOLE);
     }

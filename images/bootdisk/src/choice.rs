@@ -100,7 +100,8 @@ fn without_menu(systems: &[&dyn FileSystem]) -> Result<Option<Choice>, DiskBootE
 fn unified_kernel(systems: &[&dyn FileSystem]) -> Result<Option<Choice>, DiskBootError> {
     for (index, system) in systems.iter().enumerate() {
         let Some(unified::Unified { path, parts, cmdline }) = unified::first(*system)? else { continue };
-        // Only `roothash=` identifies the root file system; other initrds would get it from UEFI.
+        // Treat the embedded command line as naming the root file system only if it has `roothash=`. Otherwise the
+        // initrd expects to find the root through UEFI.
         let is_from_menu = words(&cmdline).any(|word| word.starts_with("roothash="));
         let choice = Choice::new(FileLocation { system: index, path });
         return Ok(Some(Choice { arguments: cmdline, is_from_menu, unified: Some(parts), ..choice }));
@@ -183,7 +184,7 @@ impl Choice {
                 }
                 arguments
             }
-            // Leave a menu entry without `root=`: its initrd may find the root file system by itself.
+            // Don't guess `root=` for an entry from the boot menu: its initrd may find the root file system by itself.
             None if self.is_from_menu => return Ok(()),
             None => {
                 let uuid = fstab::guess_root(system, all)?.and_then(FileSystem::uuid);
@@ -195,7 +196,8 @@ impl Choice {
         Ok(())
     }
 
-    /// Converts the file system indices of this choice from positions in `sorted` to positions in `all`.
+    /// Renumbers the file systems that the chosen boot files refer to, from indices into `sorted` to indices into
+    /// `all`.
     fn reindex(mut self, sorted: &[&dyn FileSystem], all: &[&dyn FileSystem]) -> Self {
         let position = |system: usize| {
             let device = sorted[system].device();
@@ -252,7 +254,8 @@ impl Menus<'_> {
     fn grub(&self, menu: &FileLocation, text: Option<&str>) -> Result<Option<Choice>, DiskBootError> {
         let Some(booted) = grub::run(self.systems, menu, text)? else { return Ok(None) };
         let loaded = booted.loaded;
-        // GRUB would start the kernel without the missing initrd, and the kernel would fail to mount its root.
+        // Fail if the menu entry's initrd is missing. GRUB would boot the kernel without it, and the kernel could then
+        // not mount its root file system.
         if let Some(missing) = loaded.missing_initrd.filter(|_| loaded.initrds.is_empty()) {
             return Err(missing_file(self.systems[missing.system], missing.path));
         }
@@ -298,7 +301,8 @@ impl Menus<'_> {
         Ok(None)
     }
 
-    /// Builds a choice from an extlinux or loader entry. Returns `None` if the entry's kernel is missing.
+    /// Builds a boot choice from an extlinux or systemd-boot style menu entry. Returns `None` if the entry's kernel is
+    /// missing.
     fn simple_entry(
         &self,
         kernel: &str,

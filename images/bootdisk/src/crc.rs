@@ -33,7 +33,7 @@ impl Reflected {
 
 /// Updates a non-reflected (most significant bit first) CRC-32, as used by jbd2's version 1 transaction checksums.
 pub fn update_msb_first(sum: u32, bytes: &[u8]) -> u32 {
-    // Reuse the reflected table by reversing the bits of input and result.
+    // Reuse the lookup table of the reflected CRC by reversing the bits of the input and of the result.
     IEEE.update(sum.reverse_bits(), &bytes.iter().map(|byte| byte.reverse_bits()).collect::<Vec<_>>())
         .reverse_bits()
 }
@@ -42,7 +42,8 @@ pub fn update_msb_first(sum: u32, bytes: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// Uses the check values for "123456789" from the catalogue of parametrised CRC algorithms.
+    /// Tests each CRC against its published check value, the CRC of "123456789", from the catalogue of parametrised CRC
+    /// algorithms.
     #[test]
     fn the_known_values_come_out() {
         assert_eq!(!CASTAGNOLI.update(!0, b"123456789"), 0xe306_9283);

@@ -27,7 +27,7 @@ pub enum DiskBootError {
     /// An on-disk structure points outside its disk or volume.
     #[error("{what} refers to bytes {offset}+{len}, outside of its {size} bytes")]
     OutOfBounds { what: &'static str, offset: u64, len: u64, size: u64 },
-    /// The search read more bytes than any kernel, initrd and menu need.
+    /// The search for a kernel has read more of the disk than any real kernel, initrd and boot menu would require.
     #[error(
         "more than {max} bytes were read in search of a kernel: the disk's structures are damaged or hostile"
     )]
@@ -35,7 +35,7 @@ pub enum DiskBootError {
     /// A boot menu script does not terminate.
     #[error("the boot menu {path} of {place} does not terminate; name a kernel with --kernel")]
     EndlessMenu { place: String, path: String },
-    /// The search exceeded its limit of reads, which indicates a cycle in the on-disk structures.
+    /// The search for a kernel exceeded its limit of disk reads, which indicates a cycle in the on-disk structures.
     #[error("the disk was read {max} times in search of a kernel: its structures are damaged or hostile")]
     TooManyReads { max: u32 },
     /// The partition table is inconsistent.

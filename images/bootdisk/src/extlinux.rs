@@ -27,10 +27,10 @@ struct Menu {
     /// Global `APPEND`, used by labels without their own.
     append: String,
     default: String,
-    /// The `ONTIMEOUT` command, which replaces the default when the timeout expires.
+    /// The menu's `ONTIMEOUT` command, which is run instead of the default entry when the menu's timeout expires.
     on_timeout: String,
     timeout: u32,
-    /// Whether the menu shows a prompt, which makes the timeout take effect.
+    /// Whether the extlinux menu shows a boot prompt. `timeout` takes effect only with a prompt or a UI module.
     has_prompt: bool,
     /// Whether a UI module displays the menu. Only UI modules honour `MENU DEFAULT`.
     has_program: bool,

@@ -20,7 +20,7 @@ pub enum PathKind {
 /// Raw sectors of the volume that holds a file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sectors {
-    /// Byte offset of the first sector on the disk.
+    /// Byte offset on the disk at which these sectors start.
     pub place: u64,
     pub content: Vec<u8>,
 }
@@ -33,7 +33,7 @@ pub trait FileSystem {
     /// Returns the file system type for messages, e.g. `ext4`.
     fn kind(&self) -> &'static str;
 
-    /// Returns the UUID in the format of `root=UUID=…` and GRUB's `search --fs-uuid`.
+    /// Returns the file system's UUID, formatted as `root=UUID=…` and GRUB's `search --fs-uuid` expect it.
     fn uuid(&self) -> Option<String>;
 
     /// Returns the file system label.

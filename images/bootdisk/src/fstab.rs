@@ -76,11 +76,11 @@ pub fn root_of(system: &dyn FileSystem, all: &[&dyn FileSystem]) -> Result<Optio
 fn guest_device_name(device: &str, all: &[&dyn FileSystem]) -> String {
     let is_disk = device.starts_with("/dev/") && !device.starts_with("/dev/disk/");
     let system = all.iter().find(|system| is_disk && is_device(**system, device));
-    // The kernel doesn't accept quotes around a label or UUID.
+    // Strip quotes around a label or UUID, because the kernel's `root=` argument doesn't accept them.
     system.map_or_else(|| device.replace('"', ""), |system| system.device())
 }
 
-/// Guesses the root file system: the first with a non-empty `/etc`, starting with `system`.
+/// Guesses the root file system: the first one with a non-empty `/etc`, trying `system` before those in `all`.
 pub fn guess_root<'a>(
     system: &'a dyn FileSystem,
     all: &[&'a dyn FileSystem],
@@ -93,8 +93,8 @@ pub fn guess_root<'a>(
     Ok(None)
 }
 
-/// Sorts file systems by the precedence of their boot menus. Those mounted at `/boot` come first, because files hidden
-/// under that mount point are stale.
+/// Sorts file systems into the order in which they are searched for a boot menu. Those that an fstab mounts at `/boot`
+/// come first, because boot files that such a mount hides in the root file system are stale.
 pub fn boot_first<'a>(all: &[&'a dyn FileSystem]) -> Result<Vec<&'a dyn FileSystem>, DiskBootError> {
     let mut texts = Vec::new();
     for system in all {

@@ -65,7 +65,7 @@ impl fmt::Display for Bootable {
     }
 }
 
-/// Formats only the cause; [`Obstacle::remedy`] gives the advice.
+/// Formats only the reason why the disk can't boot; [`Obstacle::remedy`] gives the advice.
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -237,7 +237,8 @@ fn diagnose_missing_kernel(disk: Arc<dyn Disk>) -> Result<Obstacle, DiskBootErro
     let damaged = others.iter().find(is_damaged);
     let (for_uefi, systems): (Vec<_>, Vec<_>) = found.iter().partition(|system| is_for_uefi(&***system));
     let efi = for_uefi.first().map(|system| system.place()).or(damaged.map(|other| other.place.clone()));
-    // Infer another OS only if the disk has boot code; a foreign file system alone may just hold data.
+    // Report the disk as Windows or BSD only if it has boot code or an EFI partition. Without either, an NTFS, UFS or
+    // ZFS file system may just hold data.
     if has_code || efi.is_some() {
         if named(&["NTFS"]) {
             return Ok(Obstacle::NotLinux { system: "Windows" });

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-/// Number of leading bytes of a kernel that are examined.
+/// Number of bytes read from the start of a kernel image to detect its architecture.
 const HEAD_BYTES: usize = 0x300;
 
 /// Offsets of the magic number, version and flags in the boot protocol header.
@@ -27,7 +27,7 @@ pub enum Processor {
     X86_64,
     /// 32-bit x86.
     X86,
-    /// Another architecture, with its name for messages.
+    /// Any other CPU architecture, with the name to show in error messages.
     Other(&'static str),
     /// The file is not in a known kernel format.
     Unknown,
@@ -90,7 +90,7 @@ mod tests {
     fn kernels_are_told_apart_by_their_first_bytes() {
         assert_eq!(Processor::of(&bzimage(0x20f, 0x7f)), Processor::X86_64);
         assert_eq!(Processor::of(&bzimage(0x20f, 0)), Processor::X86);
-        // `xloadflags` is ignored in protocol versions that predate it.
+        // The 64-bit flag in `xloadflags` is ignored if the kernel's boot protocol version predates that field.
         assert_eq!(Processor::of(&bzimage(0x20a, 1)), Processor::X86);
         let mut arm = vec![0; 64];
         arm[56..60].copy_from_slice(b"ARMd");

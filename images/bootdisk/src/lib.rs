@@ -80,14 +80,14 @@ pub struct DiskBoot {
     /// Writes that the disk's boot loader would have made, such as clearing a one-time boot entry. The caller applies
     /// them before the guest runs.
     pub writes: Vec<DiskWrite>,
-    /// Log messages that describe deviations from the disk's boot configuration.
+    /// Log messages that describe where this boot deviates from the boot loader configuration on the disk.
     pub notes: Vec<String>,
 }
 
 /// A write to a guest disk on behalf of the emulated boot loader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskWrite {
-    /// Zero-based index of the disk.
+    /// Zero-based index of the guest disk to write to.
     pub disk: usize,
     /// Byte offset from the start of the disk.
     pub offset: u64,
@@ -159,7 +159,8 @@ fn load(
             Some((disk, offset)) if bytes.len().is_multiple_of(SECTOR) => {
                 writes.push(DiskWrite { disk, offset, bytes });
             }
-            // Only note the skipped write: real GRUB could not write this file in place either.
+            // Skip the boot loader's write and add a note instead of failing, since real GRUB could not write this file
+            // in place either.
             _ => notes.push(format!("{} of {} can't be written in place", place.path, system.place())),
         }
     }
@@ -287,7 +288,8 @@ mod tests {
             ("new", "initrd of new")
         );
         assert_eq!(found.cmdline, "console=ttyS0 root=LABEL=system ro");
-        // Without an fstab, the file system that holds the kernel and `/etc` is the root.
+        // Without an fstab, the file system that holds both the kernel and `/etc` must be taken as the root file
+        // system.
         let bare = Root::new().file("boot/vmlinuz-1", "k").file("etc/hostname", "x");
         let found = find(Disk::gpt(&[&bare]), "").unwrap();
         assert_eq!(found.cmdline, format!("console=ttyS0 root=UUID={} ro", testing::UUID));

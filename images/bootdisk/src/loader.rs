@@ -25,7 +25,7 @@ pub struct LoaderEntry {
     pub initrds: Vec<String>,
     /// The boot loader entry's `options` lines (its kernel command line), joined by spaces.
     pub options: Option<String>,
-    /// Whether the entry's boot counter has no tries left (`NAME+0-3.conf`).
+    /// Whether the boot loader entry has used up its boot attempts, as in the file name `NAME+0-3.conf`.
     is_bad: bool,
 }
 
@@ -43,7 +43,7 @@ impl LoaderEntry {
                 "sort-key" => value.clone_into(&mut entry.sort_key),
                 "machine-id" => value.clone_into(&mut entry.machine_id),
                 "linux" => value.clone_into(&mut entry.linux),
-                // A multi-architecture disk also has entries for other CPUs.
+                // Skip boot entries for other CPU architectures, which a multi-architecture disk also has.
                 "architecture" if !value.eq_ignore_ascii_case(ARCHITECTURE) => return None,
                 "initrd" => entry.initrds.push(value.to_owned()),
                 "options" => {

@@ -58,7 +58,7 @@ pub struct PackagedKernel {
     pub kernel: String,
     /// Path of the initrd in the kernel's directory, if any.
     pub initrd: Option<String>,
-    /// Package name and version, either of which may appear in the name of an initrd in `/boot`.
+    /// The kernel package's name and version. Either may appear in the file name of the matching initrd in `/boot`.
     names: Vec<String>,
 }
 
@@ -102,7 +102,7 @@ impl PackagedKernel {
     }
 }
 
-/// Returns the path of the initrd for `version`, given the names in a directory.
+/// Returns the path of the initrd for kernel `version`, if one is among the file `names` of the directory `folder`.
 fn initrd_of(version: &str, folder: &str, names: &[String]) -> Option<String> {
     let of_version = INITRDS.map(|(before, after)| match version {
         "" => format!("{}{after}", before.trim_end_matches('-')),
@@ -129,7 +129,7 @@ fn newest_first(a: &str, b: &str) -> Ordering {
     compare(b.0, a.0).then(a.1.cmp(&b.1))
 }
 
-/// Strips a backup suffix (`.old`, `.bak`) from a version, and returns whether there was one.
+/// Strips a backup suffix (`.old`, `.bak`) from a kernel version. Also returns whether there was one.
 fn strip_backup_suffix(version: &str) -> (&str, bool) {
     let replaced = REPLACED.iter().find_map(|mark| version.strip_suffix(mark));
     (replaced.unwrap_or(version), replaced.is_some())
@@ -139,7 +139,7 @@ fn strip_backup_suffix(version: &str) -> (&str, bool) {
 mod tests {
     use super::*;
 
-    /// Returns the kernel names in the order in which they are tried.
+    /// Sorts kernel file names into the order in which booting tries them: newest version first.
     fn sorted<'a>(names: &[&'a str]) -> Vec<&'a str> {
         let mut kernels: Vec<_> = names.iter().filter_map(|name| Some((*name, version_of(name)?))).collect();
         kernels.sort_by(|a, b| newest_first(a.1, b.1));

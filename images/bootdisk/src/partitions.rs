@@ -150,7 +150,7 @@ fn mbr_entries(mbr: &[u8; SECTOR as usize]) -> [MbrEntry; 4] {
 /// Follows the chain of extended boot records, each of which has one logical partition and a link to the next.
 fn logical(disk: &mut DiskReader, container: u64, found: &mut Vec<Partition>) -> Result<(), DiskBootError> {
     let mut at = container;
-    // Linux counts logical partitions from 5.
+    // Number the logical partitions from 5, as Linux does.
     for number in 5..5 + PARTITIONS_MAX as u32 {
         let table = sector(disk, at)?;
         if table[510..512] != MBR_SIGNATURE {

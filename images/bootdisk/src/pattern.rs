@@ -7,7 +7,7 @@ pub enum GlobToken {
     Any,
     /// `?`: matches any single character.
     One,
-    /// Matches this literal character.
+    /// An ordinary character, which matches only itself.
     Literal(char),
 }
 

@@ -16,11 +16,12 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Number of disk chunks in the read cache: enough for metadata tables, a few directories and the current file.
 const CHUNKS_MAX: usize = 8;
 
-/// Maximum number of bytes read in one search: the largest kernel and initrd, with ample margin.
+/// Maximum number of bytes read while searching a VM's disks for boot files. Covers the largest kernel and initrd with
+/// ample margin.
 const BYTES_MAX: u64 = 2 << 30;
 
-/// Maximum number of reads in one search. Cache hits count too, because a pointer cycle may fit in the cache. A 1 GiB
-/// initrd takes 260,000 reads.
+/// Maximum number of disk reads in one search for a disk's boot files. Cache hits count too, because a cycle of on-disk
+/// pointers may fit in the cache. A 1 GiB initrd takes 260,000 reads.
 const READS_MAX: u32 = 4_000_000;
 
 /// A cached reader over one or more disks. The disks are concatenated at chunk boundaries, so a single offset
@@ -128,7 +129,7 @@ impl DiskReader {
             .checked_sub(len as u64)
             .ok_or(DiskBootError::TooManyBytesRead { max: BYTES_MAX })?;
         let (sender, answer) = mpsc::sync_channel(1);
-        // The send fails harmlessly if the receiver has already timed out.
+        // Start the read. Its callback ignores a send error, which only means that the wait below has timed out.
         disk.read(within, len, Box::new(move |read| drop(sender.send(read))));
         let read = answer.recv_timeout(self.limit);
         let silent = |_| DiskBootError::ReadTimeout { offset: start, len, limit: self.limit };

@@ -21,7 +21,7 @@ const FALLBACK: &str = "/EFI/BOOT/BOOTX64.EFI";
 /// two or three.
 const IMAGES_MAX: usize = 16;
 
-/// Maximum number of sections examined. An image has about ten.
+/// Maximum number of PE sections examined in a unified kernel image, which typically has about ten.
 const SECTIONS_MAX: u16 = 96;
 
 /// Sizes in bytes of the PE/COFF headers and of a section table entry.
@@ -32,7 +32,7 @@ const SECTION_HEADER: usize = 40;
 /// Maximum size of the `.cmdline` section. Linux accepts only 2 KiB, but some sections are padded.
 const CMDLINE_BYTES_MAX: u64 = 64 << 10;
 
-/// Chunk size for copying a section.
+/// Number of bytes copied at a time from a section of a unified kernel image.
 const COPY_BYTES: usize = 1 << 20;
 
 /// In-memory copies of the kernel and initrd of a unified kernel image.
@@ -61,7 +61,7 @@ pub fn first(system: &dyn FileSystem) -> Result<Option<Unified>, DiskBootError> 
             default.as_ref().is_some_and(|it| glob_matches(it, id) || glob_matches(it, &format!("{id}.efi")));
         (is_bad, !is_default)
     };
-    // Rank each name only once, because matching a long pattern is expensive.
+    // Compute each image name's rank once before sorting, because matching a long `default` pattern is expensive.
     let mut ranked: Vec<_> = names.iter().map(|name| (rank(name), name)).collect();
     ranked.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| compare(b.1, a.1)));
     let images = ranked.iter().take(IMAGES_MAX).map(|(_, name)| format!("{IMAGES_DIR}/{name}"));
@@ -87,7 +87,7 @@ fn unpack(system: &dyn FileSystem, path: &str) -> Result<Option<Unified>, DiskBo
     let Some(linux) = named(".linux") else { return Ok(None) };
     let mut kernel = new_memfd(path)?;
     linux.copy(&image, &mut kernel).map_err(memory)?;
-    // Microcode must precede the main initrd.
+    // Concatenate the microcode and initrd sections into one initrd. The kernel requires the microcode to come first.
     let mut initrd = None;
     for section in [".ucode", ".initrd"].into_iter().filter_map(named) {
         let mut copy = match initrd.take() {
@@ -118,7 +118,7 @@ impl Section {
         self.start + self.bytes
     }
 
-    /// Appends the section's content to `copy`, aligned to four bytes.
+    /// Appends this PE section's content from `image` to `copy`, starting at the next four-byte boundary.
     fn copy(&self, image: &File, copy: &mut File) -> io::Result<()> {
         let end = copy.seek(SeekFrom::End(0))?;
         copy.seek(SeekFrom::Start(end.next_multiple_of(INITRD_ALIGNMENT)))?;
@@ -134,8 +134,9 @@ impl Section {
     }
 }
 
-/// Lists the sections of a PE file of `bytes` bytes, or none if it is not a PE file. Overlapping and out-of-bounds
-/// sections are dropped, so the copies can't exceed the file's size. Sections of additional profiles are ignored.
+/// Lists the sections of a PE file that is `bytes` long; empty if it is not a PE file. Drops overlapping and
+/// out-of-bounds sections, so that the extracted data can't exceed the file's size. Ignores the sections of a unified
+/// kernel image's additional profiles.
 fn sections(image: &File, bytes: u64) -> io::Result<Vec<Section>> {
     let half = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
     let mut found = Vec::new();
@@ -166,7 +167,7 @@ fn sections(image: &File, bytes: u64) -> io::Result<Vec<Section>> {
         if name == ".profile" {
             break;
         }
-        // Sections are padded in the file, so use the smaller of the virtual and raw sizes.
+        // A PE section is padded in the file, so its length is the smaller of its virtual size and its raw size.
         let (used, stored) = (u64::from(u32_at(&header, 8)), u64::from(u32_at(&header, 16)));
         let section = Section { name, start: u32_at(&header, 20).into(), bytes: used.min(stored) };
         let is_apart = |other: &Section| section.end() <= other.start || other.end() <= section.start;

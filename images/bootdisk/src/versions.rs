@@ -2,8 +2,9 @@
 
 use std::cmp::Ordering;
 
-/// Compares two versions by their runs of digits or letters; other characters only separate runs. Digits are newer than
-/// letters, `~` marks a pre-release and `^` a post-release.
+/// Compares two version strings segment by segment. A segment is a run of digits or of letters; other characters only
+/// separate segments. A numeric segment is newer than an alphabetic one, `~` marks a pre-release and `^` a
+/// post-release.
 pub fn compare(a: &str, b: &str) -> Ordering {
     let (mut a, mut b) = (a, b);
     loop {

@@ -29,7 +29,7 @@ function initrd { for w in "$@"; do echo "{I$w}"; done; }
 function finish { if [ "$shown" ]; then exit; fi; }
 "#;
 
-/// Seeded source of random choices for one generated menu.
+/// Seeded source of random choices for generating one GRUB test menu.
 struct Draw(blake3::OutputReader);
 
 impl Draw {
@@ -145,7 +145,7 @@ const BROKEN: [&str; 11] = [
     "set a=${b.c}; d=lost",
 ];
 
-/// Writes a script line, evaluating its random words before borrowing the writer.
+/// Formats and writes a line of GRUB script. The arguments are evaluated first, because they may borrow the writer too.
 macro_rules! line {
     ($writer:expr, $($text:tt)*) => {{
         let line = format!($($text)*);
@@ -158,7 +158,8 @@ struct Writer {
     draw: Draw,
     text: String,
     depth: usize,
-    /// Number of functions that the generated script may call here: those defined before the current one.
+    /// Number of functions that the generated script may call at the current position, namely those defined before the
+    /// current function.
     functions: usize,
     loops: usize,
 }
@@ -349,8 +350,8 @@ fn generate(seed: u64) -> Files {
     }
     let extra = std::mem::take(&mut writer.text);
     writer.line("id_option=--id; export id_option");
-    // A pending `return` would cut short the functions that replace GRUB's commands. Calling an empty function first
-    // clears it.
+    // Define a no-op function that clears GRUB's pending `return`. Unless it is called first, that `return` would cut
+    // short the functions with which the test replaces GRUB's commands.
     writer.line("function ended { true; }");
     for _ in 0..writer.draw.below(3) {
         writer.function();

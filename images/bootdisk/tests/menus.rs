@@ -79,7 +79,7 @@ impl Case {
         case
     }
 
-    /// Adds the kernels and initrds that a menu names, but no file system has, to the menu's file system.
+    /// Creates the kernel and initrd files that a boot menu names but that are missing, in the menu's own file system.
     fn add_kernels(&mut self) {
         for index in 0..self.systems.len() {
             let folder = self.systems[index].files.keys().find(|path| path.ends_with("linux.conf")).cloned();
@@ -262,7 +262,8 @@ fn an_entry_that_boots_once_boots_once() {
         let disk = Image::of(&case.systems);
         let first = bootdisk::find(disk.clone(), "").unwrap();
         assert_eq!(first.kernel_path, case.expected("kernel"));
-        // The one-time entry stays selected until the boot loader's writes are applied to the disk.
+        // Check that the boot-once entry stays selected until the boot loader's writes to its environment block are
+        // applied to the disk.
         assert_eq!(bootdisk::find(disk.clone(), "").unwrap().kernel_path, first.kernel_path);
         disk.write(&first.writes);
         let second = bootdisk::find(disk.clone(), "").unwrap();

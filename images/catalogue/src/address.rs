@@ -8,13 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The reason why a download address is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// A loopback address.
+    /// The download address is a loopback address.
     #[error("it belongs to this host")]
     Loopback,
     /// A link-local or site-local address, or a cloud's metadata service, which serves instance secrets.
     #[error("it is a link-local address")]
     LinkLocal,
-    /// An address of this machine or of a host of the pool.
+    /// The download address belongs to this machine or to another host of the pool.
     #[error("it belongs to this machine or to a host of the pool")]
     Host,
     /// An unspecified, multicast, reserved or broadcast address.
@@ -45,7 +45,7 @@ fn check_v4(address: Ipv4Addr) -> Result<(), Refused> {
     } else if address.is_link_local() {
         Err(Refused::LinkLocal)
     } else if address.octets()[0] == 0 || address.octets()[0] >= 224 {
-        // 0.0.0.0/8, which Linux treats as the local host, and the multicast, reserved and broadcast ranges.
+        // Refuse 0.0.0.0/8, which Linux treats as the local host, and the multicast, reserved and broadcast ranges.
         Err(Refused::NotUnicast)
     } else {
         Ok(())

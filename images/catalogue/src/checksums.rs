@@ -74,7 +74,7 @@ fn named(line: &str, file: &str) -> Option<Checksum> {
     is_file(name.strip_prefix('*').unwrap_or(name)).then(|| Checksum::parse(checksum)).flatten()
 }
 
-/// Parses a list that consists of a single checksum without a file name.
+/// Parses a checksum file that contains only one checksum and no file name.
 fn alone(list: &str) -> Option<Checksum> {
     Checksum::parse(list.trim())
 }

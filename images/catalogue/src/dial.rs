@@ -91,10 +91,10 @@ impl DialError {
     }
 }
 
-/// A connection for one HTTP request.
+/// A TCP connection that carries one HTTP request of a download.
 #[derive(Debug)]
 pub struct Connection {
-    /// Socket to the server (direct or tunnelled) or to a proxy.
+    /// Socket connected to the HTTP server, directly or through a tunnel, or else to an HTTP proxy.
     pub stream: TcpStream,
     /// Whether the request has already been sent to a proxy, so that only the response remains to be read.
     pub is_requested: bool,
@@ -132,7 +132,7 @@ impl Resolver {
     }
 
     async fn connect(&self, url: &Url, from: u64) -> Result<Connection, DialError> {
-        // The URL may come from a sandboxed process, so it is untrusted.
+        // Validate the URL's scheme and length, because it may come from an untrusted sandboxed process.
         let is_usable = matches!(url.scheme(), "http" | "https") && url.as_str().len() <= URL_BYTES_MAX;
         let server = url.host().zip(url.port_or_known_default()).filter(|_| is_usable);
         let (host, port) = server.ok_or(DialError::Unusable)?;
@@ -153,7 +153,7 @@ impl Resolver {
         }
     }
 
-    /// Refuses a name if any one of its addresses is refused, since such a name is probably malicious.
+    /// Rejects a host name if any address that it resolves to is not allowed, since such a name is probably malicious.
     fn check(&self, host: &Host<&str>, addresses: &[SocketAddr]) -> Result<(), DialError> {
         addresses.iter().map(SocketAddr::ip).try_for_each(|address| {
             let refused = |cause| DialError::Refused { host: host.to_string(), address, cause };
@@ -172,7 +172,8 @@ async fn resolve<S: AsRef<str> + Sync>(host: &Host<S>, port: u16) -> io::Result<
     let address = match host {
         Host::Ipv4(address) => IpAddr::V4(*address),
         Host::Ipv6(address) => IpAddr::V6(*address),
-        // RFC 6761, 6.3: a proxy on this host may know these names even if this resolver does not.
+        // Treat `localhost` and its subdomains as loopback (RFC 6761, 6.3): a proxy on this host may resolve them even
+        // if the system resolver doesn't.
         Host::Domain(name) if name.as_ref().trim_end_matches('.').rsplit('.').next() == Some("localhost") => {
             IpAddr::V4(Ipv4Addr::LOCALHOST)
         }

@@ -20,7 +20,7 @@ pub enum CatalogueError {
     /// The file is not valid TOML or has unknown keys.
     #[error("the catalogue can't be read: {0}")]
     Syntax(#[from] toml::de::Error),
-    /// An entry has an invalid URL or inconsistent signature settings.
+    /// A catalogue entry has an invalid URL or inconsistent signature settings.
     #[error("the catalogue's entry {name}: {problem}")]
     Entry { name: String, problem: String },
     /// A mirror's URL is invalid.
@@ -32,12 +32,12 @@ pub enum CatalogueError {
 #[derive(Debug, Clone, Default)]
 pub struct Catalogue {
     systems: BTreeMap<String, System>,
-    /// Required CPU level by system name. Kept out of [`System`], which a download process of another release must be
-    /// able to decode.
+    /// Required CPU level by operating system name. It is not a field of [`System`], because download processes of
+    /// other releases must still be able to decode that type.
     cpu_levels: BTreeMap<String, Option<CpuLevel>>,
     /// Mirrors: maps a URL prefix to its replacement.
     mirrors: BTreeMap<String, String>,
-    /// Warnings for users, by system name.
+    /// Warnings to show to users of an operating system's image, keyed by the system's name.
     notes: BTreeMap<String, Option<String>>,
 }
 
@@ -48,11 +48,11 @@ pub struct System {
     pub name: String,
     /// Human-readable name of the operating system.
     pub title: String,
-    /// The login account that cloud-init creates.
+    /// Name of the login account that cloud-init creates in guests of this operating system.
     pub user: Option<String>,
-    /// URL of the image.
+    /// URL from which the operating system's disk image is downloaded.
     pub image: Url,
-    /// URL of the checksum list.
+    /// URL of the distributor's checksum file for the image.
     pub checksums: Url,
     /// Signature settings of the checksum list, if it is signed.
     pub signature: Option<Signature>,
@@ -61,7 +61,7 @@ pub struct System {
 /// The signature and signing key of a checksum list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
-    /// URL of the detached signature, or `None` if the list is signed inline.
+    /// URL of the checksum list's detached signature, or `None` if the list is signed inline.
     pub detached: Option<Url>,
     /// URL of the public key that verifies the checksum list.
     pub key: Url,
@@ -139,7 +139,8 @@ impl Catalogue {
         self.systems.values()
     }
 
-    /// Returns the x86-64 level that a system needs, if its entry states one.
+    /// Returns the x86-64 microarchitecture level that the named operating system needs, if its catalogue entry states
+    /// one.
     #[must_use]
     pub fn cpu_level(&self, name: &str) -> Option<CpuLevel> {
         self.cpu_levels.get(name).copied().flatten()
@@ -162,7 +163,7 @@ impl Catalogue {
         })
     }
 
-    /// Returns the warning for users of a system, if it has one.
+    /// Returns the warning to show to users of the named operating system in the catalogue, if it has one.
     #[must_use]
     pub fn note(&self, name: &str) -> Option<&str> {
         self.notes.get(name)?.as_deref()

@@ -105,7 +105,7 @@ impl Fetcher {
         Self { http: Http::new(dial), prove: Arc::new(Gpgv), pause: Duration::from_secs(1) }
     }
 
-    /// Uses `prove` instead of `gpgv` to verify signatures.
+    /// Replaces the default signature verifier, `gpgv`, with `prove`.
     #[must_use]
     pub fn with_verifier(self, prove: Arc<dyn SignatureVerifier>) -> Self {
         Self { prove, ..self }
@@ -238,7 +238,8 @@ impl Fetcher {
         progress: Progress<'_>,
     ) -> Result<(), FetchError> {
         let mut answer = match self.http.get(&system.image, RedirectPolicy::Any, part.len).await {
-            // Status 416: the partial file is either complete or from another image. The checksum decides.
+            // HTTP 416 (Range Not Satisfiable) means that the partial download is either complete or belongs to another
+            // image. The checksum verification tells which.
             Err(HttpError::Status { status, .. }) if status.as_u16() == 416 && part.len > 0 => return Ok(()),
             answer => answer?,
         };
@@ -252,7 +253,8 @@ impl Fetcher {
             progress(part.len, answer.len);
         }
         match answer.len {
-            // Check the length, because some servers close the connection early without an error.
+            // Fail if fewer bytes arrived than were announced: some servers close the connection early without an
+            // error.
             Some(len) if part.len < len => {
                 Err(HttpError::Short { url: answer.url.to_string(), sent: part.len, len }.into())
             }
@@ -266,7 +268,7 @@ struct Part {
     path: PathBuf,
     file: File,
     len: u64,
-    /// Running hash of all bytes in the file.
+    /// Running hash of the bytes downloaded into `file` so far.
     hash: Context,
 }
 
@@ -329,7 +331,8 @@ impl Part {
         std::fs::remove_file(&self.path).map_err(|source| self.failed(source))
     }
 
-    /// Syncs the file and renames it to the system's name, with the distributor's file extension.
+    /// Syncs the downloaded image and renames it to `name` in `folder`, keeping the extension of the distributor's
+    /// `file`.
     fn finish(self, folder: &Path, name: &str, file: &str) -> Result<PathBuf, FetchError> {
         let ending = Path::new(file).extension().and_then(|ending| ending.to_str()).unwrap_or("img");
         let path = folder.join(format!("{name}.{ending}"));

@@ -74,7 +74,7 @@ pub enum HttpError {
     /// A redirect points to an invalid or forbidden URL.
     #[error("{url} redirects to {to:?}, which is refused: {problem}")]
     Redirect { url: String, to: String, problem: &'static str },
-    /// The response does not match the request, e.g. in its range or encoding.
+    /// The HTTP response does not match the request, for example in its byte range or content encoding.
     #[error("{url}: the server {problem}")]
     Unusable { url: String, problem: String },
     /// The connection has failed during the request.
@@ -90,7 +90,7 @@ pub enum HttpError {
     /// The server sent no data within the idle timeout.
     #[error("{url}: the server sent no data for {SILENCE_MAX:?}")]
     Silent { url: String },
-    /// The file exceeds the size limit for its kind.
+    /// The download is larger than `max`, the size limit for the kind of file named by `what`.
     #[error("{url} has more than {max} bytes, the limit for {what}")]
     TooLarge { url: String, what: &'static str, max: u64 },
 }
@@ -121,8 +121,8 @@ impl HttpError {
         }
     }
 
-    /// Turns the error into [`Self::Mirror`] if `url` was redirected to another host, `at`, and the failure is specific
-    /// to that host.
+    /// Wraps the error in [`Self::Mirror`] if the request for `url` was redirected to `at` on another host, and the
+    /// failure is specific to that server.
     fn blame_mirror(self, url: &Url, at: &Url) -> Self {
         let is_of_one_server = match &self {
             Self::Status { status, .. } => matches!(status.as_u16(), 403 | 404 | 410),
@@ -139,7 +139,7 @@ impl HttpError {
 /// Policy for redirects from https to http.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectPolicy {
-    /// Any redirect is allowed, since the file is authenticated by other means.
+    /// Redirects from https to http are allowed, since the downloaded file is authenticated by other means.
     Any,
     /// An https URL may redirect only to https URLs.
     KeepHttps,
@@ -156,7 +156,7 @@ pub struct Http {
 pub struct FileResponse {
     /// Final URL, after redirects.
     pub url: Url,
-    /// File offset at which the body starts.
+    /// Offset in the remote file at which the response body starts.
     pub from: u64,
     /// Size of the whole file, if the server states it.
     pub len: Option<u64>,
@@ -168,7 +168,7 @@ impl Http {
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
         let mut roots = rustls::RootCertStore::empty();
-        // Every system store has some certificates that are too old to parse; they are skipped.
+        // Skip root certificates that are too old to parse; every system trust store has some.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config =
@@ -237,13 +237,13 @@ impl Http {
     }
 }
 
-/// Wraps a connection whose request has already been sent. hyper accepts a response only after writing its own request,
-/// which this wrapper discards.
+/// Wraps a connection on which the HTTP request has already been sent, so that hyper can read the response. hyper
+/// insists on writing a request first, so the wrapper discards what hyper writes.
 fn answer_only(mut stream: TcpStream) -> DuplexStream {
     let (client, mut relay) = tokio::io::duplex(RELAY_BYTES);
     tokio::spawn(async move {
         relay.read_u8().await?;
-        // A relay error needs no handling: it truncates the response, which the HTTP client detects.
+        // Relay the server's response to hyper. A copy error needs no handling: hyper detects the truncated response.
         tokio::io::copy(&mut stream, &mut relay).await
     });
     client
@@ -256,7 +256,8 @@ async fn request(
 ) -> Result<Response<Incoming>, HttpError> {
     let broken = |source| HttpError::Broken { url: url.to_string(), source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // Detach the connection task: it ends with the response body, which also reports its errors.
+    // Drive the HTTP connection in a detached task. The task ends with the response body, and any connection error
+    // surfaces when the body is read.
     tokio::spawn(connection);
     let place = &url[url::Position::BeforePath..url::Position::AfterQuery];
     let host = &url[url::Position::BeforeHost..url::Position::AfterPort];

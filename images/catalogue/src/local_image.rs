@@ -43,7 +43,7 @@ pub struct LocalImage {
     pub name: String,
     /// Human-readable name of the image's operating system.
     pub title: String,
-    /// The guest's login account.
+    /// Name of the login user in guests that boot this image.
     pub user: Option<String>,
     /// Path of the image file.
     pub path: PathBuf,
@@ -107,7 +107,7 @@ impl LocalImage {
         let damaged = |problem: String| LocalImageError::Note { note: at.clone(), problem };
         let note: Note = toml::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| damaged(error.to_string()))?;
-        // The metadata file is untrusted and must not refer to a file outside the directory.
+        // The metadata file is untrusted, so reject an image file name that could point outside the image directory.
         if note.file.contains('/') || note.file.starts_with('.') || note.file.is_empty() {
             return Err(damaged(format!("{:?} is not a file in this directory", note.file)));
         }

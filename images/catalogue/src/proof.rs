@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Proof {
     /// The distributor has signed the checksum with the key that has this fingerprint.
     Signed { fingerprint: String },
-    /// The checksum came from the distributor's server over https.
+    /// The image's checksum is unsigned, but was fetched from the distributor's server over HTTPS.
     Https,
     /// The checksum is unauthenticated: neither signed nor received over https.
     Unproved,

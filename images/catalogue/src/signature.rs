@@ -38,7 +38,7 @@ pub enum SignatureError {
 #[derive(Debug, Clone)]
 pub struct SignedText {
     pub text: Vec<u8>,
-    /// The detached signature, or `None` if the text is signed inline.
+    /// The detached signature of `text`, or `None` if `text` contains its own signature.
     pub detached: Option<Vec<u8>>,
     /// The distributor's public key, as published.
     pub key: Vec<u8>,

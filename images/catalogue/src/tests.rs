@@ -172,7 +172,8 @@ async fn lists_are_requested_again_and_so_is_a_file_that_one_mirror_lacks() {
     server.answer("/d/disk.raw", &[to("stale"), to("good")]);
     server.answer("/good", &[Answer::File(image(1))]);
     fetch(&server, &system(""), folder.path()).await.unwrap();
-    // Retries are bounded, and a file missing on the distributor's own server is not retried.
+    // A download that is redirected to a failing mirror is retried a limited number of times. A file that is missing on
+    // the distributor's own server is not retried.
     for (answer, attempts, words) in
         [(to("stale"), 3, "redirects to a failing mirror"), (to("a"), 1, "no longer exists")]
     {

@@ -7,8 +7,8 @@ use crate::{
 };
 use std::path::{Path, PathBuf};
 
-/// Maximum number of an archive's disks to list in the command. With more disks, the command extracts the whole
-/// archive.
+/// Maximum number of disks to name in the suggested command for unpacking an archive. With more disks, the command
+/// extracts the whole archive.
 const DISKS_NAMED_MAX: usize = 4;
 
 /// Returns the commands or instructions that make a file in an unsupported format importable.

@@ -68,7 +68,7 @@ impl Base {
         }
     }
 
-    /// Returns the backing file name and format to record in the increment's header.
+    /// Returns this base's file name and format, which an incremental export records as its backing file.
     pub fn name_and_format(&self) -> (String, String) {
         (self.name.clone(), self.format.to_owned())
     }
@@ -79,8 +79,8 @@ impl Base {
         Mark { own, base, base_sample: self.sample, snapshot, base_digest: self.digest }
     }
 
-    /// Returns the snapshot recorded in the base file's export header extension. Raw files, converted files and older
-    /// exports record none and need a [`Comparison`].
+    /// Returns the identity of the snapshot that the base file was exported from, as recorded in its header. Raw files,
+    /// converted files and older exports have no such record, and need a [`Comparison`] instead.
     pub fn snapshot(&self) -> Option<Identity> {
         self.mark.map(|mark| mark.snapshot).filter(|known| *known != Identity::default())
     }
@@ -98,7 +98,7 @@ impl Base {
         }
     }
 
-    /// Returns the base's content as a readable disk.
+    /// Returns the content of this base of an incremental export as a readable disk.
     ///
     /// # Errors
     /// Fails if the base depends on backing files that can't be read.
@@ -113,13 +113,13 @@ impl Base {
 /// A byte-for-byte comparison of an incremental export's base image with the content of a snapshot.
 pub struct Comparison {
     base: Base,
-    /// Offset up to which the base and the snapshot are known to be equal.
+    /// Byte offset up to which the base image and the snapshot are known to be equal.
     at: u64,
     digest: Digest,
 }
 
 impl Comparison {
-    /// Starts a comparison with `base`, at offset 0.
+    /// Starts comparing a disk's content with the base image `base`, from offset 0.
     pub fn new(base: Base) -> Self {
         Self { base, at: 0, digest: Digest::default() }
     }
@@ -152,10 +152,10 @@ impl Comparison {
         self.piece(offset, &own)
     }
 
-    /// Checks that the rest of the base is all zeros and returns the verified base.
+    /// Checks that the base image holds only zeros after the last compared data, and returns it as verified.
     ///
     /// # Errors
-    /// Fails if the base has data after the last piece or can't be read.
+    /// Fails if the base image has more data there, or can't be read.
     pub fn finish(mut self) -> Result<Base, ImageError> {
         let size = self.base.readable()?.size();
         self.zeros_until(size)?;
@@ -170,8 +170,8 @@ impl Comparison {
     }
 }
 
-/// Returns the backing file name to store in the increment. It is relative if both files are in the same directory, so
-/// that they can be moved together.
+/// Returns the name under which the incremental export `top` records its backing file `path`. The name is relative if
+/// both files are in the same directory, so that they can be moved together.
 fn name_from(path: &Path, top: &Path) -> io::Result<String> {
     let folder = |path: &Path| {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -185,6 +185,7 @@ fn name_from(path: &Path, top: &Path) -> io::Result<String> {
     let name = name.into_os_string().into_string();
     let name =
         name.map_err(|_| io::Error::other("its name is not valid UTF-8, which a qcow2 file requires"))?;
-    // QEMU would parse the text before a colon as a protocol name.
+    // Prefix a relative name that contains a colon with `./`, or QEMU would parse the text before the colon as a
+    // protocol.
     Ok(if name.contains(':') && !name.starts_with('/') { format!("./{name}") } else { name })
 }

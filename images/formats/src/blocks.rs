@@ -8,10 +8,11 @@ use crate::{
     patched::{Patched, cut_off, damaged},
 };
 
-/// Maximum number of blocks in a disk: 8 TiB at the smallest block size in common use, with a table of 64 MiB.
+/// Maximum number of blocks in a disk image. That allows 8 TiB at the smallest block size in common use, and limits the
+/// block table to 64 MiB.
 const BLOCKS_MAX: u64 = 1 << 23;
 
-/// Range of accepted block sizes.
+/// Smallest and largest block size accepted in a disk image's block allocation table.
 const BLOCK_BYTES_MIN: u64 = 64 << 10;
 const BLOCK_BYTES_MAX: u64 = 256 << 20;
 
@@ -20,7 +21,7 @@ const BLOCK_BYTES_MAX: u64 = 256 << 20;
 pub struct BlockGeometry {
     /// Virtual disk size in bytes.
     pub size: u64,
-    /// Block size in bytes. The last block may extend past the end of the disk.
+    /// Size in bytes of the image format's allocation blocks. The last block may extend past the end of the disk.
     pub block_bytes: u64,
 }
 

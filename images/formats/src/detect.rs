@@ -20,15 +20,15 @@ const SHORT_TEXT_BYTES: u64 = 4096;
 /// The first and last bytes of a file, used for format detection.
 #[derive(Debug, Clone, Default)]
 pub struct HeadAndTail {
-    /// Length of the whole content in bytes.
+    /// Length of the whole file content in bytes, not only of `head` and `tail`.
     pub len: u64,
-    /// The first [`HEAD_BYTES`] of the content.
+    /// The first [`HEAD_BYTES`] bytes of the file.
     pub head: Vec<u8>,
-    /// The last [`TAIL_BYTES`] of the content, or all of it if it is shorter.
+    /// The last [`TAIL_BYTES`] bytes of the image file, or the whole file if it is shorter.
     pub tail: Vec<u8>,
 }
 
-/// Result of format detection.
+/// The detected file format of a disk image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DetectedFormat {
     /// No known signature: the file is a raw disk.
@@ -59,7 +59,7 @@ pub enum DiskKind {
 /// A recognized format that can't be imported directly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Foreign {
-    /// Description of the format, worded to follow "it is …".
+    /// Description of the file format, worded to complete the message "it is …".
     pub name: &'static str,
     /// How to convert the file into an importable disk image.
     pub conversion: Conversion,
@@ -76,9 +76,9 @@ pub enum Conversion {
     ConvertAs(&'static str),
     /// Command that extracts the archive.
     Unpack(&'static str),
-    /// Decompress with this command, which writes to standard output.
+    /// The file must be decompressed with the given command, which writes to standard output.
     Decompress(&'static str),
-    /// No single command converts the file; show the given instructions instead.
+    /// No single command converts this image format, so the user is shown these instructions.
     Instructions(&'static str),
 }
 
@@ -88,7 +88,7 @@ impl From<(&'static str, Conversion)> for Foreign {
     }
 }
 
-/// Instructions for a snapshot (delta) file, which holds only part of a disk.
+/// Advice to the operator who imports a snapshot (delta) file, which holds only part of a disk.
 pub const MERGE: Conversion = Conversion::Instructions(
     "merge it with its parent disk on the source system (delete the snapshot there), and export it again",
 );
@@ -158,7 +158,7 @@ pub fn vhd_footer<'a>(head: &'a [u8], tail: &'a [u8]) -> Option<&'a [u8]> {
 }
 
 impl HeadAndTail {
-    /// Detects the format of the content.
+    /// Detects an image file's format from its first and last bytes.
     pub fn detect(&self) -> DetectedFormat {
         if self.head.starts_with(b"QFI\xfb") && big(&self.head, 4, 4) != 1 {
             return DetectedFormat::Qcow2;
@@ -206,7 +206,8 @@ impl HeadAndTail {
     fn vmdk(&self) -> Option<Foreign> {
         let (descriptor, is_text) = if self.head.starts_with(b"KDMV") {
             let at = crate::bytes::index(little(&self.head, 28, 8)).saturating_mul(512);
-            // Some writers reserve space for a descriptor in each extent but keep the descriptor in a separate file.
+            // A sparse file with no embedded descriptor is one extent of a split disk. An empty descriptor counts too,
+            // because some tools reserve its space in each extent but store it in a separate file.
             if at == 0 || self.head.get(at) == Some(&0) {
                 let words = "convert the small .vmdk file that names this one, with all its parts beside it";
                 return Some(
@@ -347,7 +348,7 @@ mod tests {
     #[test]
     fn a_disk_that_holds_something_is_raw() {
         assert_eq!(with(0, &[]), DetectedFormat::Raw);
-        // A boot sector, a guest's LUKS container and an ISO image are all raw disks.
+        // Files that start with a boot sector or a LUKS header, and ISO images, must all be detected as raw disks.
         assert_eq!(with(0, b"\xeb\x63\x90"), DetectedFormat::Raw);
         assert_eq!(with(0, b"LUKS\xba\xbe\0\x02"), DetectedFormat::Raw);
         assert_eq!(with(0x8001, b"CD001"), DetectedFormat::Raw);

@@ -16,7 +16,7 @@ use std::{
 pub enum Run {
     /// The range is allocated and may contain data.
     Data,
-    /// The range reads as zeros.
+    /// The disk range reads as zeros.
     Zeros,
 }
 

@@ -37,12 +37,12 @@ pub enum ImageError {
         /// Compression format of the file.
         packing: CompressionFormat,
     },
-    /// The file is compressed more than once.
+    /// The image file has two nested layers of compression, which is not supported.
     #[error("it is compressed twice, by {} and by {}", .outer.name(), .inner.name())]
     PackedTwice {
-        /// Outer compression format, which must be removed first.
+        /// Outer compression format, which must be decompressed first.
         outer: CompressionFormat,
-        /// Inner compression format.
+        /// Compression format found after removing the outer one.
         inner: CompressionFormat,
     },
     /// The disk can't be read in place; its archive must be extracted first.
@@ -60,10 +60,11 @@ pub enum ImageError {
         /// Description of what shows that the image is truncated.
         problem: String,
     },
-    /// The base of a new increment is not the snapshot that the increment begins at.
+    /// The base image given for an incremental export is not an export of the snapshot that the increment starts from.
     #[error("it is not an export of the snapshot given with --since")]
     OtherSnapshot,
-    /// The base of a new increment has other content than the snapshot that the increment begins at.
+    /// The backing file given for an incremental export differs in content from the snapshot that the export starts
+    /// from.
     #[error("it is not an export of the snapshot given with --since: they differ at byte {offset}")]
     OtherContent {
         /// Offset of the first byte in which the base image and the snapshot differ.
@@ -109,7 +110,7 @@ pub enum ImageError {
     /// The qcow2 image keeps its data in an external data file.
     #[error("its data is in another file, {name:?}, which is not opened for security reasons")]
     DataElsewhere {
-        /// Name of the data file, as stored in the header.
+        /// Name of the external data file, as stored in the qcow2 header.
         name: String,
     },
     /// The qcow2 image has a backing file but was not written by `volume export`.
@@ -131,7 +132,7 @@ pub enum ImageError {
     /// There is not enough scratch space to decompress an image that needs random access.
     #[error("the image must be unpacked first, but {} has less than {needed} of free space", .folder.display())]
     NoScratch {
-        /// The scratch directory that lacks the space.
+        /// The scratch directory that has too little free space.
         folder: PathBuf,
         /// Scratch space needed to unpack the image.
         needed: ByteCount,
@@ -148,7 +149,7 @@ pub enum ImageError {
     /// The output file's extension denotes a format that can't be written.
     #[error("its name ends in .{ending}, but only raw and qcow2 images can be written")]
     NotWritten {
-        /// The unsupported extension of the output file's name.
+        /// The output file's extension, without the dot.
         ending: String,
     },
     /// An I/O operation failed.
@@ -171,14 +172,15 @@ impl ImageError {
         )
     }
 
-    /// Returns the remedy for the file at `path`: a command if there is one, otherwise a sentence, or an empty string
-    /// if nothing helps.
+    /// Returns advice on fixing this error for the image at `path`: a shell command if possible, otherwise a sentence.
+    /// Empty if there is no remedy.
     pub fn remedy(&self, path: &Path) -> String {
         let sentence = match self {
             Self::Foreign(foreign) => return for_foreign_format(foreign, path),
             Self::ForeignInside { inside, packing } => return unpack_commands(*packing, path, Some(inside)),
             Self::Hungry { packing } => {
-                // The `zstd` program also limits the window size by default, so the suggested command needs `--long`.
+                // The image needs a large zstd window. The `zstd` program also refuses that by default, so suggest
+                // `--long`.
                 return unpack_commands(*packing, path, None).replace("zstd -dc", "zstd -dc --long=31");
             }
             Self::Packed { packing } => return unpack_commands(*packing, path, None),

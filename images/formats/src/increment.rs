@@ -19,8 +19,8 @@ use std::{fs::File, path::Path};
 /// Maximum length of a backing chain: enough for a year of daily exports, yet within the file descriptor limit.
 const DEPTH_MAX: usize = 400;
 
-/// A content sample covers the start of the disk, which holds the ids and timestamps of partitions and file systems,
-/// plus evenly spaced blocks.
+/// Extent of the content sample that identifies a disk: its first bytes, which hold the ids and timestamps of
+/// partitions and file systems, plus a number of evenly spaced blocks.
 const SAMPLE_BEGIN_BYTES: u64 = 2 << 20;
 const SAMPLE_BLOCKS: u64 = 256;
 
@@ -32,12 +32,14 @@ pub struct Chain {
     pub bases: Vec<String>,
 }
 
-/// How thoroughly the bases of a chain are verified.
+/// How thoroughly the base images in a chain of incremental exports are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verify {
-    /// Check the images' `pool` header extensions and content samples; enough for adding an increment to the chain.
+    /// Checks only each image's `pool` header extension and samples of its content. This is enough before adding an
+    /// incremental export to the chain.
     Samples,
-    /// Check the hashes of the full content in addition to the samples; used for a restore.
+    /// Check the hash of each base image's full content, in addition to the samples. Used when restoring from the
+    /// chain.
     Content,
 }
 
@@ -54,7 +56,7 @@ struct Layer {
 pub fn open(file: File, folder: &dyn Folder, verify: Verify) -> Result<Chain, ImageError> {
     let mut layers = vec![Layer { header: Header::read(&file)?, file }];
     let mut bases = Vec::new();
-    // Walk the chain from the top down, then open its layers from the bottom up.
+    // Follow the backing chain from the top file down to its base. The layers are then opened in the reverse order.
     let mut below = loop {
         let Some(Header { backing: Some(backing), mark, .. }) = layers.last().map(|layer| &layer.header)
         else {
@@ -108,7 +110,8 @@ pub fn open(file: File, folder: &dyn Folder, verify: Verify) -> Result<Chain, Im
     Ok(Chain { disk, bases })
 }
 
-/// Returns whether `disk`, with header extension `mark`, is the base of the incremental export `increment`.
+/// Returns whether `disk` is the base of the incremental export whose header extension is `increment`. `mark` is the
+/// same header extension of `disk`, if it has one.
 fn is_base(
     increment: &Mark,
     disk: &mut Disk,

@@ -1,4 +1,4 @@
-//! Tests of layered images: increments on bases without a mark, and delta disks.
+//! Tests of layered images: delta disks, and incremental images whose base image carries no identity mark.
 
 use crate::{Base, Comparison, Draft, ImageError, LocalFolder, Source, Step, VmdkStream, open_image};
 use flate2::{Compression, write::GzEncoder};
@@ -32,7 +32,7 @@ fn content(mut source: Source) -> Vec<u8> {
     }
 }
 
-/// Compares the base image at `path` with a snapshot that consists of the given blocks.
+/// Compares the base image at `path` with a snapshot given as 4 KiB blocks, each an offset and a fill byte.
 fn compared(path: &Path, snapshot: &[(usize, u8)]) -> Result<Base, ImageError> {
     let mut comparison = Comparison::new(Base::open(path, &path.with_file_name("top.qcow2"))?);
     for (offset, byte) in snapshot {
@@ -47,7 +47,8 @@ fn a_base_that_differs_from_its_snapshot_anywhere_is_refused() {
     let (path, snapshot) = (root.path().join("base.raw"), [(0, 1), (UNSAMPLED, 2)]);
     fs::write(&path, disk(&snapshot)).unwrap();
     compared(&path, &snapshot).unwrap();
-    // Corrupt the base inside one of the snapshot's data pieces, between two pieces, and after the last piece.
+    // Change one byte of the base image: inside a range where the snapshot has data, between two such ranges, and after
+    // the last.
     for at in [UNSAMPLED + 9, 3 << 20, SIZE - 1] {
         let mut other = disk(&snapshot);
         other[at] = 7;

@@ -29,7 +29,7 @@ const PRIVATE: u32 = 0o600;
 pub struct NewFile {
     path: PathBuf,
     file: File,
-    /// Path of the file until it gets its final name, if it needs a temporary one.
+    /// Temporary path of the file while it is being written; `None` if it needs none.
     part: Option<PathBuf>,
 }
 
@@ -76,12 +76,12 @@ impl NewFile {
         }
     }
 
-    /// Returns the open file to write to.
+    /// Returns the handle through which the new file's content is written.
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// Returns the path that the file will have once it is complete.
+    /// Returns the file's final path, to which it is renamed once complete.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -95,8 +95,8 @@ impl NewFile {
         let named = match &self.part {
             Some(part) => fs::hard_link(part, &self.path).or_else(|error| match error.kind() {
                 io::ErrorKind::AlreadyExists => Err(error),
-                // The file system has no hard links. A rename could overwrite a concurrently created file, which is
-                // unlikely.
+                // Fall back to a rename on a file system without hard links. This could overwrite a file created
+                // concurrently under that name, but that is unlikely.
                 _ => fs::rename(part, &self.path),
             }),
             None => self.name(&self.path),
@@ -130,7 +130,7 @@ impl NewFile {
         Ok(())
     }
 
-    /// Links the unnamed file at `path`, which must not exist.
+    /// Gives this still unnamed temporary file the name `path`, which must not exist yet.
     fn name(&self, path: &Path) -> io::Result<()> {
         let own = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         linkat(AT_FDCWD, own.as_str(), AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW).map_err(io::Error::from)
@@ -150,7 +150,7 @@ impl NewFile {
     }
 }
 
-/// Returns the temporary path for an unfinished file.
+/// Returns the temporary path, `NAME.part-PID`, under which a new file is written until it is complete.
 fn part_of(path: &Path, name: &OsStr) -> PathBuf {
     let mut part = name.to_owned();
     part.push(format!(".part-{}", std::process::id()));

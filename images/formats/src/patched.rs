@@ -7,7 +7,7 @@ use crate::{
 };
 use std::{fs::File, os::unix::fs::FileExt as _};
 
-/// A pending write that is overlaid on the file.
+/// A write that is overlaid on the image file's content in memory, without modifying the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// File offset at which the write starts.
@@ -22,11 +22,11 @@ pub struct Write {
 pub struct Patched {
     file: File,
     start: u64,
-    /// Number of bytes of the view that are backed by the file.
+    /// Number of leading bytes of the patched contents that exist in the file.
     backed_len: u64,
     /// Length of the patched contents in bytes. Bytes beyond the file-backed part read as zeros.
     len: u64,
-    /// Pending writes, in the order in which they apply.
+    /// Writes that are overlaid on the file's contents when it is read, in the order in which they apply.
     writes: Vec<Write>,
 }
 
@@ -74,7 +74,8 @@ impl Patched {
 }
 
 impl Content for Patched {
-    /// Returns the run of data or holes at `offset`. Reports data if pending writes could cover the file's holes.
+    /// Returns the kind (data or hole) and length of the extent at `offset`. With pending writes, everything counts as
+    /// data.
     fn run(&mut self, offset: u64) -> Result<(Run, u64), ImageError> {
         if self.writes.is_empty() && offset < self.backed_len {
             return self.file.run(self.start.saturating_add(offset));

@@ -91,7 +91,7 @@ pub enum Step {
     Data { offset: u64, len: usize },
     /// The disk contains only zeros from the current position up to offset `end`.
     Zeros { end: u64 },
-    /// The end of the disk has been reached.
+    /// The whole disk image has been read.
     End,
 }
 
@@ -145,8 +145,8 @@ impl Source {
             ),
         };
         let OpenedImage { content, size, bases, layout } = opened.map_err(|error| match error {
-            // The usual remedies for the errors below are commands that need a standalone file, so advise extracting
-            // the archive instead.
+            // Replace the errors below with advice to extract the archive. Their usual remedies are commands that work
+            // only on a standalone file.
             ImageError::Foreign(_)
             | ImageError::ForeignInside { .. }
             | ImageError::PackedTwice { .. }
@@ -242,7 +242,8 @@ impl Source {
             Content::Disk(disk) => {
                 let (run, run_len) = disk.run(offset)?;
                 let end = offset.saturating_add(run_len);
-                // Clusters may be smaller than a block. A block that is only partly zeros is read as data.
+                // Round the run's end down to a block boundary. The image's clusters may be smaller than a block, and a
+                // block that is only partly zeros must be read as data.
                 let end = if end < self.size { end - end % BLOCK_BYTES as u64 } else { end };
                 if run == Run::Zeros && end > offset {
                     self.at = end;
@@ -368,7 +369,7 @@ fn unpack(
     let (file, place) = folder.scratch()?;
     let no_room = || ImageError::NoScratch { folder: place.clone(), needed: ByteCount(len) };
     let room = fstatvfs(&file).map_err(io::Error::from)?;
-    // Check the free space first, so as not to fill a file system that other programs use.
+    // Check the free space before writing, so that the scratch file doesn't fill a file system that other programs use.
     if room.blocks_available().saturating_mul(room.fragment_size()) < len {
         return Err(no_room());
     }

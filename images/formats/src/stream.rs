@@ -14,7 +14,7 @@ const GRAIN_BYTES: usize = 64 << 10;
 const GRAIN_SECTORS: u64 = 128;
 const TABLE_ENTRIES: usize = 512;
 
-/// Number of sectors before the first grain.
+/// Number of sectors at the start of a vmdk stream, before its first grain (data block).
 const HEAD_SECTORS: u64 = 128;
 
 /// Number of sectors reserved for the text descriptor after the header.
@@ -35,7 +35,8 @@ pub struct VmdkStream<W: Write> {
     /// Content (`grain`) and index (`number`) of the VMDK grain that is being filled.
     grain: Vec<u8>,
     number: u64,
-    /// Sector offsets of the grains in the current table, and of all earlier tables.
+    /// Sector offsets of the grains in the current grain table (`table`), and of the finished grain tables
+    /// (`directory`).
     table: Vec<u32>,
     directory: Vec<u32>,
 }
@@ -157,7 +158,8 @@ impl<W: Write> VmdkStream<W> {
         Ok(())
     }
 
-    /// Writes a marker followed by `bytes`, and returns the sector offset of `bytes`.
+    /// Writes a vmdk metadata marker of type `kind`, followed by `bytes`. Returns the file offset of `bytes`, in
+    /// sectors.
     fn put_marked(&mut self, kind: u32, bytes: Vec<u8>) -> io::Result<u64> {
         let mut marker = (bytes.len().div_ceil(SECTOR_BYTES) as u64).to_le_bytes().to_vec();
         marker.extend_from_slice(&[0; 4]);

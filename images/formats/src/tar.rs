@@ -32,7 +32,7 @@ pub struct Member {
     pub is_sparse: bool,
 }
 
-/// Attributes from extended headers, which override the header of the next member.
+/// Attributes from tar extended headers, which override those in the next archive member's own header.
 #[derive(Default)]
 struct ExtendedHeader {
     name: Option<String>,
@@ -86,7 +86,7 @@ pub fn member(header: &[u8]) -> Option<Member> {
     let folder = if header[257..].starts_with(b"ustar\0") { text(&header[345..500]) } else { String::new() };
     let name = text(&header[..100]);
     let name = if folder.is_empty() { name } else { format!("{folder}/{name}") };
-    // A length that is too large for the octal field is stored in binary (base 256).
+    // tar stores a file size that is too large for the octal field in binary (base 256).
     let is_binary = header[124] & 0x80 != 0;
     let len = if is_binary { big(header, 128, 8) } else { octal(&header[124..136]).unwrap_or(0) };
     Some(Member { name, start: 0, len, is_sparse: header[156] == b'S' })
@@ -111,7 +111,7 @@ pub fn members(archive: &impl FileExt) -> Vec<Member> {
     let mut members = Vec::new();
     let (mut at, mut header, mut more) = (0_u64, [0; 512], ExtendedHeader::default());
     for _ in 0..MEMBERS_MAX {
-        // Stop listing members at a read error.
+        // On a read error, return the archive members found so far.
         if archive.read_exact_at(&mut header, at).is_err() {
             break;
         }
@@ -223,7 +223,7 @@ mod tests {
     fn files_behind_one_that_was_packed_without_its_holes_are_found() {
         let root = tempfile::tempdir().unwrap();
         let file = File::create(root.path().join("disk.vmdk")).unwrap();
-        // Create more extents than fit into the sparse map of the member's header.
+        // Create more extents than fit into the sparse map of a tar member's header.
         for part in 1..40 {
             file.write_all_at(&[7; 4096], part << 20).unwrap();
         }

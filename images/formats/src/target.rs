@@ -25,8 +25,8 @@ use types::{ByteCount, limits::BLOCK_BYTES};
 /// Cluster size of a full qcow2 export: QEMU's default.
 const CLUSTER_BYTES: usize = 64 << 10;
 
-/// Maximum number of clusters in an increment, which bounds its tables; larger disks get larger clusters. Up to a disk
-/// size of 1 TiB a cluster is one volume block, so nothing is copied from the base.
+/// Maximum number of clusters in an incremental qcow2 export, which bounds its tables; larger disks get larger
+/// clusters. For disks up to 1 TiB a cluster is one volume block, so no data has to be copied from the base image.
 const CLUSTERS_MAX: u64 = 1 << 28;
 
 /// An output image whose file has been created but whose size is not known yet.
@@ -131,7 +131,7 @@ impl Draft {
     }
 }
 
-/// Returns the cluster size of an increment for a disk of `size` bytes.
+/// Returns the qcow2 cluster size for an incremental export of a disk of `size` bytes.
 fn cluster_of(size: u64) -> usize {
     index(size.div_ceil(CLUSTERS_MAX)).next_power_of_two().max(BLOCK_BYTES)
 }
@@ -147,7 +147,7 @@ fn create(
     if let Some((name, format)) = backing {
         builder = builder.backing(name, format);
     }
-    // This crate reads the base itself, so the qcow2 library must not open the backing file.
+    // Don't let the qcow2 library open the backing file; this crate reads it itself.
     let open = |file| Ok(Qcow2::<ImageFile>::builder(file).backing(None).write(true));
     Ok(Box::new(FormatAccess::new(builder.create_open(DenyImplicitOpenGate::default(), open)?)))
 }

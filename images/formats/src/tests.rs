@@ -85,7 +85,7 @@ fn read(path: &Path) -> Result<(Vec<u8>, usize), ImageError> {
     Ok((disk, data))
 }
 
-/// Writes a disk as an export does, in pieces.
+/// Writes the given byte ranges of `disk` to an image file one by one, as a volume export does.
 fn write(draft: Draft, disk: &[u8], pieces: &[Range<usize>]) {
     let mut target = draft.start(disk.len() as u64).unwrap();
     for piece in pieces {
@@ -218,7 +218,8 @@ fn disks_of_vmware_in_one_file_read_as_they_are_also_in_an_archive() {
             assert_eq!(source.next(&mut buffer).unwrap(), Step::Data { offset: 0, len: 4096 });
             assert!(buffer == lab.disk[..4096]);
         }
-        // The partial last grain occupies a whole grain in the file, most of it unused.
+        // The disk's last grain is only partly used, but takes a whole grain in the file. Cutting off its unused part
+        // must not affect the disk's content.
         let last_grain = whole.len() - (64 << 10);
         fs::write(&image, &whole[..last_grain + 1536]).unwrap();
         assert!(read(&image).unwrap().0[..SIZE] == lab.disk, "{format} without what is behind the disk");
@@ -282,7 +283,8 @@ fn what_a_disk_of_hyper_v_has_in_its_log_only_is_read() {
     vhdx::tests::move_table_to_log(&mut file);
     fs::write(lab.path("image"), &file).unwrap();
     assert!(read(&lab.path("image")).unwrap().0[..SIZE] == lab.disk);
-    // With its log erased, the image must be rejected instead of yielding wrong data.
+    // With the VHDX log erased, the block table is lost, so opening the image must fail instead of returning wrong
+    // data.
     file[vhdx::tests::LOG_AT..][..1 << 20].fill(0);
     fs::write(lab.path("image"), &file).unwrap();
     assert!(matches!(open(&lab.path("image"), None), Err(ImageError::Damaged { .. })));
@@ -304,7 +306,7 @@ fn images_of_others_are_refused_with_a_command_that_makes_the_right_disk() {
             let converted = if converted.exists() { converted } else { lab.path("a disk.qcow2") };
             assert!(read(&converted).unwrap().0[..SIZE] == lab.disk, "{command}");
             fs::remove_file(converted).unwrap();
-            // A split disk has several files, so it has no compressed variant to test.
+            // Skip the gzip-compressed case for a split VMDK, which consists of several files.
             if format.last() == Some(&"subformat=twoGbMaxExtentSparse") {
                 break;
             }
@@ -496,7 +498,8 @@ fn an_increment_is_not_written_on_top_of_the_export_of_another_snapshot() {
         Draft::on_top(&top, base).unwrap().with_snapshot(identity("tuesday")).start(1 << 20).unwrap();
     target.finish().unwrap();
     assert!(Base::open(&top, &mon).unwrap().check(snapshot).is_err());
-    // A raw file doesn't record which snapshot it holds, so its content must be compared instead.
+    // A raw base image reports no snapshot id, because the format can't record one. Such a base has to be verified by
+    // its content.
     assert_eq!(Base::open(&lab.path("raw"), &top).unwrap().snapshot(), None);
 }
 

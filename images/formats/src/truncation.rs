@@ -73,7 +73,7 @@ fn mbr(head: &[u8]) -> Option<u64> {
     let (entries, signature) = head.get(446..512)?.split_at(64);
     let entries: Vec<&[u8]> = entries.chunks_exact(16).collect();
     let is_table = signature == [0x55, 0xaa] && entries.iter().all(|entry| matches!(entry[0], 0 | 0x80));
-    // Type 0xee is GPT's protective entry, whose size is arbitrary.
+    // Skip unused entries (type 0) and GPT's protective entry (type 0xee), whose size is arbitrary.
     let used = entries.iter().filter(|entry| !matches!(entry[4], 0 | 0xee));
     let ends = used.map(|entry| (little(entry, 8, 4) + little(entry, 12, 4)) * 512);
     is_table.then(|| ends.max()).flatten()
@@ -119,7 +119,7 @@ mod tests {
         let entry = [0x80, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 8, 0, 0];
         sector_with(446, &entry, 2 << 20).unwrap();
         assert!(sector_with(446, &entry, (2 << 20) - 1).is_err());
-        // Neither boot sector text nor a protective GPT entry counts as a partition.
+        // Neither boot code text nor a GPT's protective MBR entry may be mistaken for a partition.
         sector_with(446, b"NTLDR is missing", 1 << 20).unwrap();
         sector_with(446, &[0, 0, 0, 0, 0xee, 0, 0, 0, 1, 0, 0, 0, 255, 255, 255, 255], 1 << 20).unwrap();
 

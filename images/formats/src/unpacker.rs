@@ -72,7 +72,7 @@ impl Member {
         }
     }
 
-    /// Returns the input reader, positioned after this member.
+    /// Returns the underlying reader, positioned after this compressed stream.
     fn rest(self) -> Input {
         match self {
             Self::Gzip(member) => member.into_inner(),
@@ -116,8 +116,8 @@ impl Unpacker {
         Ok(filled)
     }
 
-    /// Opens the next member, if any. Skips zero padding, which tapes and block devices leave between members or at the
-    /// end.
+    /// Opens the next member (concatenated stream) of a compressed file, if any. Skips the zero padding that tapes and
+    /// block devices leave between members or at the end.
     fn following(&self, mut input: Input) -> Result<Option<Member>, ImageError> {
         loop {
             let ahead = input.fill_buf()?;
@@ -149,7 +149,7 @@ impl Unpacker {
     }
 
     fn failed(&self, error: &io::Error) -> ImageError {
-        // An OS error comes from reading the file, not from the decoder.
+        // Report an OS error as an I/O failure: it comes from reading the file, not from decompressing it.
         if error.raw_os_error().is_some() {
             return ImageError::Io(io::Error::new(error.kind(), error.to_string()));
         }
@@ -180,8 +180,8 @@ impl Unpacker {
     }
 }
 
-/// Decompresses a whole file to get its length and its first and last bytes, and to verify its checksums. `check` can
-/// abort after the first buffer.
+/// Decompresses a whole file to get its length and its first and last bytes, and to verify its checksums. `check` is
+/// called with the first decompressed bytes, and can abort the pass by failing.
 ///
 /// # Errors
 /// Fails if the file is damaged or truncated, if its content is larger than any volume, or if `check` fails.

@@ -13,7 +13,7 @@ use std::fs::File;
 
 const HEADER_BYTES: usize = 512;
 
-/// Table entries at or above this value denote an unallocated or discarded block.
+/// Entries of the VDI block table at or above this value denote an unallocated or discarded block.
 const UNUSED: u64 = 0xffff_fffe;
 
 /// Opens a vdi image in a file range.
@@ -29,7 +29,7 @@ pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
         let old = Foreign::from(("a VirtualBox disk (vdi) of an unusual version", Conversion::Convert));
         return Err(ImageError::Foreign(old));
     }
-    // Image types: 1 is dynamic and 2 is fixed; all others need a parent image.
+    // Accept only vdi image types 1 (dynamic) and 2 (fixed). All other types need a parent image.
     if !matches!(field(0x4c, 4), 1 | 2) {
         let snapshot =
             Foreign::from(("a VirtualBox snapshot (vdi), which holds only what has changed", MERGE));
@@ -38,7 +38,8 @@ pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
     let (table, data) = (field(0x154, 4), field(0x158, 4));
     let shape = BlockGeometry { size: field(0x170, 8), block_bytes: field(0x178, 4) };
     let blocks = shape.blocks()?;
-    // Reject per-block extra data, which no known writer uses, and a table with too few entries.
+    // Reject a VDI header that declares per-block extra data, which no known writer uses, or a block table too small
+    // for the disk.
     if field(0x17c, 4) != 0 || field(0x180, 4) < blocks {
         return Err(damaged("its header describes an unsupported block table"));
     }

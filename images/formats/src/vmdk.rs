@@ -24,7 +24,7 @@ pub const MAGIC: &[u8] = b"KDMV";
 const ZERO_ENTRIES: u64 = 1 << 2;
 const COMPRESSED: u64 = 1 << 16;
 
-/// Directory offset which means that the real offset is in the footer.
+/// Value of the header's grain directory offset which means that the real offset is in the footer.
 const AT_END: u64 = u64::MAX;
 
 /// Distance of the footer from the end of a stream: the footer sector plus the end-of-stream marker.
@@ -159,7 +159,7 @@ impl Vmdk {
             self.read_file(&mut header, at)?;
             GRAIN_HEADER_BYTES as u64 + little(&header, 8, 4)
         } else {
-            // The last grain may be short, because the disk may end within it.
+            // The virtual disk may end within its last grain, in which case that grain is stored short.
             let before = (number as u64 * self.table_entries + entry as u64) * self.grain_bytes;
             size.saturating_sub(before).min(self.grain_bytes)
         };
@@ -187,13 +187,15 @@ impl Vmdk {
         let mut header = [0; GRAIN_HEADER_BYTES];
         self.read_file(&mut header, at)?;
         let packed_len = little(&header, 8, 4);
-        // Incompressible data grows only slightly, so twice the grain size is a safe limit.
+        // Limit the compressed length to twice the grain size, which is safe because incompressible data grows only
+        // slightly.
         if packed_len > self.grain_bytes * 2 {
             return Err(damaged("a compressed grain exceeds the size limit"));
         }
         let mut packed = vec![0; index(packed_len)];
         self.read_file(&mut packed, at + GRAIN_HEADER_BYTES as u64)?;
-        // The last grain may be short. The extra byte detects a grain that is too long.
+        // Allow one extra byte, to detect a grain that decompresses to more than the grain size. The disk's last grain
+        // may decompress to less.
         let mut grain = vec![0; index(self.grain_bytes) + 1];
         let end = Decompress::new(true).decompress(&packed, &mut grain, FlushDecompress::Finish);
         if !matches!(end, Ok(Status::StreamEnd)) {

@@ -23,19 +23,19 @@ const CHUNKS_MAX: usize = 512;
 /// Number of digits in a chunk's suffix, as in `disk.vmdk.000000000`.
 const CHUNK_DIGITS: usize = 9;
 
-/// Number of leading bytes that are read to recognize a descriptor.
+/// Number of bytes read from the start of a file to detect an OVF descriptor.
 const HEAD_BYTES: u64 = 512;
 
 /// Error from opening or verifying an appliance.
 #[derive(Debug, thiserror::Error)]
 pub enum PackageError {
-    /// The file is neither an archive nor a descriptor.
+    /// The file is neither an OVA archive nor an OVF descriptor.
     #[error("it is neither an archive (.ova) nor a descriptor (.ovf)")]
     NotAppliance,
     /// The file is a bare descriptor, but the caller accepts only archives.
     #[error("it is only the descriptor of an appliance, without its disks")]
     NotArchive,
-    /// The archive is compressed.
+    /// The appliance archive is compressed and must be decompressed first.
     #[error("it is compressed by {}", .0.name())]
     Packed(CompressionFormat),
     /// The archive contains no descriptor or more than one.
@@ -48,7 +48,7 @@ pub enum PackageError {
         what: &'static str,
         /// Length of the oversized file in bytes.
         bytes: u64,
-        /// Maximum allowed length of the file, in bytes.
+        /// Maximum allowed length of the descriptor or manifest, in bytes.
         max: u64,
     },
     /// The descriptor's character encoding is unsupported, or its bytes are invalid in that encoding.
@@ -62,7 +62,7 @@ pub enum PackageError {
     /// An archive member is stored as a sparse file.
     #[error("{0:?} is stored as a sparse file, so it can't be read within the archive")]
     Sparse(String),
-    /// A file reference is an absolute path, a URL, or a path with `..`.
+    /// The OVF descriptor refers to a file by an absolute path, a URL, or a path with `..`.
     #[error("the file {0:?} is outside the directory of the descriptor")]
     Outside(String),
     /// A disk file or one of its chunks is missing.
@@ -100,7 +100,7 @@ pub enum PackageError {
         /// Error from the image reader.
         source: ImageError,
     },
-    /// An I/O operation failed.
+    /// An I/O error occurred while accessing the appliance's files.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -152,11 +152,12 @@ pub enum FileLocation {
 pub struct Contents {
     pub place: FileLocation,
     pub appliance: Appliance,
-    /// The parts of each file in [`Appliance::files`]: the file itself, or its chunks.
+    /// For each file in [`Appliance::files`], the members that hold its data: one for a whole file, or one per chunk if
+    /// it is split.
     pub parts: BTreeMap<String, Vec<Member>>,
 }
 
-/// Reads a descriptor or manifest into memory, enforcing the size limit.
+/// Reads an appliance's OVF descriptor or manifest into memory. Fails if it exceeds the size limit.
 pub fn read_whole(file: &impl FileExt, member: &Member, what: &'static str) -> Result<Vec<u8>, PackageError> {
     let len = usize::try_from(member.len).ok().filter(|len| *len <= TEXT_BYTES_MAX);
     let too_long = PackageError::TooLong { what, bytes: member.len, max: TEXT_BYTES_MAX as u64 };
@@ -213,7 +214,8 @@ fn check_is_text(file: &impl FileExt, len: u64) -> Result<(), PackageError> {
     if let Some(packing) = CompressionFormat::of(&head) {
         return Err(PackageError::Packed(packing));
     }
-    // Skip byte order marks, the zero bytes of UTF-16 and UTF-32, and white space.
+    // Find the file's first significant byte, skipping byte order marks, white space, and the zero bytes of UTF-16 and
+    // UTF-32.
     let first = head.iter().find(|byte| !b"\xef\xbb\xbf\xfe\xff\0 \t\r\n".contains(byte));
     if first == Some(&b'<') { Ok(()) } else { Err(PackageError::NotAppliance) }
 }
@@ -230,7 +232,7 @@ impl FileLocation {
                 return Err(PackageError::CutOff { name, has, expected: member.len });
             }
         }
-        // A later member replaces an earlier one of the same name, as when tar unpacks them.
+        // Of several archive members with the same name, keep the last, as tar does when it unpacks them.
         let members: BTreeMap<String, Member> = members.into_iter().map(|it| (it.name.clone(), it)).collect();
         let descriptors: Vec<&Member> = members.values().filter(|it| has_extension(it, "ovf")).collect();
         let [descriptor] = descriptors[..] else { return Err(PackageError::Descriptors(descriptors.len())) };
@@ -267,7 +269,8 @@ impl FileLocation {
         }
     }
 
-    /// Returns the highest chunk number that exists for a file.
+    /// Returns the highest chunk number found for the file `name`, which the appliance stores split into numbered
+    /// chunks.
     fn last_chunk(&self, name: &str) -> Option<u64> {
         match self {
             Self::Archive { members, folder } => {

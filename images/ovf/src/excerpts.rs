@@ -6,10 +6,10 @@ use crate::{
 };
 use std::{cell::OnceCell, collections::BTreeMap, io, ops::Range, os::unix::fs::FileExt};
 
-/// Result of inspecting excerpts of an archive.
+/// The result of checking an appliance archive of which only some byte ranges have been supplied.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Inspection {
-    /// The caller must supply this byte range of the archive too, and retry.
+    /// More data is needed: the caller must add this byte range of the archive to the excerpts and inspect them again.
     Needs(Range<u64>),
     /// All files of the appliance are present at their full length. Their content is not checked.
     Complete(Appliance),
@@ -31,7 +31,7 @@ pub fn inspect(len: u64, excerpts: BTreeMap<u64, Vec<u8>>) -> Result<Inspection,
 struct Excerpts {
     len: u64,
     parts: BTreeMap<u64, Vec<u8>>,
-    /// Byte range of the first read that no excerpt covered.
+    /// Byte range of the first read that could not be served from `parts`.
     missing: OnceCell<Range<u64>>,
 }
 

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of characters of descriptor text to quote in an error message.
 const SHOWN_CHARS_MAX: usize = 80;
 
-/// Maximum length of a device field; longer fields are ignored. Only descriptions exceed it, and fields are searched
-/// many times.
+/// Maximum length in bytes of a field of an OVF hardware item. Longer fields are ignored because fields are searched
+/// many times; in practice only descriptions are longer.
 const FIELD_BYTES_MAX: usize = 4096;
 
-/// Type of a virtual device in a descriptor.
+/// Type of a virtual device in an OVF descriptor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The machine's vCPUs.
@@ -20,7 +20,7 @@ pub enum Kind {
     Controller,
     Disk,
     Nic,
-    /// A device that the pool's VMs don't have, with its display name.
+    /// A kind of device that the pool does not provide to VMs, with its name for messages.
     Other(&'static str),
 }
 
@@ -28,7 +28,7 @@ pub enum Kind {
 pub struct Item<'a> {
     /// The device's fields, keyed by lowercase name.
     fields: BTreeMap<String, &'a str>,
-    /// Whether the device applies only to certain deployment configurations.
+    /// Whether the virtual device exists only in some of the OVF descriptor's deployment configurations.
     is_conditional: bool,
 }
 
@@ -73,7 +73,7 @@ pub fn is_true(value: Option<&str>) -> bool {
     value.is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
 }
 
-/// Returns whether an element applies to the given deployment configuration.
+/// Returns whether an OVF element applies to the selected deployment configuration.
 pub fn applies(node: Node<'_, '_>, configuration: Option<&str>) -> bool {
     attribute(node, "configuration")
         .is_none_or(|all| all.split_whitespace().any(|one| Some(one) == configuration))
@@ -127,7 +127,7 @@ impl<'a> Item<'a> {
             && (is_single || self.is_conditional || later.is_conditional)
     }
 
-    /// Returns the field with the given lowercase name.
+    /// Returns the text of one of this OVF item's fields; `name` must be in lower case.
     pub fn text(&self, name: &str) -> Option<&'a str> {
         self.fields.get(name).copied()
     }
@@ -151,7 +151,7 @@ impl<'a> Item<'a> {
             // Any other device backed by a disk, such as a VMware NVDIMM, is imported as a disk so that its content is
             // kept.
             _ if has_disk => Kind::Disk,
-            // oVirt describes its graphics adapter as type 20.
+            // oVirt gives its graphics adapter resource type 20, which otherwise means a storage controller.
             Some(20) if self.text("type") == Some("video") => Kind::Other("graphics adapter"),
             Some(5..=8 | 20) => Kind::Controller,
             Some(21) => Kind::Other("serial port"),
@@ -163,7 +163,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Returns the device's unit number on its controller. Xen may store it in `Connection`, and oVirt in `Address`.
+    /// Returns the device's unit number on its controller. Besides `AddressOnParent`, it may be in the OVF field
+    /// `Connection` (Xen) or `Address` (oVirt).
     pub fn unit(&self) -> Option<u64> {
         let setting = |field, key: &str| {
             let mut settings = self.text(field)?.split([',', '{', '}']);
@@ -175,8 +176,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Returns a machine's disks in the order in which a guest enumerates them: by bus and unit. The standard defines no
-/// order between controller types, so the type whose disk is listed first comes first.
+/// Returns an appliance VM's disks in the order in which its guest enumerates them: by bus and unit. OVF defines no
+/// order between controller types, so they are ordered by their first disk in the descriptor.
 pub fn disks<'i, 'a>(items: &'i [Item<'a>]) -> Vec<&'i Item<'a>> {
     let by_id: BTreeMap<&str, (usize, &Item<'_>)> = items
         .iter()

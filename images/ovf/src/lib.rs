@@ -38,7 +38,7 @@ pub use write::{Hardware, write};
 
 use std::collections::BTreeMap;
 
-/// Maximum descriptor size in bytes. Large appliances have descriptors of a few hundred KiB.
+/// Maximum size of an OVF descriptor in bytes. Those of large appliances reach a few hundred KiB.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of virtual machines in an appliance.
@@ -60,7 +60,7 @@ pub struct Appliance {
     pub files: BTreeMap<String, DiskFile>,
     /// Files that no disk refers to, such as NVRAM and installation media.
     pub unused: Vec<String>,
-    /// Sentences for the user that describe the defaults used for missing settings.
+    /// Messages for the user, one for each setting that the OVF descriptor lacks, stating the default that was assumed.
     pub assumptions: Vec<String>,
 }
 
@@ -73,7 +73,7 @@ pub struct DiskFile {
     pub chunk_bytes: Option<u64>,
     /// Whether the file is compressed as a whole.
     pub is_compressed: bool,
-    /// Declared image format, if it is a format with a header.
+    /// The image format that the OVF descriptor declares for the file, if it is a format that has a header.
     pub format: Option<&'static str>,
     /// Name of the parent's file, if this is a delta disk.
     pub parent: Option<String>,
@@ -82,11 +82,11 @@ pub struct DiskFile {
 /// A virtual machine described by an OVF descriptor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
-    /// Name of the machine, or its id if it has no name.
+    /// Name of the VM in the OVF descriptor, or its OVF id if it has no name.
     pub name: String,
     /// Total number of vCPUs.
     pub vcpus: u64,
-    /// Memory size in bytes.
+    /// The virtual machine's memory size in bytes.
     pub memory_bytes: u64,
     /// Whether the machine requires UEFI to boot.
     pub is_uefi: bool,
@@ -96,7 +96,7 @@ pub struct Machine {
     pub nics: Vec<Nic>,
     /// Descriptions of the machine's devices other than disks and NICs.
     pub others: Vec<String>,
-    /// The machine's position in the appliance's start order, or `None` if it has none.
+    /// The VM's position in the OVF appliance's start order, or `None` if the descriptor gives it none.
     pub start: Option<Start>,
 }
 
@@ -121,9 +121,9 @@ pub struct Nic {
 /// A machine's entry in the appliance's start order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Start {
-    /// Position in the start order; lower values start first.
+    /// Position of the VM in the appliance's start order; VMs with lower values start first.
     pub order: u64,
-    /// Seconds to wait before starting the next machine.
+    /// Seconds to wait after starting this virtual machine before starting the next one.
     pub delay_s: u64,
 }
 
@@ -145,20 +145,20 @@ pub enum OvfError {
     /// The appliance has more than [`MACHINES_MAX`] machines.
     #[error("it has {0} virtual machines; at most {MACHINES_MAX} can be imported together")]
     TooMany(usize),
-    /// A machine lacks a required setting.
+    /// A virtual machine in the OVF descriptor lacks a required setting.
     #[error("virtual machine {machine} has no {what}")]
     Missing {
         /// Name of the virtual machine in the OVF descriptor.
         machine: String,
-        /// Name of the required setting that the machine lacks.
+        /// Name of the required setting that the OVF descriptor omits for this virtual machine.
         what: &'static str,
     },
-    /// A machine's setting has an invalid value.
+    /// A setting of a virtual machine in the OVF descriptor has an invalid value.
     #[error("virtual machine {machine}: `{text}` is not a valid {what}")]
     BadValue {
         /// Name of the virtual machine in the OVF descriptor.
         machine: String,
-        /// The kind of value that the setting should have.
+        /// Description of the expected value, as shown in the error message.
         what: &'static str,
         /// The invalid value as written in the OVF descriptor.
         text: String,
@@ -166,9 +166,9 @@ pub enum OvfError {
     /// A machine refers to a disk that the descriptor does not declare.
     #[error("virtual machine {machine} has a disk `{disk}`, which the file does not describe")]
     NoSuchDisk {
-        /// Name of the machine.
+        /// Name of the virtual machine that refers to the undeclared disk.
         machine: String,
-        /// The disk reference as written in the descriptor.
+        /// The reference to the undeclared disk, as written in the OVF descriptor.
         disk: String,
     },
     /// A machine has more than [`DISKS_MAX`] disks.
@@ -176,7 +176,7 @@ pub enum OvfError {
     TooManyDisks {
         /// Name of the virtual machine that has too many disks.
         machine: String,
-        /// Number of disks that the machine has.
+        /// Number of disks that the OVF descriptor declares for this VM.
         count: usize,
     },
     /// The descriptor's entry for a disk or file is invalid.
@@ -184,7 +184,7 @@ pub enum OvfError {
     BadDisk {
         /// OVF id of the disk.
         disk: String,
-        /// Description of the problem, worded to follow the disk's id in a sentence.
+        /// Description of the problem, worded as the predicate of a sentence that begins with the disk's id.
         problem: String,
     },
 }

@@ -17,7 +17,7 @@ const DELAY_S_MAX: u64 = 120;
 pub struct Network {
     /// Name of the appliance's network, or `None` to match all networks without their own mapping.
     pub theirs: Option<String>,
-    /// Name of the pool's network. If empty, the NICs on the appliance's network are omitted.
+    /// Name of the pool network to map to. If it is empty, the imported VMs get no NICs for the appliance's network.
     pub ours: String,
 }
 
@@ -37,19 +37,18 @@ impl FromStr for Network {
 pub struct Options<'a> {
     /// Path of the appliance. Its file stem is the default group name.
     pub file: &'a Path,
-    /// Name of the VM if there is only one. With several VMs, the name of their group and a prefix for VM names that
-    /// can't be used as they are.
+    /// For an appliance with one VM, the name of that VM. For several VMs, the name of their group; it also prefixes
+    /// any VM name that can't be used unchanged.
     pub name: Option<&'a str>,
     /// Mappings from the appliance's networks to the pool's.
     pub nets: &'a [Network],
 }
 
-/// Names that are in use in the pool.
+/// VM and volume names that already exist in the pool, which an appliance import must not reuse.
 #[derive(Debug, Clone, Default)]
 pub struct TakenNames {
-    /// Names of existing VMs.
+    /// Names of the VMs that already exist in the pool.
     pub vms: BTreeSet<String>,
-    /// Names of existing volumes.
     pub volumes: BTreeSet<String>,
 }
 
@@ -90,7 +89,7 @@ pub struct Plan {
 /// Error for an import that needs different or additional options from the operator.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// A name in the appliance is not valid in a pool.
+    /// A name in the OVF appliance is not a valid name for a pool object.
     #[error("the name {0:?} in it can't be used in a pool")]
     BadName(String),
     /// Two machines of the appliance have the same name.
@@ -99,7 +98,7 @@ pub enum PlanError {
     /// A network mapping names a network that the appliance does not have.
     #[error("it has no network {name:?}; its networks are: {}", .known.join(", "))]
     NoSuchNetwork {
-        /// The unknown network name that the mapping gives.
+        /// The network name in the mapping that the appliance does not have.
         name: String,
         /// Names of the appliance's networks.
         known: Vec<String>,
@@ -135,7 +134,7 @@ impl Appliance {
         self.machines.len() > 1 && self.machines.iter().any(|machine| machine.start.is_some())
     }
 
-    /// Returns the machines in start order. Machines without a position come last.
+    /// Returns the appliance's VMs in start order. VMs that the start order doesn't list come last.
     #[must_use]
     pub fn in_start_order(&self) -> Vec<&Machine> {
         let mut machines: Vec<&Machine> = self.machines.iter().collect();
@@ -150,7 +149,8 @@ impl Appliance {
         nics.map(|nic| nic.network.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Returns the default name of the appliance's only VM or of its group, if a valid name can be derived.
+    /// Returns the default name for an import: the VM's name if the appliance has only one VM, otherwise a name for the
+    /// start-order group, derived from `file`. Returns `None` if there is no valid name or no such group.
     #[must_use]
     pub fn default_name(&self, file: &Path) -> Option<String> {
         match &self.machines[..] {
@@ -209,8 +209,8 @@ fn valid(name: &str) -> Result<String, PlanError> {
     valid.ok_or_else(|| PlanError::BadName(name.to_owned()))
 }
 
-/// Chooses the VM names. If the machines of a multi-VM appliance can't keep their own names, each gets `given` as a
-/// prefix or, failing that, is named `given` plus a number.
+/// Chooses the names of the imported VMs. If the machines of a multi-VM appliance can't keep their own names, each name
+/// gets `given` as a prefix. If that is not possible either, the names are `given` plus a number.
 fn vm_names(
     machines: &[&Machine],
     given: Option<&str>,
@@ -262,7 +262,7 @@ fn planned(machine: &Machine, name: String, nets: &[Network], volumes: &mut BTre
     let nics = nics.filter(|(network, _)| !network.is_empty());
     let (networks, macs) = nics.map(|(network, mac)| (network.to_owned(), mac.unwrap_or_default())).unzip();
     let disks = (1..).zip(&machine.disks).map(|(number, disk)| {
-        // Existing scripts expect the first disk of an imported VM to have a name without a number.
+        // Name an imported VM's first disk `NAME-disk`, without a number, because existing scripts expect that.
         let first = Some(format!("{name}-disk"))
             .filter(|it| number == 1 && is_valid_name(it) && !volumes.contains(it));
         let name = first.unwrap_or_else(|| disk_name(&name, number, |name| volumes.contains(name)));

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 /// Maximum length of a chain of property references. A longer chain is treated as a cycle.
 const REFERENCES_MAX: usize = 8;
 
-/// Maximum length of a key, class or instance in bytes. Every property holds a copy of its class and instance.
+/// Maximum length in bytes of an OVF property's key, class or instance. This bounds memory use, since every property
+/// holds a copy of its class and instance.
 const NAME_BYTES_MAX: usize = 256;
 
 /// The property values in scope for one machine: its own, then those of its enclosing collections.
@@ -16,7 +17,7 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Collects a machine's default property values for one deployment configuration.
+    /// Collects the default OVF property values that apply to a virtual machine in one deployment configuration.
     pub fn of(system: Node<'a, '_>, configuration: Option<&str>) -> Self {
         let scopes = system.ancestors().map(|entity| scope(entity, configuration));
         Self { scopes: scopes.filter(|scope| !scope.is_empty()).collect() }
@@ -27,7 +28,8 @@ impl<'a> Properties<'a> {
     pub fn resolve(&self, mut text: &'a str) -> &'a str {
         for _ in 0..REFERENCES_MAX {
             let Some(key) = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) else { break };
-            // A machine may inherit a value by referring to the same key in its collection, so skip self-references.
+            // Skip values that refer to their own key: that is how an OVF machine inherits a property from its
+            // enclosing collection.
             let mut values = self.scopes.iter().filter_map(|scope| scope.get(key).copied());
             let Some(value) = values.find(|value| *value != text) else { break };
             text = value;

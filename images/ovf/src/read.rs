@@ -19,7 +19,8 @@ const NODES_MAX: u32 = 200_000;
 const ATTRIBUTES_MAX: usize = 256;
 const PREFIXES_MAX: usize = 64;
 
-/// Maximum white space around an attribute value, which is trimmed again on every lookup.
+/// Maximum number of white space bytes around an XML attribute value. It is limited because every lookup trims the
+/// value again.
 const PADDING_BYTES_MAX: usize = 1024;
 
 /// Parses the text of an OVF descriptor.
@@ -27,7 +28,7 @@ const PADDING_BYTES_MAX: usize = 1024;
 /// # Errors
 /// Fails if the text is not a valid descriptor or lacks a setting that a machine needs.
 pub fn parse(text: &str) -> Result<Appliance, OvfError> {
-    // Editors add a byte order mark or blank lines, and some archivers pad with zeros.
+    // Trim the byte order mark and blank lines that editors add, and the NUL padding of some archivers.
     let text =
         text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\0'));
     check_complexity(text)?;
@@ -221,7 +222,7 @@ fn ovirt_vcpus(item: &Item<'_>) -> Option<u64> {
         .checked_mul(factor("threads_per_cpu"))
 }
 
-/// Computes the vCPU count from Nutanix's topology settings, which take precedence over the quantity.
+/// Computes the vCPU count from Nutanix's CPU topology settings, which take precedence over the OVF `VirtualQuantity`.
 fn nutanix_vcpus(hardware: Node<'_, '_>) -> Option<u64> {
     let number = |key| setting(hardware, key)?.parse::<u64>().ok().filter(|number| *number > 0);
     let cores = number("num_sockets")?.checked_mul(number("num_vcpus_per_socket")?)?;

@@ -1,4 +1,5 @@
-//! The disks and files of a descriptor, and the references between them: device ─▶ disk ─▶ file, and disk ─▶ parent disk.
+//! The disks and files that an OVF descriptor declares, and the references between them: device ─▶ disk ─▶ file, and
+//! disk ─▶ parent disk.
 
 use crate::{
     Disk, DiskFile, LAYERS_MAX, Machine, OvfError,
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum length of a file path in bytes, as on Linux.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// Substrings of the URIs of image formats that have a header, each with the format's name.
+/// Maps substrings of OVF disk format URIs to format names, for the image formats that have a header.
 const FORMATS: [(&str, &str); 6] = [
     ("streamoptimized", "vmdk"),
     ("sparse", "vmdk"),
@@ -28,7 +29,7 @@ pub struct References<'a, 'input> {
     /// `File` elements by ID and also by name, because oVirt refers to files by name.
     files: BTreeMap<&'a str, Node<'a, 'input>>,
     disks: BTreeMap<&'a str, Node<'a, 'input>>,
-    /// The disk files that the references resolved so far point to.
+    /// The disk files that have been referenced so far while reading the OVF descriptor.
     used: BTreeMap<String, DiskFile>,
 }
 
@@ -69,7 +70,7 @@ impl<'a, 'input> References<'a, 'input> {
         Ok(Self { root, files, disks, used: BTreeMap::new() })
     }
 
-    /// Returns the `Disk` element of a device. Xen may link the two by a shared ID instead of a reference.
+    /// Returns the OVF `Disk` element of a hardware item. Xen may link the two by a shared ID instead of a reference.
     fn element(&self, item: &Item<'a>) -> Option<Node<'a, 'input>> {
         match item.text("hostresource") {
             Some(resource) if resource.contains("/file/") => None,
@@ -84,7 +85,7 @@ impl<'a, 'input> References<'a, 'input> {
             .is_some_and(|disk| is_true(attribute(disk, "boot").or(attribute(disk, "isBootable"))))
     }
 
-    /// Resolves a device to its disk and records the disk's files.
+    /// Resolves an OVF hardware item to the disk that it refers to, and records that disk's files as used.
     ///
     /// # Errors
     /// Fails if a reference is dangling or a size is invalid.
@@ -143,7 +144,7 @@ impl<'a, 'input> References<'a, 'input> {
         Ok(Disk { file, capacity_bytes })
     }
 
-    /// Records the file of a disk, and returns its name.
+    /// Adds the OVF file element `file`, which backs `disk`, to the list of disk files. Returns the file's name.
     fn add(
         &mut self,
         disk: &str,
@@ -153,7 +154,8 @@ impl<'a, 'input> References<'a, 'input> {
     ) -> Result<String, OvfError> {
         let name = attribute(file, "href").filter(|name| name.len() <= PATH_BYTES_MAX);
         let name = name.ok_or_else(|| bad(disk, "has a file whose name is too long"))?;
-        // Streaming exporters write 0 or -1 for a length that they don't know yet.
+        // Treat a length of 0 or -1 as unknown: tools that export an appliance as a stream write these before they know
+        // it.
         let length = |key: &str| {
             let Some(text) = attribute(file, key) else { return Ok(None) };
             let invalid =
@@ -181,8 +183,8 @@ impl<'a, 'input> References<'a, 'input> {
     /// # Errors
     /// Fails if a machine has no disk with content while a disk that may belong to it is attached to no device.
     pub fn finish(self, machines: &[Machine]) -> Result<(BTreeMap<String, DiskFile>, Vec<String>), OvfError> {
-        // Check for unattached disks only if a machine has no disk with content. Otherwise they are leftovers, as in
-        // VMware's vCenter appliance, and are only reported as unused.
+        // Treat unattached disks as an error only if some VM has no disk with content. Otherwise they are harmless
+        // leftovers, as in VMware's vCenter appliance, and are only reported as unused.
         if machines.iter().any(|machine| machine.disks.iter().all(|disk| disk.file.is_none())) {
             self.check_attached()?;
         }
@@ -191,7 +193,8 @@ impl<'a, 'input> References<'a, 'input> {
         Ok((self.used, unused.into_iter().map(sanitized).collect()))
     }
 
-    /// Checks that each disk with content belongs to a device in some configuration.
+    /// Checks that every disk in the OVF descriptor that has a file is attached to a device in at least one deployment
+    /// configuration.
     fn check_attached(&self) -> Result<(), OvfError> {
         let mut attached = BTreeSet::new();
         for node in self.root.descendants() {

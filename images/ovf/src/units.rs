@@ -21,7 +21,7 @@ pub fn bytes_of(unit: &str) -> Option<u64> {
     Some(1 << word)
 }
 
-/// Converts an integer and its unit to bytes. `usual` is the unit's size in bytes if no unit is given.
+/// Converts a number and its optional unit to bytes. Without a unit, the number is multiplied by `usual`.
 pub fn size(number: &str, unit: Option<&str>, usual: u64) -> Option<u64> {
     let unit = match unit.map(str::trim) {
         None | Some("") => usual,

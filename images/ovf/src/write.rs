@@ -14,7 +14,7 @@ const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 
 const FORMAT: &str = "http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized";
 
-/// Instance IDs of the disk controllers, and of the first disk.
+/// OVF `InstanceID` values of the IDE controller, the SCSI controller and the first disk.
 const IDE: usize = 3;
 const SCSI: usize = 4;
 const FIRST_DISK: usize = 5;
@@ -25,14 +25,14 @@ const IDE_DISKS: usize = 2;
 /// The SCSI unit that VMware reserves for the controller itself.
 const SCSI_CONTROLLER_UNIT: usize = 7;
 
-/// Set of paravirtual devices for the target hypervisor. Cloud kernels have no driver for any NIC that all hypervisors
-/// share.
+/// The hypervisor whose paravirtual devices the OVF descriptor lists. A choice is needed because cloud kernels have no
+/// driver for any NIC model that all hypervisors emulate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hardware {
-    /// VMware's PVSCSI and VMXNET3 devices. Proxmox accepts them too; VirtualBox imports them as LSI Logic and Intel
-    /// devices.
+    /// Describes the VM's devices as VMware's PVSCSI and VMXNET3. Proxmox accepts these too; VirtualBox imports them as
+    /// LSI Logic and Intel devices.
     Vmware,
-    /// Describes the VM's devices as virtio-scsi and virtio-net.
+    /// virtio-scsi and virtio-net devices, for import into VirtualBox.
     VirtualBox,
 }
 

@@ -6,8 +6,8 @@ use crate::Seed;
 /// File name of the boot hook in cloud-init's `boothooks` directory.
 pub(crate) const NAME: &str = "poold";
 
-/// A request to replace a user's `authorized_keys`, applied once per instance and revision. Keys that the user adds
-/// afterwards are kept.
+/// A request to replace a guest user's `authorized_keys`. The guest applies it once for each cloud-init instance id and
+/// `revision`, so keys that the user adds afterwards are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyReset {
     /// Name of the guest user.
@@ -23,7 +23,8 @@ pub(crate) fn every_boot(seed: &Seed) -> String {
     let network = match (&seed.network_config, seed.network_changed) {
         (Some(_), _) => "remove_dhcp_fallback",
         (None, true) => "add_dhcp_fallback",
-        // A guest from an older release keeps its network setup until its NICs change.
+        // Add the DHCP fallback only on a first boot, so that a guest created by an older release keeps its network
+        // setup until its NICs change.
         (None, false) => "if is_first_boot; then add_dhcp_fallback; fi",
     };
     let reset = |KeyReset { user, ssh_keys, revision }: &KeyReset| {
@@ -34,8 +35,8 @@ pub(crate) fn every_boot(seed: &Seed) -> String {
     format!("{}\n{resets}{network}\nexit 0\n", include_str!("hook.sh"))
 }
 
-/// Returns a script that runs the hook again late in an instance's first boot, after the users exist and user data has
-/// added its keys.
+/// Returns a script that reruns the cloud-init boot hook late in a guest's first boot, after cloud-init has created the
+/// users and added the SSH keys from the user data.
 pub(crate) fn first_boot() -> String {
     format!("#!/bin/sh\nexec sh \"${{0%/*}}/../../boothooks/{NAME}\" first-boot\n")
 }

@@ -7,7 +7,8 @@ pub struct Image {
     pub bytes: u64,
     /// The non-zero extents, in ascending order and without overlaps.
     pub extents: Vec<Extent>,
-    /// Offset of the guest's settings. Only cloud-init reads there; partition scans and file system probes do not.
+    /// Offset of the cloud-init settings in the seed disk. Only cloud-init reads this area; the guest's partition scans
+    /// and file system probes do not.
     pub settings_offset: u64,
 }
 

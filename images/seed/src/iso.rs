@@ -11,7 +11,7 @@
 
 use crate::image::{Extent, Image};
 
-/// Size of a logical sector and block.
+/// Size of an ISO 9660 logical sector and logical block, in bytes.
 const SECTOR: usize = 2048;
 
 /// Sector of the primary volume descriptor. The terminator follows it immediately.
@@ -24,7 +24,8 @@ const ROOT_AT: u32 = 20;
 /// signatures.
 const FILES_AT: u32 = 640;
 
-/// Empty space after the files, because the last 512 KiB are probed for ZFS and RAID signatures.
+/// Size of the empty space at the end of the seed disk. It keeps file data out of the last 512 KiB, which guests probe
+/// for ZFS and RAID signatures.
 const END_BYTES: u64 = 512 << 10;
 
 /// Granularity of the seed disk's size, which matches the alignment of the ZFS and RAID signatures.
@@ -48,7 +49,7 @@ const PARENT: &[u8] = &[1];
 pub struct File<'a> {
     /// File name as the guest sees it (Rock Ridge).
     pub name: &'static str,
-    /// File name in the ISO 9660 character set. Files must be sorted by it.
+    /// File name in the ISO 9660 character set. The image's files must be sorted by this name.
     pub identifier: &'static str,
     pub content: &'a [u8],
 }
@@ -66,7 +67,7 @@ impl SectorExtent {
     }
 }
 
-/// Writes the file system. The first file holds the settings.
+/// Builds an ISO 9660 image that contains `files`. The image's `settings_offset` points to the first file.
 pub fn write(label: &str, files: &[File<'_>]) -> Image {
     let mut next = FILES_AT;
     let mut content = Vec::new();
@@ -126,11 +127,11 @@ fn padded(text: &str, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Builds the primary volume descriptor (8.4).
+/// Builds the ISO 9660 primary volume descriptor (ECMA-119, 8.4).
 fn descriptor(label: &str, sectors: u32) -> Vec<u8> {
     /// Size of the path table, which contains only the root directory.
     const PATH_TABLE_BYTES: u32 = 10;
-    /// Encoding of an unspecified date (8.4.26.1).
+    /// Encoding of an unspecified date (ECMA-119, 8.4.26.1).
     const NO_DATE: [u8; 17] = *b"0000000000000000\0";
     let mut bytes = b"\x01CD001\x01\0".to_vec();
     bytes.extend(padded("", 32));
@@ -138,13 +139,14 @@ fn descriptor(label: &str, sectors: u32) -> Vec<u8> {
     bytes.extend([0; 8]);
     bytes.extend(both(sectors));
     bytes.extend([0; 32]);
-    // Volume set size, volume sequence number and logical block size.
+    // ISO 9660 descriptor fields: volume set size, volume sequence number and logical block size.
     bytes.extend([both_short(1), both_short(1), both_short(SECTOR as u16)].concat());
     bytes.extend(both(PATH_TABLE_BYTES));
     bytes.extend([PATH_TABLE_LITTLE_AT.to_le_bytes(), [0; 4]].concat());
     bytes.extend([PATH_TABLE_BIG_AT.to_be_bytes(), [0; 4]].concat());
     bytes.extend(record(SELF, DIRECTORY_FLAG, ROOT, &[]));
-    // Blank identifiers: volume set, publisher, preparer and application; copyright, abstract and bibliographic files.
+    // Leave these identifiers blank: volume set, publisher, preparer, application, and the copyright, abstract and
+    // bibliographic files.
     bytes.extend(padded("", 4 * 128 + 3 * 37));
     bytes.extend([NO_DATE; 4].concat());
     // The ISO 9660 descriptor's file structure version, which is always 1.
@@ -175,13 +177,13 @@ fn root_directory(files: &[File<'_>], places: &[SectorExtent]) -> Vec<u8> {
     bytes
 }
 
-/// Builds a directory record (9.1).
+/// Builds an ISO 9660 directory record (ECMA-119, 9.1).
 fn record(identifier: &[u8], flags: u8, place: SectorExtent, system_use: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0, 0];
     bytes.extend(both(place.sector));
     bytes.extend(both(place.bytes));
     bytes.extend(RECORDED);
-    // Flags, then zeros for no interleaving, then the volume sequence number 1.
+    // Append the file flags, two zero bytes that disable ISO 9660 interleaving, and volume sequence number 1.
     bytes.extend([flags, 0, 0]);
     bytes.extend(both_short(1));
     bytes.push(u8::try_from(identifier.len()).expect("identifiers are short"));

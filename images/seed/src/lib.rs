@@ -58,7 +58,7 @@ pub struct Seed {
     pub ssh_keys: Vec<String>,
     /// The user's password hash in /etc/shadow format, or `None` to disable password login.
     pub password_hash: Option<String>,
-    /// User data, passed to the guest unchanged.
+    /// The cloud-init user data, passed to the guest unchanged.
     pub user_data: Vec<u8>,
     /// Custom network configuration, passed on unchanged. If `None`, one is generated from `nics`.
     pub network_config: Option<String>,
@@ -67,7 +67,8 @@ pub struct Seed {
     /// Whether the NICs or the network configuration changed after the first boot. If so, the kernel command line also
     /// needs [`REWRITE_NETWORK_ARGUMENT`].
     pub network_changed: bool,
-    /// Guest users whose `authorized_keys` file may still hold SSH keys that were removed.
+    /// Guest users whose `authorized_keys` file may still hold SSH keys that have been removed from the VM's
+    /// configuration.
     pub key_resets: Vec<KeyReset>,
 }
 

@@ -21,7 +21,7 @@ pub const REWRITE_NETWORK_ARGUMENT: &str =
 /// Error for a network configuration that cloud-init would reject.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkConfigError {
-    /// The file is not text.
+    /// The network configuration file is not text.
     #[error("the network configuration is not text: give a YAML file in netplan format")]
     NotText,
     /// The file exceeds [`NETWORK_CONFIG_BYTES_MAX`].
@@ -57,7 +57,8 @@ struct Config {
     is_disabled: bool,
 }
 
-/// Skips a list without building it, because YAML aliases can make it huge.
+/// Deserialises the `config` value. A list is skipped instead of built in memory, because YAML aliases can make it
+/// huge.
 impl<'de> Deserialize<'de> for Config {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(Self { is_disabled: false })
@@ -107,8 +108,8 @@ pub fn network_config(file: &[u8]) -> Result<String, NetworkConfigError> {
     }
 }
 
-/// Generates a version 2 configuration for these NICs. The boot waits only for the first NIC, because the others may be
-/// on networks without a DHCP server.
+/// Generates a cloud-init network configuration (version 2) for `nics`. The guest's boot waits only for the first NIC,
+/// because the others may be on networks without a DHCP server.
 pub fn of_nics(nics: &[MacAddress]) -> Value {
     let entry = |(index, mac): (usize, &MacAddress)| {
         // Identify the DHCP client by MAC address. The default uses the machine ID, so clones of a disk would get the

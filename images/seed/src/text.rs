@@ -29,7 +29,7 @@ fn plain(bytes: &[u8]) -> Result<String, NotText> {
 
 /// Returns the start of a line, sanitized for an error message.
 pub fn beginning(line: &str) -> String {
-    /// Number of characters of a line that an error message quotes: enough to identify the line.
+    /// Maximum number of characters that an error message quotes from a line: enough to identify the line.
     const SHOWN_CHARS: usize = 40;
     let mut shown: String = line.trim().chars().filter(|c| !c.is_control()).take(SHOWN_CHARS + 1).collect();
     if shown.chars().count() > SHOWN_CHARS {

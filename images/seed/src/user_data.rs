@@ -14,8 +14,8 @@ use std::io::Read as _;
 /// Maximum size of user data, which must fit into one Raft log entry.
 pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
 
-/// Lowercase first-line prefixes of the user data formats. cloud-init matches the longest prefix first, which makes no
-/// difference here.
+/// Lowercase prefixes of the first line that identify cloud-init's user data formats. Unlike in cloud-init, which tries
+/// the longest prefix first, the matching order does not matter here.
 const BEGINNINGS: [&str; 5] = ["#!", "#cloud-boothook", "#include", "#part-handler", JINJA];
 
 const CLOUD_CONFIG: &str = "#cloud-config";
@@ -30,7 +30,7 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// Maximum decompressed size of user data. gzip can expand data within the size limit a thousandfold.
 const UNPACKED_BYTES_MAX: usize = 4 << 20;
 
-/// Header of a MIME multipart message, and the number of leading bytes in which it must appear.
+/// User data counts as a MIME multipart message if `MIME` appears within its first `MIME_WITHIN` bytes.
 const MIME: &str = "mime-version:";
 const MIME_WITHIN: usize = 4096;
 
@@ -144,7 +144,7 @@ fn check_kind(text: &str) -> Result<(), UserDataError> {
             beginning: text::beginning(trimmed.lines().next().unwrap_or_default()),
         });
     }
-    // A JSON patch has its own syntax and is not checked.
+    // Check the YAML structure, except for a cloud-config JSON patch, which has its own syntax.
     if begins(ARCHIVE) {
         yaml::check_list(text)?;
     } else if !begins(PATCH) {
@@ -262,7 +262,7 @@ mod tests {
         assert!(user_data(script.as_bytes()).is_ok(), "brackets in a script are no nesting");
     }
 
-    /// YAML aliases can expand a small file to an arbitrary size (billion laughs).
+    /// A small file whose YAML aliases expand exponentially (billion laughs) must be handled quickly.
     #[test]
     fn a_small_file_that_means_a_large_one_takes_no_time() {
         let mut bomb = "#cloud-config\na0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();

@@ -116,7 +116,8 @@ fn scan(
     result
 }
 
-/// Checks that parsing a text takes linear time and bounded memory. Call it before every use of `serde_norway`.
+/// Checks that `text` is within the limits on nesting, tokens and directives that keep YAML parsing linear in time and
+/// bounded in memory. Call it before every use of `serde_norway`.
 pub fn check_limits(text: &str) -> Result<(), YamlError> {
     use unsafe_libyaml::yaml_token_type_t::*;
     let (mut depth, mut tokens, mut directives) = (0_usize, 0, 0);

@@ -7,14 +7,17 @@
 //! from older rounds, in whatever order the streams deliver them, so correctness does not depend on a well-behaved
 //! peer.
 
+mod error;
 mod references;
+
+pub use error::ApplyError;
 
 use crate::{
     bitmap::PageBitmap,
     machine::{PAGE_BYTES, TargetVm, VmError},
     proof::{HashedMemory, MemoryHash, MemoryProof, PageHashes, Sample, ZERO_MARK},
     wire::{
-        PageFrame, Pieces, ScatteredFrame, ScatteredReader, WireError,
+        PageFrame, Pieces, ScatteredFrame, ScatteredReader,
         batch::{RUN_PAGES_MAX, Round},
     },
 };
@@ -22,93 +25,6 @@ use bytes::Bytes;
 use references::ReferenceResolver;
 use std::ops::Range;
 use types::PageIndex;
-
-/// Reasons why a batch of pages can't be applied.
-#[derive(Debug, thiserror::Error)]
-pub enum ApplyError {
-    /// The batch violates the wire format.
-    #[error(transparent)]
-    Wire(#[from] WireError),
-    /// An operation on the target VM failed.
-    #[error(transparent)]
-    Vm(#[from] VmError),
-    /// A frame names pages outside of guest memory.
-    #[error("the page range (first {first}, count {count}) is outside of the VM's {page_count} pages")]
-    OutOfRange {
-        /// First page of the frame.
-        first: PageIndex,
-        /// Number of pages in the frame.
-        count: u64,
-        /// Size of guest memory in pages.
-        page_count: u64,
-    },
-    /// A compressed block does not decompress to the announced number of pages.
-    #[error("the compressed block that starts at page {first} can't be decompressed")]
-    Block {
-        /// First guest page in the compressed block.
-        first: PageIndex,
-    },
-    /// A delta is based on a version of the page that the target does not hold.
-    #[error("the delta for page {page} is based on round {base}, but the target holds round {held}", base = base.0, held = held.0)]
-    Base {
-        /// Page that the delta applies to.
-        page: PageIndex,
-        /// Migration round in which the delta's base version of the page was sent.
-        base: Round,
-        /// Pre-copy round of the page version that the target holds.
-        held: Round,
-    },
-    /// The source refers to a page of the retained memory image that is absent or already overwritten.
-    #[error("page {page} is not in the memory image that the target retained")]
-    NotKept {
-        /// Page that is not in the retained image.
-        page: PageIndex,
-    },
-    /// A post-copy page arrived as a delta or reference instead of in full.
-    #[error("post-copy page {page} arrived as a delta or reference instead of in full")]
-    NotWhole {
-        /// The page that arrived as a delta or reference.
-        page: PageIndex,
-    },
-    /// A duplicate-page reference points to a page whose content does not match the hash.
-    #[error("page {page} refers to page {source_page}, which has different content on the target")]
-    Reference {
-        /// The duplicate page, which was sent as a reference to `source_page`.
-        page: PageIndex,
-        /// The referenced page, which should have the same content as `page`.
-        source_page: PageIndex,
-    },
-    /// A stream's round numbers are not consecutive, or a frame belongs to a finished round.
-    #[error("a frame of round {found} after the end of round {ended}", found = found.0, ended = ended.0)]
-    RoundOrder {
-        /// Pre-copy round that the out-of-order frame belongs to.
-        found: Round,
-        /// Last pre-copy round that the stream had finished.
-        ended: Round,
-    },
-    /// A stream delivered a different number of pages than it announced.
-    #[error("round {round} announced {announced} pages but delivered {received}", round = round.0)]
-    PageTotal {
-        /// Migration round in which the announced and received page counts differ.
-        round: Round,
-        /// Page count that the stream's `RoundEnd` frame announced.
-        announced: u64,
-        /// Number of pages that the stream actually delivered in the round.
-        received: u64,
-    },
-    /// The first round, which must cover all of guest memory, omitted a page.
-    #[error("the first round did not deliver page {first}")]
-    Missing {
-        /// The first guest page that the round omitted.
-        first: PageIndex,
-    },
-    /// A batch arrived on a stream that the handshake did not announce.
-    #[error("batch on unknown stream {stream}")]
-    Stream {
-        /// Index of the bulk stream that the handshake did not announce.
-        stream: u8,
-    },
-}
 
 #[derive(Debug, Clone, Copy)]
 struct StreamProgress {
@@ -144,9 +60,9 @@ struct PostCopyState {
 /// Whether page hashes are kept for memory verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepHashes {
-    /// Keep the hashes of the pages in the given sample.
+    /// Keep hashes for the sample of pages that memory verification will compare.
     Of(Sample),
-    /// Keep no hashes, because memory will not be verified.
+    /// Keep no page hashes, because the migration will not verify memory.
     No,
 }
 
@@ -191,7 +107,8 @@ impl PageApplier {
     /// Switches to post-copy: from now on only the `missing` pages are accepted, once each and in frames of round
     /// `round`. All batches sent earlier must have been applied.
     pub fn begin_on_demand(&mut self, round: Round, missing: PageBitmap) {
-        // A running guest changes its memory, so page hashes can no longer verify it.
+        // Discard the page hashes: during post-copy the guest runs and changes its memory, so they can no longer verify
+        // it.
         self.hashes = None;
         let left = missing.count();
         self.on_demand = Some(PostCopyState { round, missing, left, is_reported: false });
@@ -257,7 +174,7 @@ impl PageApplier {
         }
     }
 
-    /// Does pending hash work now, so that [`Self::proof`] is faster later.
+    /// Brings the memory verification hashes up to date now, so that [`Self::proof`] has less to compute later.
     pub fn settle(&mut self) {
         if let Some(hashes) = &mut self.hashes {
             hashes.settle();
@@ -278,7 +195,8 @@ impl PageApplier {
                 self.admit(stream, round, first, u64::from(count))?;
                 self.zero(vm, round, first.0..first.0 + u64::from(count))?;
             }
-            // Raw frames normally arrive as scattered buffers; this arm handles a contiguous one.
+            // Frames of uncompressed pages normally arrive as scattered buffers and take another path; this arm handles
+            // contiguous ones.
             PageFrame::Raw { round, first, data } => {
                 self.admit(stream, round, first, (data.len() / PAGE_BYTES) as u64)?;
                 self.write(vm, round, first, data)?;
@@ -311,7 +229,7 @@ impl PageApplier {
     }
 
     fn place_frame<V: TargetVm>(&mut self, vm: &V, frame: PageFrame<'_>) -> Result<(), ApplyError> {
-        // Ignore a late pre-copy frame: its pages are out of date.
+        // Ignore a pre-copy frame that arrives after post-copy has begun, because its pages are out of date.
         if self.on_demand.as_ref().is_some_and(|on_demand| frame.round() < on_demand.round) {
             return Ok(());
         }
@@ -332,16 +250,18 @@ impl PageApplier {
                 self.unpacked = unpacked;
                 Ok(())
             }
-            // Reject frames that depend on other pages, which the running guest may have changed during post-copy.
+            // In post-copy, reject frames that are decoded from memory already on the target, since the running guest
+            // may have changed it.
             PageFrame::Delta { page, .. }
             | PageFrame::Reference { page, .. }
             | PageFrame::Kept { first: page, .. } => Err(ApplyError::NotWhole { page }),
-            // Ignore the end of a round: post-copy completion is tracked per page.
+            // Ignore end-of-round frames, since post-copy tracks its completion per page.
             PageFrame::RoundEnd { .. } => Ok(()),
         }
     }
 
-    /// Installs only the pages that are still missing, because the guest may have written to the others.
+    /// Installs received post-copy pages in guest memory. Skips those that are no longer missing, because the guest may
+    /// have written to them.
     fn place<V: TargetVm>(
         &mut self,
         vm: &V,
@@ -426,7 +346,8 @@ impl PageApplier {
         Ok(())
     }
 
-    /// Accepts pages as unchanged from the retained image. They must not have been received before.
+    /// Accepts pages that the source reports as unchanged from the target's retained memory image. Fails for a page
+    /// that was already received in this migration.
     fn keep(&mut self, round: Round, pages: Range<u64>) -> Result<(), ApplyError> {
         for page in pages {
             let is_first = self.rounds[page as usize] == 0;
@@ -438,7 +359,8 @@ impl PageApplier {
         Ok(())
     }
 
-    /// Checks that the frame's page range and round are valid on its stream, and counts its pages.
+    /// Checks that a frame's page range and migration round are valid for its stream, and adds its pages to the
+    /// stream's count.
     fn admit(&mut self, stream: u8, round: Round, first: PageIndex, count: u64) -> Result<(), ApplyError> {
         self.check_range(first, count)?;
         let progress = self.streams.get_mut(usize::from(stream)).ok_or(ApplyError::Stream { stream })?;
@@ -449,7 +371,8 @@ impl PageApplier {
         Ok(())
     }
 
-    /// Returns whether `page` as sent in `round` is at least as new as the version held, and if so records that round.
+    /// Returns whether the copy of `page` sent in `round` is at least as recent as the copy already received. If so,
+    /// records `round` for the page.
     fn accept(&mut self, page: u64, round: Round) -> bool {
         let held = &mut self.rounds[page as usize];
         let is_newer = *held <= round.0;

@@ -12,25 +12,26 @@ use crate::proof::MemoryHash;
 use bytes::Bytes;
 use types::PageIndex;
 
-/// Entries in the content cache (64 KiB in total). A guest that writes many identical pages uses few distinct contents
-/// at a time.
+/// Number of page contents that the reference resolver caches (64 KiB in total). Few are needed: a guest that writes
+/// many identical pages uses few distinct contents at a time.
 const CACHE_ENTRIES: usize = 16;
 
 /// Maximum number of pages per write: 1 MiB, an efficient size for one system call.
 const RUN_PAGES_MAX: usize = 256;
 
-/// Resolves page references through a cache of recently referenced contents, and batches the resulting writes.
+/// Handles frames that refer to a duplicate page: looks the content up in a cache of recently referenced pages, and
+/// batches the writes to guest memory.
 #[derive(Debug, Default)]
 pub(super) struct ReferenceResolver {
     /// Recently referenced page contents, direct-mapped by hash.
     contents: [Option<(MemoryHash, Bytes)>; CACHE_ENTRIES],
-    /// Consecutive pages that have not been written to guest memory yet.
+    /// A run of consecutive resolved pages that still has to be written to guest memory.
     run: Option<(PageIndex, Vec<Bytes>)>,
 }
 
 impl ReferenceResolver {
-    /// Returns the content with this hash, from the cache or from page `source`. Returns `None` if that page was never
-    /// written (`is_written` is false) or has different content.
+    /// Resolves a duplicate-page reference: returns the content with `hash`, from the cache or else from guest page
+    /// `source`. Returns `None` if that page has not been written (`is_written` is false) or has different content.
     pub(super) fn content<V: TargetVm>(
         &mut self,
         vm: &V,
@@ -47,7 +48,7 @@ impl ReferenceResolver {
         if !is_written {
             return Ok(None);
         }
-        // Write the pending run of pages first, since it may contain the page that is about to be read.
+        // Write the buffered pages to guest memory first, because the `source` page may be among them.
         self.write(vm)?;
         let mut content = vec![0; PAGE_BYTES];
         vm.read_pages(source, &mut content)?;

@@ -61,7 +61,7 @@ fn end(round: u32, pages: u64) -> PageFrame<'static> {
     PageFrame::RoundEnd { round: Round(round), pages }
 }
 
-/// Stream 1 is a round behind stream 0: its copies of the pages are older and must not win.
+/// Stream 1 lags a pre-copy round behind stream 0, so its pages are older and must not overwrite those from stream 0.
 #[test]
 fn a_page_of_an_older_round_never_overwrites_a_newer_one() {
     let (old, new) = (vec![1; 3 * PAGE_BYTES], vec![2; PAGE_BYTES]);
@@ -122,7 +122,7 @@ fn on_demand_only_missing_pages_are_placed_and_each_of_them_once() {
     };
     applier.apply(&memory, 7, raw(2, 1)).unwrap();
     assert!(!applier.has_filled());
-    // Late frames of earlier rounds are ignored, whatever their kind.
+    // Check that pre-copy frames of any kind are ignored once post-copy has begun.
     let old = PageFrame::Raw { round: Round(1), first: PageIndex(1), data: &data[..PAGE_BYTES] };
     let kept = PageFrame::Kept { round: Round(1), first: PageIndex(4), count: 1 };
     applier.apply(&memory, 0, batch(&[old, kept, delta(1, 1, 1, &[0; 9])])).unwrap();
@@ -139,7 +139,8 @@ fn delta(round: u32, page: u64, base: u32, block: &[u8]) -> PageFrame<'_> {
     PageFrame::Delta { round: Round(round), page: PageIndex(page), base: Round(base), block }
 }
 
-/// A page of the memory image that the target retained counts as delivered, unless it has been overwritten.
+/// A `Kept` frame delivers a page from the target's retained memory image, but only if that page hasn't been
+/// overwritten.
 #[test]
 fn kept_pages_stay_and_others_can_not_be_called_kept() {
     let (data, kept_page) = (vec![5; PAGE_BYTES], vec![8; PAGE_BYTES]);
@@ -193,7 +194,7 @@ fn deltas_and_references_bring_the_content_that_they_name() {
     assert_eq!(applier.proof(), fresh.unwrap());
 }
 
-/// The target writes consecutive duplicate pages to guest memory in batches, not with one call per page.
+/// Checks that the target writes consecutive duplicate pages to guest memory in batches, not with one call per page.
 #[test]
 fn references_in_a_row_are_written_at_once() {
     let (memory, content) = (Memory::new(600), vec![7; PAGE_BYTES]);
@@ -216,8 +217,8 @@ fn references_in_a_row_are_written_at_once() {
     assert!([400, 449, 452].iter().all(|page| memory.first_byte(*page) == 0));
 }
 
-/// The source page of a duplicate-page reference may itself have arrived as a reference in the same batch, and may
-/// change later.
+/// Checks that a duplicate-page reference resolves to the content that its source page had at that point, even if that
+/// page itself arrived as a reference in the same batch or changes later.
 #[test]
 fn a_reference_names_the_content_that_its_page_had_then() {
     let (memory, old, new) = (Memory::new(9), vec![1; PAGE_BYTES], vec![2; PAGE_BYTES]);
@@ -273,7 +274,8 @@ fn deltas_and_references_to_what_is_not_here_are_refused() {
     assert!(matches!(refused(delta(2, 4, 1, &block), KeepHashes::No), ApplyError::OutOfRange { .. }));
 }
 
-/// A delta from an older round is ignored like any other stale frame, not applied to the wrong base.
+/// A page delta from an older round is ignored like any other stale frame, instead of being applied to newer page
+/// content.
 #[test]
 fn a_delta_of_an_older_round_is_passed_over() {
     let (memory, page) = (Memory::new(1), vec![7; PAGE_BYTES]);

@@ -36,18 +36,18 @@ const STALLED_ROUNDS: u32 = 2;
 /// retransmission storm.
 const RAISES_MAX: u32 = 3;
 
-/// Percentage of vCPU time that each throttling step removes.
+/// Amount by which each escalation increases vCPU throttling, in percent of vCPU time.
 const THROTTLE_STEP_PERCENT: u8 = 20;
 
-/// Maximum throttling. Below a fifth of their speed, guests start to hit their own timeouts.
+/// Maximum percentage of vCPU time that throttling removes. Below a fifth of their normal speed, guests start to hit
+/// their own timeouts.
 const THROTTLE_MAX_PERCENT: u8 = 80;
 
-/// Number of rounds after which `must-finish` pauses the VM, even if all rounds were quick.
+/// Number of pre-copy rounds after which the `must-finish` policy pauses the VM, even if time is left in its budget.
 const MUST_FINISH_ROUNDS: u32 = 24;
 
-/// Time budget of a `must-finish` migration up to its last page, in percent of the duration of the first pre-copy
-/// round. It leaves a margin for the fixed part of the downtime, so that the total stays within 1.5 times the first
-/// round.
+/// Time within which a `must-finish` migration must send its last page, in percent of the first pre-copy round's
+/// duration. The whole migration may take 150%; the difference is a margin for the fixed part of the downtime.
 const MUST_FINISH_PERCENT: u32 = 145;
 
 /// Number of pre-copy rounds before the switch to post-copy. The first sends the pages that the guest does not write,
@@ -64,36 +64,38 @@ const THROTTLED_SHARE: f64 = 0.5;
 /// Maximum number of pre-copy rounds that a forecast simulates. If the migration needs more, there is no forecast.
 const FORECAST_ROUNDS: u32 = 64;
 
-/// Number of recent rounds that the guest model uses. More would reflect workload phases that have ended.
+/// Number of recent pre-copy rounds used to model the guest's page dirtying. Older rounds may reflect workload phases
+/// that have ended.
 const MODEL_ROUNDS: usize = 2;
 
-/// Weight of the newest round in the moving average of the forecast error.
+/// Weight of the newest pre-copy round in the moving average of the convergence forecast's error.
 const ERROR_WEIGHT: f64 = 0.5;
 
-/// Maximum number of extra rounds that only shorten the downtime. Each more than halves the dirty pages, so the first
-/// few bring nearly all of the gain.
+/// Maximum number of extra pre-copy rounds whose only purpose is to shorten the downtime. Each such round more than
+/// halves the dirty pages, so the first few bring nearly all of the gain.
 const SHORTENING_ROUNDS_MAX: u32 = 4;
 
-/// Predicted transfer time below which another round does not pay: a round itself costs two messages and a read of the
-/// dirty bitmap.
+/// Predicted transfer time below which an extra pre-copy round is not worthwhile. Every round has a fixed cost of two
+/// messages and a read of the dirty bitmap.
 const SHORTENING_TIME_MIN: Duration = Duration::from_millis(2);
 
 /// Minimum number of dirty pages for an extra pre-copy round that is meant to shorten the downtime. With fewer pages,
 /// the result of a round is mostly noise.
 const SHORTENING_PAGES_MIN: u64 = 256;
 
-/// Maximum forecast error at which a downtime-shortening round is tried. An unpredictable guest may end it with more
-/// dirty pages than before.
+/// Maximum forecast error at which an extra pre-copy round is tried to shorten the downtime. With a less predictable
+/// guest, the round may end with more dirty pages than before.
 const SHORTENING_ERROR_MAX: f64 = 0.3;
 
 /// Time after which a migration with the `gentle` policy gives up.
 pub const GENTLE_DEADLINE: Duration = Duration::from_secs(600);
 
-/// Transferring the final pages may always take 1/`PAGES_SHARE_MIN` of the downtime limit. With a large fixed cost,
-/// waiting for fewer pages would not shorten the downtime in proportion.
+/// Sending the final pages is always allowed at least 1/`PAGES_SHARE_MIN` of the downtime limit, however large the
+/// fixed part of the downtime is. Waiting for even fewer dirty pages would then barely shorten the downtime.
 const PAGES_SHARE_MIN: u32 = 4;
 
-/// Weight of older rounds in the throughput estimate, so that a tiny round does not hide the link's capacity.
+/// Weight of earlier pre-copy rounds in the link throughput estimate. It keeps one tiny round from making the link look
+/// slower than it is.
 const HISTORY_WEIGHT: f64 = 0.3;
 
 /// Migration policy: the measures allowed to make pre-copy converge.
@@ -106,7 +108,7 @@ pub enum Policy {
     Default,
     /// Never throttles the guest on the source; pages still dirty after two rounds are fetched by post-copy.
     PostCopy,
-    /// Finishes the migration within a bounded number of pre-copy rounds, whatever the downtime.
+    /// Finishes the migration within a bounded number of pre-copy rounds, even if that causes a long downtime.
     MustFinish,
 }
 
@@ -140,7 +142,7 @@ impl FromStr for Policy {
 pub struct RoundMeasurements {
     /// Number of non-zero pages sent in the round.
     pub data_pages: u64,
-    /// Time from the round's first page to the target's confirmation.
+    /// Time from sending the round's first page until the target confirmed the round.
     pub took: Duration,
     /// Number of dirty pages at the end of the pre-copy round.
     pub dirty_pages: u64,
@@ -158,12 +160,12 @@ pub enum Decision {
     },
     /// Pause the VM and copy the remaining dirty pages.
     Stop {
-        /// Predicted total downtime.
+        /// Predicted total downtime if the VM is paused now.
         downtime_expected: Duration,
     },
-    /// Pause the VM, switch over, and fetch the remaining pages by post-copy.
+    /// Pause the VM, resume it on the target, and transfer the remaining pages by post-copy.
     PostCopy {
-        /// Predicted total downtime.
+        /// Predicted total downtime of the switchover to post-copy.
         downtime_expected: Duration,
     },
     /// Abort: pre-copy does not converge and the policy allows no further measure.
@@ -178,7 +180,7 @@ pub enum Decision {
 /// Predicted end of a migration, assuming that the guest's workload does not change.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Forecast {
-    /// Time until the VM runs on the target.
+    /// Predicted time until the VM runs on the migration target.
     pub eta: Duration,
     /// Predicted downtime, which is included in `eta`.
     pub downtime: Duration,
@@ -210,7 +212,8 @@ pub struct Convergence {
 /// Predicts from the most recent rounds how many pages the guest dirties in a given time.
 #[derive(Debug, Clone, Default)]
 struct GuestModel {
-    /// For each recent round, newest first: duration in seconds, pages dirtied and the guest's relative speed.
+    /// For each recent pre-copy round, newest first: its duration in seconds, the pages dirtied, and the guest's speed
+    /// as a fraction of its unthrottled speed.
     rounds: [Option<(f64, f64, f64)>; MODEL_ROUNDS],
     error: f64,
 }
@@ -227,8 +230,8 @@ impl GuestModel {
         self.rounds[0] = Some((took, dirty, speed));
     }
 
-    /// Predicts the pages dirtied in `took` seconds. Guests rewrite the same pages, so the prediction exceeds the
-    /// observed maximum only for periods longer than any observed.
+    /// Predicts how many pages the guest dirties in `took` seconds. Guests rewrite the same pages, so the prediction is
+    /// capped at the most seen in recent pre-copy rounds, unless `took` is longer than all of those rounds.
     fn dirty_after(&self, took: f64, throttle_percent: u8) -> f64 {
         let time = took * speed(throttle_percent);
         let seen = || self.rounds.iter().flatten();
@@ -280,7 +283,7 @@ impl Convergence {
         self.limit
     }
 
-    /// Returns the measured throughput of link and target, in page bytes per second.
+    /// Returns the measured rate at which pages reach the migration target, in bytes of guest memory per second.
     #[must_use]
     pub fn bytes_per_s(&self) -> u64 {
         (self.pages_per_s * PAGE_BYTES as f64) as u64
@@ -292,7 +295,7 @@ impl Convergence {
         (self.dirty_pages_per_s * PAGE_BYTES as f64) as u64
     }
 
-    /// Records the measurements of a finished round and decides the next step.
+    /// Records the measurements of a finished pre-copy round, and decides how the migration continues.
     pub fn after_round(&mut self, now: Moment, facts: RoundMeasurements) -> Decision {
         self.learn(facts);
         let predicted = self.time_of(facts.dirty_pages);
@@ -321,8 +324,8 @@ impl Convergence {
         Decision::Round { throttle_percent: self.throttle_percent }
     }
 
-    /// Decides once the downtime limit can be met: pause the VM, unless one more short round would shorten the downtime
-    /// considerably.
+    /// Called once the downtime limit can be met. Decides to pause the VM, unless one more short pre-copy round would
+    /// reduce the downtime considerably.
     fn shorten_or_stop(&mut self, pages: u64, predicted: Duration, fixed: Duration) -> Decision {
         let left = self.model.dirty_after(predicted.as_secs_f64(), self.throttle_percent);
         let is_long = predicted > SHORTENING_TIME_MIN && pages >= SHORTENING_PAGES_MIN;
@@ -359,19 +362,21 @@ impl Convergence {
         None
     }
 
-    /// Returns the part of the downtime that does not depend on the final pages, including memory verification.
+    /// Returns the part of the downtime that is independent of the number of dirty pages left: a fixed cost, plus
+    /// hashing `proof_pages` pages for memory verification.
     fn fixed_cost(&self, proof_pages: u64) -> Duration {
         let bytes = proof_pages as usize * PAGE_BYTES;
         FIXED_COST + Duration::from_secs_f64(bytes as f64 / self.hash_bytes_per_s as f64)
     }
 
-    /// Returns the part of the downtime limit that is available for the final pages.
+    /// Returns how much of the downtime limit is left for sending the final dirty pages, after the `fixed` costs of the
+    /// switchover.
     fn allowed(&self, fixed: Duration) -> Duration {
         self.limit.saturating_sub(fixed).max(self.limit / PAGES_SHARE_MIN)
     }
 
-    /// Returns whether `must-finish` has to pause the VM now, because another round plus the final pages would exceed
-    /// its budget.
+    /// Returns whether the `must-finish` policy requires pausing the VM now: the round limit is reached, or another
+    /// pre-copy round plus the final transfer would exceed the time budget.
     fn is_forced(&self, now: Moment, predicted: Duration) -> bool {
         let budget = self.first_round * MUST_FINISH_PERCENT / 100;
         let is_late = now.since(self.started).saturating_add(predicted * 2) > budget;
@@ -384,7 +389,7 @@ impl Convergence {
         if self.rounds == 1 {
             self.first_round = facts.took;
         }
-        // A round with few pages measures latency rather than throughput, so rounds are weighted by size.
+        // Update the throughput estimate, giving less weight to rounds with few pages, which mostly measure latency.
         let pages = facts.data_pages as f64;
         let weight = HISTORY_WEIGHT.max(1.0 - pages / 4096.0);
         let measured = pages.max(1.0) / seconds;
@@ -420,8 +425,8 @@ impl Convergence {
         self.stalled = 0;
         self.best_dirty = u64::MAX;
         if self.raises < RAISES_MAX {
-            // Double the downtime limit once or, if the guest can't converge, until the predicted downtime fits or
-            // `RAISES_MAX` is reached.
+            // Double the downtime limit. If pre-copy has no prospect of converging, keep doubling it until the
+            // predicted downtime fits or `RAISES_MAX` is reached.
             loop {
                 self.raises += 1;
                 self.limit *= 2;

@@ -42,8 +42,8 @@ impl Recording {
         self.steps.iter().map(pages).sum::<f64>() / self.steps.iter().map(|step| step.took).sum::<f64>()
     }
 
-    /// Returns the number of pages written between two times. The trace repeats cyclically, and a partly covered step
-    /// counts in proportion.
+    /// Returns the number of pages that the recorded guest dirtied between `from` and `until`. The recording repeats
+    /// cyclically, and a time step that is only partly in the interval counts in proportion.
     fn dirty(&self, from: f64, until: f64) -> u64 {
         let whole: f64 = self.steps.iter().map(|step| step.took).sum();
         let (mut bitmap, mut at, mut cut) = (PageBitmap::new(self.pages), from - from % whole, 0.0);
@@ -75,7 +75,7 @@ struct Outcome {
     /// Worst ETA error of all rounds but the first, relative to the remaining time. The remaining time counts as at
     /// least a tenth of the total.
     eta_error: f64,
-    /// Relative error of the downtime that was forecast one round before the end.
+    /// Relative error of the downtime forecast that was made one pre-copy round before the migration ended.
     downtime_error: f64,
 }
 
@@ -143,11 +143,12 @@ fn recorded_guests_end_and_the_forecasts_on_the_way_are_bounded() {
     assert!(forecasts_made >= 10, "only {forecasts_made} migrations had time for a forecast");
 }
 
-/// Error bounds of the forecasts: the measured values (0.40 for the ETA, 0.41 for the downtime) plus a quarter.
+/// Maximum allowed errors of the migration forecasts: 1.25 times the measured errors, which are 0.40 for the ETA and
+/// 0.41 for the downtime.
 const ETA_ERROR_MAX: f64 = 0.5;
 const DOWNTIME_ERROR_MAX: f64 = 0.52;
 
-/// Ratios of dirty rate to link speed at which pre-copy converges so slowly that a few pages decide when it ends. The
-/// measured ETA error is 1.39.
+/// Range of the ratio of dirty rate to link speed in which pre-copy barely converges, so that its end is hard to
+/// predict. The ETA forecast gets a looser error bound there; the measured error is 1.39.
 const CLOSE_SHARES: Range<f64> = 0.8..1.1;
 const CLOSE_ETA_ERROR_MAX: f64 = 1.75;

@@ -1,10 +1,10 @@
 use super::*;
 
-/// Conservative estimate of a current CPU's hashing speed over all its threads.
+/// Conservative estimate of how many bytes per second a modern CPU hashes, using all its threads.
 pub const HASH_BYTES_PER_S: u64 = 3_000_000_000;
 
-/// Simulates a migration at 250,000 pages/s in which each round leaves `dirty(throttle)` pages. Returns the number of
-/// rounds, the final decision and the controller.
+/// Simulates a migration at 250,000 pages/s in which the guest dirties `dirty(throttle)` pages per pre-copy round.
+/// Returns the number of rounds, the final decision and the convergence controller.
 fn run(policy: Policy, dirty: impl Fn(u8) -> u64) -> (u32, Decision, Convergence) {
     let mut controller = Convergence::new(policy, Duration::ZERO, HASH_BYTES_PER_S, Moment::default());
     let mut now = Moment::default();
@@ -51,7 +51,7 @@ fn what_the_proof_costs_at_this_host_is_part_of_the_expected_blackout() {
 
 #[test]
 fn a_busy_guest_gets_a_raised_limit_before_it_is_slowed() {
-    // 20,000 pages take 80 ms, which exceeds a limit of 30 ms but fits one of 120 ms.
+    // Sending 20,000 dirty pages takes 80 ms, so the downtime limit must rise from 30 ms to 120 ms, without throttling.
     let (_, end, controller) = run(Policy::Default, |_| 20_000);
     assert!(matches!(end, Decision::Stop { .. }));
     assert_eq!((controller.limit, controller.throttle_percent), (Duration::from_millis(120), 0));
@@ -152,7 +152,8 @@ fn forecasts_of_end_and_blackout_are_close_from_the_second_round_on() {
         for (at, forecast) in run.forecasts.iter().skip(1) {
             let forecast = forecast.unwrap();
             let left = end - at;
-            // Divide the error by at least a tenth of the total time, because errors close to the end matter little.
+            // Take the forecast error relative to the remaining time, but to at least a tenth of the total: errors near
+            // the end matter little.
             let wrong = (forecast.eta.as_secs_f64() - left).abs() / left.max(0.1 * end);
             assert!(wrong < *bound, "trace {index} at {at:.2} s: {forecast:?}, was {left:.3} s");
         }
@@ -177,7 +178,8 @@ fn a_guest_that_outruns_the_link_is_done_with_in_one_and_a_half_copies() {
         let run = follow(Policy::MustFinish, &trace);
         assert!(matches!(run.end, Decision::Stop { .. }));
         assert!(run.total <= 1.5 * run.first_round, "{set}: {} of {}", run.total, run.first_round);
-        // Pre-copy also ends under the default policy, which either raises the downtime limit or gives up.
+        // Check that pre-copy also ends in bounded time under the default policy, which raises the downtime limit or
+        // gives up.
         let run = follow(Policy::Default, &trace);
         assert!(run.total <= 2.6 * run.first_round, "{set}: {} of {}", run.total, run.first_round);
     }
@@ -236,7 +238,8 @@ fn policies_are_parsed_by_name() {
     assert!(matches!("fast".parse::<Policy>(), Err(PolicyError::Unknown { .. })));
 }
 
-/// With 20,000 dirty pages/s on a link of 250,000 pages/s, a 16 ms round leaves pages that take 1 ms to send.
+/// One extra pre-copy round must shorten the downtime: at 20,000 dirty pages/s on a link of 250,000 pages/s, it cuts
+/// the final transfer from 16 ms to 1 ms.
 #[test]
 fn a_short_round_more_makes_the_blackout_of_a_steady_guest_shorter() {
     let trace = Trace { set: 4_096.0, rate: |_| 20_000.0, noise: STEADY };
@@ -244,8 +247,8 @@ fn a_short_round_more_makes_the_blackout_of_a_steady_guest_shorter() {
     let Decision::Stop { downtime_expected } = run.end else { panic!("{:?}", run.end) };
     assert!(run.last_pages < SHORTENING_TIME_MIN.as_secs_f64(), "{} s of pages are left", run.last_pages);
     assert!(downtime_expected < FIXED_COST + SHORTENING_TIME_MIN, "{downtime_expected:?}");
-    // A guest that dirties its whole working set again immediately gets no extra pre-copy round, which would gain
-    // nothing.
+    // Check that a guest that immediately dirties its whole working set again gets no extra pre-copy round, since it
+    // would not shorten the downtime.
     let trace = Trace { set: 4_096.0, rate: |_| 1e9, noise: STEADY };
     let run = follow(Policy::Default, &trace);
     let Decision::Stop { .. } = run.end else { panic!("{:?}", run.end) };

@@ -12,27 +12,28 @@ use crate::{machine::PAGE_BYTES, proof::MemoryHash};
 use highway::{HighwayHash, HighwayHasher, Key};
 use types::PageIndex;
 
-/// Slots in the fingerprint table. At 16 bytes each they take 1 MiB and cover the duplicates within 256 MiB.
+/// Number of slots in the page fingerprint table (16 bytes each, 1 MiB in total). This is enough to find duplicate
+/// pages within 256 MiB of guest memory.
 const TABLE_SLOTS: usize = 1 << 16;
 
-/// Number of consecutive misses after which only every [`SAMPLING_INTERVAL`]th page is fingerprinted. When no pages are
-/// equal, fingerprinting is a tenth of the sender's work.
+/// Number of consecutive pages without a duplicate after which only every [`SAMPLING_INTERVAL`]th page is
+/// fingerprinted. Without duplicates, fingerprinting every page would be a tenth of the sender's work.
 const MISSES_MAX: u32 = 2048;
 
-/// After too many misses, only one in this many pages is fingerprinted. A run of duplicate pages is still detected
-/// after about this many pages.
+/// Once `MISSES_MAX` consecutive pages had no duplicate, only one in this many pages is fingerprinted. A new run of
+/// duplicates is then detected after about this many pages.
 const SAMPLING_INTERVAL: u64 = 16;
 
 /// Number of repeated contents whose blake3 hashes are cached (256 KiB with the contents). A guest that writes many
 /// identical pages uses few distinct contents at a time.
 const HASH_CACHE_ENTRIES: usize = 64;
 
-/// Keyed 128-bit hash of a page's content; zero for a page that is empty or whose content is unknown.
+/// Keyed 128-bit hash of a guest page's content. The value 0 stands for a zero page or for unknown content.
 type PageFingerprint = [u64; 2];
 
 const NO_FINGERPRINT: PageFingerprint = [0; 2];
 
-/// A repeated page content with its blake3 hash.
+/// Page content that occurs more than once in guest memory, with its blake3 hash.
 struct HashedContent {
     content: Box<[u8; PAGE_BYTES]>,
     hash: MemoryHash,
@@ -43,7 +44,7 @@ pub(super) struct DuplicateIndex {
     key: FingerprintKey,
     /// Fingerprint of the content last sent for each page.
     fingerprints: Vec<PageFingerprint>,
-    /// Direct-mapped table from a fingerprint to a page that had it.
+    /// Direct-mapped table from a content fingerprint to a page that was sent with that fingerprint.
     pages: Vec<Option<PageIndex>>,
     /// Cache of blake3 hashes, direct-mapped by fingerprint.
     hashed: Vec<Option<HashedContent>>,
@@ -128,7 +129,8 @@ mod tests {
         let mut duplicates = DuplicateIndex::new(unequal + 64, [5; 4]);
         let mut send = |page: u64, fill| duplicates.find(PageIndex(page), &content(fill), |_| true);
         (0..unequal).for_each(|page| assert_eq!(send(page, page + 1), None));
-        // Page 5 held the content that page 32 gets now, but has since been overwritten without being fingerprinted.
+        // Overwrite page 5 while fingerprinting is skipped, then send its old content as page 32. Page 5 must not be
+        // reported as a duplicate of page 32.
         assert_eq!(send(5, 9999), None);
         assert_eq!(send(32, 6), None);
     }

@@ -88,13 +88,13 @@ impl Versions {
 /// A compact encoding that replaces the full content of a page.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Shortcut {
-    /// The target's retained image already has this content in this page.
+    /// The page is unchanged in the memory image that the target kept from the VM's earlier stay there.
     Kept,
     /// The target already has this page's content in another page.
     Reference {
-        /// The page on the target that already holds the same content.
+        /// Index of the target's page that already holds the content of the page being migrated.
         source: PageIndex,
-        /// Hash of the content of the `source` page.
+        /// Hash of the content of the page that `source` refers to.
         hash: MemoryHash,
     },
     /// The page is sent as a delta against the version that the target holds.
@@ -118,9 +118,10 @@ pub(crate) enum Deltas {
 /// Which pages the source examines in the first round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FirstRoundScan {
-    /// All guest pages.
+    /// The source examines every guest page.
     AllPages,
-    /// Only pages written since the target retained its image; most of these differ from the image.
+    /// Only the pages written since the target host retained its image of the guest's memory. Most of them differ from
+    /// that image.
     WrittenPages,
 }
 
@@ -139,8 +140,8 @@ pub struct TargetContents {
 pub type FingerprintKey = [u64; 4];
 
 impl TargetContents {
-    /// Creates the source's record of the pages on a target that holds none yet. If `hashes` is given, it is updated
-    /// with the hashes of sent pages.
+    /// Creates the migration source's record of which pages the target has, initially empty. If `hashes` is given, the
+    /// hash of each sent page is stored in it.
     #[must_use]
     pub fn new(hashes: Option<PageHashes>, versions_bytes: usize) -> Self {
         Self {
@@ -160,17 +161,18 @@ impl TargetContents {
         self
     }
 
-    /// Records that the target starts from this retained image. Must be called before any page is sent.
+    /// Records that the target's memory starts as the retained image `kept`. Must be called before any page is sent.
     pub fn use_retained_image(&mut self, kept: RetainedPages) {
         self.kept = Some(kept);
     }
 
-    /// Returns the migration during which the target, then the source, retained its image of the VM's memory.
+    /// Returns the earlier migration in which the VM left the current target, which then retained its memory image.
     pub(crate) fn left_by(&self) -> Option<MigrationId> {
         self.kept.as_ref()?.left_by
     }
 
-    /// Limits the first pre-copy round to the pages written since the target retained its memory image.
+    /// Limits the first pre-copy round to the pages written since the VM last left the target, which has cached the
+    /// VM's memory from that time.
     pub(crate) fn scan_written_only(&mut self) {
         self.first_round_scan = FirstRoundScan::WrittenPages;
     }
@@ -190,7 +192,7 @@ impl TargetContents {
         self.hashes.as_mut()
     }
 
-    /// Records that the pages will be sent as zero pages.
+    /// Records that `pages` will be sent to the target as zero pages, and forgets their previous contents.
     pub(crate) fn zero(&mut self, pages: std::ops::Range<u64>) {
         for page in pages {
             self.versions.forget(PageIndex(page));
@@ -203,8 +205,9 @@ impl TargetContents {
         }
     }
 
-    /// Records that the page will be sent with this content, and returns a shortcut encoding if one exists. Calls must
-    /// be in send order. `same_stream` tells whether another page travels on this page's stream.
+    /// Records that `page` will be sent with `content`, and returns a cheaper encoding than the full page if there is
+    /// one. Must be called in send order. `same_stream` tells whether another page is sent on the same stream as
+    /// `page`.
     pub(crate) fn data(
         &mut self,
         page: PageIndex,

@@ -38,10 +38,12 @@ use types::PageIndex;
 /// Maximum number of page groups in a memory hash, which bounds the message to 36 KiB for any guest size.
 pub const GROUPS_MAX: usize = 1024;
 
-/// Minimum group size in pages (2 MiB), so that a mismatch in a small guest is located precisely.
+/// Minimum number of pages in a group that memory verification hashes together. At 2 MiB, it locates a mismatch in a
+/// small guest precisely.
 const GROUP_PAGES_MIN: u64 = 512;
 
-/// Number of pages in a verification sample: 4 MiB, hashed in 2 ms while the target is still applying the last pages.
+/// Number of pages hashed when memory is verified by sample. Hashing these 4 MiB takes 2 ms and overlaps with the
+/// target applying the last pages.
 pub const SAMPLE_PAGES: u64 = 1024;
 
 /// Pages read at a time for hashing: 64 KiB stays in the CPU cache between the copy and the hash.
@@ -61,9 +63,9 @@ pub fn is_zero(page: &[u8]) -> bool {
 /// Root hash of a guest's memory, together with the hashes of its page groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryProof {
-    /// Root hash, which is equal on both sides exactly if the covered pages are equal.
+    /// Root hash. The source and target of a migration compute the same value exactly if all covered pages are equal.
     pub root: MemoryHash,
-    /// Index and hash of every group with a non-zero page, in ascending order.
+    /// Index and hash of every page group that contains a non-zero page, in ascending order of index.
     pub groups: Vec<(u32, MemoryHash)>,
 }
 
@@ -79,7 +81,8 @@ impl MemoryProof {
         Self { root: *hasher.finalize().as_bytes(), groups }
     }
 
-    /// Returns the pages of the first group in which the two memories differ, or `None` if they are equal.
+    /// Compares the hashes of two memories, and returns the page range of the first group of pages that differs.
+    /// Returns `None` if the memories are equal.
     #[must_use]
     pub fn first_difference(&self, other: &Self, page_count: u64) -> Option<Range<PageIndex>> {
         if self.root == other.root {
@@ -151,7 +154,8 @@ impl Sample {
         Self { stride, first: seed % stride }
     }
 
-    /// Returns whether the page is in the sample. Tolerates any field values, because the sample may come from a peer.
+    /// Returns whether the page is among those sampled for memory verification. Never panics on invalid fields, because
+    /// the `Sample` may come from the migration peer.
     #[must_use]
     pub fn contains(self, page: PageIndex) -> bool {
         page.0 >= self.first && (page.0 - self.first).is_multiple_of(self.stride.max(1))
@@ -170,14 +174,14 @@ pub struct PageHashes {
     hashes: Vec<MemoryHash>,
     groups: Vec<Group>,
     group_pages: u64,
-    /// The sample of pages whose hashes are kept.
+    /// The subset of guest pages whose hashes are tracked.
     sample: Sample,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Group {
     hash: Option<MemoryHash>,
-    /// Set when a page of the group has changed since `hash` was computed.
+    /// Whether any page in this group of pages has changed since `hash` was computed.
     is_stale: bool,
 }
 
@@ -270,10 +274,10 @@ impl PageHashes {
         }
     }
 
-    /// Sets the page's hash, if the page is in the sample.
+    /// Stores a page's hash if the page is among those sampled for memory verification.
     ///
     /// # Panics
-    /// The page is outside of the memory.
+    /// Panics if the page is outside guest memory.
     pub fn set_hash(&mut self, page: PageIndex, hash: MemoryHash) {
         if !self.sample.contains(page) {
             return;
@@ -394,7 +398,7 @@ fn hash_group<M: HashedMemory>(memory: &M, group: u32) -> Result<Option<MemoryHa
     Ok(hasher.finish())
 }
 
-/// Calls `show` for each non-zero page of the range, in order, until it returns false. Returns whether all pages were
+/// Calls `show` for each non-zero page in `range`, in order, until `show` returns false. Returns whether all pages were
 /// visited.
 fn each_page<M: HashedMemory>(
     memory: &M,

@@ -3,7 +3,7 @@
 use crate::machine::PAGE_BYTES;
 use std::time::Instant;
 
-/// Pages hashed per speed measurement, and number of measurements: a third of a millisecond in total on a current CPU.
+/// Number of pages hashed per measurement, and number of measurements. All of them take about 0.3 ms on a current CPU.
 const MEASURED_PAGES: u32 = 64;
 const MEASUREMENTS: usize = 3;
 
@@ -19,7 +19,7 @@ pub fn hash_bytes_per_s(threads: usize) -> u64 {
         }
         began.elapsed()
     };
-    // Use the fastest measurement, to exclude interference from other work on the CPU.
+    // Use the fastest of several measurements, because other work on the CPU can only slow one down.
     let took = std::iter::repeat_with(measure).take(MEASUREMENTS).min().unwrap_or_default();
     let of_one = f64::from(MEASURED_PAGES) * PAGE_BYTES as f64 / took.as_secs_f64().max(1e-9);
     (of_one * threads.max(1) as f64) as u64

@@ -22,7 +22,7 @@ pub(super) struct CpuMeter {
 struct Spent {
     /// Accumulated CPU time of threads that have unregistered.
     before: Duration,
-    /// Registered threads, each with its CPU time at registration.
+    /// The threads whose CPU time is being counted, each with its CPU time at registration.
     threads: Vec<(Pid, Duration)>,
 }
 
@@ -103,7 +103,7 @@ mod tests {
         worker.join().unwrap();
         let left = meter.total();
         assert!(left >= first);
-        // CPU time that this thread used before registering is not counted.
+        // The meter must not count CPU time that this thread used before it registered.
         let counted = meter.count();
         assert!(meter.total() < left + Duration::from_secs(1));
         spin(&meter, left + first);

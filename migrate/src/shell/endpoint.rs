@@ -20,7 +20,7 @@ use types::CertificateFingerprint;
 /// Range of UDP ports on which a migration target may listen.
 pub(super) type Ports = RangeInclusive<u16>;
 
-/// Initial UDP payload size in bytes for loopback connections: the largest that 0.1 peers accept.
+/// Initial UDP payload size in bytes for loopback connections: the largest that peers of release 0.1 accept.
 const LOCAL_PACKET_BYTES: u16 = 6500;
 
 /// Payload size that loopback connections reach within a few round trips. The cost of a packet hardly depends on its
@@ -40,11 +40,11 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// scheduled.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// Silence after which the peer is considered gone. A post-copy VM waits this long for pages before it is paused; the
-/// peer's network thread has no other work that could delay its answers.
+/// Time without any packet after which the migration peer counts as gone. In post-copy, the VM waits this long for
+/// pages before it is paused. A live peer answers sooner, because its network thread has no other work.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keep-alive interval, which keeps the link up while waiting for the commit.
+/// QUIC keep-alive interval. It keeps the idle migration connection open while the hosts wait for the commit.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Initial congestion window in bytes. Any switch between two hosts can buffer this much.
@@ -111,7 +111,8 @@ fn endpoint(ip: IpAddr, ports: Option<&Ports>, server: Option<ServerConfig>) -> 
     let failed = |source| SpawnError::Socket { ip, source };
     let domain = socket2::Domain::for_address(SocketAddr::new(ip, 0));
     let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, None).map_err(failed)?;
-    // The kernel caps the sizes at net.core.*mem_max. Smaller buffers only reduce throughput.
+    // The kernel caps socket buffer sizes at net.core.*mem_max. Ignore failures, since smaller buffers only reduce
+    // throughput.
     let _ = socket.set_send_buffer_size(SOCKET_BYTES);
     let _ = socket.set_recv_buffer_size(SOCKET_BYTES);
     bind(&socket, ip, ports).map_err(failed)?;

@@ -16,14 +16,14 @@ pub(super) struct FaultWaits {
 
 #[derive(Debug, Default)]
 struct Times {
-    /// Start time of each pending wait. There is at most one per VM thread.
+    /// Start time of each pending wait for a post-copy page. Each VM thread waits for at most one page.
     pending: HashMap<PageIndex, Instant>,
     count: u64,
     sum: Duration,
 }
 
 impl FaultWaits {
-    /// Starts timing a wait for the page. A second fault on the same page does not restart the timer.
+    /// Starts timing a post-copy fault on `page`. A second fault on the same page does not restart the timer.
     pub(super) fn begin(&self, page: PageIndex) {
         self.times().pending.entry(page).or_insert_with(Instant::now);
     }

@@ -28,12 +28,12 @@ use cpu::CpuMeter;
 use std::{io, sync::Arc};
 use tokio::sync::mpsc;
 
-/// Capacity of each stream's batch queue between two threads: 1 MiB, enough to hide a wake-up and little to discard on
-/// cancel.
+/// Number of page batches (1 MiB) that each stream can queue between two threads. This covers a thread's wake-up
+/// latency, and leaves little to discard if the migration is cancelled.
 const QUEUE_BATCHES: usize = 4;
 
-/// Capacity of a driver's event queue. Each event results from one command or comes from one of four readers, which
-/// block while the queue is full.
+/// Capacity of a migration driver's event queue. Each event is the result of one command, or comes from one of four
+/// reader tasks, which block while the queue is full.
 const QUEUE_EVENTS: usize = 64;
 
 /// Capacity of the outgoing control message queue. It must hold one message per pre-copy round, one per 4 GiB of memory
@@ -63,7 +63,8 @@ pub enum SpawnError {
     Tls(#[source] rustls::Error),
 }
 
-/// Event sender that tags each event with its link, so that the driver can ignore events from abandoned links.
+/// A sender that tags each event with the number of its migration connection, so that the receiver can ignore events
+/// from abandoned connections.
 struct LinkEvents<E> {
     events: mpsc::Sender<(LinkNumber, E)>,
     link: LinkNumber,
@@ -73,7 +74,7 @@ struct LinkEvents<E> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct LinkNumber(u32);
 
-/// Tag for events that belong to no particular link.
+/// Link number for migration events that belong to no particular source-to-target link.
 const NO_LINK: LinkNumber = LinkNumber(0);
 
 impl<E> Clone for LinkEvents<E> {
@@ -99,7 +100,7 @@ impl<E> LinkEvents<E> {
     }
 }
 
-/// Error indicating that the driver has ended and no longer receives events.
+/// Error indicating that the task that drives the migration's state machine has ended and no longer receives events.
 #[derive(Debug)]
 struct DriverEnded;
 

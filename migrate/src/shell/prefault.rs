@@ -32,17 +32,17 @@ impl Prefaulter {
         Self { take: Arc::new(take), progress: Progress::At(0) }
     }
 
-    /// Prefaults the memory that this batch is the first to write, and waits for completion.
+    /// Prefaults the guest memory that `batch` will write for the first time, and waits until that is done.
     pub(super) async fn prepare(&mut self, batch: &Pieces) {
         let (pieces, take) = (self.progress.new_pieces(batch), self.take.clone());
         if !pieces.is_empty() {
-            // Prefaulting is only an optimisation; the batch is applied even if it fails.
+            // Ignore a failure: prefaulting is only an optimisation, and the batch of pages can be applied without it.
             let _ = tokio::task::spawn_blocking(move || pieces.into_iter().for_each(&*take)).await;
         }
     }
 }
 
-/// Position of a stream in the first round, which sends pages in ascending order.
+/// How far a migration stream has advanced in the first pre-copy round, which sends pages in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     /// Pages below this index need no more prefaulting.
@@ -51,8 +51,8 @@ enum Progress {
 }
 
 impl Progress {
-    /// Returns the huge-page ranges that this batch is the first to write. Malformed batches are left for the applier
-    /// to report.
+    /// Returns the huge-page ranges of guest memory that `batch` writes for the first time. A malformed batch is not an
+    /// error here; it is reported when it is applied.
     fn new_pieces(&mut self, batch: &Pieces) -> Vec<Range<PageIndex>> {
         let Self::At(mut done) = *self else { return Vec::new() };
         let (mut pieces, mut frames) = (Vec::new(), ScatteredReader::new(batch.clone()));

@@ -3,10 +3,10 @@
 /// How the target computes its hash for memory verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Rehash {
-    /// Pages are hashed as they arrive, and the hashes are combined at the end.
+    /// The target hashes each page as it arrives, and combines the page hashes at the end of the migration.
     #[default]
     Incremental,
-    /// The pages to verify are read and hashed again at the end. This is slow, but shows that nothing else wrote to
-    /// them.
+    /// The pages to verify are read back and hashed again at the end of the migration. This is slow, but shows that
+    /// nothing overwrote them after they arrived.
     Full,
 }

@@ -33,7 +33,7 @@ use types::PageIndex;
 /// Interval between updates of the migration's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Capacity of the queue of requests from handles. Each handle waits for its reply.
+/// Capacity of the queue of requests from `SourceHandle`s. It can be small, since each handle waits for its reply.
 const QUEUE_REQUESTS: usize = 16;
 
 /// Entry point for the source side of a live migration.
@@ -252,8 +252,8 @@ impl<V: SourceVm> Driver<V> {
     }
 
     fn job(&self, job: Job) {
-        // The worker thread outlives the driver, so a job is lost only if the worker has panicked. The deadline then
-        // ends the migration.
+        // The worker thread outlives this driver, so the send fails only if the worker has panicked. The job is then
+        // lost, and the migration ends at its deadline.
         if self.jobs.send(job).is_err() {
             tracing::error!("the migration's memory reader thread has exited");
         }
@@ -352,7 +352,8 @@ impl<V: SourceVm> Driver<V> {
                 match urgent_batch(&*vm, round, page) {
                     Ok(batch) => {
                         if queue.blocking_send(batch).is_err() {
-                            // The link is down. Pages that are still missing are requested again on the next link.
+                            // The connection to the target is down, so stop. The target requests its missing pages
+                            // again after the source reconnects.
                             break;
                         }
                     }
@@ -372,7 +373,8 @@ impl<V: SourceVm> Driver<V> {
     }
 
     fn send_urgent(&self, page: PageIndex) {
-        // If the thread for urgent pages is gone, the page is sent in the background or after a reconnection.
+        // If the thread that sends urgent pages is gone, drop the request: the page still arrives with the background
+        // transfer or after a reconnection.
         if let Some(urgent) = &self.urgent {
             let _ = urgent.send(page);
         }
@@ -397,7 +399,8 @@ impl<V: SourceVm> Driver<V> {
             let opened = async {
                 if kept == Kept::Image {
                     let index = source_link::read_index(&connection, page_count).await?;
-                    // This send can't fail in practice, because the worker outlives the driver.
+                    // Ignore the result: sending a job can't fail in practice, because the worker that receives it
+                    // outlives this driver.
                     let _ = jobs.send(Job::UseRetainedImage(Box::new(index)));
                 }
                 source_link::open_bulk(connection, dials, streams, (&more, &meter), &events).await

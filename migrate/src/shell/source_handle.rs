@@ -21,7 +21,6 @@ const STREAMS_DEFAULT: u8 = 2;
 /// Configuration of an outgoing migration.
 #[derive(Debug, Clone)]
 pub struct SourceConfig {
-    /// Id of this migration attempt.
     pub migration: MigrationId,
     /// VM to migrate.
     pub vm: VmId,
@@ -47,7 +46,7 @@ pub struct SourceConfig {
 }
 
 impl SourceConfig {
-    /// Creates a configuration with the default policy and limits.
+    /// Creates a migration source's configuration with the default policy and limits.
     #[must_use]
     pub fn new(
         migration: MigrationId,
@@ -131,11 +130,12 @@ impl SourceHandle {
         self.ask(Request::Cancel).await.unwrap_or(Ok(()))
     }
 
-    /// Reports that the pool has returned the VM to this host after the commit, that its volumes are re-attached, and
-    /// that it never ran on the target. The VM is running again once the phase is `Aborted`.
+    /// Tells the migration's source to take the VM back after the commit. The pool must have returned the VM to this
+    /// host, its volumes must be re-attached, and it must never have run on the target. The VM is running again once
+    /// the phase is `Aborted`.
     ///
     /// # Errors
-    /// The VM has run on the target, or the migration was never committed.
+    /// Fails if the VM has run on the target, or if the migration was never committed.
     pub async fn reclaimed(&self) -> Result<(), ReclaimRefused> {
         let phase = self.progress.borrow().phase.name();
         self.ask(Request::Reclaimed).await.unwrap_or(Err(ReclaimRefused::NotCommitted { phase }))

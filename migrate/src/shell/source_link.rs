@@ -30,10 +30,10 @@ pub(super) struct Dial {
     pub(super) pinned: CertificateFingerprint,
 }
 
-/// Additional bulk connections, added as they are established.
+/// A migration's extra QUIC connections for page data, each added once it is established.
 pub(super) type ExtraConnections = Arc<Mutex<Vec<Connection>>>;
 
-/// The connections of a migration.
+/// The source's QUIC connections to the target of one migration.
 pub(super) struct Link {
     pub(super) endpoint: Endpoint,
     /// Primary connection, which carries control messages and the VM state.
@@ -86,7 +86,7 @@ pub(super) enum DialError {
 pub(super) async fn dial(dial: Dial, events: LinkEvents<SourceEvent>) -> Result<Link, DialError> {
     let (endpoint, connection) = connect(&dial).await?;
     let (control_send, control_receive) = connection.open_bi().await?;
-    // Setting the priority fails only on a closed stream, which the next write reports.
+    // Prioritise the control stream. This fails only if the stream is closed, which the next write reports.
     let _ = control_send.set_priority(PRIORITY_CONTROL);
     let (messages, queue) = mpsc::channel(QUEUE_MESSAGES);
     tokio::spawn(write_messages(control_send, queue));
@@ -135,7 +135,8 @@ async fn drive_bulk(
     };
     match open.await {
         Ok((endpoint, connection, opened)) => {
-            // The send fails if the migration was aborted in the meantime; dropping the connection then closes it.
+            // Handing over the connection fails if the migration was aborted meanwhile; the connection is then dropped
+            // and closed.
             if ready.send(Ok((connection.clone(), opened))).is_ok() {
                 let error = connection.closed().await.to_string();
                 let _ = events.send(SourceEvent::LinkLost { error }).await;
@@ -242,7 +243,7 @@ pub(super) async fn send_state(connection: Connection, state: Vec<u8>) -> Result
     head.extend_from_slice(&(state.len() as u64).to_le_bytes());
     stream.write_all(&head).await?;
     stream.write_chunk(Bytes::from(state)).await?;
-    // `finish` fails only if the stream is already closed.
+    // Ignore the result: `finish` fails only if the stream is already closed.
     let _ = stream.finish();
     Ok(())
 }

@@ -31,13 +31,13 @@ use types::{MigrationId, PageIndex};
 /// Longest single sleep under a bandwidth limit, so that a cancellation is noticed quickly.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
-/// A job for the source's worker thread.
+/// A job for the worker thread of a migration's source.
 pub(super) enum Job {
-    /// Installs the bulk stream queues: batches of stream `i` go to the `i`-th queue.
+    /// Sets the worker's output queues, one per bulk stream, in stream order.
     Streams(Vec<mpsc::Sender<Bytes>>),
-    /// Records the memory image that the target has retained.
+    /// Tells the worker which pages the target kept from the VM's earlier stay, so that unchanged pages aren't sent.
     UseRetainedImage(Box<RetainedPages>),
-    /// Builds the page hash index of the source's memory, as the target received it.
+    /// Builds an index of the hashes of the pages that were sent to the target, for use in a return migration.
     TakeIndex(oneshot::Sender<Option<Vec<u8>>>),
     StartTracking,
     FetchDirty,
@@ -81,7 +81,7 @@ pub(super) struct Worker<V> {
     held: TargetContents,
     sink: QueueSink,
     migration: MigrationId,
-    /// The point from which the dirty bitmap has been recording guest writes.
+    /// The event since which the dirty bitmap has recorded all guest writes.
     since: TrackedSince,
 }
 
@@ -94,7 +94,8 @@ impl<V: SourceVm> Worker<V> {
         config: &SourceConfig,
         out: mpsc::Sender<JobResult>,
     ) -> std::io::Result<std_mpsc::Sender<Job>> {
-        // The queue can be unbounded, because the state machine has at most one round and a few other jobs outstanding.
+        // The job queue can be unbounded, because the source state machine has at most one pre-copy round and a few
+        // other jobs outstanding.
         let (queue, jobs) = std_mpsc::channel();
         let origin = Instant::now();
         let sink = QueueSink {
@@ -108,7 +109,8 @@ impl<V: SourceVm> Worker<V> {
         };
         let dirty = PageBitmap::new(vm.page_count());
         let sample = config.proof.sample(vm.page_count(), config.migration);
-        // Full verification hashes all memory after the pause, so only sampled verification keeps hashes here.
+        // Record page hashes during pre-copy only for sampled verification. Full verification hashes all memory after
+        // the pause.
         let sample = sample.filter(|_| config.proof == Proof::Sampled);
         let hashes = sample.map(|sample| PageHashes::sampled(vm.page_count(), sample));
         let held = TargetContents::new(hashes, VERSIONS_BYTES)
@@ -146,7 +148,8 @@ impl<V: SourceVm> Worker<V> {
                     tracing::warn!(%error, "can't read the source's memory; no image is retained for a return migration");
                     None
                 });
-                // Send the index of the memory image. If the requester is gone, the image is simply not retained.
+                // Reply with the page hash index of the memory image. If the requester is gone, the image is simply not
+                // retained.
                 let kept = hashes.map(|hashes| RetainedPages { hashes, left_by: Some(self.migration) });
                 let _ = answer.send(kept.and_then(|kept| index::encode(&kept, WireVersion::NEWEST)));
                 return None;
@@ -209,7 +212,8 @@ impl<V: SourceVm> Worker<V> {
         self.vm.fetch_dirty(&mut self.dirty)
     }
 
-    /// Runs sampled memory verification. Called after the last round, so the pages marked dirty have just been sent.
+    /// Runs the sampled memory verification on the source. It is called after the last round, so the pages that are
+    /// still marked dirty have just been sent.
     fn prove(&mut self) -> Result<Option<SourceEvent>, VmError> {
         if self.shared.is_cancelled.load(Ordering::Relaxed) {
             return Ok(None);
@@ -237,8 +241,8 @@ impl<V: SourceVm> Worker<V> {
         Ok(totals)
     }
 
-    /// Selects the pages that the first round reads: only those written since the VM arrived if the target retained the
-    /// image from that migration, otherwise all.
+    /// Selects the pages for the first pre-copy round. Normally that is all pages; if the target retained the memory
+    /// image from the migration that brought the VM here, it is only the pages written since.
     fn begin(&mut self) -> Result<(), VmError> {
         if let TrackedSince::Arrival(migration) = self.since
             && self.held.left_by() == Some(migration)
@@ -267,7 +271,8 @@ impl<V: SourceVm> Worker<V> {
         if scope != RoundScope::Last
             && let Some(hashes) = self.held.hashes()
         {
-            // Update the group hashes while the last batches are in flight, rather than during the downtime.
+            // Update the page group hashes for memory verification now, while the last batches are in flight, not
+            // during the downtime.
             hashes.settle();
         }
         Ok(JobResult::Event(SourceEvent::RoundSent(totals)))
@@ -276,7 +281,7 @@ impl<V: SourceVm> Worker<V> {
 
 /// Returns a secret random key for page fingerprints.
 fn random_key() -> FingerprintKey {
-    // The standard library seeds `RandomState` from the system's random number generator.
+    // The key is unpredictable, because the standard library seeds `RandomState` from the system's random generator.
     [(); 4].map(|()| RandomState::new().hash_one(0))
 }
 

@@ -32,14 +32,15 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{CertificateFingerprint, MigrationId, VmId};
 
-/// How long a finished target waits for the source to close the link, so that its last message arrives.
+/// How long a migration's target waits at the end for the source to close the connection, so that the target's last
+/// message is delivered.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stream index used for urgent pages, outside the range of the bulk streams. Post-copy frames ignore the index, and
-/// all other frames are rejected on it.
+/// Pseudo stream index for urgent post-copy pages, outside the range of the bulk streams. Only post-copy frames, which
+/// ignore the index, are accepted with it.
 const URGENT_STREAM: u8 = BULK_STREAMS_MAX;
 
-/// Capacity of the queue of urgent post-copy batches. Each VM thread waits for at most one page.
+/// Capacity of the queue of post-copy pages requested on demand. Each VM thread waits for at most one page at a time.
 const QUEUE_URGENT: usize = 64;
 
 /// Capacity of the queue of requests from handles. Each handle waits for its reply.
@@ -60,7 +61,7 @@ pub struct TargetConfig {
     pub source_fingerprint: CertificateFingerprint,
     /// How the target hashes its memory for verification.
     pub rehash: Rehash,
-    /// Retained image from an earlier migration that the VM's memory already contains, if any.
+    /// The memory image retained from an earlier migration, if the target VM's memory was initialised from one.
     pub kept: Option<RetainedPages>,
 }
 
@@ -101,7 +102,7 @@ impl TargetHandle {
     /// Notifies the source that the VM runs on the target, and releases the link.
     pub async fn send_resumed(&self, parts: ResumedParts) {
         let (answer, answered) = oneshot::channel();
-        // Wait for the answer, unless the migration's target task has already ended.
+        // Wait until the migration's target task has handled the request, unless that task has already ended.
         if self.requests.send(Request::Resumed(parts, answer)).await.is_ok() {
             let _ = answered.await;
         }
@@ -186,7 +187,8 @@ impl TargetTask {
     }
 }
 
-/// Receivers of the apply thread: ordinary jobs, and urgent batches that overtake them.
+/// Input queues of the thread that applies received pages: ordinary jobs, and urgent post-copy batches that overtake
+/// them.
 type Queued = (mpsc::Receiver<ApplyJob>, mpsc::Receiver<Pieces>);
 
 struct Driver<V> {
@@ -205,7 +207,7 @@ struct Driver<V> {
     origin: Instant,
     events: LinkEvents<TargetEvent>,
     batches: Batches,
-    /// Job queues, held until the apply thread starts and takes them.
+    /// Job queues for the thread that applies received pages, held here until that thread starts.
     queued: Option<Queued>,
     published: watch::Sender<TargetPhase>,
     link: Option<Link>,
@@ -243,8 +245,8 @@ impl<V: TargetVm> Driver<V> {
         self.close(&endpoint).await;
     }
 
-    /// Accepts the first authenticated connection of the source. Later connections are rejected, except during
-    /// post-copy, where they replace the link.
+    /// Accepts the migration source's first authenticated connection. Later ones are rejected, except during post-copy,
+    /// where they replace the existing connection.
     fn connected(&mut self, connection: quinn::Connection) {
         if let Some(old) = self.link.take() {
             if !self.may_rejoin {
@@ -263,7 +265,8 @@ impl<V: TargetVm> Driver<V> {
     }
 
     fn request(&mut self, request: Request) -> TargetEvent {
-        // The reply only confirms receipt; the driver executes the request before it takes the next one.
+        // Reply before executing the request. The reply only confirms receipt, and the driver executes each request
+        // before it takes the next.
         match request {
             Request::Resumed(parts, answer) => {
                 let _ = answer.send(());
@@ -329,8 +332,8 @@ impl<V: TargetVm> Driver<V> {
         ToSource::Spent { cpu_us: micros(self.meter.total()), waits, waited_us: micros(waited) }
     }
 
-    /// Queues a job for the apply thread. Call order is preserved, because this runtime starts tasks in spawn order and
-    /// the queue is fair.
+    /// Queues a job for the thread that writes received pages to guest memory. Jobs keep their order, because this
+    /// runtime starts tasks in spawn order and the channel is fair.
     fn job(&self, job: ApplyJob) {
         let jobs = self.batches.jobs.clone();
         tokio::spawn(async move { jobs.send(job).await });
@@ -405,7 +408,7 @@ fn apply_jobs<V: TargetVm>(
     (events, waits): (&LinkEvents<TargetEvent>, &Arc<FaultWaits>),
 ) {
     while let Some(job) = jobs.blocking_recv() {
-        // Apply urgent post-copy pages first, even before the job that was just received.
+        // Apply the post-copy pages that the guest has faulted on first, ahead of the job that was just received.
         let passing = std::iter::from_fn(|| urgent.try_recv().ok());
         let passing = passing.map(|batch| ApplyJob::Batch { stream: URGENT_STREAM, batch });
         for job in passing.chain([job]) {
@@ -416,7 +419,8 @@ fn apply_jobs<V: TargetVm>(
                     return;
                 }
                 if round_ended {
-                    // Update the group hashes between rounds, so that this work stays out of the downtime.
+                    // Update the hashes of the page groups after each pre-copy round, so that this work doesn't add to
+                    // the downtime.
                     applier.settle();
                 }
             }

@@ -31,7 +31,7 @@ use std::{
 use tokio::sync::mpsc;
 use types::CertificateFingerprint;
 
-/// Maximum number of concurrent handshakes: the expected source plus a few unknown peers.
+/// Maximum number of concurrent QUIC handshakes on a migration target: the expected source plus a few unknown peers.
 const HANDSHAKES_MAX: usize = 8;
 
 /// Handshake timeout, which bounds how long an unknown peer occupies a handshake slot.
@@ -48,11 +48,12 @@ pub(super) enum ApplyJob {
     Urgent,
     /// Computes the verification hash of the received memory.
     Prove(Rehash),
-    /// Starts post-copy: discards the `missing` pages and from now on accepts them as copies of `round`.
+    /// Starts post-copy: discards the target's stale content of the `missing` pages, and from now on accepts those
+    /// pages in frames tagged with `round`.
     BeginOnDemand { round: Round, missing: PageBitmap },
     /// Reports the post-copy pages that are still missing.
     ListMissing,
-    /// Pauses or resumes the vCPUs, depending on whether missing pages can be delivered.
+    /// Pauses the vCPUs while missing post-copy pages can't be fetched from the source, and resumes them once they can.
     Starve(PageSupply),
 }
 
@@ -97,7 +98,8 @@ async fn handshake(incoming: Incoming) -> Option<Connection> {
     }
 }
 
-/// Starts the readers of a connection. They report to `events`, and batches go to `batches`.
+/// Spawns the tasks that serve a connection on the migration target. They send link events to `events` and received
+/// page batches to `batches`.
 pub(super) fn serve(connection: Connection, events: LinkEvents<TargetEvent>, batches: Batches) -> Link {
     let (messages, queue) = mpsc::channel(QUEUE_MESSAGES);
     let taken = Arc::new(AtomicU32::new(0));
@@ -122,11 +124,12 @@ pub(super) struct Batches {
     pub(super) jobs: mpsc::Sender<ApplyJob>,
     /// Batches of faulted post-copy pages, which overtake the queued jobs.
     pub(super) urgent: mpsc::Sender<Pieces>,
-    /// Prefaults guest memory for the first round's batches; `None` if the target reuses a retained memory image.
+    /// Prefaults guest memory for the pages of the first pre-copy round; `None` if the target reuses a retained memory
+    /// image.
     pub(super) prefaulter: Option<Prefaulter>,
 }
 
-/// Destination of received page streams, shared by all connections.
+/// State with which the target receives the bulk streams of guest pages. All connections of the migration share it.
 #[derive(Clone)]
 pub(super) struct Bulk {
     events: LinkEvents<TargetEvent>,
@@ -135,7 +138,8 @@ pub(super) struct Bulk {
     taken: Arc<AtomicU32>,
 }
 
-/// Sends the index of the retained image to the source. If the link breaks, the control reader reports it.
+/// Sends the migration source the index of the memory image that the target has retained. Errors are ignored, because
+/// the reader of the control stream reports a broken link.
 pub(super) async fn send_index(connection: Connection, index: Vec<u8>) {
     let Ok(mut stream) = connection.open_uni().await else { return };
     if stream.write_all(&(index.len() as u64).to_le_bytes()).await.is_ok() {
@@ -144,7 +148,8 @@ pub(super) async fn send_index(connection: Connection, index: Vec<u8>) {
     }
 }
 
-/// Starts a socket and a thread for one additional connection, which carries only bulk streams. Returns its port.
+/// Starts a listener thread for one additional migration connection, which carries only bulk streams. Returns its UDP
+/// port.
 pub(super) fn listen_bulk(
     identity: &Identity,
     (ip, ports): (IpAddr, Option<Ports>),
@@ -162,7 +167,7 @@ pub(super) fn listen_bulk(
         let _ = bound.send(endpoint.local_addr().map_err(|error| error.to_string()));
         let (accepted, mut connections) = mpsc::channel(1);
         let accepting = tokio::spawn(accept(endpoint.clone(), accepted));
-        // Wait for a connection, or for the migration to end, which closes the event queue.
+        // Wait for the source's bulk connection. Stop waiting if the migration ends, which closes the event queue.
         let connection = tokio::select! {
             connection = connections.recv() => connection,
             () = bulk.events.closed() => None,
@@ -233,7 +238,8 @@ async fn serve_streams(connection: Connection, bulk: Bulk) {
 }
 
 enum StreamError {
-    /// The migration connection failed. The reader of the control stream reports that error.
+    /// The migration connection failed. The task that reads the control stream reports the error, so this variant
+    /// carries none.
     Link,
     Wire(WireError),
 }
@@ -297,8 +303,8 @@ async fn serve_stream(
     }
 }
 
-/// Reads the next batch as the scattered buffers in which it arrived, after checking its length. End of stream counts
-/// as loss of the link, which the control reader reports.
+/// Reads the next page batch, after checking its length, and returns the received buffers without joining them. An end
+/// of stream counts as a lost connection, which the reader of the control stream reports.
 async fn read_batch(stream: &mut RecvStream) -> Result<Pieces, StreamError> {
     let mut length = [0; BATCH_PREFIX_BYTES];
     stream.read_exact(&mut length).await?;

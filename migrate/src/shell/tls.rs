@@ -175,7 +175,7 @@ mod tests {
     use quinn::{ClientConfig, Endpoint, ServerConfig};
     use std::net::{Ipv4Addr, SocketAddr};
 
-    /// The wire versions that 0.1 offers and accepts.
+    /// The migration protocol versions that release 0.1 offers and accepts.
     const FIRST: &[WireVersion] = &[WireVersion::V4];
 
     #[tokio::test]

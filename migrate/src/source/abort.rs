@@ -20,7 +20,8 @@ impl Source {
         }
     }
 
-    /// Returns whether the VM has been reclaimed or is being reclaimed.
+    /// Returns whether the pool has given the VM back to this source after the commit, even if the VM has not resumed
+    /// yet.
     pub(super) fn is_reclaimed(&self) -> bool {
         match &self.state {
             State::Aborting(Aborting { cause, .. }) | State::Aborted { cause } => {
@@ -30,8 +31,8 @@ impl Source {
         }
     }
 
-    /// Starts aborting the migration. Once the commit is proposed, only the pool's decision may trigger this; in later
-    /// states, only a reclaim of the VM.
+    /// Starts aborting the migration. Once the commit is proposed, only the pool's decision to abort may trigger this.
+    /// After the commit, only the source's reclaim of the VM may.
     pub(super) fn abort(&mut self, cause: AbortCause) -> Vec<SourceCommand> {
         let (step, mut commands) = match &self.state {
             State::Pausing { .. } => (Step::WaitingForPause, Vec::new()),
@@ -77,8 +78,8 @@ impl Source {
         Vec::new()
     }
 
-    /// Handles a VM error. A failed pause is undone like a successful one; errors during an abort are otherwise
-    /// ignored.
+    /// Handles the failure of an operation on the source VM. A failed pause is undone as if it had succeeded. Other
+    /// errors during an abort are ignored.
     pub(super) fn on_vm_failed(&mut self, error: String) -> Vec<SourceCommand> {
         match &self.state {
             State::Aborting(_) => self.on_paused_while_aborting(),

@@ -2,7 +2,7 @@
 
 use super::types::AbortCause;
 
-/// State of a migration abort in progress.
+/// The cause of a migration's abort, and the step that the source has reached in carrying it out.
 #[derive(Debug)]
 pub(super) struct Aborting {
     pub(super) cause: AbortCause,
@@ -11,7 +11,7 @@ pub(super) struct Aborting {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// A pause is in progress and must finish before the VM can resume.
+    /// The VM was being paused when the abort began; the pause must finish before the VM can be resumed.
     WaitingForPause,
     Resuming,
     StoppingTracking,

@@ -1,4 +1,4 @@
-//! Breaks the downtime down into parts, at the points that the source can observe.
+//! Breaks a migration's downtime into phases, at the milestones that the source can observe.
 //!
 //! ```text
 //! pause ── drain ── save │ pages in ── state in ─ hashes equal │ commit ── activate ── resume
@@ -9,7 +9,8 @@ use super::ResumedParts;
 use crate::{machine::PausedVm, moment::Moment, stats::DowntimeParts};
 use std::time::Duration;
 
-/// Timestamps of the switchover milestones. Milestones that have not been reached are unset.
+/// Timestamps of the steps of a migration's switchover, from the pause until the target is ready. Steps not yet reached
+/// are `None`.
 #[derive(Debug, Clone)]
 pub(super) struct Timeline {
     begun: Moment,
@@ -22,7 +23,7 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    /// Starts the timeline for a VM that is fully paused at `now`. The pause was requested at `asked`; preparation
+    /// Starts the downtime timeline for a VM whose pause was requested at `asked` and completed at `now`. Preparation
     /// before the vCPUs stop does not count as downtime.
     pub(super) fn paused(asked: Moment, now: Moment, facts: &PausedVm) -> Self {
         let stood = (facts.pause + facts.drain).min(now.since(asked));
@@ -64,8 +65,8 @@ impl Timeline {
         self.ready = Some(now);
     }
 
-    /// Returns the downtime breakdown up to memory verification, or the full breakdown if `resumed` is given. The parts
-    /// add up to the time between the first and the last switchover milestone.
+    /// Breaks a migration's downtime down into its phases. Without `resumed`, the breakdown ends with memory
+    /// verification. The phases add up to the time from the start of the switchover to the last recorded milestone.
     pub(super) fn parts(&self, resumed: Option<(Moment, ResumedParts)>) -> DowntimeParts {
         let pages_in = self.pages_in.unwrap_or(self.saved);
         let transferred = self.state_in.unwrap_or(pages_in).max(pages_in);

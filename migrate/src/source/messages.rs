@@ -115,8 +115,8 @@ impl Source {
         }
     }
 
-    /// Handles the target's report that it runs the VM. The report may arrive before the pool's commit decision, which
-    /// the source still waits for.
+    /// Handles the target's report that it has resumed the VM. This report may overtake the pool's commit decision; the
+    /// source then stores it and keeps waiting for the decision.
     fn on_resumed(&mut self, now: Moment, parts: ResumedParts) -> Vec<SourceCommand> {
         match &mut self.state {
             State::Proposed { stop } => {
@@ -124,7 +124,7 @@ impl Source {
                 Vec::new()
             }
             State::Committed { stop, .. } => {
-                // Keep the target's first report that the VM resumed; the target repeats it after a reconnection.
+                // Record only the target's first `Resumed` report; the target sends it again after each reconnection.
                 let resumed = *stop.resumed.get_or_insert((now, parts));
                 let stop = stop.clone();
                 self.stats.downtime = stop.timeline.parts(Some(resumed));
@@ -199,7 +199,8 @@ impl Source {
         commands
     }
 
-    /// Reclaims the VM for the source, unless the target has reported that the VM already ran there.
+    /// Handles the pool's decision to return a migrated VM to the source, by aborting the migration. Refuses if the
+    /// target has reported that the VM already ran there.
     pub(super) fn on_reclaimed(&mut self) -> Vec<SourceCommand> {
         let (mut commands, answer) = match &self.state {
             State::Ready { stop } | State::Proposed { stop } | State::Committed { stop, .. }

@@ -61,27 +61,28 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Multiple of the downtime limit after which a paused source aborts, unless the commit has been proposed.
 const DOWNTIME_FACTOR: u32 = 10;
 
-/// Minimum downtime deadline. A proposal through a busy daemon can take this long, and an abort wastes a whole memory
-/// copy.
+/// Lower bound on how long the source stays paused before it aborts the migration. Proposing the commit through a busy
+/// daemon can take this long, and an abort wastes the whole memory transfer.
 const DOWNTIME_DEADLINE_MIN: Duration = Duration::from_secs(2);
 
-/// Minimum downtime deadline for [`Policy::MustFinish`], which accepts any downtime. A slow target gets all the time it
-/// needs; a dead target breaks the link long before.
+/// Minimum downtime after which a migration with [`Policy::MustFinish`] is aborted. It is long because that policy
+/// accepts any downtime, even with a slow target; a dead target breaks the link much sooner.
 const DOWNTIME_DEADLINE_MIN_FORCED: Duration = STALL_TIMEOUT;
 
-/// The downtime deadline allows this multiple of the predicted downtime. Verifying a large guest's memory, or a forced
-/// pause, is known to exceed the downtime limit.
+/// Multiple of the predicted downtime that the downtime deadline allows for. The configured downtime limit alone is not
+/// enough, because verifying a large guest's memory or a forced pause is known to exceed it.
 const EXPECTED_FACTOR: u32 = 4;
 
 /// Pre-copy counts as stalled if in this time it sends less than [`STALL_BYTES`] and processes no page, which means
 /// that the target has stopped reading.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Minimum traffic that counts as progress: more than keep-alives and retransmissions produce in [`STALL_TIMEOUT`].
+/// Minimum number of bytes that pre-copy must send within [`STALL_TIMEOUT`] to count as progress; more than keep-alives
+/// and retransmissions produce.
 const STALL_BYTES: u64 = 64 << 10;
 
-/// How long a committed source waits for the report that the VM runs on the target. The report is needed only for
-/// statistics.
+/// How long the source waits after the commit for the report that the VM runs on the target. The report is needed only
+/// for statistics.
 const RESUMED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State of the migration source. Each variant carries only the data that it needs.
@@ -121,11 +122,11 @@ struct LastProgress {
     pages_remaining: u64,
 }
 
-/// The source's state during the switchover, kept from the moment the VM is paused.
+/// The migration source's state during the switchover, which begins when the VM is paused.
 #[derive(Debug, Clone)]
 struct Switchover {
     paused: PausedVm,
-    /// Time at which the source aborts, unless the commit has been proposed.
+    /// Time at which the source aborts the migration, unless its commit has been proposed by then.
     deadline: Moment,
     timeline: Timeline,
     /// Whether the remaining pages are sent before the commit or by post-copy.
@@ -134,16 +135,16 @@ struct Switchover {
     serving: PostCopyProgress,
     /// Root hash of the source's memory, for verification.
     memory_hash: Option<MemoryHash>,
-    /// The target's report that it has resumed the VM, which may arrive before the pool's commit decision.
+    /// The migration target's report that it has resumed the VM; it may arrive before the source learns of the commit.
     resumed: Option<(Moment, ResumedParts)>,
 }
 
-/// Post-copy progress on the source.
+/// A migration source's record of the pages that the target still needs during post-copy.
 #[derive(Debug, Clone, Default)]
 struct PostCopyProgress {
-    /// Pages missing on the target, as last determined.
+    /// The most recently determined set of guest pages that the migration target still lacks.
     missing: Option<Arc<PageBitmap>>,
-    /// Missing pages that the target has listed so far after a reconnection.
+    /// The pages that the target has reported as missing since it reconnected; the list may still be incomplete.
     listed_missing: Option<PageBitmap>,
     /// Faulted pages that the target requested while the source was not yet serving post-copy pages.
     requested: Vec<PageIndex>,
@@ -151,7 +152,7 @@ struct PostCopyProgress {
     is_complete: bool,
 }
 
-/// Name of a state without its data, for the table of legal transitions.
+/// A state of the migration source's state machine without its data, as used in the table of legal transitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Stage {
     Connecting,
@@ -221,10 +222,10 @@ pub struct Source {
     /// Whether dirty tracking has been started and not yet stopped.
     is_tracking: bool,
     has_link: bool,
-    /// Number of non-zero pages in the first round, which full verification has to hash.
+    /// Number of non-zero pages found in the first pre-copy round; full memory verification has to hash them all.
     filled_pages: u64,
     dirtiers: VcpuThrottler,
-    /// Forecast made at the end of the last round, with the time it was made.
+    /// The migration forecast from the end of the last pre-copy round, and the time at which it was made.
     forecast: Option<(Moment, Forecast)>,
 }
 
@@ -330,7 +331,7 @@ impl Source {
         commands
     }
 
-    /// Transitions to a new state.
+    /// Moves the migration source's state machine to `state`.
     ///
     /// # Panics
     /// The transition is illegal. This is a bug in this module, and continuing could run the VM twice.
@@ -468,7 +469,8 @@ impl Source {
         Vec::new()
     }
 
-    /// Updates the ETA from the last forecast or, before there is one, from the speed of the first round.
+    /// Updates the migration's estimated time to completion from the last forecast or, without one, from the speed of
+    /// the first pre-copy round.
     fn estimate(&mut self, now: Moment) {
         let State::Copying(Copying { round, since, .. }) = &self.state else {
             self.stats.eta = None;
@@ -479,12 +481,13 @@ impl Source {
                 self.forecast.map(|(made, forecast)| forecast.eta.saturating_sub(now.since(made)));
             self.stats.eta_error_percent =
                 self.forecast.map_or(100, |(_, forecast)| (forecast.error * 100.0) as u8);
-            // Publish the predicted downtime early for observers; the controller updates it at the pause.
+            // Show the forecast downtime in the statistics already during pre-copy; the convergence controller replaces
+            // it when the VM is paused.
             self.stats.downtime_expected =
                 self.forecast.map_or(Duration::ZERO, |(_, forecast)| forecast.downtime);
             return;
         }
-        // The guest's dirty rate is unknown during the first round.
+        // In the first pre-copy round the guest's dirty rate is still unknown, so report the ETA's error as 100%.
         self.stats.eta_error_percent = 100;
         let (elapsed, left) = (now.since(*since).as_secs_f64(), self.stats.pages_remaining);
         let done = self.settings.page_count.saturating_sub(left);

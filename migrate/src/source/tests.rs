@@ -37,8 +37,8 @@ fn totals(raw: u64) -> RoundTotals {
     RoundTotals { pages: PageCounts { raw, ..PageCounts::default() }, bytes: raw * 4096 }
 }
 
-/// Returns a migration source whose final round starts at 30 ms. Its pause is requested at 15 ms, it is stopping from
-/// 16 ms, paused at 21 ms, and has saved the VM state at 30 ms.
+/// Returns a migration source whose final round starts at 30 ms. It requested the VM's pause at 15 ms; the VM began
+/// stopping at 16 ms, was paused at 21 ms, and had its state saved at 30 ms.
 fn finishing() -> Source {
     let mut source = new();
     source.handle(at(1), SourceEvent::Connected(WireVersion::NEWEST));
@@ -100,7 +100,7 @@ fn the_machine_goes_in_the_version_that_both_ends_speak() {
 fn the_blackout_is_split_at_its_points_and_adds_up() {
     let mut source = ready();
     source.handle(at(50), SourceEvent::CommitProposed);
-    // The target's `Resumed` message arrives before the daemon reports the outcome.
+    // Deliver the migration target's `Resumed` message before the daemon reports that the migration is committed.
     assert!(message(&mut source, 70, ToSource::Resumed { activate_us: 4_000, resume_us: 1_000 }).is_empty());
     assert!(matches!(source.phase(), SourcePhase::CommitProposed { .. }), "only the outcome decides");
     source.handle(at(75), SourceEvent::Outcome(Outcome::Committed));
@@ -254,10 +254,11 @@ fn a_copy_that_does_not_get_on_is_given_up() {
         cpu: Duration::ZERO,
     };
     source.handle(at(10_000), progress(1 << 16, 9));
-    // Sent bytes count as progress even if no page has been completed.
+    // The migration's stall detection counts sent bytes as progress, even if the number of remaining pages is
+    // unchanged.
     source.handle(at(60_000), progress(1 << 20, 9));
     assert!(source.handle(at(119_000), SourceEvent::Tick).is_empty());
-    // Zero pages count as progress although they send almost no bytes.
+    // Check that completed zero pages count as progress, although they add almost no bytes on the link.
     source.handle(at(119_500), progress((1 << 20) + 1000, 4));
     assert!(source.handle(at(179_000), SourceEvent::Tick).is_empty());
     source.handle(at(179_000), progress((1 << 20) + 2000, 4));
@@ -308,7 +309,7 @@ fn a_move_that_must_finish_gets_a_later_deadline() {
     assert_eq!(source.downtime_deadline(), DOWNTIME_DEADLINE_MIN_FORCED);
 }
 
-/// Returns a migration source that has seen the commit, but no report yet that the VM runs on the target.
+/// Returns a migration source whose migration is committed, but which has not been told that the VM runs on the target.
 fn committed() -> Source {
     let mut source = ready();
     source.handle(at(50), SourceEvent::CommitProposed);

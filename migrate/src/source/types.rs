@@ -19,9 +19,9 @@ pub enum Proof {
     /// must be unchanged since they were sent. Costs almost nothing.
     #[default]
     Sampled,
-    /// Hashes all memory again after the pause, which detects every lost dirty bit.
+    /// Hashes all guest memory again after the VM is paused, which detects any write that dirty tracking missed.
     Full,
-    /// Skips verification and trusts the dirty bitmap.
+    /// Skips the verification of the migrated memory and trusts the dirty bitmap.
     Skip,
 }
 
@@ -43,7 +43,6 @@ impl Proof {
 /// Settings of the source state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceSettings {
-    /// Id of this migration attempt.
     pub migration: MigrationId,
     /// VM to migrate.
     pub vm: VmId,
@@ -59,7 +58,7 @@ pub struct SourceSettings {
     pub downtime_limit: Duration,
     /// Memory verification mode.
     pub proof: Proof,
-    /// Hashing speed of this host in bytes per second.
+    /// Rate at which this host hashes pages for memory verification, in bytes per second.
     pub hash_bytes_per_s: u64,
     /// Page size that backs guest memory, for statistics.
     pub memory_pages: MemoryPages,
@@ -83,7 +82,7 @@ pub enum SourceEvent {
     TrackingStarted,
     /// All page batches of the current pre-copy round have been passed to the connection.
     RoundSent(RoundTotals),
-    /// The dirty bitmap was fetched.
+    /// The bitmap of dirty guest pages has been fetched from the VM.
     DirtyFetched {
         /// Number of dirty pages.
         pages: u64,
@@ -92,16 +91,16 @@ pub enum SourceEvent {
     },
     /// The vCPUs have stopped and the devices are drained.
     Paused(PausedVm),
-    /// Answer to [`SourceCommand::ListMissing`].
+    /// The pages that post-copy still has to send; the answer to [`SourceCommand::ListMissing`].
     MissingListed(PageBitmap),
     /// The vCPU and device state was saved.
     StateSaved {
-        /// Size of the saved state in bytes.
+        /// Size of the saved vCPU and device state in bytes.
         bytes: u64,
     },
-    /// The source's memory was hashed for verification.
+    /// The source VM's memory has been hashed for verification.
     MemoryHashed(MemoryProof),
-    /// A page changed after it was sent without being marked dirty.
+    /// A page that was already sent has changed, but the dirty log doesn't show the write.
     WriteLost {
         /// The first page found to have changed without being marked dirty.
         page: PageIndex,
@@ -111,13 +110,13 @@ pub enum SourceEvent {
         /// Error message of the failed VM operation.
         error: String,
     },
-    /// The VM is running on the source again.
+    /// The paused VM has been resumed on the source host.
     VmResumed,
     /// The VM could not be resumed on the source.
     ResumeFailed { error: String },
-    /// Dirty tracking was stopped, or stopping it failed.
+    /// The attempt to stop dirty page tracking has finished, whether or not it succeeded.
     TrackingStopped,
-    /// Progress counters from the I/O shell.
+    /// Updated progress counters from the tasks that perform the migration's I/O.
     Progress {
         /// Bytes sent on the network so far.
         link_bytes: u64,
@@ -126,13 +125,14 @@ pub enum SourceEvent {
         /// CPU time of the migration engine on the source.
         cpu: Duration,
     },
-    /// The daemon is about to propose the commit.
+    /// The daemon is about to propose the migration's commit to the pool.
     CommitProposed,
     /// The pool has committed or aborted the migration.
     Outcome(Outcome),
     /// The operator has cancelled the migration.
     Cancel,
-    /// The pool has returned the VM to the source, its volumes are re-attached, and it never ran on the target.
+    /// The pool has returned the VM to the source, which has re-attached the VM's volumes. The VM never ran on the
+    /// target.
     Reclaimed,
     /// Timer event on which deadlines are checked.
     Tick,
@@ -143,13 +143,15 @@ pub enum SourceEvent {
 pub enum SourceCommand {
     /// Connect to the target.
     Connect,
-    /// Send a message on the control stream.
+    /// Send a message to the migration target on the control stream.
     Send(ToTarget),
-    /// Open the bulk streams, with one additional connection per port, and read the target's index if it has one.
+    /// Open the streams that carry guest pages, with an additional connection to each of `ports`. Also read the index
+    /// of the target's retained memory image, if it has one.
     OpenBulk {
         /// The target's UDP ports for the additional connections.
         ports: Vec<u16>,
-        /// Whether the target has a retained image and sends its index.
+        /// Whether the target kept a memory image from the VM's earlier stay, and will send that image's page hash
+        /// index.
         kept: Kept,
     },
     /// Start dirty page tracking.
@@ -167,12 +169,12 @@ pub enum SourceCommand {
     Serve {
         /// Round number with which the post-copy pages are tagged.
         round: Round,
-        /// Pages that the target is missing.
+        /// The pages that the migration target has not received yet.
         missing: Arc<PageBitmap>,
     },
     /// Send a faulted post-copy page ahead of all others.
     SendUrgent {
-        /// Page that the target has requested.
+        /// Guest page that the target has requested because the guest faulted on it.
         page: PageIndex,
     },
     /// Fetch the dirty bitmap for the next round.
@@ -185,26 +187,27 @@ pub enum SourceCommand {
     SaveState(WireVersion),
     /// Send the saved VM state to the target.
     SendState,
-    /// Hash the source's memory in the given verification mode.
+    /// Hash the guest's memory on the source for memory verification, in the given mode.
     HashMemory(Proof),
-    /// Immediately cancel any pre-copy round or memory hashing in progress.
+    /// Immediately cancel the pre-copy round or the hashing of guest memory, if either is in progress.
     CancelWork,
     /// Resume the VM on the source.
     Resume,
-    /// Stop dirty tracking, after all work that still uses it.
+    /// Stop dirty page tracking, once all queued work that still needs it has finished.
     StopTracking,
     /// Close the link to the target.
     CloseLink {
-        /// Reason for closing the link. It is sent to the target, where the operator may see it first.
+        /// Reason for closing the migration link. It is sent to the target, whose error the operator may see before the
+        /// source's.
         why: String,
     },
     /// Accepts or refuses the commit proposal announced by [`SourceEvent::CommitProposed`].
     AnswerCommitProposed(Result<(), CommitRefused>),
     /// Accepts or rejects the migration outcome delivered by [`SourceEvent::Outcome`].
     AnswerOutcome(Result<(), OutcomeConflict>),
-    /// Answer to [`SourceEvent::Cancel`].
+    /// Accepts or refuses the cancellation requested by [`SourceEvent::Cancel`].
     AnswerCancel(Result<(), CancelRefused>),
-    /// Answer to [`SourceEvent::Reclaimed`].
+    /// Accepts or refuses the source's reclaim of the VM, in answer to [`SourceEvent::Reclaimed`].
     AnswerReclaimed(Result<(), ReclaimRefused>),
 }
 
@@ -217,22 +220,23 @@ pub enum Outcome {
     Aborted,
 }
 
-/// Durations of the target's steps after the commit.
+/// Durations of the migration target's steps between the commit and the resumption of the VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ResumedParts {
-    /// Time taken to activate the volumes.
+    /// Time that the target took to activate the VM's volumes.
     pub activate: Duration,
     /// Time taken to start the vCPUs.
     pub resume: Duration,
 }
 
-/// Reasons why the commit must not be proposed.
+/// Reasons why a migration's source refuses to let the commit be proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitRefused {
     /// The source has aborted; the VM runs there again or is about to.
     #[error("the source has aborted: {cause}; start another migration")]
     Aborted { cause: AbortCause },
-    /// The target has not yet confirmed pages, VM state and memory verification.
+    /// The commit is premature: the target has not yet confirmed that it has the pages and VM state and has verified
+    /// its memory.
     #[error("the source is still {phase}; wait until it is paused")]
     NotReady {
         /// Name of the source's current phase.
@@ -243,7 +247,7 @@ pub enum CommitRefused {
 /// Reasons why it is too late to cancel a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CancelRefused {
-    /// The migration's commit has been proposed and may already be in the Raft log.
+    /// The Raft command that commits the migration has been proposed and may already be in the log.
     #[error("the commit has been proposed; only its outcome decides now")]
     CommitProposed,
     /// The migration is committed and the VM belongs to the target.
@@ -251,21 +255,22 @@ pub enum CancelRefused {
     Committed,
 }
 
-/// Reasons why the source must not take the VM back.
+/// Reasons why a migration's source must not take the VM back after the commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReclaimRefused {
     /// The VM has run on the target, so the source's memory is out of date.
     #[error("the target has reported that the VM runs there")]
     HasRun,
-    /// The migration was never committed.
+    /// The migration was never committed, so there is nothing to roll back.
     #[error("the source is {phase}: there is no committed migration to roll back")]
     NotCommitted {
-        /// Name of the source's current phase.
+        /// Name of the migration source's current phase.
         phase: &'static str,
     },
 }
 
-/// The pool's decision contradicts what the source has done. If the VM runs on the source, the caller must stop it.
+/// Error for a migration outcome that contradicts the source's phase. If the VM runs on the source, the caller must
+/// stop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "outcome {outcome:?} contradicts the source, which is {phase}; its daemon sent the steps out of order"
@@ -292,16 +297,16 @@ pub enum AbortCause {
     /// The link to the target could not be established or has failed.
     #[error("no link to the target: {error}")]
     Link {
-        /// Description of the link failure.
+        /// Description of the error on the connection to the migration target.
         error: String,
     },
-    /// The target did not complete the connection and greeting in time.
+    /// The migration target did not accept the connection and answer the initial handshake in time.
     #[error("the target did not answer within {} s", .waited.as_secs())]
     ConnectTimeout {
-        /// Time for which the source waited for the target.
+        /// Time that the source waited for the target to complete the handshake.
         waited: Duration,
     },
-    /// The target has stopped accepting pages.
+    /// The memory transfer has stalled, because the migration target accepts no more pages.
     #[error("the memory transfer has made no progress for {} s", .waited.as_secs())]
     Stalled {
         /// Time for which the memory transfer made no progress.
@@ -316,7 +321,7 @@ pub enum AbortCause {
     /// The target violated the protocol.
     #[error("the target sent `{message}` out of order")]
     Protocol {
-        /// Name of the unexpected message.
+        /// Name of the protocol message that the target sent out of order.
         message: &'static str,
     },
     /// An operation on the source VM failed.
@@ -339,7 +344,7 @@ pub enum AbortCause {
     NotConverging {
         /// Predicted transfer time of the remaining dirty pages.
         predicted: Duration,
-        /// Downtime limit in force at the abort, including any increases during the migration.
+        /// Downtime limit that applied when the migration was aborted, including any increases made while it ran.
         limit: Duration,
     },
     /// The migration's commit was not proposed in time after the VM was paused.
@@ -357,19 +362,20 @@ pub enum SourcePhase {
     Connecting,
     /// Pre-copy: memory is transferred while the VM runs.
     Copying,
-    /// The VM is being paused and its last state transferred, or is resuming after an abort.
+    /// The VM is being paused and its remaining pages and state are being sent, or it is resuming after an abort.
     Stopping,
     /// The target is ready, so the commit may be proposed.
     Paused {
         /// Last write sequence number of each volume.
         last_sequences: Vec<(VolumeId, Sequence)>,
     },
-    /// The commit has been proposed; the source waits for the outcome.
+    /// The migration's commit has been proposed to the pool, and the source is waiting for the pool's decision.
     CommitProposed {
         /// Last write sequence number of each volume.
         last_sequences: Vec<(VolumeId, Sequence)>,
     },
-    /// The VM belongs to the target, which has not yet reported that it runs or, with post-copy, that it has all pages.
+    /// The migration is committed, so the target owns the VM. The target has not yet reported that the VM runs or, with
+    /// post-copy, that all pages have arrived.
     Committed,
     /// The migration has finished; the source's copy of the VM stays paused.
     Done {
@@ -378,7 +384,7 @@ pub enum SourcePhase {
     },
     /// The migration was aborted and the VM runs on the source as before.
     Aborted {
-        /// Cause of the abort.
+        /// Why the migration was aborted.
         cause: AbortCause,
     },
     /// The migration was aborted, but the VM could not be resumed on the source.
@@ -415,7 +421,7 @@ impl SourcePhase {
 /// Phase and statistics of an outgoing migration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceProgress {
-    /// Current phase of the source.
+    /// Current phase of the migration on the source side.
     pub phase: SourcePhase,
     /// Statistics of the migration so far.
     pub stats: MigrationStats,

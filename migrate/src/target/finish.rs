@@ -1,4 +1,4 @@
-//! Final steps on the target: restoring the VM state, verifying memory and reporting readiness.
+//! Final steps of a migration on the target: restoring the VM state, verifying memory and reporting readiness.
 
 use super::{Finishing, PostCopyFill, Ready, State, StateProgress, Target, TargetCommand, TargetFailure};
 use crate::{
@@ -97,7 +97,7 @@ impl Target {
     }
 }
 
-/// Builds the message that tells the source that the VM runs on the target.
+/// Builds the message that tells the migration source that the VM has resumed on the target.
 pub(super) fn resumed(parts: ResumedParts) -> ToSource {
     let us = |duration: std::time::Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     ToSource::Resumed { activate_us: us(parts.activate), resume_us: us(parts.resume) }

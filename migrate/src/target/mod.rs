@@ -41,7 +41,7 @@ use crate::{
 use ::types::{PageIndex, Sequence, VolumeId};
 use std::collections::BTreeSet;
 
-/// State of the target, with only the data that each state needs.
+/// State of the migration target's state machine. Each variant carries only the data that it needs.
 #[derive(Debug)]
 enum State {
     Listening,
@@ -59,7 +59,8 @@ enum State {
 struct Receiving {
     with_proof: bool,
     received: Round,
-    /// VM state that arrived before the source's `Stopped` message, because streams can overtake each other.
+    /// VM state that arrived before the source's `Stopped` message, which is possible because they use different
+    /// streams.
     early_state: Option<Vec<u8>>,
 }
 
@@ -88,7 +89,8 @@ struct Filling {
     parts: ResumedParts,
 }
 
-/// The target's state while the VM is paused on the source: which parts of the final transfer have arrived.
+/// The migration target's state while the VM is paused on the source. Tracks which parts of the final transfer have
+/// arrived.
 #[derive(Debug)]
 struct Finishing {
     rest: FinalTransfer,
@@ -122,7 +124,8 @@ enum Stage {
     Discarded,
 }
 
-/// Returns whether the transition is legal. This is the only definition of the state graph.
+/// Returns whether a migration target may go from stage `from` to stage `to`. The legal transitions are defined only
+/// here.
 fn is_legal(from: Stage, to: Stage) -> bool {
     use Stage::*;
     match from {
@@ -165,7 +168,7 @@ impl Target {
         Self { settings, state: State::Listening }
     }
 
-    /// Returns the externally visible phase.
+    /// Returns the migration target's phase, a coarser view of its internal state for callers.
     #[must_use]
     pub fn phase(&self) -> TargetPhase {
         match &self.state {
@@ -209,7 +212,7 @@ impl Target {
         }
     }
 
-    /// Transitions to a new state.
+    /// Moves the migration target's state machine to `state`.
     ///
     /// # Panics
     /// The transition is illegal, which is a bug in this module.
@@ -219,7 +222,8 @@ impl Target {
         self.state = state;
     }
 
-    /// Fails the migration, unless it has ended or only waits for the outcome.
+    /// Fails the migration on the target. Does nothing if the migration has ended, or if the target has all memory and
+    /// only waits for the commit or abort.
     fn fail(&mut self, failure: TargetFailure) -> Vec<TargetCommand> {
         match self.state {
             State::Listening
@@ -235,7 +239,8 @@ impl Target {
         }
     }
 
-    /// Fails the migration on an unexpected message, except in states where the VM may already be running.
+    /// Handles a message that is unexpected in the current state by failing the migration. Ignores the message instead
+    /// if the VM may already be running on this target.
     fn out_of_turn(&mut self, message: &'static str) -> Vec<TargetCommand> {
         if matches!(self.state, State::Ready(_) | State::Filling(_)) {
             return Vec::new();

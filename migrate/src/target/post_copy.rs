@@ -55,8 +55,8 @@ impl Target {
         commands
     }
 
-    /// Requests a faulted page from the source. Faults can occur in `Ready`, before the owning process has reported
-    /// that the VM runs.
+    /// Requests a faulted page from the source. Faults can already occur in the `Ready` state, because the VM runs
+    /// briefly before its process reports that.
     pub(super) fn on_fault(&mut self, page: PageIndex) -> Vec<TargetCommand> {
         let (State::Ready(Ready { fill: Some(fill), .. }) | State::Filling(Filling { fill, .. })) =
             &mut self.state
@@ -84,8 +84,8 @@ impl Target {
                 filling.fill.faulted.clear();
                 match filling.fill.supply {
                     PageSupply::Flows => vec![TargetCommand::Send(ToSource::Complete)],
-                    // All pages have arrived, so the vCPUs can run without the link. The source is notified when it
-                    // reconnects.
+                    // The link is down, but all pages have arrived, so let the stalled vCPUs run. The source is told of
+                    // the completion when it reconnects.
                     PageSupply::Broken => vec![TargetCommand::Starve(PageSupply::Flows)],
                 }
             }

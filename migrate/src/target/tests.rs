@@ -31,7 +31,8 @@ fn proof(byte: u8) -> MemoryProof {
     MemoryProof { root: [byte; 32], groups: vec![(1, [byte; 32])] }
 }
 
-/// Returns the events that together make a target ready.
+/// Returns the final events that bring a migration target to its `Ready` phase. `theirs` fills the source's memory
+/// hash.
 fn last_events(theirs: u8) -> Vec<TargetEvent> {
     let stopped =
         ToTarget::Stopped { last_round: Round(2), last_sequences: Vec::new(), rest: FinalTransfer::Now };
@@ -57,8 +58,8 @@ fn ready_needs_everything() {
     for missing in 1..6 {
         let mut target = receiving();
         for (index, event) in last_events(5).into_iter().enumerate() {
-            // Also skip dependent events: VM state that never arrived is not loaded, and incomplete memory is not
-            // hashed.
+            // Omit one event, and any event that depends on it: VM state that never arrived is not loaded, and
+            // incomplete memory is not hashed.
             if index != missing && !(missing == 1 && index == 2) && !(missing == 4 && index == 5) {
                 handle(&mut target, event);
             }
@@ -248,7 +249,7 @@ fn a_page_that_is_touched_before_the_machine_is_said_to_run_is_asked_for() {
     assert_eq!(listed.last(), Some(&need(PageIndex(9))));
 }
 
-/// Covers a post-copy source that dies before it acknowledges that the target has all pages.
+/// A post-copy target that has all pages keeps running if the source dies before acknowledging completion.
 #[test]
 fn a_machine_with_all_of_its_pages_needs_no_source() {
     let mut target = ready_on_demand();

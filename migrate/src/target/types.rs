@@ -19,7 +19,7 @@ pub struct TargetSettings {
     pub vm: VmId,
     /// Size of guest memory in pages.
     pub page_count: u64,
-    /// Whether guest memory already contains a retained image of the VM.
+    /// Whether the target's guest memory starts as an image retained from an earlier migration of this VM.
     pub kept: Kept,
 }
 
@@ -28,7 +28,7 @@ pub struct TargetSettings {
 pub enum TargetEvent {
     /// A control message from the source.
     Message(ToTarget),
-    /// The sockets for the additional connections are listening.
+    /// The target has opened the UDP sockets for the migration's additional connections.
     Listening {
         /// UDP port of each additional connection.
         ports: Vec<u16>,
@@ -42,9 +42,9 @@ pub enum TargetEvent {
     StateReceived(Vec<u8>),
     /// The vCPU and device state was restored.
     StateLoaded,
-    /// The received memory was hashed for verification.
+    /// The target has finished hashing the received guest memory for verification.
     MemoryHashed(MemoryProof),
-    /// Post-copy is set up, so the missing pages can be installed.
+    /// The target has set up post-copy paging, and can now install missing pages as they arrive.
     OnDemandBegun,
     /// The guest has faulted on a page that post-copy has not delivered yet.
     Fault {
@@ -60,23 +60,23 @@ pub enum TargetEvent {
         /// The source's reason for closing the link.
         why: String,
     },
-    /// Pages or VM state could not be applied.
+    /// The migration target failed to apply received pages or VM state.
     Failed(TargetFailure),
     /// The link to the source has failed.
     LinkLost {
         /// Description of the link failure.
         error: String,
     },
-    /// The owning process has resumed the VM on the target.
+    /// The target's VM process has resumed the guest.
     Resumed(ResumedParts),
-    /// The owning process discards the incoming migration.
+    /// The target's VM process discards the incoming migration.
     Discard,
 }
 
 /// Command from the target state machine to its I/O shell.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TargetCommand {
-    /// Start receiving pages.
+    /// Start accepting the source's bulk streams and applying the guest pages that they carry.
     Receive {
         /// Number of bulk streams that the source will open.
         streams: u8,
@@ -91,7 +91,7 @@ pub enum TargetCommand {
     LoadState(Vec<u8>),
     /// Compute the verification hash of the received memory.
     HashMemory,
-    /// Start post-copy: discard the `missing` pages and accept them as copies of `round` when they arrive.
+    /// Start post-copy: discard the `missing` pages, and expect the source to resend them tagged with `round`.
     BeginOnDemand {
         /// Round number with which the source tags the post-copy pages.
         round: Round,
@@ -118,7 +118,7 @@ pub enum TargetFailure {
     /// The source aborted the migration.
     #[error("the source aborted the migration: {why}")]
     GivenUp {
-        /// The source's reason for aborting.
+        /// The reason that the source gave for aborting the migration.
         why: String,
     },
     /// The source's `Hello` does not match what the target expects.
@@ -130,22 +130,22 @@ pub enum TargetFailure {
     /// The source violated the protocol.
     #[error("the source sent `{message}` out of order")]
     Protocol {
-        /// Name of the unexpected message.
+        /// Name of the message that the migration source sent out of order.
         message: &'static str,
     },
     /// A page frame could not be applied.
     #[error("{error}")]
     Pages {
-        /// Description of the error in applying the frame.
+        /// Why the page frame could not be applied.
         error: String,
     },
-    /// The VM state could not be restored.
+    /// The target could not restore the VM's vCPU and device state.
     #[error("{error}")]
     State { error: String },
     /// Memory verification failed, which means that a dirty page was missed.
     #[error("memory differs from the source's in pages {first} to {end}; the VM was not migrated")]
     MemoryDiffers {
-        /// First page of the first group of pages whose hash differs from the source's.
+        /// Start of the first page group whose hash on the target differs from its hash on the source.
         first: PageIndex,
         /// End (exclusive) of the first group of pages whose hash differs from the source's.
         end: PageIndex,
@@ -177,7 +177,7 @@ pub enum TargetPhase {
     Resumed,
     /// The migration failed on the target.
     Failed { failure: TargetFailure },
-    /// The owning process discarded the migration.
+    /// The target's VM process has discarded the incoming migration.
     Discarded,
 }
 

@@ -41,7 +41,8 @@ const DELTA_HEAD_BYTES: usize = 4;
 /// Payload size of a reference frame: source page and hash.
 const REFERENCE_BYTES: usize = 8 + 32;
 
-/// Number of a copy round. Round 1 carries all memory; later rounds carry the pages dirtied since.
+/// Sequence number of a migration's memory copy round. Round 1 carries all memory; each later round carries the pages
+/// dirtied since the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Round(pub u32);
 
@@ -50,7 +51,7 @@ pub struct Round(pub u32);
 pub enum PageFrame<'a> {
     /// A run of `count` zero pages, starting at `first`.
     Zero {
-        /// Migration round in which the zero pages were sent.
+        /// Pre-copy round in which the zero pages were sent.
         round: Round,
         /// First page of the range of zero pages.
         first: PageIndex,
@@ -59,7 +60,7 @@ pub enum PageFrame<'a> {
     },
     /// A run of uncompressed pages.
     Raw {
-        /// Migration round in which the pages were sent.
+        /// Pre-copy round in which this frame's pages were sent.
         round: Round,
         /// Index of the first guest page in the frame.
         first: PageIndex,
@@ -72,18 +73,18 @@ pub enum PageFrame<'a> {
         round: Round,
         /// Index of the first guest page in the compressed run.
         first: PageIndex,
-        /// Number of pages, 1 to [`RUN_PAGES_MAX`].
+        /// Number of pages in the compressed run, from 1 to [`RUN_PAGES_MAX`].
         count: u32,
         /// lz4-compressed page contents.
         block: &'a [u8],
     },
-    /// One page as a delta against the version that the target holds.
+    /// One page, encoded as a delta against the older content of that page that the target holds.
     Delta {
         /// Migration round in which this delta was sent.
         round: Round,
         /// Page that the delta applies to.
         page: PageIndex,
-        /// Pre-copy round that sent the page content on which the delta is based.
+        /// The pre-copy round in which the page's base version, to which this delta applies, was sent.
         base: Round,
         /// lz4-compressed XOR of the page's new content and its base version; smaller than a page.
         block: &'a [u8],
@@ -92,27 +93,28 @@ pub enum PageFrame<'a> {
     Reference {
         /// Migration round in which this frame was sent.
         round: Round,
-        /// The page that receives the duplicated content.
+        /// The guest page to fill with a copy of page `source`.
         page: PageIndex,
         /// The page on the target that already holds the same content.
         source: PageIndex,
-        /// blake3 hash of the referenced content.
+        /// blake3 hash of the content that the `source` page must hold.
         hash: MemoryHash,
     },
-    /// `count` pages from `first` are unchanged from the target's retained image.
+    /// A run of `count` pages, starting at `first`, that are unchanged from the memory image that the target has
+    /// retained.
     Kept {
         /// Migration round in which the frame was sent.
         round: Round,
         /// First page of the range of unchanged pages.
         first: PageIndex,
-        /// Number of consecutive unchanged pages, at least 1.
+        /// Number of consecutive pages that are unchanged in the target's retained memory image; at least 1.
         count: u32,
     },
     /// Marks the end of a pre-copy round on this stream.
     RoundEnd {
         /// Number of the pre-copy round that has ended.
         round: Round,
-        /// Number of pages that this stream carried in the round.
+        /// Number of pages that this bulk stream carried in the round that has ended.
         pages: u64,
     },
 }
@@ -221,7 +223,7 @@ impl<'a> PageFrame<'a> {
     }
 }
 
-/// Collects frames until a batch is full.
+/// Accumulates page frames in a buffer until they fill a batch.
 #[derive(Debug, Default)]
 pub struct BatchWriter {
     buffers: BatchBuffers,

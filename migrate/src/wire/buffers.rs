@@ -7,8 +7,8 @@
 use super::sizes::{BATCH_BYTES_MAX, BATCH_PREFIX_BYTES};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Maximum number of free buffers in the pool: as many as two connections have in flight and queued. More would only
-/// waste memory.
+/// Maximum number of free batch buffers kept for reuse. It covers the batches that two connections have in flight or
+/// queued; more would only waste memory.
 const KEPT_MAX: usize = 128;
 
 /// Pool of free batch buffers. Clones share the same pool.
@@ -31,7 +31,7 @@ impl BatchBuffers {
     }
 }
 
-/// Buffer of a batch that is being written or is in flight. It returns to its pool when dropped.
+/// Buffer for a batch of page frames that is being built or sent. It returns to its buffer pool when dropped.
 #[derive(Debug)]
 pub(super) struct Buffer {
     bytes: Box<[u8]>,

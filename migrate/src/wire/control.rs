@@ -22,19 +22,20 @@ pub enum FinalTransfer {
 pub enum Kept {
     /// The target has retained no memory image of the VM.
     Nothing,
-    /// The target has a retained image and will send its index.
+    /// The target has retained an image of the VM's memory and will send that image's index to the source.
     Image,
 }
 
-/// Maximum number of words in one [`PageWords`]. At up to ten bytes each, the message stays within its size limit.
+/// Maximum number of bitmap words in one [`PageWords`] message. A word encodes to at most ten bytes, so the message
+/// stays within its size limit.
 pub const PAGE_WORDS_MAX: usize = 16 << 10;
 
 /// One part of a page set, as words of a [`PageBitmap`]. Parts that contain no page are not sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageWords {
-    /// Index of this part's first word in the bitmap.
+    /// Index in the whole page bitmap of the first of `words`.
     pub first_word: u64,
-    /// Bitmap words, at most [`PAGE_WORDS_MAX`].
+    /// Consecutive words of the page bitmap, starting at `first_word`; at most [`PAGE_WORDS_MAX`].
     pub words: Vec<u64>,
     /// Whether this is the last part of the page bitmap.
     pub is_last: bool,
@@ -71,9 +72,9 @@ pub enum ToTarget {
     Hello {
         /// Number of the negotiated [`super::WireVersion`].
         version: u16,
-        /// Migration attempt, which must match the one that the target expects.
+        /// Id of the migration, which must match the id that the target expects.
         migration: MigrationId,
-        /// Migrating VM, which must match the one that the target expects.
+        /// ID of the migrating VM. It must match the VM that the target expects.
         vm: VmId,
         /// Size of guest memory in pages.
         page_count: u64,
@@ -81,16 +82,17 @@ pub enum ToTarget {
         streams: u8,
         /// Number of connections that carry the bulk streams, including the one on which this message is sent.
         connections: u8,
-        /// Pages that a later [`ToTarget::Proof`] will cover; `None` if memory is not verified.
+        /// The sample of pages that memory verification will hash in a later [`ToTarget::Proof`]; `None` if memory is
+        /// not verified.
         proof: Option<Sample>,
     },
-    /// The VM is paused; only `last_round` and the VM state follow.
+    /// The source has paused the VM. It will send only the pages of round `last_round` and the VM state.
     Stopped {
         /// Number of the final round, which sends the remaining dirty pages.
         last_round: Round,
         /// Last write sequence number that the source issued, for each volume.
         last_sequences: Vec<(VolumeId, Sequence)>,
-        /// Whether the remaining dirty pages are sent immediately or by post-copy.
+        /// Selects how the remaining dirty pages are sent: while the VM is paused, or by post-copy.
         rest: FinalTransfer,
     },
     /// Hash of the source's memory, for verification.
@@ -99,9 +101,9 @@ pub enum ToTarget {
     Missing(PageWords),
     /// First message after the source has reconnected during post-copy.
     Rejoin {
-        /// Migration attempt, which must match the one that the target expects.
+        /// ID of the migration being rejoined; the target checks that it is the expected one.
         migration: MigrationId,
-        /// Migrating VM, which must match the one that the target expects.
+        /// Id of the VM that is being migrated. It must match the id that the target expects.
         vm: VmId,
     },
 }
@@ -109,11 +111,11 @@ pub enum ToTarget {
 /// Control message from the target to the source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToSource {
-    /// Accepts `Hello`: the source may start sending pages.
+    /// The target accepts the migration offered in `Hello`, so the source may start sending pages.
     Welcome {
         /// UDP ports for the additional connections.
         ports: Vec<u16>,
-        /// Whether the target has a retained image of this VM and will send its index.
+        /// Whether the target has retained a memory image of this VM and will send the index of its page hashes.
         kept: Kept,
     },
     /// The target refuses the migration that the source's `Hello` offered.
@@ -125,11 +127,12 @@ pub enum ToSource {
     },
     /// The target has restored the vCPU and device state.
     StateLoaded,
-    /// The target has all memory and the VM state, and memory verification, if announced, has passed.
+    /// The target has received all guest memory and the VM state. Memory verification has passed too, if the source
+    /// announced it.
     Ready,
     /// The migration has failed on the target.
     Failed {
-        /// Description of the failure, for the operator.
+        /// Description of the target's failure, to show to the operator.
         reason: String,
     },
     /// Requests a post-copy page on which the VM has faulted.
@@ -137,17 +140,18 @@ pub enum ToSource {
         /// The guest page that the faulting VM is waiting for.
         page: PageIndex,
     },
-    /// Answer to `Rejoin`: pages that have not arrived.
+    /// Answer to the source's `Rejoin`: the post-copy pages that the target is still missing.
     Missing(PageWords),
     /// Every post-copy page has arrived, so the source is no longer needed.
     Complete,
-    /// The target's resource usage so far, for statistics only.
+    /// The migration target's CPU time and page waits so far, for statistics only.
     Spent {
         /// CPU time of the migration engine on the target, in microseconds.
         cpu_us: u64,
-        /// Number of waits for a missing post-copy page.
+        /// Number of post-copy page faults that had to wait for a page from the source.
         waits: u64,
-        /// Total wait time in microseconds, measured from the kernel's fault report until the page is installed.
+        /// Total time spent waiting for missing post-copy pages, in microseconds. Each wait lasts from the kernel's
+        /// page fault notification until the page is installed.
         waited_us: u64,
     },
     /// Reports that the VM has resumed on the target.
@@ -171,7 +175,7 @@ pub enum Refusal {
     /// The target expects a different migration or VM.
     #[error("the target expects {vm} in {migration}")]
     OtherMigration {
-        /// Migration that the target expects.
+        /// ID of the migration that the target was prepared for.
         migration: MigrationId,
         /// VM that the migration target expects to receive.
         vm: VmId,
@@ -182,12 +186,13 @@ pub enum Refusal {
         /// Size of the target's guest memory in pages.
         page_count: u64,
     },
-    /// The source asked for no or too many streams or connections, or for more connections than streams.
+    /// The migration source asked for zero or too many bulk streams or connections, or for more connections than
+    /// streams.
     #[error("{streams} bulk streams on {connections} connections are not supported")]
     Streams {
         /// Number of bulk streams that the source asked for.
         streams: u8,
-        /// Number of connections that the source asked for.
+        /// Number of connections that the migration source requested.
         connections: u8,
     },
 }
@@ -215,7 +220,7 @@ pub fn decode<M: DeserializeOwned + Bounded>(body: &[u8]) -> Result<M, WireError
     if rest.is_empty() && message.is_bounded() { Ok(message) } else { Err(WireError::Control) }
 }
 
-/// A control message whose lists have length limits.
+/// A migration control message whose lists have length limits, which are checked after decoding.
 pub trait Bounded {
     /// Returns whether every list in the message is within its limit.
     fn is_bounded(&self) -> bool;

@@ -52,7 +52,7 @@ pub const CONNECTIONS_MAX: u8 = 4;
 pub enum StreamKind {
     /// Carries batches of guest memory pages.
     Bulk,
-    /// The stream carries the saved VM state.
+    /// Carries the VM's saved vCPU and device state.
     State,
     /// Post-copy pages on which the VM has faulted.
     Urgent,
@@ -89,38 +89,39 @@ pub enum WireError {
     /// An announced length exceeds its limit.
     #[error("{what} of {length} bytes exceeds the limit of {limit}")]
     TooLong {
-        /// Name of the item that is too long.
+        /// Name of the protocol element whose announced length exceeds the limit.
         what: &'static str,
         /// The length that the peer announced, in bytes.
         length: u64,
         /// Maximum allowed length of the oversized item, in bytes.
         limit: u64,
     },
-    /// A batch ends within a frame.
+    /// A batch of page frames is truncated in the middle of a frame.
     #[error("a batch ends within a frame: {needed} bytes needed, {left} left")]
     Truncated {
         /// Number of bytes that the truncated frame needs.
         needed: usize,
-        /// Bytes remaining in the batch.
+        /// Number of bytes that were left in the batch for the truncated frame.
         left: usize,
     },
     /// A frame header has an unknown kind or inconsistent fields.
     #[error("frame of kind {kind} with {count} pages and {payload} bytes is malformed")]
     Frame {
-        /// The frame's kind, from its first byte.
+        /// The kind byte at the start of the malformed frame.
         kind: u8,
         /// Page count in the frame header.
         count: u32,
-        /// Payload length in the frame header.
+        /// Payload length in bytes that the invalid frame's header declares.
         payload: u32,
     },
     /// A unidirectional stream starts with an unknown kind byte.
     #[error("stream of unknown kind {byte}")]
     StreamKind {
-        /// The unknown kind byte with which the stream starts.
+        /// The stream's first byte, which matches no known stream kind.
         byte: u8,
     },
-    /// The index of the retained image is malformed or describes a different memory size.
+    /// The index of the memory image that the target kept from an earlier migration is malformed, or is for a different
+    /// memory size.
     #[error("malformed index of the retained memory image")]
     Index,
     /// A control message can't be decoded.

@@ -19,7 +19,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// Appends a received buffer.
+    /// Appends a buffer received from the network to the batch's pieces, without copying it.
     pub fn push(&mut self, piece: Bytes) {
         self.length += piece.len();
         if !piece.is_empty() {
@@ -27,13 +27,12 @@ impl Pieces {
         }
     }
 
-    /// Returns the total length in bytes.
+    /// Returns the combined length of all buffers, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Returns whether no bytes are left.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.length == 0
@@ -54,7 +53,7 @@ impl Pieces {
         }
     }
 
-    /// Moves `bytes` bytes from the front to `out` without copying. That many bytes must be available.
+    /// Moves the first `bytes` buffered bytes to `out` without copying. The buffer must hold at least that many.
     fn cut_into(&mut self, mut bytes: usize, out: &mut Vec<Bytes>) {
         self.length -= bytes;
         while bytes > 0 {
@@ -86,16 +85,16 @@ impl From<Vec<Bytes>> for Pieces {
     }
 }
 
-/// A frame read from a scattered batch.
+/// A page frame parsed from a migration batch whose bytes are spread over several receive buffers.
 #[derive(Debug)]
 pub enum ScatteredFrame<'a> {
-    /// A run of uncompressed pages, still in scattered buffers.
+    /// A run of uncompressed pages whose data is left in the scattered receive buffers instead of being copied.
     Raw {
-        /// Round in which the pages were sent.
+        /// Migration round in which the pages were sent.
         round: Round,
-        /// First page of the run.
+        /// Index of the first guest page in the frame.
         first: PageIndex,
-        /// Number of pages; their total size equals the total length of `pieces`.
+        /// Number of pages in the run. `pieces` holds exactly this many pages of data.
         count: u64,
         /// Scattered buffers with the page contents.
         pieces: &'a [Bytes],
@@ -139,8 +138,8 @@ impl ScatteredReader {
         }
     }
 
-    /// Splits off the next frame. A raw frame's pages go to `self.raw` and its header fields are returned; any other
-    /// frame is copied to `self.whole`.
+    /// Takes the next frame from the input. For a frame of uncompressed pages, puts the pages in `self.raw` and returns
+    /// the header fields. Any other frame is copied to `self.whole`.
     fn cut_frame(&mut self) -> Result<Option<(Round, PageIndex, u64)>, WireError> {
         let truncated = |needed, left| WireError::Truncated { needed, left };
         self.whole.clear();
@@ -155,7 +154,7 @@ impl ScatteredReader {
         }
         let Some((first, count)) = header.raw_pages() else {
             self.rest.take_into(payload, &mut self.whole);
-            // Validate the frame now, so that nothing after a malformed frame is read.
+            // Validate the frame now, so that reading stops at the first malformed frame.
             BatchReader::new(&self.whole).next().transpose()?;
             return Ok(None);
         };
@@ -186,7 +185,8 @@ mod tests {
         pieces
     }
 
-    /// Returns the frames that the contiguous reader finds in a batch, and the first error.
+    /// Parses a batch with `BatchReader`, the reader for contiguous buffers. Returns its frames as text, and the first
+    /// error.
     fn read(batch: &[u8]) -> (Vec<String>, Option<WireError>) {
         let mut frames = Vec::new();
         for frame in BatchReader::new(batch) {

@@ -21,7 +21,8 @@ const PUSH_PAGES: usize = 4;
 const PUSH_INTERVAL: Duration = Duration::from_millis(2);
 
 impl World {
-    /// Makes the guest on the target touch a random page. At most two vCPUs can wait for pages.
+    /// Makes the guest on the target read a random page, which faults if the page is still missing. At most two faults
+    /// can be outstanding.
     pub fn guest_reads(&mut self) {
         let is_starved = self.target_vm.is_starved.load(Ordering::SeqCst);
         if !self.target_vm.is_running() || is_starved || self.target.is_none() {
@@ -50,7 +51,8 @@ impl World {
         if self.target.is_none() || self.now < self.link_back_at {
             self.failed_dials += 1;
             if self.target.is_none() && self.failed_dials > 5 {
-                // The pool has detected that the target is dead and terminates the source.
+                // After several failed reconnections, simulate the pool noticing that the target is dead and
+                // terminating the source.
                 self.source = None;
                 return;
             }
@@ -65,7 +67,7 @@ impl World {
         self.transmit(Stream::ControlOut, Happening::Source(SourceEvent::Connected(WireVersion::NEWEST)));
     }
 
-    /// Sends the next few missing pages in the background.
+    /// Simulates one step of post-copy's background transfer by sending the next few pages that the target lacks.
     pub fn push(&mut self) {
         let mut pages = PageBitmap::new(self.plan.pages as u64);
         let next =

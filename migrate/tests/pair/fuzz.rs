@@ -218,7 +218,8 @@ fn spoilt_indexes_are_read_or_refused() {
     assert!(read > 100, "{read} indexes were read");
 }
 
-/// Feeds both state machines messages in random order. An illegal transition would panic.
+/// Feeds messages in random order to the migration's source and target state machines, which panic on an illegal
+/// transition.
 #[test]
 fn a_peer_without_manners_breaks_neither_machine() {
     let mut ends = [0; 2];
@@ -245,7 +246,7 @@ fn a_peer_without_manners_breaks_neither_machine() {
     assert!(ends.iter().all(|count| *count > 100), "{ends:?}");
 }
 
-/// Executes a command of the target state machine synchronously, standing in for the I/O shell.
+/// Executes a command from the migration target's state machine synchronously, in place of the real I/O layer.
 fn obey_target(target: &mut Target, command: migrate::target::TargetCommand) {
     use migrate::target::TargetCommand as Command;
     let event = match command {

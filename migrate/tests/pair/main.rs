@@ -57,7 +57,8 @@ fn check(world: &World, plan: &Plan) {
             assert!(matches!(source, Some(SourcePhase::Done { .. }) | None), "{source:?}: {plan:?}");
             assert!(!world.source_vm.is_running() || source.is_none());
             match world.target_phase() {
-                // If the source dies during post-copy, the target waits for its missing pages for ever.
+                // Post-copy may stay unfinished only if the source has died; the target then waits for its missing
+                // pages forever.
                 Some(TargetPhase::Filling { supply: PageSupply::Broken }) => {
                     assert!(source.is_none() && world.target_vm.is_running(), "{plan:?}");
                     let is_starved = world.target_vm.is_starved.load(Ordering::SeqCst);
@@ -88,12 +89,13 @@ fn check(world: &World, plan: &Plan) {
             assert!(is_waiting && !world.source_vm.is_running() && !world.target_vm.is_running(), "{plan:?}");
             assert!(matches!(world.target_phase(), Some(TargetPhase::Ready { .. }) | None), "{plan:?}");
         }
-        // The migration stays undecided only if its source has died.
+        // The migration has no outcome and no commit was proposed, which happens only if its source has died.
         None => stays(),
     }
 }
 
-/// Runs the plan to its end, then retries the migration if it was aborted. Returns the number of steps.
+/// Simulates the migration that `plan` describes, then retries it without faults if it was aborted. Returns the number
+/// of simulation steps of the first attempt.
 fn run(plan: &Plan) -> usize {
     let guest = guest(plan);
     let mut world = World::new(plan, guest.clone());
@@ -161,7 +163,8 @@ fn a_link_that_breaks_twice_while_pages_come_on_demand_is_made_again() {
     assert!(twice > 10, "the machine was held twice in {twice} runs");
 }
 
-/// Loses, duplicates and reorders each message in turn. Returns the number of messages.
+/// Reruns the migration three times for each of its messages, with that message lost, duplicated or reordered. Returns
+/// the number of messages.
 fn mishap_with_every_message(base: &Plan) -> usize {
     let mut calm = World::new(base, guest(base));
     calm.run();
@@ -235,7 +238,8 @@ fn a_fault_at_every_step_on_demand_leaves_the_machine_at_one_place() {
     assert!(fault_at_every_step(&Plan::on_demand()) > 1000);
 }
 
-/// The commit is proposed only after the source's downtime deadline has expired.
+/// A migration must abort if its commit is proposed after the source's downtime deadline, whichever fault occurs at
+/// whichever step.
 #[test]
 fn a_late_proposal_is_refused_at_every_step() {
     let late = Plan { proposal_delay: Duration::from_secs(3), ..Plan::calm() };

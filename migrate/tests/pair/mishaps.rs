@@ -16,7 +16,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A delay longer than the normal latency of any message.
 const LATE: Duration = Duration::from_millis(20);
 
-/// Duplicates an event if it is a message between the two sides.
+/// Returns a copy of an event if it is a message between migration source and target.
 fn copy(happening: &Happening) -> Option<Happening> {
     match happening {
         Happening::ToTarget(bytes) => Some(Happening::ToTarget(bytes.clone())),

@@ -15,7 +15,7 @@ pub enum Fault {
     TargetDies,
     /// The operator cancels the migration.
     Cancel,
-    /// The pool has no leader for a while.
+    /// The pool's leader dies, so nothing commits until a new one is elected.
     LeaderDies,
 }
 
@@ -26,7 +26,7 @@ pub enum MishapKind {
     Lost,
     /// The message arrives twice.
     Doubled,
-    /// The message arrives after messages that were sent later.
+    /// The message is reordered: it arrives after messages that were sent later.
     Overtaken,
 }
 
@@ -34,7 +34,7 @@ pub enum MishapKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mishap {
     pub kind: MishapKind,
-    /// Sequence number of the message that the fault hits, counted from 1.
+    /// Index of the migration message into which the fault is injected, counted from 1.
     pub message: usize,
 }
 
@@ -43,7 +43,8 @@ pub struct Mishap {
 pub enum Decision {
     Commit,
     Abort,
-    /// The pool doesn't answer until everything else has settled, and then commits if `at_last_committed` is set.
+    /// The pool withholds its decision until the simulation is otherwise idle, and then commits the migration only if
+    /// `at_last_committed` is set.
     Unknown {
         at_last_committed: bool,
     },
@@ -65,17 +66,17 @@ pub struct Plan {
     pub fault_step: usize,
     /// With [`Fault::LinkCut`]: number of events between the first cut and a second one.
     pub second_cut_after: Option<usize>,
-    /// Fault that hits a single message, if any.
+    /// Optional fault to inject into a single migration message.
     pub mishap: Option<Mishap>,
-    /// Time for which a cut link can't be re-established.
+    /// How long the migration link stays down after it is cut.
     pub outage: Duration,
     pub decision: Decision,
     pub first_to_hear: FirstToHear,
     /// Delay between the source's `Paused` phase and the commit proposal.
     pub proposal_delay: Duration,
-    /// Maximum latency of a message.
+    /// Maximum simulated latency of a message between the migration's source and target.
     pub message_delay_max: Duration,
-    /// Number of pages that the guest writes per step.
+    /// Number of pages that the simulated guest dirties in each simulation step.
     pub writes_per_step: usize,
     pub pages: usize,
     pub streams: u8,
@@ -106,7 +107,7 @@ impl Plan {
         }
     }
 
-    /// Returns a plan in which the guest writes too fast for pre-copy and migrates by post-copy.
+    /// Returns a test plan whose guest dirties memory too fast for pre-copy, so that the migration uses post-copy.
     pub fn on_demand() -> Self {
         Self {
             policy: migrate::Policy::PostCopy,

@@ -1,4 +1,5 @@
-//! The simulated pool: it decides the outcome, can lose its leader, and reclaims a VM that never ran on the target.
+//! The pool in the migration simulation: it commits or aborts the migration, can lose its leader, and returns a VM that
+//! never ran on the target to the source.
 
 use crate::{
     plan::{Decision, Fault, FirstToHear},
@@ -14,7 +15,7 @@ const ELECTION: Duration = Duration::from_millis(1500);
 const DEATH_NOTICED_AFTER: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Delivers a decision that was withheld, and runs the simulation to its end.
+    /// Delivers the pool's withheld commit-or-abort decision after a minute, and runs the simulation to its end.
     pub fn decide_at_last(&mut self, outcome: Outcome) {
         self.later(Duration::from_secs(60), Happening::Decide(outcome));
         self.run();
@@ -43,7 +44,8 @@ impl World {
         self.later(at_source, Happening::OutcomeAtSource(outcome));
         self.later(at_target, Happening::OutcomeAtTarget(outcome));
         if self.plan.fault == Fault::LeaderDies {
-            // The daemons repeat their requests to the new leader, and so receive the migration's outcome twice.
+            // Deliver the migration's outcome twice, as happens when the daemons repeat their requests to the new
+            // leader.
             let again = Duration::from_millis(50);
             self.later(at_source + again, Happening::OutcomeAtSource(outcome));
             self.later(at_target + again, Happening::OutcomeAtTarget(outcome));
@@ -72,7 +74,8 @@ impl World {
         }
     }
 
-    /// Kills the leader. A pending proposal waits for the next leader, and the source's daemon proposes again.
+    /// Kills the pool's leader. If the migration's commit is undecided, the source's daemon proposes it again after the
+    /// election.
     pub fn leader_dies(&mut self) {
         self.leader_back_at = self.now.after(ELECTION);
         if self.is_proposing && self.decided.is_none() {

@@ -57,7 +57,7 @@ pub enum Happening {
     ResumeEnds,
     /// The source's daemon proposes the migration's commit to the pool.
     Propose,
-    /// The pool decides the outcome of the migration.
+    /// The pool commits or aborts the migration.
     Decide(Outcome),
     OutcomeAtSource(Outcome),
     OutcomeAtTarget(Outcome),
@@ -86,7 +86,8 @@ pub struct World {
     pub last_on_stream: HashMap<Stream, Moment>,
     pub steps: usize,
     pub has_link: bool,
-    /// Sequence number of the current link between source and target.
+    /// Number of the current connection between the migration's source and target, which identifies it across
+    /// reconnects.
     pub link: u32,
     /// Time from which a cut link can be re-established.
     pub link_back_at: Moment,
@@ -99,7 +100,7 @@ pub struct World {
     pub was_on_demand: bool,
     pub waited_for: BTreeSet<u64>,
     pub faults: usize,
-    /// The source state machine; `None` once its process has died.
+    /// State machine of the migration source; `None` once the source's process has died.
     pub source: Option<Source>,
     pub target: Option<Target>,
     pub applier: Option<PageApplier>,
@@ -108,16 +109,17 @@ pub struct World {
     pub source_vm: Arc<ModelGuest>,
     pub target_vm: Arc<ModelGuest>,
     pub is_proposing: bool,
-    /// Whether the source has promised not to resume the VM without an outcome.
+    /// Whether the source has promised not to resume the VM until it learns whether the migration was committed or
+    /// aborted.
     pub has_promised: bool,
     pub decided: Option<Outcome>,
     /// Whether the Raft entry that commits or aborts the migration is in flight.
     pub is_deciding: bool,
-    /// Time before which the pool has no leader and accepts no entry.
+    /// Simulated time at which the pool has a leader again. Until then, no Raft entry is accepted.
     pub leader_back_at: Moment,
     /// Whether the VM has run on the target.
     pub has_arrived: bool,
-    /// Whether the pool has returned the VM to the source.
+    /// Whether the pool has returned the VM to the migration's source because it never ran on the target.
     pub is_reclaimed: bool,
     /// Number of messages sent between source and target so far.
     pub messages: usize,
@@ -201,7 +203,7 @@ impl World {
                 (Some(next), timer) if timer.is_none_or(|timer| next <= timer) => {
                     let (at, (link, happening)) = self.agenda.next_until(next.0).unwrap();
                     self.now = self.now.max(Moment(at));
-                    // Drop messages that were in flight on a link that is gone.
+                    // Deliver the event, unless it is a message that was sent on a connection that has since been lost.
                     if link.is_none_or(|link| self.has_link && link == self.link) {
                         self.happen(happening);
                     }
@@ -550,7 +552,7 @@ impl World {
 /// Batch sink that sends into the simulated link and lets the guest keep writing while a round is read.
 pub struct Sink<'a> {
     pub world: &'a mut World,
-    /// Stream to use instead of the bulk streams, if any.
+    /// If set, batches are sent on this stream instead of the bulk streams.
     pub as_stream: Option<Stream>,
 }
 

@@ -113,7 +113,7 @@ impl Writer {
                         written += 1;
                     }
                 }
-                // This sleep only paces the writes; no test condition depends on it.
+                // Sleep only to limit the rate of the guest's memory writes; no test outcome depends on this duration.
                 std::thread::park_timeout(Duration::from_micros(500));
             }
         });

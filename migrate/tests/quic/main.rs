@@ -90,8 +90,8 @@ async fn several_connections_share_the_pages_and_end_with_the_migration() {
     let done = pair.commit(&outgoing).await;
     assert_eq!(done.phase, SourcePhase::Done { resumed: true });
     assert_eq!(pair.source.first_difference(&pair.target), None);
-    // One connection carries at most three of the five streams, so reaching this total shows that the others are
-    // counted too.
+    // No single connection carries more than three of the five streams, so this total is reached only if the bytes of
+    // all connections are counted.
     assert!(
         done.stats.bytes_sent > 20_000 * 4096,
         "all connections are counted: {:?}",
@@ -241,8 +241,8 @@ async fn nothing_holds_the_machines_when_it_is_over() {
             tokio::task::yield_now().await;
         }
     };
-    // Wait no longer than the link's idle timeout, whose expiry would hide that one side never learns that its peer has
-    // finished.
+    // Wait no longer than the link's idle timeout. Its expiry would also end the tasks, and so hide a side that never
+    // learns that its peer has finished.
     tokio::time::timeout(Duration::from_secs(5), released).await.expect("threads and tasks end");
 }
 
@@ -303,7 +303,7 @@ async fn after_the_proposal_only_the_outcome_resumes_the_source() {
     outgoing.commit_proposed().await.unwrap();
     outgoing.commit_proposed().await.unwrap();
     assert_eq!(outgoing.cancel().await, Err(CancelRefused::CommitProposed));
-    // The source must stay paused even after the target has gone away.
+    // Once the commit is proposed, the source VM must stay paused even if the migration target goes away.
     pair.incoming.discard().await;
     assert!(!pair.source.is_running());
     outgoing.outcome(Outcome::Aborted).await.unwrap();

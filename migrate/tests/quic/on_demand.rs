@@ -17,7 +17,7 @@ use std::{
 };
 use types::PageIndex;
 
-/// A network between source and target that can be cut.
+/// A test network path between a migration's source and target, which the test can cut.
 struct Network {
     address: SocketAddr,
     is_cut: Arc<AtomicBool>,
@@ -73,7 +73,8 @@ impl Drop for Network {
     }
 }
 
-/// Starts a guest that dirties pages faster than the link carries them, and switches it over by post-copy.
+/// Starts a guest that dirties pages faster than the link can carry them, and migrates it with post-copy up to the
+/// point where it resumes on the target.
 async fn go_over(pair: &Pair, pages: usize, config: SourceConfig) -> SourceHandle {
     (0..pages).for_each(|page| pair.source.fill(page, page as u64));
     let _writer = Writer::start(pair.source.clone(), pages, 300);
@@ -91,8 +92,8 @@ async fn wait_supply(pair: &Pair, supply: PageSupply) {
     assert_eq!(phase, TargetPhase::Filling { supply });
 }
 
-/// The link breaks twice. Each time the VM is paused and its faulted page arrives first after reconnecting; in the end
-/// all pages have arrived.
+/// The link breaks twice during post-copy. Each time, the VM must pause, and the page that it faulted on must arrive
+/// first after the reconnect. In the end all pages must have arrived.
 #[tokio::test]
 async fn a_link_that_breaks_twice_is_made_again_and_all_pages_arrive() {
     let pages = 8_000;

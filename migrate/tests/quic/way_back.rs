@@ -9,8 +9,8 @@ use types::{MigrationId, PageIndex};
 
 const PAGES: usize = 6000;
 
-/// Runs the first migration of a half-filled guest. Returns the pair, the bytes sent and the image that the source
-/// retained.
+/// Runs the first migration of a guest whose memory is half filled. Returns the source and target, the number of bytes
+/// sent, and the index of the memory image that the source retained.
 async fn there() -> (Pair, u64, RetainedPages) {
     let pair = Pair::new(PAGES, Rehash::Incremental);
     (0..PAGES / 2).for_each(|page| pair.source.fill(page, page as u64));
@@ -26,8 +26,8 @@ fn back(pair: &Pair, rehash: Rehash, kept: RetainedPages) -> Pair {
     Pair::of(pair.target.clone(), pair.source.clone(), rehash, Some(kept))
 }
 
-/// Number of pages that the guest writes between its migrations: some changed, one zeroed, and one written for the
-/// first time.
+/// Number of pages that `write_some` dirties between the first and the return migration: 20 changed, one zeroed, and
+/// one written for the first time.
 const WRITTEN: u64 = 22;
 
 fn write_some(guest: &ModelGuest) {
@@ -72,27 +72,29 @@ async fn on_the_way_back_only_what_was_written_since_the_arrival_is_read() {
     let back = back(&pair, Rehash::Full, kept);
     *back.source.arrived_by.lock().unwrap() = Some(MigrationId(5));
     write_some(&back.source);
-    // Rewrite one page with its old content. It is sent anyway, which is faster than comparing it.
+    // Dirty one page without changing its content. The source sends it anyway, because that is faster than checking for
+    // a change.
     back.source.fill(800, 800);
     let outgoing = back.start(back.config());
     let record = back.commit(&outgoing).await.stats;
     assert_eq!(back.source.first_difference(&back.target), None);
     assert!(record.memory_hash.is_some());
-    // The source may read only the written pages, plus the sample for memory verification.
+    // Check that the source read only the dirtied pages, plus the sample for memory verification.
     let read = back.source.pages_read.load(Ordering::Relaxed);
     assert!(read <= WRITTEN + 1 + migrate::proof::SAMPLE_PAGES, "{read} pages were read");
     assert_eq!(record.per_round[0].pages.total(), PAGES as u64);
 }
 
-/// If the retained memory image stems from an earlier or unknown migration, the dirty log since the last migration
-/// can't tell which pages differ, so all pages are compared.
+/// Checks that all pages are compared if the target's retained memory image was left by an older or unknown migration.
+/// The dirty log covers only the time since the last migration, so it can't tell which pages differ.
 #[tokio::test]
 async fn an_image_that_another_migration_has_left_is_compared_page_by_page() {
     for left_by in [None, Some(MigrationId(4))] {
         let (pair, bytes_there, kept) = there().await;
         let back = back(&pair, Rehash::Full, RetainedPages { left_by, ..kept });
         write_some(&back.source);
-        // Dirty tracking starts here, and the guest writes nothing afterwards.
+        // Simulate an arrival by migration 5, which starts a new dirty log. The log stays empty, as the guest writes no
+        // more.
         *back.source.arrived_by.lock().unwrap() = Some(MigrationId(5));
         TargetVm::load_state(&*back.source, STATE).unwrap();
         let outgoing = back.start(back.config());
@@ -103,8 +105,8 @@ async fn an_image_that_another_migration_has_left_is_compared_page_by_page() {
     }
 }
 
-/// After an aborted migration, the next attempt must read all pages: the first one has cleared dirty bits of pages that
-/// the guest does not write again.
+/// After an aborted migration, the next attempt must read all pages, because the aborted attempt cleared dirty bits of
+/// pages that the guest may never write again.
 #[tokio::test]
 async fn after_an_attempt_that_was_given_up_everything_is_looked_at() {
     let (pair, _, kept) = there().await;

@@ -22,16 +22,16 @@ const PAGE_WORDS: usize = PAGE_BYTES / 8;
 /// Faults that a test can inject into the model guest.
 #[derive(Debug, Default)]
 pub struct Sabotage {
-    /// Page whose dirty bit is dropped once, by the next `fetch_dirty` that finds it set.
+    /// A page whose dirty bit the next `fetch_dirty` loses, once, to simulate a dirty-tracking bug.
     pub lose_dirty_bit: Mutex<Option<PageIndex>>,
     pub fail_save: AtomicBool,
     pub fail_load: AtomicBool,
     pub fail_pause: AtomicBool,
     pub fail_on_demand: AtomicBool,
-    /// Pages to dirty while the VM stops. The vCPUs write the last page in the list, and saving the VM state writes the
-    /// one before it.
+    /// Pages that the fake guest dirties while it is being stopped. Its vCPUs write the last page in this list; saving
+    /// its state writes the second to last.
     pub writes_while_stopping: Mutex<Vec<usize>>,
-    /// Pages that the guest writes, one during each call from the migration engine.
+    /// Pages that the fake guest dirties, one each time the migration engine calls into the guest.
     pub writes_at_calls: Mutex<Vec<usize>>,
 }
 
@@ -40,15 +40,16 @@ pub struct ModelGuest {
     words: Box<[AtomicU64]>,
     dirty: Box<[AtomicU64]>,
     resident: Box<[AtomicU64]>,
-    /// Whether the vCPUs run. A writer thread holds the lock during each burst of writes.
+    /// Whether the model's vCPUs are running. A thread that writes guest memory holds this lock during each burst.
     pub running: Mutex<bool>,
     pub tracking: AtomicBool,
-    /// The migration that brought the guest to this host, if no dirty bit has been cleared since.
+    /// The migration that brought the guest to this host; `None` once any dirty-page bit has been cleared.
     pub arrived_by: Mutex<Option<MigrationId>>,
-    /// Number of pages that the engine has read from this guest as a source.
+    /// Number of pages that the migration engine has read from this guest on the source side.
     pub pages_read: AtomicU64,
     pub throttled: AtomicU8,
-    /// Page ranges that the target was asked to prefault, each with whether one of its pages had already been written.
+    /// Page ranges that the migration target was asked to prefault. Each has a flag that is set if one of its pages had
+    /// already been written.
     pub taken: Mutex<Vec<(Range<u64>, bool)>>,
     pub state: Mutex<Vec<u8>>,
     pub sabotage: Sabotage,
@@ -133,7 +134,8 @@ impl ModelGuest {
         self.store(page, 0, value);
     }
 
-    /// Returns the first page whose content differs, ignoring pages that are missing in `other`.
+    /// Returns the first page that differs between this guest and `other`, ignoring post-copy pages that `other` has
+    /// not received yet.
     pub fn first_difference(&self, other: &Self) -> Option<usize> {
         let missing = other.missing().as_ref().map(|(missing, _)| missing.clone());
         let differs = |index: &usize| {
@@ -297,7 +299,7 @@ impl TargetVm for ModelGuest {
 
     fn begin_on_demand(&self, missing: &PageBitmap, faults: FaultSink) -> Result<(), VmError> {
         self.check("install post-copy pages", &self.sabotage.fail_on_demand)?;
-        // Poison the missing pages, so that any use of their stale content is noticed.
+        // Fill the pages that post-copy has yet to deliver with a poison value, so that any premature use is noticed.
         for page in (0..self.pages()).filter(|page| missing.contains(PageIndex(*page as u64))) {
             let words = &self.words[page * PAGE_WORDS..(page + 1) * PAGE_WORDS];
             words.iter().for_each(|word| word.store(0xdead, Ordering::Relaxed));

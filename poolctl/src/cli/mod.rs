@@ -75,8 +75,8 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 pub struct Global {
     /// Configuration file [env: POOLCTL_CONFIG] [default: ~/.config/poolctl/config.toml]
-    // `config::path` reads `POOLCTL_CONFIG` instead of clap, which would reject an empty value and show the flag as
-    // required when the variable is set.
+    // `POOLCTL_CONFIG` is read by `config::path`, not by clap: clap would reject an empty value, and would show the
+    // flag as required when the variable is set.
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Output format
@@ -209,7 +209,7 @@ impl Noun {
         Some(NewObject { kind, name: name.clone() })
     }
 
-    /// Returns whether the command creates volumes that do not appear in its output.
+    /// Returns whether this `poolctl` command creates volumes as a side effect, without listing them in its output.
     #[must_use]
     pub fn creates_volumes(&self) -> bool {
         match self {

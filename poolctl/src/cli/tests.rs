@@ -21,7 +21,7 @@ fn the_definition_is_sound() {
     Cli::command().debug_assert();
 }
 
-/// One sample command line for each form of each command.
+/// Sample command lines that cover every usage form of every `poolctl` command.
 const MANUAL: &[&str] = &[
     "pool status",
     "pool show -o json",

@@ -23,7 +23,7 @@ pub type Channel = InterceptedService<Connection, Bearer>;
 pub enum Attempt {
     /// The request was rejected, and any other host would reject it too.
     Refused(Failure),
-    /// This host could not serve the call; another one may.
+    /// The contacted host could not serve the call; another host may be able to.
     Unserved(Failure),
 }
 
@@ -171,7 +171,7 @@ fn failure_of_connection(address: SocketAddr, error: &(dyn Error + 'static)) -> 
     }
 }
 
-/// Returns the remedy for a rejected certificate.
+/// Returns advice for the user on how to fix a TLS handshake that failed because a certificate was rejected.
 fn remedy_for(refusal: &rustls::Error) -> &'static str {
     match refusal {
         rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {

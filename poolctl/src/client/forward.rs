@@ -30,8 +30,8 @@ impl Client {
         loop {
             let failure = match self.try_forward(request).await {
                 Ok((host, answer)) => {
-                    // Fail over unless the response is final, time is up, or a host repeats, which means that all were
-                    // tried.
+                    // Return the response if the host served the request, all hosts have been tried, or time is up.
+                    // Otherwise try the next host.
                     if !is_unserved(&answer) || !asked.insert(host) || start.elapsed() >= RETRY_LIMIT {
                         return Ok(answer);
                     }

@@ -48,14 +48,15 @@ use tonic::{Response, Status, Streaming, metadata::MetadataMap};
 /// How long a call is retried while no host can serve it. Long enough for a leader election or a daemon restart.
 const RETRY_LIMIT: Duration = Duration::from_secs(8);
 
-/// Timeout for one attempt at one host. A host that hangs without closing its connection delays a call by this much,
-/// once.
+/// Timeout for one attempt of an API call on one host. A hung host delays a call by this much before the client fails
+/// over.
 pub const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
 
 /// Pause between attempts, which avoids a retry storm when all hosts fail immediately.
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 
-/// Maximum wait at exit for the host list, which is only cached for the next command.
+/// Maximum time that `poolctl` waits at exit for the pool's host list. It is short because the list is only cached for
+/// the next command.
 const LEARN_LIMIT: Duration = Duration::from_millis(500);
 
 /// Calls a method of a service, failing over between hosts: `call!(client, VmServiceClient, show, request)`.
@@ -73,7 +74,7 @@ macro_rules! call {
 }
 pub(crate) use call;
 
-/// A response message of any type.
+/// A type-erased gRPC response message.
 type AnyMessage = Box<dyn Any>;
 
 /// Type-erased future for one attempt of a gRPC call.
@@ -107,14 +108,14 @@ struct State {
 struct Answer<T> {
     host: SocketAddr,
     result: Result<T, Failure>,
-    /// Age of the host's state if it is stale, or `None` if it is current.
+    /// Age of the responding host's pool state if that state is stale; `None` if it is current.
     age: Option<Duration>,
 }
 
-/// Set once this command has prepared a mutating request.
+/// Whether this `poolctl` invocation has prepared a request that changes the pool.
 static IS_CHANGE: AtomicBool = AtomicBool::new(false);
 
-/// Returns whether this command has prepared a mutating request, which may have been sent.
+/// Returns whether this `poolctl` invocation may have changed the pool, i.e. has prepared a mutating request.
 #[must_use]
 pub fn is_change() -> bool {
     IS_CHANGE.load(Ordering::Relaxed)
@@ -187,11 +188,13 @@ impl Client {
         Ok(*message.downcast().expect("the operation returns this type"))
     }
 
-    /// The retry loop. It is not generic, so it is compiled once and not for each of the API's calls.
+    /// Runs an API call with retries. The call's type is erased, so that this loop is compiled once and not for each
+    /// call.
     async fn call_erased(&self, limit: Duration, operation: &Operation<'_>) -> Result<AnyMessage, Failure> {
         let start = Instant::now();
         let repeated = async {
-            // Track the newest stale answer with its timestamp, and the hosts that answered with stale state.
+            // Track the most recent answer based on stale pool state, with that state's time, and the hosts that gave
+            // such answers.
             let mut old: Option<(u64, Result<AnyMessage, Failure>)> = None;
             let mut cut_off = BTreeSet::new();
             let mut unanswered = None;
@@ -203,8 +206,9 @@ impl Client {
                         if old.as_ref().is_none_or(|(other_ms, _)| *other_ms < since_ms) {
                             old = Some((since_ms, said));
                         }
-                        // A host answers a second time only after all others were tried. Keep retrying while its stale
-                        // state is recent, since an election may be in progress.
+                        // Settle for a stale answer only when a host answers for the second time, which means that all
+                        // others were tried, and its state is old. While the state is recent, keep retrying, since an
+                        // election may be in progress.
                         let is_settled = !cut_off.insert(host) && age >= RETRY_LIMIT;
                         if is_settled || freshness::since_ms().is_some() {
                             return stale_answer_or(old, unanswered, no_answer());
@@ -241,7 +245,8 @@ impl Client {
         Fut: Future<Output = Result<Response<Streaming<T>>, Status>>,
     {
         loop {
-            // Reset the staleness record, because the reopened stream may reach a host with the current state.
+            // Forget that earlier responses were stale, because the reopened stream may reach a host that has the
+            // current state.
             freshness::forget();
             let mut stream = self.call(&open).await?;
             if self.read(&mut stream, &mut each).await?.is_break() {
@@ -275,7 +280,7 @@ impl Client {
                 Err(status) => return Err(status.into()),
             }
         }
-        // Pause, so that a caller that reopens the stream does not flood a host that closes it immediately.
+        // Sleep before returning, so that a caller that reopens the stream does not flood a host that keeps closing it.
         let pause = async {
             tokio::time::sleep(RETRY_PAUSE).await;
             Ok(())
@@ -307,8 +312,8 @@ impl Client {
                 let age = age_in(response.metadata());
                 Ok(Answer { host: address, result: Ok(response.into_inner()), age })
             }
-            // Fail over on UNAVAILABLE, unless it has an age header: that comes from a partitioned host and is treated
-            // as a stale answer.
+            // On UNAVAILABLE, try another host, unless the status has a state-age header. That header comes from a host
+            // without quorum, and the status is then treated as a stale answer.
             Ok(Err(status)) if is_unserved(&status) && age_in(status.metadata()).is_none() => {
                 self.abandon(address);
                 Err(connect::failure_of_lost_call(address, status))
@@ -382,14 +387,14 @@ impl Client {
     }
 }
 
-/// Returns the age of a stale answer from its response headers.
+/// Returns how old the answering host's pool state is, if the response headers mark it as stale.
 fn age_in(headers: &MetadataMap) -> Option<Duration> {
     let ms = headers.get(AGE_HEADER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_millis(ms))
 }
 
-/// Returns the newest stale answer, or `failure` if there is none. `unanswered` is the failure of an attempt that timed
-/// out, if any.
+/// After no host gave a current answer, returns the newest answer that was based on a stale pool state, or `failure` if
+/// there is none. `unanswered` is the failure of an attempt that timed out, if any.
 fn stale_answer_or<T>(
     old: Option<(u64, Result<T, Failure>)>,
     unanswered: Option<Failure>,
@@ -398,7 +403,8 @@ fn stale_answer_or<T>(
     let Some((since_ms, said)) = old else { return Err(failure) };
     freshness::note(since_ms);
     match (said, unanswered) {
-        // Prefer the timeout to "no quorum", because the host that timed out may have applied the change.
+        // Report an earlier attempt's timeout rather than "no quorum", because the host that timed out may have applied
+        // the change.
         (Err(Failure { exit: Exit::NoQuorum, .. }), Some(open)) => Err(open),
         (said, _) => said,
     }
@@ -408,8 +414,8 @@ fn no_answer() -> Failure {
     Failure::new(Exit::NoQuorum, "NO_QUORUM", "pool", "no host has the current state")
 }
 
-/// Returns whether to fail over: the host is unavailable, or the connection broke (the status then has a local source
-/// error).
+/// Returns whether to retry a call on another host: the host is unavailable, or the connection broke. A broken
+/// connection shows as a status with a source error.
 fn is_unserved(status: &Status) -> bool {
     status.code() == tonic::Code::Unavailable || std::error::Error::source(status).is_some()
 }

@@ -36,9 +36,9 @@ impl Authority {
 /// A mock host and its response to each call.
 #[derive(Clone)]
 struct Host {
-    /// Error to return for every call, or `None` to succeed.
+    /// Produces the error with which this mock host refuses every call; `None` lets calls succeed.
     refusal: Option<fn() -> Status>,
-    /// Age of the pool state that responses report, in milliseconds, if the host simulates a partition.
+    /// Age in milliseconds of the stale pool state that this mock host reports; `None` unless it simulates a partition.
     age_ms: Option<u64>,
     /// Request ids received so far, shared by all hosts of a test.
     seen: Arc<Mutex<Vec<String>>>,
@@ -235,7 +235,7 @@ async fn a_host_that_is_cut_off_is_asked_last_and_its_answer_is_dated() {
     let client = lab.client();
     let start = Instant::now();
     let show = || call!(client, PoolServiceClient, show, PoolShowRequest {});
-    // After trying all hosts, the client uses the newest stale answer.
+    // If no host has current state, the client tries them all and uses the least stale answer.
     assert_eq!(show().await.unwrap().name, "60000 ms ago");
     let since_ms = freshness::since_ms().unwrap();
     assert!(since_ms.abs_diff(freshness::time_of(Duration::from_mins(1))) < 5_000, "{since_ms}");

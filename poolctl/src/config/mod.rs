@@ -22,7 +22,7 @@ use std::{
 /// Maximum size of a configuration file. Three PEM blocks and a list of addresses are far smaller.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
-/// Maximum number of cached addresses, which is more than a pool has hosts.
+/// Maximum number of host addresses cached in the configuration file; more than any pool has hosts.
 const ADDRESSES_MAX: usize = 256;
 
 /// Contents of the configuration file.
@@ -46,7 +46,7 @@ pub struct Config {
 }
 
 impl std::fmt::Debug for Config {
-    /// Omits the credentials, so that they can't end up in a log.
+    /// Formats the configuration without its credentials, so that they can't end up in a log.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config").field("addresses", &self.addresses).finish_non_exhaustive()
     }
@@ -199,8 +199,8 @@ impl HostsFile {
         contents.map(|contents| contents.addresses).unwrap_or_default()
     }
 
-    /// Saves the addresses if they have changed. Write errors are ignored, since they only make the next failover
-    /// slower.
+    /// Saves the addresses of the pool's hosts if they have changed. Write errors are ignored, since they only make the
+    /// next failover slower.
     pub fn write(&self, addresses: &[SocketAddr]) {
         if addresses.is_empty() || addresses == self.read() {
             return;
@@ -216,7 +216,7 @@ impl HostsFile {
     }
 }
 
-/// Merges two address lists, learned addresses first, without duplicates.
+/// Merges the host addresses learned from the pool with the configured ones, in that order and without duplicates.
 #[must_use]
 pub fn merge(learned: Vec<SocketAddr>, configured: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut seen = HashSet::new();

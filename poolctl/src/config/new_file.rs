@@ -11,7 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Space to reserve for a configuration before the pool is changed. Its certificates take a few KiB.
+/// Disk space in bytes to reserve for a new configuration file before asking the pool for the credentials that go into
+/// it. The certificates take a few KiB.
 const RESERVED_BYTES: usize = 32 << 10;
 
 /// An output file that gets its name only when it is finished. Only its owner can read it, because most such files hold
@@ -69,7 +70,8 @@ impl NewFile {
         Ok(Self { path, new, written: 0, old })
     }
 
-    /// Reserves space for a configuration, so that a full disk is detected early.
+    /// Reserves disk space in the new configuration file, so that a full disk is detected before the content is
+    /// written.
     ///
     /// # Errors
     /// Fails if the space can't be allocated.

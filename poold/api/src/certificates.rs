@@ -32,7 +32,7 @@ const USER_NOTICE_MS: u64 = 30 * DAY_MS;
 /// Warning period before the CA expires. Every user needs a new certificate before the CA is replaced.
 const CA_NOTICE_MS: u64 = 90 * DAY_MS;
 
-/// Remaining validity below which the expiry reminder becomes an urgent alert.
+/// Remaining validity of a certificate, in milliseconds, below which its expiry reminder becomes an urgent alert.
 const URGENT_MS: u64 = 7 * DAY_MS;
 
 /// Interval between checks for expiring certificates.
@@ -125,10 +125,11 @@ async fn learn(consensus: &Consensus, name: String, ends_ms: u64) {
     }
 }
 
-/// Records the expiry of certificates that users present, and the use of web sessions, in the pool state.
+/// Records two things in the pool state: when the certificates that users present expire, and when web sessions were
+/// last used.
 #[derive(Debug, Clone, Default)]
 pub struct CredentialTracker {
-    /// A certificate expiry is being proposed; concurrent calls skip their own proposal.
+    /// Set while a certificate's expiry time is being proposed to Raft; concurrent calls skip their own proposal.
     is_busy: Arc<AtomicBool>,
     /// Set while a web session's last use is being proposed to Raft; concurrent calls skip their own proposal.
     is_using: Arc<AtomicBool>,

@@ -10,7 +10,7 @@ use poold_core::sessions::COOKIE;
 use proto::v1::{HostReport, ProcessLog};
 use std::fs;
 
-/// Maximum bytes of the daemon's log in a report, about two thousand lines.
+/// Maximum bytes of the daemon's log in a support report, about two thousand lines.
 const LOG_BYTES_MAX: u64 = 256 << 10;
 
 /// Maximum bytes of each VM process's log in a report; a running VM logs little.
@@ -19,7 +19,7 @@ const PROCESS_LOG_BYTES_MAX: u64 = 8 << 10;
 /// Maximum bytes of all VM process logs together in a report.
 const PROCESS_LOGS_BYTES_MAX: usize = 128 << 10;
 
-/// Maximum bytes of metrics in a report; those of a pool with thousands of volumes are truncated.
+/// Maximum bytes of metrics in a support report. The metrics of a pool with thousands of volumes are truncated.
 const METRICS_BYTES_MAX: usize = 512 << 10;
 
 /// Prefixes of the secrets to redact: join tokens, access tokens, authorization headers, session cookies and PEM
@@ -43,7 +43,7 @@ impl Reporter {
         Self { sources }
     }
 
-    /// Builds a current report. Blocks on file I/O.
+    /// Builds this host's diagnostic report from its current state. Blocks on file I/O.
     #[must_use]
     pub fn now(&self) -> HostReport {
         let context = &self.sources.context;

@@ -28,10 +28,11 @@ use tonic::{Code, Status};
 /// How long a port opened for a reachability probe keeps answering; the prober times out sooner.
 const OPEN_TIME: Duration = Duration::from_secs(5);
 
-/// Evacuation progress messages queued for a slow reader; each VM produces one or two.
+/// Maximum number of progress messages of a host evacuation that are queued for a slow client. Each VM produces one or
+/// two.
 const QUEUED_STEPS: usize = 1_024;
 
-/// Source of the facts that only this host knows: its stores, processes and metrics.
+/// Provides information that is local to this host and not in the pool state: its stores, processes and metrics.
 #[derive(Clone)]
 pub struct LocalFacts {
     context: NodeContext,
@@ -119,8 +120,8 @@ impl LocalFacts {
         self.stores.server(id)
     }
 
-    /// Returns the current facts. Disk usage covers only the first store; the pool state records the usage of the
-    /// others.
+    /// Returns this host's current status for the API: open volumes, guest NICs and space usage. Disk usage covers only
+    /// the first store; the pool state records the usage of the others.
     #[must_use]
     pub fn now(&self) -> AgentFacts {
         let (mut open, mut guests) = (Vec::new(), Vec::new());
@@ -191,7 +192,7 @@ impl Facts {
     pub fn used_bytes(&self, host: HostId, volume: VolumeId) -> Option<u64> {
         let facts = self.0.get(&host)?;
         let of = facts.replicas.iter().find(|replica| replica.volume_id == volume.0);
-        // A replica that was never written is not listed and uses no space.
+        // Report 0 for a replica that the host doesn't list: it was never written and uses no space.
         Some(of.map_or(0, |replica| replica.used_bytes))
     }
 
@@ -200,7 +201,8 @@ impl Facts {
     pub fn guest_addresses(&self, host: HostId, vm: VmId, mac: &[u8]) -> &[String] {
         let guests = self.0.get(&host).into_iter().flat_map(|facts| &facts.guests);
         let mut nics = guests.filter(|guest| guest.vm_id == vm.0).flat_map(|guest| &guest.nics);
-        // Take the last match: during a migration the VM may have two processes on the host, and the newer is last.
+        // Take the last matching NIC. During a migration the VM may have two processes on the host, and the newer one
+        // is listed last.
         nics.rfind(|nic| nic.mac == mac).map_or(&[], |nic| &nic.addresses)
     }
 

@@ -90,7 +90,7 @@ fn resolve_request(
         policy,
         bandwidth_bytes_per_s: request.bandwidth_bytes_per_s,
         downtime_ms: request.downtime_ms,
-        // A count that doesn't fit in a byte saturates, and is then rejected as above the limit.
+        // Saturate a connection count above 255, so that it is rejected later as exceeding the limit.
         connections: u8::try_from(request.connections).unwrap_or(u8::MAX),
     };
     Ok(ResolvedMigration { vm: vm?.id, target, options })
@@ -217,7 +217,7 @@ impl MigrationService for MigrationApi {
     async fn watch(&self, request: Request<MigrationRef>) -> Result<Response<Self::WatchStream>, Status> {
         require_user(&request)?;
         let id = MigrationId(request.get_ref().id);
-        // Read a fresh state, since another host may have created the migration just now.
+        // Look the migration up in an up-to-date pool state, since it may have just been created through another host.
         views::found(self.context.fresh().await.migration(id))?;
         let (sender, receiver) = mpsc::channel(QUEUED_UPDATES);
         tokio::spawn(watch(self.context.clone(), self.agents.clone(), id, sender));

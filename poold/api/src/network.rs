@@ -24,7 +24,7 @@ use std::{
 };
 use tonic::{Request, Response, Status};
 
-/// gRPC service `NetworkService`.
+/// Implements `NetworkService`, which manages the pool's VM networks.
 pub struct NetworkApi {
     context: NodeContext,
 }
@@ -39,7 +39,7 @@ impl NetworkApi {
 pub fn network(state: &PoolState, network: &Network) -> v1::Network {
     let on_it =
         |vm: &&Vm| vm.running_spec().nics.iter().chain(&vm.spec.nics).any(|nic| nic.network == network.id);
-    // Guests get their DHCP settings at boot, so those started before the last change still have the old ones.
+    // Find the VMs that still use the network's old DHCP settings: those that booted before the last change.
     let asked_before = |vm: &&Vm| vm.is_reported_running() && vm.running_since_ms < network.notified_ms;
     let mut view = v1::Network {
         id: network.id.0,
@@ -273,8 +273,8 @@ impl NetworkService for NetworkApi {
         let meta = request.meta.take();
         let create = create_command(request)?;
         let state = self.context.read().await?;
-        // Skip the subnet checks for a retry, which gets its original outcome, and for a duplicate name, which is the
-        // more useful error.
+        // Skip the subnet checks in two cases: a retried request must get its original outcome, and a duplicate network
+        // name is the more useful error to report.
         let is_repeated = meta.as_ref().is_some_and(|meta| state.requests.get(&meta.request_id).is_some());
         if !is_repeated && state.networks.values().all(|network| network.name != create.name) {
             let checked = state
@@ -320,7 +320,8 @@ impl NetworkService for NetworkApi {
             Err(id) => return Ok(Response::new(network(&before, views::found(before.network(id))?))),
         };
         let set = set_command(request, found)?;
-        // Skip this check if the change is invalid, e.g. at too low a feature level; the proposal below reports that.
+        // If the network's addressing changes, check the new subnet against this host. Skip this for an invalid change
+        // (e.g. at too low a feature level), which the proposal below rejects.
         if let Ok(after) = before.changed_network(&set)
             && after.addressing != found.addressing
         {

@@ -60,8 +60,9 @@ pub async fn from_pool(
     reports.collect()
 }
 
-/// Returns the hosts that a joining host must be able to reach: those that answer this host now, since a stopped daemon
-/// still counts as up for a while. Witnesses are omitted; they have no block store, and Raft reaches them anyway.
+/// Returns the hosts that a joining host must be able to reach. Only hosts that this host can reach right now are
+/// included, because a stopped daemon still counts as up for a while. Witnesses are omitted: they have no block store,
+/// and Raft reaches them anyway.
 pub async fn peers(state: &PoolState) -> Vec<HostAddress> {
     let hosts = state.members().filter(|host| host.is_up() && !host.is_witness());
     let port = |host: &Host| Some(Port { protocol: Protocol::Tcp, address: host.address.parse().ok()? });
@@ -100,7 +101,8 @@ pub async fn migration_obstacles(
             || "; `migration_ports` in poold.toml limits the ports".to_owned(),
             |(first, last)| format!("; migrations use the ports {first} to {last}"),
         );
-        // The target opened the port for this probe, so a refused port also means that a firewall blocks it.
+        // Treat a refused UDP probe as blocked too: the target is listening on the port, so only a firewall can refuse
+        // it.
         let is_open = reached.blocked_udp.is_empty() && reached.refused_udp.is_empty();
         let (from, to) = (name(source), name(target));
         let way = NetworkPath { protocol: Protocol::Udp, from: &from, to: &to, address: &address };

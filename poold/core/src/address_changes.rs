@@ -14,7 +14,6 @@ const FILE: &str = "moved";
 /// A host whose address has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovedHost {
-    /// ID of the host.
     pub host: HostId,
     /// The host's old address, as still recorded in the pool state.
     pub from: String,
@@ -42,7 +41,7 @@ impl MovedHost {
 pub fn save(data_dir: &Path, hosts: &[MovedHost]) -> io::Result<()> {
     let mut text = String::new();
     for MovedHost { host, from, to } in hosts {
-        // Writing to a string does not fail.
+        // Ignore the result, since writing to a `String` can't fail.
         let _ = writeln!(text, "{} {from} {to}", host.0);
     }
     write_private(&data_dir.join(FILE), text.as_bytes())
@@ -55,7 +54,7 @@ pub fn load(data_dir: &Path) -> Vec<MovedHost> {
     text.lines().filter_map(MovedHost::parse).collect()
 }
 
-/// Replaces the old addresses in `others` with the recorded new ones.
+/// Updates the host addresses in `others` according to the address changes recorded in `noted`.
 pub fn redirect(noted: &[MovedHost], others: &mut [(HostId, String)]) {
     for (host, address) in others {
         if let Some(moved) = noted.iter().find(|moved| moved.host == *host && moved.from == *address) {
@@ -64,7 +63,7 @@ pub fn redirect(noted: &[MovedHost], others: &mut [(HostId, String)]) {
     }
 }
 
-/// Makes this host's clients use the saved new addresses of other hosts.
+/// Points this host's gRPC clients at the other hosts' new addresses, as saved in the data directory.
 pub fn follow(data_dir: &Path, consensus: &Consensus) {
     let state = consensus.local();
     for moved in load(data_dir).into_iter().filter(|moved| moved.still_applies(&state)) {
@@ -85,7 +84,7 @@ pub async fn forget(context: NodeContext) {
         known = known => if known.is_err() { return },
         () = context.shutdown.cancelled() => return,
     }
-    // Ignore errors: a leftover file of address changes is harmless.
+    // Ignore a failure to remove the file: its address changes no longer apply, so it is harmless.
     let _ = fs::remove_file(context.data_dir.join(FILE));
 }
 

@@ -120,8 +120,8 @@ pub fn certificate_in(extensions: &http::Extensions) -> Option<Vec<u8>> {
     certificates.first().map(|first| first.to_vec())
 }
 
-/// Returns whether the caller would keep access if only this CA were trusted: its certificate was signed by this CA, or
-/// it uses no certificate.
+/// Returns whether the caller would keep access if only the CA `ca_pem` were trusted, i.e. it presented a certificate
+/// signed by that CA or no certificate.
 #[must_use]
 pub fn shows_certificate_of(extensions: &http::Extensions, ca_pem: &str) -> bool {
     let info = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();

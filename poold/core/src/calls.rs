@@ -75,7 +75,7 @@ impl BufferedRequest {
         &self.content
     }
 
-    /// Returns a new copy of the request.
+    /// Builds a new HTTP request from the buffered head and body, so that the call can be served again.
     pub fn request(&self) -> Request<Body> {
         Request::from_parts(self.parts.clone(), Body::new(Full::new(self.content.clone())))
     }

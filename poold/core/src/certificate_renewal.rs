@@ -117,7 +117,7 @@ fn is_good(leaf: &CertificateDer<'_>, settings: &Settings, names: &[String], now
 pub struct IdentityTask {
     /// Source of the pool state, which holds the trusted CAs.
     pub consensus: Consensus,
-    /// The identity files on disk.
+    /// Directory that holds this host's key and certificates.
     pub dir: IdentityDir,
     /// The identity that the daemon currently presents.
     pub identity: SharedIdentity,
@@ -194,8 +194,8 @@ impl IdentityTask {
         }
     }
 
-    /// Switches to the key that the pool state has for this host. `poold rekey` writes it to disk right after the pool
-    /// accepts it.
+    /// Switches to the host key that the pool state lists, if it is on disk yet. `poold rekey` writes a new key to disk
+    /// right after the pool accepts it.
     fn adopt_key(&self, state: &PoolState) -> Result<KeyOnDisk, RenewalError> {
         let Some(known) = state.hosts.get(&self.consensus.host_id()).map(|host| &host.public_key) else {
             return Ok(KeyOnDisk::Present);
@@ -218,8 +218,8 @@ impl IdentityTask {
     fn renew(&self, state: &PoolState) -> Result<(), RenewalError> {
         let present = self.identity.current();
         let host = self.consensus.host_id();
-        // Wait until this host is in the state: a new host replays older entries, which may name a CA that is no longer
-        // trusted.
+        // Don't renew until this host appears in the pool state: a new host first replays old log entries, which may
+        // name a CA that is no longer trusted.
         let Some(names) = state.hosts.get(&host).map(names_of_host) else { return Ok(()) };
         if let Some(next) = due(&state.settings, (host, &names), &present, crate::faults::clock::now())? {
             // Save the new certificate before presenting it, so that it survives a crash.

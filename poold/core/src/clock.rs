@@ -22,11 +22,11 @@ const SLEW: u32 = 10;
 /// Maximum difference at which two clocks are considered to agree.
 pub const TOLERANCE: Duration = Duration::from_secs(5);
 
-/// Time for which the hosts must keep reporting a changed time before the pool's clock accepts it, because a delayed
-/// message looks like a clock that is behind.
+/// How long the hosts must keep reporting a jump in time before the pool's clock follows it. The wait is needed because
+/// a delayed message looks like a clock that is behind.
 const CONFIRMATION: Duration = Duration::from_millis(1_500);
 
-/// How long the time that the hosts agree on stays valid without an update; longer than a leader election.
+/// How long the last pool time that the hosts agreed on stays valid without an update; longer than a leader election.
 const AGREEMENT_LIFE: Duration = Duration::from_secs(60);
 
 static CLOCK: Mutex<Option<PoolClock>> = Mutex::new(None);
@@ -55,7 +55,8 @@ pub fn pool_ms() -> u64 {
     milliseconds(with_clock(|clock, running, wall| clock.read(running, wall)))
 }
 
-/// Feeds the Unix time that the hosts currently agree on, in milliseconds, to the pool's clock.
+/// Gives the pool's clock the Unix time, in milliseconds, on which the hosts currently agree. The clock may be stepped
+/// to it.
 pub fn agree(agreed_ms: u64) {
     let step = with_clock(|clock, running, wall| {
         let before = clock.read(running, wall);
@@ -98,7 +99,7 @@ pub fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A wall-clock time, paired with the monotonic time at which it was valid.
+/// A wall-clock time together with the reading of the monotonic clock at the same moment.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
     running: Duration,
@@ -121,11 +122,11 @@ impl Reading {
 struct PoolClock {
     /// Monotonic time at which the pool clock was last read.
     read_at: Duration,
-    /// The pool's time when this clock was last read.
+    /// The value of the pool clock at `read_at`.
     time: Duration,
-    /// The last accepted reading of the time on which the pool's hosts agree.
+    /// The last accepted reading of the pool time, which is the time that the hosts' clocks agree on.
     agreed: Option<Reading>,
-    /// First report of a pool time that deviates from `agreed`, held until it is confirmed.
+    /// A reading that deviates from `agreed`. It is held here until a later reading confirms it.
     candidate: Option<Reading>,
 }
 
@@ -146,8 +147,8 @@ impl PoolClock {
         self.time
     }
 
-    /// Processes a report of the wall-clock time that the hosts agree on. The clock must have just been read at
-    /// `running`.
+    /// Adjusts the clock to a report of the wall-clock time that the pool's hosts agree on. The caller must have just
+    /// called `read` with the same `running`.
     fn agree(&mut self, running: Duration, time: Duration) {
         let reported = Reading { running, time };
         if self.agreed.is_some_and(|agreed| !agreed.agrees_with(reported)) {
@@ -185,14 +186,15 @@ mod tests {
         let day = 24 * 3600;
         let mut clock = PoolClock::new(s(0), s(10 * day));
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
-        // Reading the clock again at the same instant doesn't slew it any further.
+        // A second read with no time elapsed doesn't slew the pool clock further towards the wall clock.
         assert_eq!(clock.read(s(100), s(13 * day)), s(10 * day + 110));
         assert_eq!(clock.read(s(200), s(7 * day)), s(10 * day + 200));
         // A small offset from the wall clock is eliminated completely by slewing.
         assert_eq!(clock.read(s(300), s(10 * day + 305)), s(10 * day + 305));
     }
 
-    /// Reads the clock, feeds it the time that the hosts agree on, and returns the clock's resulting time.
+    /// Reads `clock`, tells it that the hosts agree on the time `agreed`, and returns its next reading. All arguments
+    /// are in seconds.
     fn told(clock: &mut PoolClock, running: u64, wall: u64, agreed: u64) -> Duration {
         clock.read(s(running), s(wall));
         clock.agree(s(running), s(agreed));
@@ -213,10 +215,12 @@ mod tests {
     fn a_change_of_the_agreed_time_needs_confirmation() {
         let mut clock = PoolClock::new(s(0), s(1_000));
         assert_eq!(told(&mut clock, 1, 1_001, 1_001), s(1_001));
-        // The clock must ignore a stale time report, such as one queued while the daemon was stopped.
+        // The pool clock must ignore a stale report of the pool's time, e.g. one that was queued while the daemon was
+        // stopped.
         assert_eq!(told(&mut clock, 30, 1_030, 1_002), s(1_030));
         assert_eq!(told(&mut clock, 31, 1_031, 1_031), s(1_031));
-        // The clocks of all hosts jump forward; the pool's clock follows only after a second report confirms the jump.
+        // Advance the clocks of all hosts abruptly. The pool's clock must follow only after a second report confirms
+        // the jump.
         assert_eq!(told(&mut clock, 32, 8_032, 8_032), s(1_032));
         assert_eq!(told(&mut clock, 34, 8_034, 8_034), s(8_034));
     }

@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a committed entry to be applied on this host.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Delay between attempts to catch up with the pool.
+/// Delay between attempts to bring this host's copy of the pool state up to date.
 const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 
 /// The shared context of this host's daemon. Clones share it.
@@ -74,7 +74,7 @@ pub enum ReportError {
     /// The Raft proposal was rejected or timed out.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The entry was committed, but this host has not applied it in time.
+    /// The Raft log entry was committed, but this host did not apply it before the timeout.
     #[error("entry {index} is committed but not applied here yet")]
     Lagging {
         /// Log index of the committed entry.
@@ -98,11 +98,11 @@ impl NodeContext {
         read.unwrap_or(Err(ReadError::NoQuorum)).map_err(Status::from)
     }
 
-    /// Waits until this host has applied everything committed before the call. Returns false if the daemon shuts down
-    /// first.
+    /// Waits until this host has applied all Raft entries committed before the call. Returns false if the daemon shuts
+    /// down first.
     ///
-    /// A restarted daemon begins with an old state, while local processes, replicas and images may be newer. Nothing
-    /// may be stopped or removed before it has caught up.
+    /// A restarted daemon begins with an outdated pool state, while local processes, replicas and images may be newer.
+    /// The daemon must not stop or remove any of them before it has caught up.
     pub async fn caught_up(&self) -> bool {
         loop {
             tokio::select! {
@@ -159,14 +159,15 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Proposes a report from this host, only logging a failure; the caller reports again if the fact still holds.
+    /// Proposes `command`, which reports something that this host has observed. A failure is only logged; the caller
+    /// repeats the report if it is still true.
     pub async fn report(&self, command: Command) {
         tracing::debug!(?command, "proposing");
         log_report(self.try_report(command).await);
     }
 
-    /// Proposes a decision that this host made as leader of `term`, if it is still that leader. A failure is only
-    /// logged; the decision is made again if it is still due.
+    /// Proposes a command that this host decided on as leader of `term`, provided it is still leader in that term. A
+    /// failure is only logged, because the leader decides on the command again if it is still due.
     pub async fn report_as_leader(&self, term: u64, command: Command) {
         tracing::debug!(?command, term, "proposing as leader");
         let meta = ProposeMeta { request_id: None, principal: self.host.to_string() };

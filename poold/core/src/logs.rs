@@ -143,7 +143,8 @@ pub struct Line(LogWriter);
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if let Some(file) = &self.0.file {
-            // Ignore errors: a full disk must neither keep the line from standard error nor stop the daemon.
+            // Ignore log file errors: on a full disk, the daemon must keep running and still write the line to standard
+            // error.
             let _ = file.lock().unwrap_or_else(PoisonError::into_inner).write(line);
         }
         io::stderr().write_all(line)?;

@@ -18,18 +18,19 @@ use std::{
 };
 use tokio::net::{TcpStream, UdpSocket};
 
-/// The largest common jumbo frame MTU. Loopback and InfiniBand allow more, but no switch has to carry that.
+/// Largest packet size to probe: the largest common jumbo frame MTU. Loopback and InfiniBand allow more, but switches
+/// need not.
 const PACKET_BYTES_MAX: u32 = 9_216;
 
 /// IP packet sizes to try if full-size packets get no answer. The last is IPv6's minimum MTU, which just holds a QUIC
 /// packet.
 const USUAL_BYTES: [u32; 11] = [9_000, 8_900, 4_000, 2_000, 1_500, 1_496, 1_492, 1_450, 1_420, 1_400, 1_280];
 
-/// Timeout for one answer, and number of datagrams sent per size to tolerate packet loss.
+/// Timeout for the answer to one MTU probe, and number of probes sent for each packet size to tolerate packet loss.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 const TRIES: u32 = 4;
 
-/// Timeout for the TCP connection that reveals the negotiated segment size.
+/// Timeout for the TCP connection with which a path MTU probe learns the negotiated maximum segment size.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const UDP_HEADER_BYTES: u32 = 8;
@@ -46,8 +47,8 @@ pub enum Verdict {
     Carries,
     /// The peer answers no probe, not even a small datagram.
     Silent,
-    /// Full-size packets are lost, but TCP has negotiated smaller ones or is not used, and QUIC discovers the limit
-    /// itself.
+    /// Full-size packets are lost, but connections work: TCP has negotiated smaller segments or is not used, and QUIC
+    /// discovers the path MTU itself.
     Limited,
     /// Full-size TCP segments are lost, so TCP connections stall.
     Stalls,
@@ -64,7 +65,7 @@ pub fn verdict(path: &PathMtu) -> Verdict {
     }
 }
 
-/// Describes a path that loses large packets. `from` and `to` have the form `host h1`.
+/// Returns a message that says that a network path drops large packets. `from` and `to` have the form `host h1`.
 #[must_use]
 pub fn loss(path: &PathMtu, from: &str, to: &str) -> String {
     let PathMtu { address, sent_bytes, carried_bytes, .. } = path;
@@ -82,7 +83,7 @@ pub fn remedy(path: &PathMtu) -> String {
     )
 }
 
-/// Returns the problem and remedy if TCP stalls on a path, and `None` otherwise.
+/// Describes the problem and its remedy if an MTU mismatch stalls TCP between two hosts; otherwise returns `None`.
 #[must_use]
 pub fn stall(path: &PathMtu, from: &str, to: &str) -> Option<String> {
     (verdict(path) == Verdict::Stalls).then(|| format!("{}: {}", loss(path, from, to), remedy(path)))
@@ -163,7 +164,7 @@ fn forbid_fragments(socket: &UdpSocket, address: SocketAddr) -> io::Result<()> {
         SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_DO),
     };
     let len = libc::socklen_t::try_from(size_of_val(&value)).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open, and the value of this length lives through the call.
+    // SAFETY: the descriptor is open, and `value` is `len` bytes long and outlives the call.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), len) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -196,7 +197,7 @@ unsafe fn option<T>(socket: RawFd, level: libc::c_int, name: libc::c_int) -> io:
 mod tests {
     use super::*;
 
-    /// Starts a peer that behaves as if its link carried only IPv4 packets up to this size.
+    /// Starts a UDP responder that ignores IPv4 packets larger than `packet_bytes_max`, like a link with that MTU.
     async fn peer(packet_bytes_max: usize) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();

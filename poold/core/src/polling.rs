@@ -16,7 +16,7 @@ pub fn next(interval: Duration) -> Sleep {
     sleep_until(due(interval))
 }
 
-/// Returns the time of the next aligned tick of `interval`.
+/// Returns the next instant that is a whole multiple of `interval` after the shared `ORIGIN`.
 #[must_use]
 pub fn due(interval: Duration) -> Instant {
     let now = Instant::now();
@@ -37,7 +37,7 @@ impl PollTimer {
         Self { interval, due: Instant::now() }
     }
 
-    /// Makes the next tick due immediately.
+    /// Makes the next poll due immediately instead of after the interval.
     pub fn hurry(&mut self) {
         self.due = Instant::now();
     }

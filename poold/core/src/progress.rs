@@ -35,7 +35,7 @@ pub struct Progress {
 }
 
 impl ProgressBook {
-    /// Registers a task that will process `total_bytes`.
+    /// Starts tracking the progress of a task that will process `total_bytes`.
     #[must_use]
     pub fn begin(&self, task: TaskId, total_bytes: u64) -> Progress {
         let work = Arc::new(Work { done_bytes: AtomicU64::new(0), total_bytes, begun: Instant::now() });
@@ -62,8 +62,8 @@ impl ProgressBook {
 }
 
 impl Progress {
-    /// Records that the task has reached this byte offset. Progress never decreases, even if reports arrive out of
-    /// order.
+    /// Records that the task has processed its data up to offset `byte`. Progress never decreases, even if reports
+    /// arrive out of order.
     pub fn reached(&self, byte: u64) {
         self.work.done_bytes.fetch_max(byte.min(self.work.total_bytes), Ordering::Relaxed);
     }

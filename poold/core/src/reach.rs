@@ -43,9 +43,9 @@ impl fmt::Display for Protocol {
 /// A TCP or UDP port to probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Port {
-    /// The port's transport protocol.
+    /// Whether the port is probed over TCP or UDP.
     pub protocol: Protocol,
-    /// The IP address and port number.
+    /// IP address and port number to probe.
     pub address: SocketAddr,
 }
 
@@ -56,7 +56,7 @@ pub enum Reach {
     Open,
     /// The probe was refused, either by a kernel with no listener on the port or by a firewall that rejects.
     Refused,
-    /// The probe timed out or found no route, so something on the path drops it.
+    /// The probe timed out or found no route, so something on the network path is dropping the traffic.
     Blocked,
 }
 
@@ -84,12 +84,12 @@ pub struct NetworkPath<'a> {
     pub from: &'a str,
     /// Description of the receiving host for messages, e.g. `host h2`.
     pub to: &'a str,
-    /// The address and port on the receiving host.
+    /// IP address and port of the receiving host.
     pub address: &'a str,
 }
 
 impl NetworkPath<'_> {
-    /// Returns the message that a firewall blocks this path, with the remedy.
+    /// Returns the error message for a firewall that blocks this network path, including the remedy.
     #[must_use]
     pub fn blocked(self) -> String {
         let Self { protocol, from, to, address } = self;
@@ -98,8 +98,8 @@ impl NetworkPath<'_> {
         )
     }
 
-    /// Returns the message for a refusal on a port where poold should listen. `daemon` is the probe result for that
-    /// host's API port, which distinguishes a firewall from a stopped daemon.
+    /// Returns the message for a connection that was refused on a port where poold should listen. `daemon` is the
+    /// result of probing the same host's API port, which distinguishes a firewall from a stopped daemon.
     #[must_use]
     pub fn refused(self, daemon: Reach) -> String {
         let Self { protocol, from, to, address } = self;
@@ -148,7 +148,7 @@ async fn udp(address: SocketAddr) -> io::Result<()> {
 /// reply.
 pub(crate) fn probe_datagram() -> [u8; DATAGRAM_BYTES] {
     let mut datagram = [0; DATAGRAM_BYTES];
-    // Layout: long header, version, and two connection IDs of eight bytes each.
+    // Fill in the QUIC long header: flags, the reserved version, and two random connection IDs of eight bytes each.
     datagram[..6].copy_from_slice(&[0xC0, 0x1A, 0x2A, 0x3A, 0x4A, 8]);
     datagram[6..14].copy_from_slice(&rand::random::<[u8; 8]>());
     datagram[14] = 8;
@@ -163,7 +163,7 @@ pub async fn answer_for(socket: UdpSocket, time: Duration) {
     let answers = async {
         for _ in 0..ANSWERS_MAX {
             if let Ok((DATAGRAM_BYTES, sender)) = socket.recv_from(&mut datagram).await {
-                // Ignore send errors: the prober retries.
+                // Ignore send errors: the probing host retries.
                 let _ = socket.send_to(b"pool", sender).await;
             }
         }

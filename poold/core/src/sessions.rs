@@ -23,10 +23,12 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, header};
 /// host.
 pub const COOKIE: &str = "__Host-pool-session";
 
-/// Request header that carries the session's binding.
+/// Request header that carries the session's binding: a random value from the page's storage, without which the session
+/// cookie is invalid.
 pub const BINDING_HEADER: &str = "pool-session-binding";
 
-/// Lifetime of a failover pass in milliseconds; the web console gets a new one every minute.
+/// Lifetime in milliseconds of a failover pass, with which the web console continues its session on another host. The
+/// console gets a new pass every minute.
 pub const PASS_MS: u64 = 3 * 60_000;
 
 fn mac(state: &PoolState, purpose: &str, session: &AccessToken, ends_ms: u64, binding: &[u8]) -> Hash {
@@ -45,7 +47,8 @@ fn pass_mac(state: &PoolState, session: &AccessToken, ends_ms: u64) -> Hash {
     mac(state, "pool 2026 session pass", session, ends_ms, &[])
 }
 
-/// Builds the `set-cookie` value for a session, tied to the binding in the login request's headers.
+/// Builds a session's `set-cookie` value. The cookie is valid only with the `pool-session-binding` header that the
+/// login request carried.
 #[must_use]
 pub fn set_cookie(state: &PoolState, session: &AccessToken, request: &HeaderMap) -> String {
     let value = format!("{:x}.{}", session.id.0, cookie_mac(state, session, request).to_hex());
@@ -90,7 +93,7 @@ pub fn session_in<'s>(headers: &HeaderMap, state: &'s PoolState, now_ms: u64) ->
     cookies(headers).find_map(|value| {
         let (id, given) = value.split_once('.')?;
         let session = session(state, u64::from_str_radix(id, 16).ok()?, now_ms)?;
-        // `blake3::Hash` compares in constant time.
+        // Compare the cookie's MAC as a `blake3::Hash`, whose `==` runs in constant time.
         (Hash::from_hex(given).ok()? == cookie_mac(state, session, headers)).then_some(session)
     })
 }
@@ -103,14 +106,14 @@ pub fn bearer_of(state: &PoolState, session: &AccessToken) -> Option<Bearer> {
     Some(Bearer { principal, role: role.min(session.role) })
 }
 
-/// Creates a pass with which the web console can continue its session on another host.
+/// Creates a short-lived failover token, with which the web console can continue its session on another host.
 #[must_use]
 pub fn pass_of(state: &PoolState, session: &AccessToken, now_ms: u64) -> String {
     let ends_ms = now_ms.saturating_add(PASS_MS);
     format!("{:x}.{ends_ms:x}.{}", session.id.0, pass_mac(state, session, ends_ms).to_hex())
 }
 
-/// Returns the session that a pass belongs to, or `None` if the pass is malformed, forged or expired.
+/// Returns the session that a failover pass belongs to, or `None` if the pass is malformed, forged or expired.
 #[must_use]
 pub fn session_of_pass<'s>(state: &'s PoolState, pass: &str, now_ms: u64) -> Option<&'s AccessToken> {
     let mut parts = pass.split('.');

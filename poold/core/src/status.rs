@@ -22,11 +22,11 @@ pub fn reason(status: &Status) -> String {
 pub trait Refusal: std::fmt::Display {
     /// Returns the class of the refusal, which determines the gRPC code.
     fn class(&self) -> RejectionClass;
-    /// Returns the stable, upper-case reason code.
+    /// Returns the refusal's reason code, a stable upper-case identifier.
     fn reason_code(&self) -> &'static str;
-    /// Returns the name of the object concerned.
+    /// Returns the name of the object that the refusal concerns.
     fn object(&self) -> String;
-    /// Returns advice on how the operator can resolve the refusal.
+    /// Returns advice that tells the operator how to fix the cause of the rejected request.
     fn remedy(&self) -> String;
 }
 

@@ -16,7 +16,7 @@ pub struct TransferSessions {
     keys: Arc<Mutex<BTreeSet<TransferKey>>>,
 }
 
-/// Guard that keeps a transfer session registered until it is dropped.
+/// Guard that keeps a session for a volume import or export registered on this host until it is dropped.
 #[derive(Debug)]
 pub struct TransferGuard {
     sessions: TransferSessions,
@@ -39,13 +39,13 @@ impl TransferSessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<TransferKey>> {
-        // Poisoning is harmless: each update is a single call that leaves the set consistent.
+        // Ignore lock poisoning: each update is a single call that leaves the key set consistent.
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl TransferGuard {
-    /// Returns the key of the transfer session.
+    /// Returns the key that identifies the guarded import or export session.
     #[must_use]
     pub fn key(&self) -> TransferKey {
         self.key

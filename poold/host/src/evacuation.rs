@@ -27,14 +27,14 @@ use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for the pool to accept the drain. After it, VMs are shut down instead of migrated.
+/// Timeout for the pool to accept the request to drain this host. If it expires, VMs are shut down instead of migrated.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which an evacuation polls while the pool state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for shut-down VMs to be placed on other hosts. The rest are recovered when this host is declared
-/// down.
+/// Time that an evacuation waits for the VMs that it shut down to be placed on other hosts. Any that are left are
+/// restarted elsewhere once this host is declared down.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between attempts to take the host out of maintenance.
@@ -43,8 +43,8 @@ const RETRY: Duration = Duration::from_secs(5);
 /// File in the data directory that records the host's maintenance state from before the evacuation.
 const MARKER_FILE: &str = "evacuated";
 
-/// The maintenance states in which a host runs VMs. Any other state results from an operator's drain, and is left
-/// unchanged.
+/// The maintenance states in which a host runs VMs. An evacuation leaves any other state unchanged, because it results
+/// from an operator's drain.
 const IN_SERVICE: [HostMaintenance; 2] = [HostMaintenance::Active, HostMaintenance::Cordoned];
 
 /// Returns the commands that restore a drained host to its previous maintenance state.
@@ -74,7 +74,8 @@ impl Evacuation {
         Self { context, supervisor, steps }
     }
 
-    /// Runs the evacuation until no process is left on this host. Migrations get at most `move_within`.
+    /// Evacuates this host until no VM process is left on it. VMs that haven't migrated within `move_within` are shut
+    /// down.
     pub async fn run(self, move_within: Duration) {
         tracing::warn!(?move_within, "this machine is shutting down; evacuating its VMs");
         self.supervisor.go_down();
@@ -87,7 +88,7 @@ impl Evacuation {
 
     fn report_step(&self, step: String) {
         tracing::info!("{step}");
-        // Ignore a client that is gone or slow; the progress message is in the log anyway.
+        // Drop the progress message if the client is gone or slow; it has been logged anyway.
         let _ = self.steps.try_send(step);
     }
 
@@ -143,7 +144,8 @@ impl Evacuation {
         };
         let vm = state.vms.get(&id).filter(|vm| vm.process_epoch() == key.epoch);
         let Some(vm) = vm else {
-            // This process is left over from a migration or is an unstarted target, so no guest runs in it.
+            // Kill the process outright: it is a leftover migration source or an unstarted target, so no guest runs in
+            // it.
             return self.supervisor.stop(key, StopMode::Kill).await;
         };
         let seconds = vm.stop_timeout_s();
@@ -156,8 +158,8 @@ impl Evacuation {
         });
     }
 
-    /// Waits until the VMs that may restart on other hosts are placed there. That is immediate only while this host can
-    /// still report that it accepts no VMs.
+    /// Waits until this host's restartable VMs are placed on other hosts. They are placed at once only if this host can
+    /// still tell the pool that it accepts no VMs.
     async fn wait_for_placement(&self) {
         let me = self.context.host;
         let waits = |state: &PoolState| {
@@ -166,7 +168,8 @@ impl Evacuation {
         };
         let mut states = self.context.consensus.watch();
         let placed = states.wait_for(|state| !waits(state));
-        // Ignore a timeout: VMs that are not placed in time are recovered like those of any host that is down.
+        // Ignore a timeout: VMs that aren't placed elsewhere in time are recovered by HA once this host is declared
+        // down.
         let _ = tokio::time::timeout(PLACE_TIMEOUT, placed).await;
     }
 
@@ -204,8 +207,8 @@ pub async fn restore_after_boot(context: NodeContext) {
         up = up => if up.is_err() { return },
         () = context.shutdown.cancelled() => return,
     }
-    // Check that the host is still out of service, since an operator may have changed that meanwhile. Check only once,
-    // because the first restore command changes it.
+    // Return the host to service only if it is still in maintenance, since an operator may have changed its state
+    // meanwhile. Read the state only once, because the first restore command changes it.
     let duty = context.consensus.local().hosts.get(&me).map(|host| host.duty);
     let is_out = duty.is_some_and(|duty| !IN_SERVICE.contains(&duty));
     let commands = before.filter(|_| is_out).map(|before| restore_commands(me, before)).unwrap_or_default();
@@ -219,7 +222,7 @@ pub async fn restore_after_boot(context: NodeContext) {
     tracing::info!(restored = is_out, "this host has started again after a system shutdown");
 }
 
-/// Proposes the commands in order, retrying each until it is accepted.
+/// Proposes `commands` to the pool one after another, retrying each after `pause` until it is accepted.
 async fn propose_in_order<F>(commands: Vec<Command>, pause: Duration, propose: impl Fn(Command) -> F)
 where
     F: Future<Output = Result<(), ReportError>>,
@@ -258,8 +261,8 @@ async fn stop_in_order<F: Future>(
     join_all(ends).await
 }
 
-/// Shuts down all processes of a host whose daemon is down, with the stop order and timeouts of its last `state`. Returns the number of
-/// guests whose power was cut.
+/// Shuts down all processes of a host whose daemon is down, using the stop order and timeouts in `state`, the last
+/// known pool state. Returns the number of guests that were powered off forcibly.
 pub async fn shut_down_without_daemon(supervisor: &Supervisor, state: &PoolState) -> usize {
     let stop = |key: ProcessKey| {
         let (mode, vm) = match key.subject {

@@ -24,7 +24,8 @@ struct StaticFacts {
     cpu: HostCpu,
 }
 
-/// Proposes each host fact whenever it differs from the pool state.
+/// Keeps this host's hardware facts, such as its CPUs and huge pages, up to date in the pool state by proposing each
+/// change.
 pub async fn run(context: NodeContext) {
     let cpus = std::thread::available_parallelism().map_or(0, |count| count.get());
     let cpu = vmm::host_cpu().unwrap_or_else(|error| {
@@ -64,8 +65,8 @@ fn at_feature_level(StaticFacts { cpus, cpu }: &StaticFacts, level: u32) -> Stat
     StaticFacts { cpus: *cpus, cpu }
 }
 
-/// Returns a command that updates the first of this host's properties (CPUs, addresses, version) that is outdated in
-/// the pool state.
+/// Returns a command that updates one outdated property of this host (CPUs, addresses or version) in the pool state, or
+/// `None` if all are current.
 fn next_update(
     context: &NodeContext,
     known: &Host,
@@ -137,15 +138,15 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
         if let Ok(program) = &found {
             supervisor.use_program(program.clone());
         }
-        // Catch up first: this host's last report may be newer than its local copy of the state.
+        // Catch up with the Raft log first, because the local pool state may not yet include this host's last report.
         is_caught_up = is_caught_up || context.caught_up().await;
         if !is_caught_up {
             return;
         }
         if let Some(report) = next_ability_report(&context, &supervisor, found.err()) {
             match context.try_report(report).await {
-                // The report was accepted. Poll again at once, to send the next one or to allow VMs to start on this
-                // host.
+                // The pool has recorded whether this host can run VMs. Poll again at once, to send any follow-up report
+                // or to start allowing VMs here.
                 Ok(()) => ticks.hurry(),
                 Err(error) => {
                     tracing::warn!(%error, "can't report to the pool whether this host can run VMs")
@@ -155,8 +156,8 @@ pub async fn watch_ability(context: NodeContext, supervisor: Supervisor, mut abi
     }
 }
 
-/// Allows or blocks process starts in the supervisor, and returns the next command to propose: it reports this host's
-/// problem, its resolution, or that a VM must boot elsewhere.
+/// Allows or blocks process starts in the supervisor according to `problem`, and returns the next command to propose.
+/// That command reports that this host can't run VMs, that it can again, or that a VM must boot elsewhere.
 fn next_ability_report(
     context: &NodeContext,
     supervisor: &Supervisor,
@@ -178,7 +179,8 @@ fn next_ability_report(
         return Some(Command::Host(HostCommand::SetHostLabels { host: me, labels }));
     }
     problem?;
-    // The supervisor now refuses to start processes, so none can appear after this list is taken.
+    // List the processes on this host. The supervisor already refuses to start new ones, so none can be missing from
+    // the list.
     let present = supervisor.present_keys();
     let is_gone = |vm: &&Vm| !present.iter().any(|key| key.is_of(vm.id));
     // While this host shuts down, relocate only VMs with automatic restart; the others wait for its next boot.

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 /// Timeout for connecting to this host's daemon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for one response; the daemon's own timeout is shorter.
+/// Timeout for one response from the local daemon. It is longer than the daemon's own request timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to keep retrying while the pool has no leader; enough for several elections.
@@ -67,7 +67,7 @@ pub async fn run(args: AdminArgs) -> Result<(), Failure> {
     let start = Instant::now();
     let made = loop {
         match make(UserServiceClient::new(channel.clone()), &args, &public_key).await {
-            // Retry with the same key, which makes the request idempotent.
+            // Retry transient errors. Each attempt sends the same public key, so the request is idempotent.
             Err(status) if is_transient(&status) && start.elapsed() < RETRY_TIMEOUT => {
                 tokio::time::sleep(RETRY).await
             }

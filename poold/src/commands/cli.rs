@@ -184,7 +184,8 @@ mod tests {
         let CliCommand::Evacuate(stops) = cli.command else { panic!("{stop}") };
         assert!(stops.if_shutting_down && stops.data == data, "{stop}");
         assert_eq!(value("NotifyAccess"), Some("exec"), "the stop command asks for more time");
-        // Restarting doesn't help after a usage error (2) or a blocked start (4).
+        // systemd must not restart the daemon after exit status 2 (usage error) or 4 (start blocked), since that can't
+        // help.
         assert_eq!(value("RestartPreventExitStatus"), Some("2 4"));
         assert_eq!(value("Restart"), Some("always"));
     }
@@ -217,7 +218,8 @@ mod tests {
     fn systemd_understands_the_shipped_unit() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("poold.service");
-        // systemd checks that the program exists, so substitute the test binary.
+        // `systemd-analyze` checks that the unit's program exists, so replace poold's path with that of the test
+        // binary.
         let here = std::env::current_exe().unwrap();
         let unit = include_str!("../../dist/poold.service").replace("/usr/bin/poold", here.to_str().unwrap());
         std::fs::write(&path, unit).unwrap();

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Interval between notifications to systemd that extend the stop timeout.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Extension of the stop timeout that each notification requests, in microseconds.
+/// Time in microseconds by which each notification to systemd asks to extend the stop timeout.
 const EXTEND_US: u32 = 60_000_000;
 
 /// Arguments of `poold evacuate`.
@@ -94,7 +94,8 @@ async fn shut_down(data: &Path, config: &HostConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the pool state that the daemon left, or returns `None` if a daemon still locks the data directory.
+/// Reads the pool state from a stopped daemon's data directory. Returns `None` if a daemon still holds the directory's
+/// lock.
 async fn last_state(data: &Path, config: &HostConfig) -> Option<PoolState> {
     let _lock = lock(data).ok()?;
     let (pool_id, host, feature_level) = (config.pool_id.as_str(), config.host(), config.feature_level());

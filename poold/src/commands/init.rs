@@ -64,8 +64,8 @@ pub async fn run(args: HostArgs, name: String, timing: TimingName) -> Result<(),
     })));
     bootstrap(data, identity, &config, command).await?;
     write_admin(data, &ca, args.listen)?;
-    // Save the configuration last, since its presence tells `serve` and another `init` that the directory is
-    // initialized.
+    // Save the configuration file last, because `poold serve` and `poold init` take its presence to mean that the data
+    // directory is initialized.
     config.save(data).map_err(|error| failed(&error))?;
     print_next(&name, &args);
     Ok(())

@@ -63,7 +63,7 @@ pub fn warn_volatile(data_dir: &Path) {
     }
 }
 
-/// Warns if VMs can't run on this host. That does not prevent membership, since it can be fixed at any time.
+/// Warns if VMs can't run on this host. The host may still join the pool, since the problem can be fixed later.
 pub fn warn_unable() {
     if let Err(problem) = Ability::of_this_host().check() {
         eprintln!("No VM can run on this host yet: {problem}");
@@ -137,7 +137,7 @@ mod tests {
         std::fs::write(&path, b"\xff\xfep\0o\0o\0l\0").unwrap();
         assert_eq!(words(&[path.to_str().unwrap()]).unwrap(), "pool", "as Windows' shell writes it");
         std::fs::write(&path, b"\xff\xfep").unwrap();
-        // Reading `/proc/self/mem` at offset 0 fails with an I/O error.
+        // Use `/proc/self/mem` as an unreadable token file: reading it at offset 0 fails with an I/O error.
         for (path, code) in [(path.to_str().unwrap(), 2), ("/proc/self/mem", 1)] {
             let failure = words(&[path]).unwrap_err();
             assert!(failure.code == code && failure.message.contains("can't be read"), "{failure:?}");

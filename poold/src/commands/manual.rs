@@ -9,7 +9,7 @@ use std::{fs, io, path::Path};
 /// Manual section for system administration commands.
 const SECTION: &str = "8";
 
-/// Extra sections of the main page that no help text provides.
+/// Sections appended to the main man page, in addition to those generated from the help text.
 const MORE: &str = r#".SH FILES
 .TP
 .I /var/lib/poold/

@@ -25,7 +25,7 @@ use std::path::Path;
 pub struct Failure {
     /// Exit code: 1 failed, 2 usage, 4 blocked, 5 no pool reached, 7 denied.
     pub code: u8,
-    /// Error message with object, cause and remedy.
+    /// Error message that names the affected object, the cause and the remedy.
     pub message: String,
 }
 

@@ -63,8 +63,8 @@ pub async fn run(args: ReaddressArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a conflict among the new addresses, which indicates a typo. `hosts` lists each host's id, name and current
-/// address.
+/// Returns an error message if a host is given two new addresses or two hosts would share one, which indicates a typo.
+/// `hosts` lists each host's id, name and current address.
 fn conflict(hosts: &[(HostId, &str, &str)], moved: &[MovedHost]) -> Option<String> {
     let mut taken: BTreeMap<String, &str> = BTreeMap::new();
     for (id, name, address) in hosts {

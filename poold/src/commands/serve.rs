@@ -43,7 +43,8 @@ pub async fn run(
     let identity_dir = IdentityDir::open(data).map_err(|error| failed(&error))?;
     let identity = SharedIdentity::new(identity_dir.load().map_err(|error| failed(&error))?);
     match last_web_identity(&identity_dir) {
-        // Load the browser certificate now, so that browsers get no certificate warning while this host starts.
+        // Load the web console's certificate early, so that browsers show no certificate warning while this host
+        // starts.
         Ok(web) => web.into_iter().for_each(|web| identity.replace_web(web)),
         Err(error) => tracing::error!(%error, "the web console certificate can't be read"),
     }
@@ -169,13 +170,13 @@ async fn level_too_new(consensus: &Consensus, supported: u32) -> u32 {
     let mut states = consensus.watch();
     match states.wait_for(|state| state.settings.feature_level > supported).await {
         Ok(state) => state.settings.feature_level,
-        // The channel closes only when consensus has failed, which the caller waits for separately.
+        // The state watch closes only when Raft has failed. The caller detects that separately, so never resolve.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Resolves if the pool's feature level is older than this release supports. Checked after the log is replayed, which
-/// may raise the level.
+/// Returns a failure if the pool's feature level is too old for this release, and otherwise never returns. Waits for
+/// the Raft log to be replayed first, since that may raise the level.
 async fn level_too_old(context: NodeContext) -> Failure {
     if context.caught_up().await {
         let level = context.consensus.local().settings.feature_level;

@@ -37,8 +37,8 @@ const RETRY: Duration = Duration::from_millis(250);
 /// Delay between retries of the connectivity check, in which every host of the pool probes this one.
 const PROBE_RETRY: Duration = Duration::from_secs(1);
 
-/// Size of the echo message, large enough to need full packets at any usual MTU, and its timeout, which is shorter than
-/// that of a call.
+/// Size and timeout of the echo request that tests the path MTU. The request fills whole packets at any usual MTU, and
+/// its timeout is shorter than that of a normal call.
 const ECHO_BYTES: usize = 20 << 10;
 const ECHO_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -50,7 +50,7 @@ pub struct JoinOptions {
     pub host_name: String,
     /// Address on which the new host listens.
     pub listen: SocketAddr,
-    /// Memory for VMs in bytes, or `None` for the default share.
+    /// Bytes of the host's memory that VMs may use, or `None` for the default share.
     pub vm_memory_bytes: Option<u64>,
     /// The highest feature level that the host supports, or `None` for the newest of this release.
     pub feature_level_max: Option<u32>,
@@ -63,7 +63,7 @@ pub struct JoinOptions {
 /// The result of a successful join.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The host became a member through this join.
+    /// The host was not a member of the pool before this join.
     Now,
     /// The host was already a member of the pool before this join.
     Before,
@@ -119,7 +119,7 @@ pub async fn namesakes(data_dir: &Path, config: &HostConfig, token: &str) -> Vec
 /// Path of a host's private key within its data directory.
 const KEY_FILE: &str = "identity/key.pem";
 
-/// Returns the key of an interrupted join, or a new key that is not saved yet.
+/// Returns the host's private key: the one saved by an interrupted join, or else a new one that is not saved yet.
 fn own_key(data_dir: &Path) -> Result<String, JoinError> {
     let path = data_dir.join(KEY_FILE);
     if path.exists() {
@@ -208,9 +208,9 @@ async fn explain_unreachable(token: &JoinToken, error: JoinError) -> JoinError {
     }
 }
 
-/// Checks that this connection carries a large response, like that of the join itself; if that were lost, the pool
-/// would keep a host without a certificate. Older releases don't probe the path MTU, and UDP may be blocked for a
-/// witness, but every release echoes the local problems in its preflight response.
+/// Checks that the connection can carry a response as large as the join response. Losing that response would leave the
+/// pool with a member that has no certificate. The check pads `local_problems`, which every release echoes in its
+/// preflight response; a path MTU probe won't do, because older releases lack it and UDP may be blocked for a witness.
 async fn check_large_messages(
     client: &mut HostServiceClient<Channel>,
     request: &JoinRequest,
@@ -226,7 +226,7 @@ async fn check_large_messages(
 
 fn request(options: &JoinOptions, token: &JoinToken, public_key: Vec<u8>) -> JoinRequest {
     let facts = local_facts();
-    // A witness runs no VMs, so it declares the minimum memory.
+    // A witness runs no VMs, so it offers only the minimum allowed amount of VM memory.
     let vm_memory_bytes = match options.witness {
         true => VM_MEMORY_BYTES_MIN,
         false => options.vm_memory_bytes.unwrap_or(facts.vm_memory_bytes),

@@ -15,7 +15,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 /// Timeout for connecting to a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for one response; the pool's own timeout is shorter.
+/// Timeout for each response from a pool host while joining. It is longer than the pool's own timeout for a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to the first host in the token that answers and belongs to the token's pool.
@@ -51,10 +51,10 @@ pub async fn connect(
     Err(JoinError::Unreachable { addresses, cause })
 }
 
-/// Failure to connect to one address of the token.
+/// Failure to connect to one of the host addresses in a join token.
 enum ConnectError {
     Unreachable(String),
-    /// The peer does not belong to the token's pool.
+    /// The host at this address does not belong to the pool that issued the join token.
     WrongPool(String),
     /// The peer can't be verified, since its certificate has expired or is not valid yet.
     Clock(String),

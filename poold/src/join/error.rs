@@ -22,7 +22,7 @@ pub enum JoinError {
     /// The data directory does not belong to any pool.
     #[error("{} belongs to no pool yet; `poold join` makes this host a member", data_dir.display())]
     NoMember { data_dir: PathBuf },
-    /// No address in the token answers.
+    /// None of the host addresses listed in the join token is reachable.
     #[error("no host of the pool can be reached at {addresses}: {cause}")]
     Unreachable { addresses: String, cause: String },
     /// The peer does not belong to the token's pool.
@@ -31,11 +31,11 @@ pub enum JoinError {
     /// The peer's certificate has expired or is not valid yet, according to this machine's clock.
     #[error("the clock of this machine or of {address} is wrong: synchronise it with NTP ({cause})")]
     Clock { address: String, cause: String },
-    /// Problems must be fixed before this host can join. `may_pass` is set if they may only be due to daemons that are
-    /// still starting.
+    /// The preflight checks found problems that prevent this host from joining. `may_pass` is set if the problems may
+    /// be transient, caused by daemons that are still starting.
     #[error("this host can't join yet:\n  - {}", problems.join("\n  - "))]
     Problems { problems: Vec<String>, token_refused: bool, may_pass: bool },
-    /// The pool refuses the token.
+    /// The pool rejected the join token.
     #[error("the pool refuses this host: {message}")]
     Denied { message: String },
     /// The pool refuses the join for a reason other than the token, or the call failed.

@@ -27,7 +27,7 @@ pub fn name_problem(what: &str, name: &str) -> Option<String> {
     if proto::limits::is_valid_name(name) {
         return None;
     }
-    // If prefixing a letter makes the name valid, it was refused only because it looks like an ID.
+    // Detect names that are invalid only because they look like an ID: those become valid with a letter in front.
     let is_id_form = proto::limits::is_valid_name(&format!("x{name}"));
     Some(if is_id_form && name.bytes().next().is_some_and(|first| first.is_ascii_alphanumeric()) {
         let example = name.replace('-', "");

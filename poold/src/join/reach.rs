@@ -19,7 +19,8 @@ pub struct ProbeResponder {
 }
 
 impl ProbeResponder {
-    /// Starts answering at `listen`. Returns `None` if it can't be bound, which the local checks report.
+    /// Starts answering reachability probes at `listen`. Returns `None` if the address can't be bound; the local
+    /// preflight checks report that problem.
     pub async fn at(listen: SocketAddr) -> Option<Self> {
         // The kernel completes TCP handshakes, so the listener never needs to accept.
         let (tcp, udp) = (TcpListener::bind(listen).await.ok()?, UdpSocket::bind(listen).await.ok()?);
@@ -36,7 +37,7 @@ impl Drop for ProbeResponder {
 /// A connectivity problem between this machine and a host of the pool.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// Message for the operator, with the remedy.
+    /// Message that tells the operator what the connectivity problem is and how to fix it.
     pub sentence: String,
     /// Whether the problem may be transient, because a daemon may still be starting.
     pub may_pass: bool,

@@ -12,7 +12,7 @@ use proto::v1::{
 };
 use tonic::Code;
 
-/// Returns the problems of a join that must have been refused because of its token.
+/// Returns the error messages of a refused join. Panics unless the join was refused because of its token.
 fn token_refusal(result: Result<crate::test_pool::TestHost, JoinError>) -> String {
     match result.map(|host| host.id) {
         Err(JoinError::Problems { problems, token_refused: true, .. }) => problems.join("; "),
@@ -64,7 +64,7 @@ async fn expired_revoked_forged_and_foreign_tokens_are_refused() {
     let problem = token_refusal(pool.join("h2", &foreign.encode()).await);
     assert!(problem.contains("another pool"), "{problem}");
 
-    // The address is right, but the pool's CA doesn't match the token, so no request is sent.
+    // The token has the right address but another CA's fingerprint, so the host refuses to send its join request.
     let mut elsewhere = pool.token(3600).await;
     elsewhere.ca_fingerprint = "00".repeat(32);
     let result = pool.join("h2", &elsewhere.encode()).await.map(|host| host.id);
@@ -96,7 +96,8 @@ async fn all_problems_are_told_at_once() {
     }
     assert!(answer.problems.len() >= 7, "{all}");
     assert!(!answer.token_refused);
-    // A client that skips the preflight check is refused at the join itself, and the join token stays valid.
+    // Check that a client that skips the preflight check is refused by the join call too, and that its token stays
+    // valid.
     let only_its_key_is_bad = JoinRequest {
         host_name: "h2".to_owned(),
         address: "127.0.0.1:1".to_owned(),
@@ -186,7 +187,7 @@ async fn an_interrupted_join_is_completed_by_running_it_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_interrupted_founding_left_is_not_taken_along() {
     let mut pool = TestPool::new(1).await;
-    // Create the log that `poold init` leaves if it dies before its last step, in which this directory is host 1 of
+    // Simulate a `poold init` that died before its last step: it leaves a Raft log in which this directory is host 1 of
     // another pool.
     let data_dir = pool.data_dir("h2");
     std::fs::create_dir_all(&data_dir).unwrap();

@@ -100,7 +100,7 @@ async fn a_page_from_elsewhere_can_log_nobody_in() {
     let channel = pool.channel(0, None).await;
     for site in ["cross-site", "same-site", "none"] {
         let mut request = call("/pool.v1.SessionService/Login", &LoginRequest::default());
-        // Use a content type that an HTML form can send; the gRPC server accepts any.
+        // Mimic a cross-site HTML form by sending `text/plain`; the gRPC server accepts any content type.
         request.headers_mut().insert("content-type", "text/plain".parse().unwrap());
         request.headers_mut().insert("sec-fetch-site", site.parse().unwrap());
         let refused = asked(channel.clone(), request).await;
@@ -111,7 +111,7 @@ async fn a_page_from_elsewhere_can_log_nobody_in() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_of_a_page_is_answered_with_its_status_in_the_body() {
     let pool = TestPool::new(1).await;
-    // Use a client certificate, as `poolctl web` does when it forwards the call.
+    // Authenticate with a client certificate, as `poolctl web` does when it forwards a browser's gRPC-Web call.
     let channel = pool.admin_channel(0).await;
     let answer = asked(channel, call("/pool.v1.PoolService/Show", &PoolShowRequest {})).await;
     let body = answer.into_body().collect().await.unwrap().to_bytes();
@@ -168,7 +168,8 @@ async fn silent_strangers_lock_no_user_out_and_are_closed() {
     let mut silent = tokio::time::timeout(SOON, flood).await.expect("the port keeps accepting");
     PoolServiceClient::new(pool.admin_channel(0).await).show(PoolShowRequest {}).await.unwrap();
     before.show(PoolShowRequest {}).await.unwrap();
-    // The newest silent connection was not evicted, but must be closed in time too. The server sends no TLS alert.
+    // The newest idle connection was not evicted by later ones, so the server must close it on a timeout. The read
+    // result is ignored because the server sends no TLS alert.
     let mut newest = silent.pop().unwrap();
     assert!(tokio::time::timeout(SOON, newest.read_to_end(&mut Vec::new())).await.is_ok());
 }

@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// descriptor and some buffers.
 pub const CONNECTIONS_MAX: usize = 1024;
 
-/// One in this many connections is reserved for anonymous clients, since every client is anonymous until its first
-/// call.
+/// One in this many connection slots is reserved for unauthenticated clients, since every client counts as
+/// unauthenticated until its first call.
 const ANONYMOUS_SHARE: usize = 4;
 
 /// The table of open connections. Clones share their state.
@@ -38,7 +38,7 @@ struct Table {
 struct Connection {
     /// Sequence number of the connection, in order of arrival.
     number: u64,
-    /// The connection's socket, which stays open while it is in the table.
+    /// The connection's socket descriptor, which stays open as long as the connection is in the connection table.
     socket: RawFd,
     is_silent: bool,
     holder: Holder,
@@ -71,8 +71,8 @@ impl Connections {
     /// table is full of host connections.
     pub fn add(&self, peer: SocketAddr, socket: RawFd) -> Option<ConnectionId> {
         let mut table = self.lock();
-        // Close any connection with the same peer address: one source port can connect to several of this host's
-        // addresses.
+        // The table is keyed by peer address, so close any older connection from the same one. It can exist because one
+        // source port can connect to several of this host's addresses.
         table.close(peer);
         if table.open.len() >= self.max {
             let displaced = table.displaced(self.max / ANONYMOUS_SHARE)?;
@@ -101,7 +101,8 @@ impl Connections {
         }
     }
 
-    /// Records a request from a peer, and its caller if already authenticated.
+    /// Records that the connection from `peer` has sent a request, and assigns the connection to `caller` if the
+    /// request is authenticated.
     pub fn note_request(&self, peer: SocketAddr, caller: Option<&Authenticated>) {
         if let Some(connection) = self.lock().open.get_mut(&peer) {
             connection.is_silent = false;
@@ -116,7 +117,7 @@ impl Table {
     /// Shuts a connection's socket down, which ends the task that serves it.
     fn close(&mut self, peer: SocketAddr) {
         if let Some(connection) = self.open.remove(&peer) {
-            // The call fails only if the peer has already closed the connection.
+            // Ignore the error: `shutdown` fails only if the peer has already closed the connection.
             let _ = shutdown(connection.socket, Shutdown::Both);
         }
     }

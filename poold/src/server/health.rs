@@ -10,14 +10,15 @@ use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-/// Health polling interval while this host is not serving, and the minimum interval while it is. Watchers are notified
-/// only of changes.
+/// Interval between polls of this host's health while it is not serving, and the minimum interval while it is. gRPC
+/// health watchers are notified only of changes.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maximum polling interval while serving, since the machine and its timers may have been suspended.
+/// Maximum interval between health checks while this host is serving. It is bounded because the machine may be
+/// suspended, which also stops its timers.
 const SERVING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The service name that stands for the whole server.
+/// The empty service name, which in the gRPC health protocol stands for the whole server.
 const WHOLE: &str = "";
 
 /// Keeps the health status up to date for as long as the future is polled.
@@ -37,7 +38,8 @@ pub async fn report(consensus: Consensus, reporter: HealthReporter) -> Infallibl
             }
         }
         let wait = match status {
-            // Without a state change, the host can become unhealthy only when contact with the pool times out.
+            // While serving, sleep until the last contact with the quorum expires. Nothing else can make the host
+            // unhealthy without a change of the pool or Raft state.
             ServingStatus::Serving => consensus.trust_left().max(INTERVAL),
             _ => INTERVAL,
         };

@@ -26,7 +26,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// A TCP connection that is tracked in the connection table until it is dropped.
 pub struct TrackedStream {
     stream: TcpStream,
-    /// Cancelled when the trust under which the connection was admitted is revoked.
+    /// Cancellation token that fires when the CA trust under which this connection was accepted is revoked.
     admission: CancellationToken,
     connections: Connections,
     id: ConnectionId,
@@ -69,7 +69,7 @@ pub fn incoming(
 }
 
 impl TrackedStream {
-    /// Ties the connection to `admission`: reads fail once that is cancelled.
+    /// Makes reads on this connection fail once the `admission` token is cancelled.
     pub fn with_admission(mut self, admission: CancellationToken) -> Self {
         self.admission = admission;
         self

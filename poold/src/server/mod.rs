@@ -70,7 +70,7 @@ pub enum ServerError {
     /// The reflection service can't be built from the protobuf descriptors.
     #[error("the reflection service can't be set up")]
     Reflection(#[source] tonic_reflection::server::Error),
-    /// The listening socket can't be handed over to the server.
+    /// The gRPC server can't take over the already bound listening socket.
     #[error("the port can't be used")]
     Port(#[source] std::io::Error),
     /// The server has exited unexpectedly.
@@ -81,13 +81,13 @@ pub enum ServerError {
     Panicked(#[source] tokio::task::JoinError),
 }
 
-/// The listener, identity and services of the server.
+/// Options of the daemon's gRPC server: its listener, TLS identity and services.
 pub struct ServerOptions {
     /// The bound listening socket.
     pub listener: TcpListener,
     /// This host's TLS identity.
     pub identity: SharedIdentity,
-    /// The Raft member, for the Raft, pool and host services.
+    /// Handle to this host's Raft node, used by the Raft, pool and host gRPC services.
     pub consensus: Consensus,
     /// Handle of the leader task, which knows the hosts' leases.
     pub leader: LeaderHandle,
@@ -97,9 +97,9 @@ pub struct ServerOptions {
     pub routes: Routes,
 }
 
-/// A running server.
+/// Handle of the daemon's running gRPC server.
 pub struct RunningServer {
-    /// The server's task, or `None` once it has ended.
+    /// The task that runs the gRPC server; `None` once that task has ended.
     task: Option<JoinHandle<Result<(), tonic::transport::Error>>>,
     /// The task that accepts connections and owns the listener.
     acceptor: JoinHandle<()>,
@@ -129,8 +129,8 @@ impl RunningServer {
     }
 }
 
-/// Returns a layer that records each request in the connection table. Behind the access layer it also records the
-/// caller.
+/// Returns a Tower layer that records each request in the connection table. If it runs after the access layer, it also
+/// records the authenticated caller.
 fn note_requests(
     connections: &Connections,
 ) -> MapRequestLayer<impl Fn(Request<Body>) -> Request<Body> + Clone + Send + Sync + use<>> {

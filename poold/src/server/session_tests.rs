@@ -121,7 +121,7 @@ async fn a_request_that_still_is_sent_ends_with_the_session() {
     let piece = Request::put("/upload/disk-0001?size=10&offset=0").body(piece).unwrap();
     let mut sent = Box::pin(asked(channel.clone(), by_browser(&cookie, piece)));
     let show = by_browser(&cookie, call("/pool.v1.PoolService/Show", &PoolShowRequest {}));
-    // Requests on a connection are ordered, so the upload is admitted before the next request is answered.
+    // Complete a second request on the same connection. Requests are ordered, so the upload has been admitted by then.
     tokio::select! {
         biased;
         answer = &mut sent => panic!("{answer:?}"),

@@ -22,7 +22,8 @@ use tonic::{
 };
 use tower::{Layer, Service};
 
-/// Maximum number of connections: one for each other host, plus clients that are turned away.
+/// Maximum number of connections while the daemon is starting: one for each other host, plus some for clients, which
+/// are turned away.
 const CONNECTIONS_MAX: usize = 128;
 
 /// The page that browsers get during startup. It reloads every 2 s.
@@ -33,7 +34,7 @@ system-ui,sans-serif;max-width:34em;margin:15vh auto;padding:0 1em}</style><h1>T
 the other hosts of the pool first, which takes a few seconds. This page then reloads automatically.</p><p>The other hosts \
 keep running meanwhile, and each of them shows the whole pool.</p>";
 
-/// Serves start requests on the listener until `done` completes, then returns the listener.
+/// Answers other hosts' queries about their daemon start counters until `done` completes, then returns the listener.
 ///
 /// # Errors
 /// Fails if the identity is unusable or the listener can't be duplicated.
@@ -67,7 +68,8 @@ pub async fn answer_starts<T>(
     Ok((TcpListener::from_std(listener).map_err(ServerError::Port)?, outcome))
 }
 
-/// Layer that rejects all other calls as unavailable, so that clients try the next host.
+/// Middleware for a starting daemon that rejects every call except `StartService` queries as unavailable, so that
+/// clients try the next host.
 #[derive(Clone)]
 struct OnlyStarts;
 

@@ -29,7 +29,7 @@ async fn garbage_and_silence_at_the_port_hurt_nobody() {
             2 => &[0xff; 4096],
             _ => b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0",
         };
-        // The server may have closed the connection already, which is fine.
+        // Ignore a write error: the server may already have closed the connection.
         let _ = stream.write_all(garbage).await;
         silent.push(TcpStream::connect(address).await.unwrap());
     }
@@ -86,7 +86,8 @@ async fn a_program_that_calls_the_host_by_a_name_of_the_pool_is_no_browser() {
         super::browser_tests::browser(&pool).await.is_ok()
     })
     .await;
-    // This client trusts only the pool's CA, so it must get the pool's certificate.
+    // This client trusts only the pool's CA, so the handshake succeeds only if the host presents its pool certificate
+    // rather than the one for browsers.
     raw_tls(&pool, &["h2", "http/1.1"]).await;
 }
 
@@ -209,7 +210,7 @@ async fn a_watch_ends_when_its_reader_may_not_have_it_any_more() {
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused:?}");
 }
 
-/// Makes a call and returns the reason if the access layer refuses it.
+/// Calls the gRPC method at `path`, and returns the reason code if authentication or authorization refuses the call.
 async fn refusal(channel: Channel, token: Option<&str>, path: &str) -> Option<String> {
     use prost::Message as _;
     const REFUSALS: [&str; 4] = ["NO_CERTIFICATE", "CERTIFICATE_VOID", "ROLE_TOO_LOW", "HOSTS_ONLY"];
@@ -219,7 +220,7 @@ async fn refusal(channel: Channel, token: Option<&str>, path: &str) -> Option<St
     if let Some(token) = token {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
-    // A permitted call may block, so set a timeout that is still longer than any access check takes.
+    // Set a timeout, because a permitted call may block. It is long enough for any access check to finish.
     request.set_timeout(std::time::Duration::from_millis(500));
     let path = tonic::codegen::http::uri::PathAndQuery::try_from(path).unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
@@ -268,7 +269,8 @@ async fn every_call_is_guarded_at_the_port_for_every_kind_of_caller() {
     for path in poold_core::calls::paths_of_hosts() {
         let access = access_of(&path).unwrap();
         for (caller, channel, token) in &callers {
-            // Skip a permitted CA rotation, which would invalidate every caller's certificate during the test.
+            // Don't call `RotateCa` as a caller who is allowed to: it would invalidate every caller's certificate
+            // mid-test.
             if path.ends_with("/RotateCa") && permits(access, *caller) {
                 continue;
             }

@@ -39,13 +39,13 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ALPN protocols, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// Capacity of the queue of established connections, which the server drains immediately.
+/// Capacity of the queue that passes connections to the server after their TLS handshake. The server drains it at once.
 const READY_MAX: usize = 64;
 
-/// The identity can't be used for TLS.
+/// Error for a host identity whose certificates or key can't be used for TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A PEM text is damaged.
+    /// A certificate or key file is not valid PEM.
     #[error("a file in identity/ is damaged")]
     Pem(#[from] pem::Error),
     /// rustls refuses the certificate or the key.
@@ -69,7 +69,7 @@ pub fn server_config(identity: &HostIdentity) -> Result<ServerConfig, TlsError> 
     for certificate in CertificateDer::pem_slice_iter(identity.ca_pem.as_bytes()) {
         roots.add(certificate?)?;
     }
-    // A joining host has no certificate yet, and a program with a token needs none.
+    // Make client certificates optional: a joining host has none yet, and a client with an access token needs none.
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .allow_unauthenticated()
         .build()?;
@@ -122,9 +122,9 @@ struct HandshakeTask {
     web: watch::Receiver<Option<Arc<WebIdentity>>>,
     present: Arc<HostIdentity>,
     config: Arc<ServerConfig>,
-    /// TLS configuration for browsers, or `None` to use the pool's for all clients.
+    /// TLS configuration for browsers, or `None` if all clients get the pool's TLS configuration.
     for_browsers: Option<Arc<ServerConfig>>,
-    /// Cancelled to close all connections that were accepted under the current set of CAs.
+    /// Cancellation token that closes all connections accepted under the current set of trusted CAs.
     trust: CancellationToken,
 }
 
@@ -149,7 +149,7 @@ impl HandshakeTask {
             tokio::select! {
                 accepted = incoming.next() => match accepted {
                     Some(Ok(connection)) => self.admit(connection, ready.clone()),
-                    // Accept errors are logged where they occur.
+                    // Skip a failed `accept`; the `incoming` stream has already logged the error.
                     Some(Err(_)) => {}
                     None => return,
                 },
@@ -166,7 +166,8 @@ impl HandshakeTask {
         }
     }
 
-    /// Switches to the new identity. If it is unusable, the old one stays in effect.
+    /// Rebuilds the server's TLS configuration from the host's renewed certificate. If that certificate is unusable,
+    /// the old one stays in effect.
     fn renew(&mut self) {
         let next = self.identity.borrow_and_update().clone();
         match server_config(&next) {
@@ -214,7 +215,8 @@ impl HandshakeTask {
                     if session.peer_certificates().is_none() {
                         connection.expect_request_within(FIRST_REQUEST_TIMEOUT);
                     }
-                    // The send fails only if the server has exited.
+                    // Hand the TLS connection to the server. Ignore a send error, which only means that the server has
+                    // exited.
                     drop(ready.send(Ok(secured)).await);
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),

@@ -112,7 +112,8 @@ async fn a_leader_without_a_majority_promises_nothing() {
         pool.hosts[other].kill().await;
     }
     let alone = pool.hosts[leader].consensus().clone();
-    // The age of the last quorum acknowledgement grows with real time, however stale openraft's metrics are.
+    // The age of the last quorum acknowledgement must keep growing in real time, even if openraft's metrics are no
+    // longer updated.
     let silent_since = Instant::now();
     eventually("two seconds without a majority", async || silent_since.elapsed() > Duration::from_secs(2))
         .await;
@@ -150,7 +151,8 @@ async fn a_leader_that_lost_its_majority_refuses_changes_and_writes_nothing_down
     let renewed = Duration::from_millis(Timing::fast().lease_renew_ms);
     eventually("nobody follows it", async || alone.quorum_ack_age().is_none_or(|age| age > renewed)).await;
     let before = alone.local().tokens.len();
-    // The change must fail with `NoQuorum`, although the leader can't know yet whether the others are down or slow.
+    // The change must fail with `NoQuorum`, although the leader can't know yet whether the other two hosts are down or
+    // only slow.
     let changed = pool.change(leader, 1).await;
     assert!(matches!(changed, Err(ProposeError::NoQuorum)), "its fate is unknown: {changed:?}");
 
@@ -194,7 +196,7 @@ async fn a_change_of_voters_that_its_leader_did_not_finish_is_finished() {
         .filter(|id| *id != pool.hosts[(leader + 1) % 3].id.0)
         .collect();
     let mut metrics = consensus.metrics();
-    // Abandon the voter change in joint consensus, as if the leader had died after the first of the two membership
+    // Start a voter change and abandon it in joint consensus, as if the leader had died between the two membership
     // entries.
     tokio::select! {
         biased;
@@ -223,7 +225,7 @@ async fn remove(pool: &TestPool, at: usize, host: HostId) {
     };
     let removed = client.leave(request.clone()).await.unwrap().into_inner();
     assert_eq!((removed.id, removed.state.as_str()), (host.0, "removed"));
-    // A retry of the request must succeed, although the removed host's name no longer resolves.
+    // A retry of the request must succeed, although no member has the removed host's name any more.
     assert_eq!(client.leave(request).await.unwrap().into_inner().id, host.0);
 }
 
@@ -236,14 +238,14 @@ async fn a_removed_host_is_refused_and_comes_back_as_another_one() {
     for host in &pool.hosts {
         eventually("every host has put it out", async || host.consensus().is_fully_removed(removed.id)).await;
     }
-    // The removed host still runs and its certificate is still signed by the CA, but its calls are refused.
+    // Check that the removed host's calls are refused, although its certificate is still signed by the pool's CA.
     let channel = pool.channel(0, Some(Identity::from_pem(&identity.cert_pem, &identity.key_pem))).await;
     let message = RaftMessage { target: pool.hosts[0].id.0, payload: Vec::new() };
     let refused = RaftServiceClient::new(channel.clone()).vote(message).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     let refused = HostServiceClient::new(channel).list(ListHostsRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
-    // Joining again with the old data directory reports the removal.
+    // A join with the removed host's old data directory fails with an error that says the host was removed.
     let token = pool.token(3600).await.encode();
     let name = removed.data_dir.file_name().unwrap().to_string_lossy();
     let joined = pool.join(&name, &token).await.map(|host| host.id);
@@ -272,7 +274,7 @@ async fn the_leader_can_be_removed() {
     }
     eventually("three hosts vote", async || pool.hosts[0].consensus().voters().len() == 3).await;
     assert!(!pool.hosts[0].consensus().voters().contains(&removed.id));
-    // The removed host still runs with a stale state, which clients must not mistake for the pool's.
+    // Check that the removed host, which is still running, refuses to serve its stale pool state to clients.
     pool.hosts.push(removed);
     let mut client = HostServiceClient::new(pool.admin_channel(3).await);
     let refused = client.list(ListHostsRequest::default()).await.unwrap_err();

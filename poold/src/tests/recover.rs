@@ -91,7 +91,7 @@ async fn a_recovery_is_refused_or_completed_but_never_half_done() {
     let other = lead(stranger, &[host.host], Some(&saved)).await.unwrap_err();
     assert!(matches!(other, RecoverError::OtherPool { .. }), "{other}");
     assert_eq!(files(host.data_dir), before);
-    // After the refused recoveries the host still starts with its full state.
+    // After the three refused recovery attempts, the host must still start with its full pool state.
     pool.hosts[0].start().await;
     assert!(knows(&pool.hosts[0], 1));
     pool.hosts[0].kill().await;
@@ -112,7 +112,8 @@ async fn a_host_that_has_forgotten_the_pool_by_mistake_has_no_say_before_it_has_
     for host in &mut pool.hosts[..2] {
         host.kill().await;
     }
-    // One host runs `--follow` although the pool was never recovered.
+    // Simulate an operator mistake: one host discards its pool state to follow a recovery (`--follow`) that never
+    // happened.
     follow(place(&pool.hosts[1]), NOTE).await.unwrap();
     for host in &mut pool.hosts[1..] {
         host.start().await;
@@ -148,7 +149,7 @@ async fn a_recovery_that_is_cut_short_anywhere_leaves_the_old_state_or_the_new_o
     pool.change(0, 1).await.unwrap();
     pool.hosts[0].kill().await;
     let host = place(&pool.hosts[0]);
-    // A recovery that is interrupted before its new stores are complete changes nothing.
+    // Simulate a pool recovery that is interrupted before its new Raft stores are complete; it must change nothing.
     fs::create_dir(host.data_dir.join("recovery.new")).unwrap();
     fs::write(host.data_dir.join("recovery.new/raft"), "half").unwrap();
     complete(host.data_dir).unwrap();
@@ -159,7 +160,8 @@ async fn a_recovery_that_is_cut_short_anywhere_leaves_the_old_state_or_the_new_o
     let revision = RecoverySource::read(host, None).await.unwrap().state.revision;
     fs::remove_dir_all(host.data_dir.join("recovery.new")).unwrap();
     lead(host, &[host.host], None).await.unwrap();
-    // Simulate an interruption after the new stores are complete, with one of the two not yet moved into place.
+    // Simulate a recovery that was interrupted after both new Raft stores were complete, but before the snapshot store
+    // was moved into place.
     let (kept, ready) = (host.data_dir.join(KEPT_DIR), host.data_dir.join("recovery"));
     fs::create_dir(&ready).unwrap();
     fs::rename(host.data_dir.join("snapshots"), ready.join("snapshots")).unwrap();
@@ -202,7 +204,8 @@ async fn a_recovery_that_is_killed_after_any_step_has_lost_nothing_and_can_be_re
     let mut pool = TestPool::new(1).await;
     pool.change(0, 1).await.unwrap();
     pool.hosts[0].kill().await;
-    // Recover the pool once and run it, so that the state which that recovery set aside is outdated.
+    // Run one complete recovery and then change the pool, so that the old Raft state which the recovery moved aside is
+    // outdated.
     let host = place(&pool.hosts[0]);
     lead(host, &[host.host], None).await.unwrap();
     pool.hosts[0].start().await;
@@ -212,7 +215,7 @@ async fn a_recovery_that_is_killed_after_any_step_has_lost_nothing_and_can_be_re
     let log = whole.data_dir.join("raft/db");
     eventually("its log is closed", async || fs::File::open(&log).unwrap().try_lock().is_ok()).await;
 
-    // The second iteration starts from an earlier recovery after which the pool never ran.
+    // Run the test twice: on the data directory as it is, and after an extra recovery whose pool was never started.
     for recoveries_before in [0, 1] {
         let (mut steps, mut is_over) = (0, false);
         while !is_over {

@@ -32,7 +32,8 @@ async fn what_was_refused_for_its_name_is_not_done_when_the_name_means_something
     assert_eq!(refused.code(), Code::NotFound);
     assert!(pool.hosts[0].consensus().local().requests.is_refused("r1"));
     pool.grow().await;
-    // A late duplicate of the refused request must be refused by either host, although `h2` now exists.
+    // A late duplicate of the refused request `r1` must be refused by both hosts, although the host `h2` that it names
+    // now exists.
     for index in 0..2 {
         let mut client = HostServiceClient::new(pool.admin_channel(index).await);
         let refused = cordon(&mut client, "r1", "h2").await.unwrap_err();
@@ -50,7 +51,8 @@ async fn a_refusal_in_the_log_leaves_no_second_entry_and_one_without_an_id_none(
     let pool = TestPool::new(1).await;
     let consensus = pool.hosts[0].consensus().clone();
     let mut client = HostServiceClient::new(pool.admin_channel(0).await);
-    // Wait for the Raft entries that record the host's facts and the user's certificate.
+    // Wait until the host's facts and the user's certificate are recorded in the pool state, so that no such entry
+    // changes the revision during the test.
     client.list(ListHostsRequest::default()).await.unwrap();
     let is_at_rest = |state: &PoolState| {
         state.hosts.values().all(|host| host.is_up() && host.shows_ca.is_some())

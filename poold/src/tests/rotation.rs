@@ -89,7 +89,8 @@ async fn the_authority_is_replaced_while_the_pool_works() {
     })
     .await;
     load.some_more().await;
-    // During the rotation, a client that knows only one of the two CAs is accepted, whichever it is.
+    // During a CA rotation, a client can connect whether it trusts only the old CA or only the new one, and with a
+    // certificate from either.
     for (host, (trusts, shows)) in
         [(&old_pem, &pool.ca), (&old_pem, &new), (&new.cert_pem().to_owned(), &pool.ca)]
             .into_iter()
@@ -116,7 +117,8 @@ async fn the_authority_is_replaced_while_the_pool_works() {
     // A client authenticated by the old CA is locked out, even on an open connection.
     eventually("old connections are closed", async || !answers(stays.clone()).await).await;
 
-    // After a restart the hosts reconnect with the certificates on disk, and a new host can join.
+    // Check that after a restart the hosts reconnect with their rotated certificates from disk, and that a new host can
+    // join.
     pool.ca = new;
     for host in &mut pool.hosts {
         host.kill().await;

@@ -39,7 +39,7 @@ async fn a_host_whose_snapshot_is_gone_does_not_start_from_nothing() {
     pool.hosts[0].compact_log().await;
     pool.hosts[0].kill().await;
 
-    // The host restarts from its snapshot, although the start of the log was purged.
+    // The host can restart from its Raft snapshot, although the start of its Raft log was purged.
     pool.hosts[0].start().await;
     let state = pool.hosts[0].consensus().read_linearizable().await.unwrap();
     assert_eq!(state.tokens.len(), 20);

@@ -46,8 +46,8 @@ pub fn upgrade_instructions(oldest: u32) -> String {
 pub enum Feature {
     /// The baseline functionality, available at every supported feature level.
     Base,
-    /// Rejected request IDs are recorded. Checked only by `apply`, because a log may begin below the pool's current
-    /// level.
+    /// The IDs of rejected requests are recorded. Only `apply` checks for this feature, because a Raft log may begin at
+    /// a lower feature level than the pool has now.
     Refusals,
     /// Raft log entries are encoded with field names instead of by position.
     NamedEntries,
@@ -58,21 +58,21 @@ pub enum Feature {
     /// New objects that would conflict with existing ones are rejected: networks with overlapping subnets, and zones
     /// that differ only in case.
     Collisions,
-    /// No VM is placed on a host that reports that it can't run VMs.
+    /// Hosts can report that they are unable to run VMs, and placement then skips them.
     AbleHosts,
-    /// Volumes, networks and groups can be changed while in use. Replicas are added one at a time so that writes
-    /// continue, and the replica on the fullest disk is dropped first.
+    /// The settings of volumes, networks and groups can be changed while they are in use. A volume gains replicas one
+    /// at a time, so that writes continue, and loses the replica on the fullest disk first.
     Changes,
-    /// The settings of an existing VM can be changed.
+    /// Operators can change the settings of a VM after it has been created.
     VmSettings,
     /// A host can have several disks.
     Disks,
     /// The leader records which hosts have stopped renewing their lease.
     Silences,
-    /// The pool counts the daemon starts of each host.
+    /// The pool counts how often each host's daemon has started, to detect outdated copies of a data directory.
     CountedStarts,
-    /// A clone can have as many snapshots as any other volume, regardless of its ancestors' snapshots, because all
-    /// stores merge the ancestors' maps.
+    /// The snapshots of a clone's ancestors no longer count towards the clone's snapshot limit, because every store
+    /// merges the ancestors' block maps.
     DeepClones,
     /// Operators can recover a lost volume from a replica of their choice, and manage lost-found data.
     ChosenCopies,
@@ -86,12 +86,12 @@ pub enum Feature {
     CreationTimes,
     /// Deleted users leave no tombstone and so don't count towards the user limit.
     ForgottenUsers,
-    /// Hosts report additional CPU features, which are exposed to guests.
+    /// Hosts report an extended set of CPU features, which guests can then use.
     LaterCpus,
     /// The pool tracks guests that are paused for lack of storage space or are in a reboot loop.
     GuestTroubles,
-    /// Hosts report their own addresses and the readiness of the pool's networks, and addresses in use elsewhere are
-    /// not allocated to VMs.
+    /// Hosts report their own IP addresses and whether each of the pool's networks is ready on them. The pool doesn't
+    /// give a VM an address that another machine uses.
     HostNetworks,
     /// Operators can set a VM's shutdown timeout, and are told when a guest had to be powered off.
     StopTimes,
@@ -109,13 +109,13 @@ pub enum Feature {
     FurthestCopies,
     /// The pool tracks which guests have read their cloud-init seed disk.
     ReadSeeds,
-    /// Users can log in with a password.
+    /// Users can log in with a password, which opens a session.
     Sessions,
     /// All disks of a VM can be snapshotted at one instant, and guest agents are supported.
     VmSnapshots,
     /// A group can define a start order for its VMs.
     StartOrder,
-    /// VMs can be suspended to a volume.
+    /// VMs can be suspended, which saves their memory to a volume.
     Suspend,
     /// VMs have a PCI bus, which supports hot-plug of disks and NICs.
     PciBus,
@@ -123,9 +123,10 @@ pub enum Feature {
     ImportedVms,
     /// Replica placement prefers disks that are large enough for the whole volume.
     WholeDisks,
-    /// Guests boot with a CPU model whose features are consistent: machine version 3.
+    /// Guests boot with machine version 3, whose CPU model has a self-consistent set of CPU features.
     ConsistentCpus,
-    /// A NIC can change its network and MAC address, and cloud-init settings follow changes to the VM.
+    /// A VM's NIC can be given another network or MAC address, and the VM's cloud-init settings are updated when the VM
+    /// is changed.
     GuestSettings,
     /// NAT networks isolate their guests from the pool's hosts, and hosts report the MTU of each network.
     NatIsolation,
@@ -133,24 +134,27 @@ pub enum Feature {
     TokenOrigins,
     /// Administrators can restrict the NBD servers of operators to a directory and a port range.
     NbdPolicy,
-    /// The wanted replica count includes hosts that are drained or down, and an alert lists volumes below the default.
+    /// Hosts that are drained or down count when choosing a volume's replica count, and an alert lists volumes with
+    /// fewer replicas than the default.
     WantedReplicas,
-    /// A recovery from a backup keeps the data of operations that were in progress at the time of the backup or
-    /// happened later.
+    /// Recovering the pool from a backup keeps the data of operations that were running when the backup was taken, or
+    /// started later.
     RecoveredOperations,
-    /// Appliance imports are either complete or rejected, and a VM can have up to 16 disks.
+    /// An appliance is imported completely or not at all, and a VM can have up to 16 disks.
     CompleteImports,
     /// A resync of a clone keeps the blocks shared with its origin, and copies unreadable blocks as damaged.
     SharingResyncs,
-    /// The pool records damaged blocks, and tasks that wait name their obstacle.
+    /// The pool records damaged blocks, and a blocked task reports what it is waiting for.
     DamageReports,
-    /// Alerts and plans distinguish maintenance from failure, and name VMs without automatic restart.
+    /// Alerts and plans distinguish a host in maintenance from a failed one, and name the VMs that won't be restarted
+    /// automatically.
     AccurateStatus,
-    /// Generated volume names avoid existing ones, and a VM can be deleted with its disks.
+    /// Generated names of VM disks skip names that are already taken, and a VM can be deleted together with its disks.
     ReusableNames,
-    /// The automatic snapshots that reverts take don't count towards the snapshot limit of a VM.
+    /// Snapshots taken automatically before a revert don't count towards the VM's snapshot limit.
     AutomaticSnapshots,
-    /// The event and error texts that `apply` stores in the pool state use the revised, standard terminology.
+    /// Event and error messages stored in the pool state use standard terminology instead of the wording of earlier
+    /// releases.
     StandardWording,
     /// A VM can't be given the volume with its own saved memory as a disk.
     MemoryIsNoDisk,

@@ -95,7 +95,7 @@ impl Pool {
 
     pub(crate) fn accept(&mut self, command: Command) -> Outcome {
         let entry = self.entry(command);
-        // A host must not propose an entry that other hosts can't decode from the log.
+        // Check that the entry is one that a host may propose, that is, one that other hosts can decode from the log.
         entry.check().unwrap_or_else(|error| panic!("{error:?}: {:?}", entry.command));
         self.apply_entry(&entry).unwrap_or_else(|rejection| panic!("{:?}: {rejection}", entry.command))
     }
@@ -349,7 +349,7 @@ impl Pool {
     }
 }
 
-/// Maps stores to their hosts; each store must be the first store of its host.
+/// Returns the host of each store. Works only for a host's first store, whose id equals the host's.
 pub(crate) fn hosts_of(stores: &[StoreId]) -> Vec<HostId> {
     stores.iter().map(|store| HostId(store.0)).collect()
 }

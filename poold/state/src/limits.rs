@@ -1,13 +1,13 @@
 //! Limits of the pool state. Together they keep it far below the 128 MiB maximum of a Raft snapshot.
 
-/// A limit, as `poold config check` shows it to operators.
+/// A size or count limit of the pool state, as listed by `poold config check`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
     /// Name of the constant that defines the limit.
     pub name: &'static str,
-    /// Value of the limit, in the unit given by its name.
+    /// Value of the limit, in the unit that `name` indicates.
     pub value: u64,
-    /// Description of the limit and the reason for its value.
+    /// Text that says what is limited, and why this value was chosen.
     pub reason: &'static str,
 }
 
@@ -17,7 +17,7 @@ macro_rules! limits {
     ($($(#[doc = $doc:literal])+ pub const $name:ident: $kind:ty = $value:expr;)+) => {
         $($(#[doc = $doc])+ pub const $name: $kind = $value;)+
 
-        /// All limits, in order of definition.
+        /// The name, value and documentation of every limit in this module, in order of definition.
         pub const ALL: &[Limit] = &[$(Limit {
             name: stringify!($name),
             value: $name as u64,
@@ -38,16 +38,17 @@ limits! {
     pub const VMS_MAX: usize = 10_000;
     /// Maximum number of volumes per pool; each takes about 400 bytes of state, including its epoch history.
     pub const VOLUMES_MAX: usize = 20_000;
-    /// Volume snapshots per pool; each takes about 150 bytes of state.
+    /// Maximum number of volume snapshots per pool; each takes about 150 bytes of pool state.
     pub const SNAPSHOTS_MAX: usize = 50_000;
     /// Maximum number of snapshots per volume, so that a replica's snapshot list fits into one message. Below feature
     /// level 5, the snapshots of a clone's ancestors count too, because stores of release 0.1 search all of them for a
     /// block.
     pub const VOLUME_DEPTH_MAX: usize = 128;
-    /// Maximum number of snapshots per VM: the limit per volume, less a reserve for other uses.
+    /// Maximum number of snapshots per VM. It is below the limit per volume, so that a VM's disks can still take other
+    /// snapshots.
     pub const VM_SNAPSHOTS_MAX: usize = 120;
-    /// Snapshots per disk above which the oldest automatic snapshots are deleted early. Below the alert threshold, with
-    /// a margin for snapshots being deleted.
+    /// Number of snapshots on a disk above which its oldest automatic snapshots are deleted before they expire. It is
+    /// below the alert threshold, with a margin for snapshots that are still being deleted.
     pub const AUTOMATIC_SNAPSHOTS_DEPTH_MAX: usize = 100;
     /// Maximum number of attempts to snapshot all disks of a VM at one instant. A VM start or migration can invalidate
     /// one attempt, but is unlikely to invalidate all.
@@ -58,17 +59,17 @@ limits! {
     pub const TURN_MS: u64 = 120_000;
     /// Maximum number of images per pool.
     pub const IMAGES_MAX: usize = 1_000;
-    /// Tasks kept, including finished tasks; the oldest finished tasks are dropped first.
+    /// Maximum number of task records, including finished ones; the oldest finished ones are dropped first.
     pub const TASKS_MAX: usize = 2_000;
     /// Maximum number of migration records, including finished ones; the oldest finished ones are dropped first.
     pub const MIGRATIONS_MAX: usize = 1_000;
-    /// Events kept for watchers that reconnect; covers hours in a busy pool.
+    /// Maximum number of events kept for watchers that reconnect; enough for several hours in a busy pool.
     pub const EVENTS_MAX: usize = 4_096;
-    /// Audit records kept; covers weeks in a quiet pool or hours in a busy one.
+    /// Maximum number of audit records kept: weeks of activity in a quiet pool, or hours in a busy one.
     pub const AUDIT_MAX: usize = 4_096;
-    /// Clusters per pool; equal to the limit on hosts.
+    /// Maximum number of clusters per pool; equal to the maximum number of hosts.
     pub const CLUSTERS_MAX: usize = HOSTS_MAX;
-    /// Groups per pool; few enough for an operator to review.
+    /// Maximum number of groups per pool; few enough for an operator to review.
     pub const GROUPS_MAX: usize = 1_000;
     /// Maximum number of VMs or hosts per group, so that a log entry that changes the group stays small.
     pub const GROUP_MEMBERS_MAX: usize = 1_000;
@@ -78,15 +79,16 @@ limits! {
     pub const TEMPLATE_VERSIONS_MAX: usize = 3;
     /// Largest description of a template image's source (names, URLs and checksum), in bytes.
     pub const TEMPLATE_SOURCE_BYTES_MAX: u64 = 8 << 10;
-    /// Number of hosts served by one copy of a template. Equals the usual replica count, so that every host is close to
-    /// a copy.
+    /// Number of hosts per copy of a template. It equals the usual replica count, so that each host can hold a replica
+    /// of some copy.
     pub const TEMPLATE_COPY_HOSTS: usize = 3;
-    /// Alerts per pool. The leader summarises alerts of one kind when there are too many to read.
+    /// Maximum number of alerts per pool. When there are too many of one kind to read, the leader merges them into a
+    /// summary.
     pub const ALERTS_MAX: usize = 1_000;
     /// Maximum number of users per pool; few enough for an administrator to review. Below feature level 5, deleted
     /// users count too.
     pub const USERS_MAX: usize = 1_000;
-    /// Access tokens per pool, over all users.
+    /// Maximum number of access tokens in a pool, across all users.
     pub const ACCESS_TOKENS_MAX: usize = 1_000;
     /// Longest lifetime of an access token, in milliseconds: a year, because a leaked token works until it expires.
     pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
@@ -101,12 +103,13 @@ limits! {
     pub const PASSWORD_HASH_BYTES_MAX: usize = 256;
     /// Largest TOTP secret in bytes; authenticator apps use 20.
     pub const TOTP_SECRET_BYTES_MAX: usize = 64;
-    /// Default shutdown timeout of a guest, in seconds. Matches what init systems allow their services, and is less
-    /// than the daemon allows for the whole stop.
+    /// Default shutdown timeout of a guest, in seconds. It matches the time that init systems give their services to
+    /// stop, and is below the daemon's timeout for the whole VM stop.
     pub const STOP_TIMEOUT_S_DEFAULT: u32 = 75;
     /// Longest shutdown timeout in seconds: an hour, enough for a database to write out its data.
     pub const STOP_TIMEOUT_S_MAX: u32 = 3_600;
-    /// Time after the shutdown timeout for devices and volumes to quiesce before a stop counts as failed, in seconds.
+    /// Seconds allowed after a VM's shutdown timeout for its devices and volumes to quiesce. After that, the stop
+    /// counts as failed.
     pub const STOP_REST_S: u32 = 45;
     /// Longest version string of a daemon, in bytes.
     pub const VERSION_BYTES_MAX: usize = 64;
@@ -134,11 +137,11 @@ limits! {
     pub const SEED_TEXTS_BYTES_MAX: u64 = 16 << 20;
     /// Longest guest user name in bytes, as in Linux.
     pub const LOGIN_BYTES_MAX: u64 = 32;
-    /// Longest principal in bytes: a certificate's common name.
+    /// Maximum length in bytes of a principal, the caller's name from its certificate's common name.
     pub const PRINCIPAL_BYTES_MAX: usize = 128;
     /// Longest kernel command line in bytes, as accepted by x86 kernels.
     pub const CMDLINE_BYTES_MAX: usize = 2_047;
-    /// Longest address in bytes: a DNS name and a port.
+    /// Maximum length of a network address in bytes: enough for a DNS name and a port.
     pub const ADDRESS_BYTES_MAX: usize = 262;
     /// Longest stored free text, such as a problem or a reason, in bytes; longer texts are truncated.
     pub const TEXT_BYTES_MAX: usize = 512;
@@ -157,7 +160,8 @@ limits! {
     pub const VM_MEMORY_BYTES_MAX: u64 = 1 << 40;
     /// Maximum number of disks per VM on the PCI bus; each takes one slot.
     pub const VM_DISKS_MAX: usize = 16;
-    /// Disks per VM on virtio-mmio, where each needs its own interrupt. Below feature level 6, this applies to all VMs.
+    /// Maximum number of disks per VM on virtio-mmio, where each needs its own interrupt. Below feature level 6, this
+    /// limit applies to all VMs.
     pub const VM_MMIO_DISKS_MAX: usize = 8;
     /// NICs per VM; each takes one slot or interrupt.
     pub const VM_NICS_MAX: usize = 8;
@@ -165,18 +169,19 @@ limits! {
     pub const NETWORKS_MAX: usize = 256;
     /// Longest name of a network interface in bytes, as in the kernel.
     pub const INTERFACE_BYTES_MAX: usize = 15;
-    /// Name servers per network, so that they fit into a DHCP reply.
+    /// Maximum number of DNS servers per network, so that they fit into a DHCP reply.
     pub const DNS_MAX: usize = 4;
     /// Maximum number of excluded address ranges per network. A network that needs more should use a smaller range.
     pub const EXCLUSIONS_MAX: usize = 64;
     /// Maximum number of addresses and ranges opened in a NAT network's firewall; each adds a few rules on every host.
     pub const OPEN_RANGES_MAX: usize = 32;
-    /// Addresses of machines outside the pool that are remembered per network; the oldest are dropped first.
+    /// Maximum number of IP addresses of machines outside the pool that are remembered per network; the oldest are
+    /// dropped first.
     pub const NEIGHBOURS_MAX: usize = 256;
-    /// Addresses, routes, gateways and name servers that a host reports, per kind. A host with more usually has one for
-    /// each container.
+    /// Maximum number of addresses, routes, gateways or name servers that a host reports; the limit applies to each
+    /// kind. A host that exceeds it usually has one per container.
     pub const HOST_SUBNETS_MAX: usize = 128;
-    /// Smallest volume in bytes.
+    /// Minimum size of a volume, in bytes.
     pub const VOLUME_BYTES_MIN: u64 = types::limits::VOLUME_BYTES_MIN;
     /// Largest volume in bytes: 64 TiB.
     pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
@@ -184,7 +189,8 @@ limits! {
     pub const OPERATIONS_PER_S_MAX: u64 = 10_000_000;
     /// Largest bandwidth limit in bytes per second: 1 TiB; a higher limit would have no effect.
     pub const BANDWIDTH_MAX: u64 = 1 << 40;
-    /// Volumes that a host resyncs concurrently. Each needs a process, and they share the host's disk and link.
+    /// Maximum number of volumes that a host resyncs concurrently. Each needs a process, and they share the host's disk
+    /// and network link.
     pub const SERVICES_PER_HOST_MAX: usize = 4;
     /// Default interval between scrubs of a volume, in milliseconds. Damage is found within a week, before a second
     /// disk is likely to fail.
@@ -201,8 +207,8 @@ limits! {
     pub const SCRUB_PATIENCE: u64 = 4;
     /// Disk usage in percent at which a disk gets no new replicas; the rest is left for existing replicas to grow.
     pub const STORE_REPLICAS_PERCENT_MAX: u64 = 85;
-    /// Granularity in percent at which replica placement compares disk usage. Within a step the replica count decides,
-    /// so that empty volumes are spread too.
+    /// Replica placement compares disk usage in steps of this many percent. Among disks in the same step, the one with
+    /// fewer replicas wins, so that empty volumes are spread too.
     pub const STORE_STEP_PERCENT: u64 = 10;
     /// Default retention of lost-found data, in milliseconds: four weeks, with a warning before the last week.
     pub const UNCLAIMED_KEEP_MS: u64 = 28 * 24 * 3_600_000;
@@ -211,7 +217,7 @@ limits! {
     pub const UNCLAIMED_KEEP_MS_MIN: u64 = 24 * 3_600_000;
     /// Longest configurable retention of lost-found data: ten years.
     pub const UNCLAIMED_KEEP_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
-    /// Disks per host; each has its own threads and log.
+    /// Maximum number of disks per host; each disk has its own threads and log.
     pub const DISKS_PER_HOST_MAX: usize = 32;
     /// Longest path of a disk's directory in bytes.
     pub const DISK_PATH_BYTES_MAX: usize = 512;
@@ -231,12 +237,14 @@ limits! {
     /// Uptime in milliseconds after which a VM counts as stable and its restart counter is reset.
     pub const RESTART_STABLE_MS: u64 = 60_000;
 
-    /// Concurrent outgoing migrations per host, of any cause. They share the host's link and each keeps a core busy.
-    /// One at a time is fastest per VM; a second uses the time in which the first waits for Raft.
+    /// Maximum number of concurrent outgoing migrations per host, whatever started them. They share the host's link and
+    /// each keeps a core busy. One at a time is fastest per VM, but a second can transfer while the first waits for
+    /// Raft.
     pub const MOVES_OUT_MAX: usize = 2;
     /// Maximum number of concurrent incoming migrations per host, which share the host's link and cores.
     pub const MOVES_IN_MAX: usize = 2;
-    /// Concurrent migrations per pool: what a switch between 64 hosts can carry on top of their disk traffic.
+    /// Maximum number of concurrent migrations per pool, sized for a switch that also carries the disk traffic of 64
+    /// hosts.
     pub const MOVES_OF_POOL_MAX: usize = 32;
     /// Connections per migration, as supported by the migration engine.
     pub const MIGRATION_CONNECTIONS_MAX: u8 = 4;
@@ -250,7 +258,8 @@ limits! {
     pub const TEMPLATE_COPY_RETRY_MS: u64 = 600_000;
     /// Interval between checks for a newer template image, in milliseconds. Distributors publish one every few weeks.
     pub const TEMPLATE_UPDATE_MS: u64 = 7 * 24 * 3_600_000;
-    /// Delay before a failed check for a newer template image is retried, in milliseconds; one event a day is enough.
+    /// Delay in milliseconds before a failed check for a newer template image is retried. It limits failure events to
+    /// one a day.
     pub const TEMPLATE_UPDATE_RETRY_MS: u64 = 24 * 3_600_000;
     /// Time after which another leader repeats a template update check whose result was never reported, in
     /// milliseconds.

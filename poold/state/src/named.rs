@@ -23,8 +23,8 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let mut note = |path: serde_ignored::Path<'_>| unknown.push(path.to_string());
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     let reader = serde_ignored::Deserializer::new(&mut reader, &mut note);
-    // Type erasure compiles the deserialiser once instead of for each of the state's many types, which would make up a
-    // fifth of the daemon.
+    // Erase the deserialiser's type, so that it is compiled only once. Instantiating it for each of the pool state's
+    // many types would make up a fifth of the daemon's code.
     let value = erased_serde::deserialize(&mut <dyn erased_serde::Deserializer>::erase(reader));
     match value {
         Ok(value) if unknown.is_empty() => Ok(value),

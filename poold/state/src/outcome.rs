@@ -13,7 +13,7 @@ pub enum Outcome {
     Done,
     /// The created join token.
     Token(TokenId),
-    /// The affected host.
+    /// The host that the command affected.
     Host(HostId),
     /// The image that the command created or changed.
     Image(ImageId),
@@ -23,13 +23,13 @@ pub enum Outcome {
     Isr(IsrVersion),
     /// The VM that the command created or changed.
     Vm(VmId),
-    /// The group that the command affected.
+    /// The VM group that the command created or changed.
     Group(GroupId),
-    /// The affected network.
+    /// The network that the command affected.
     Network(NetworkId),
     /// The task that tracks the operation; it may already have finished.
     Task(TaskId),
-    /// A migration and its task.
+    /// The command's live migration, and the task that tracks it.
     Migration {
         migration: MigrationId,
         /// The task that tracks the migration.
@@ -37,6 +37,6 @@ pub enum Outcome {
     },
     /// The cluster that the command created or changed.
     Cluster(ClusterId),
-    /// The affected host disk.
+    /// The host disk that the command affected.
     Disk(StoreId),
 }

@@ -1,4 +1,4 @@
-//! The states of hosts and migrations, which both the stored state and rejections contain.
+//! State enums of hosts and migrations. Both the stored pool state and command rejections use them.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -17,7 +17,7 @@ pub enum HostState {
 }
 
 impl HostState {
-    /// Returns the name shown in the API and the command line.
+    /// Returns the host state's name as shown in the API and on the command line.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -65,9 +65,9 @@ pub enum MigrationPhase {
     Prepared,
     /// Pre-copy: memory is being sent while the VM runs.
     Copying,
-    /// The source has stopped the vCPUs and sent the remaining state.
+    /// The migration's source has stopped the vCPUs and sent the remaining VM state.
     Paused,
-    /// The VM's placement and epochs now belong to the target, which must run it.
+    /// The VM and the new epochs of its volumes are assigned to the migration target, which must now run the VM.
     Committed,
     /// The VM runs at the target.
     Done,
@@ -78,7 +78,7 @@ pub enum MigrationPhase {
 }
 
 impl MigrationPhase {
-    /// Returns the name shown in the API and the command line.
+    /// Returns the migration phase's name, as shown in the API and by `poolctl`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -97,7 +97,7 @@ impl PoolState {
         let name = vm.name.clone();
         match (self.vm_state(vm), &vm.problem) {
             (VmState::Suspended, _) => VmRejection::Suspended { vm: name }.into(),
-            // Use the `HasFailed` rejection only once all hosts support it, since older ones can't decode it.
+            // Return `HasFailed` only if the pool's feature level includes it, because older hosts can't decode it.
             (VmState::Failed, Some(problem)) if self.has_feature(Feature::NamedObstacles) => {
                 VmRejection::HasFailed { vm: name, problem: problem.clone() }.into()
             }
@@ -190,7 +190,7 @@ impl PoolState {
         format!("{vm}@{}", snapshot.name)
     }
 
-    /// Returns the volumes whose own process is placed on a host.
+    /// Returns the volumes whose volume process is placed on `host`.
     pub fn services_on(
         &self,
         host: HostId,

@@ -1,5 +1,5 @@
-//! Which host failures would cost the pool its quorum. Only the consensus layer knows the voters, so they are passed as
-//! an argument.
+//! Determines which host failures would cost the pool its quorum. The voters are passed as an argument, because only
+//! the consensus layer knows them.
 
 use crate::state::{Host, PoolState};
 use types::HostId;
@@ -8,7 +8,7 @@ use types::HostId;
 #[must_use]
 pub fn survives(state: &PoolState, voters: &[HostId], failing: &[HostId]) -> bool {
     let left = up(state, voters).filter(|host| !failing.contains(host)).count();
-    // An empty `voters` skips the quorum check, for callers that ask only about capacity.
+    // Callers that care only about capacity pass an empty `voters` to skip the quorum check.
     voters.is_empty() || left > voters.len() / 2
 }
 

@@ -41,14 +41,15 @@ impl PoolState {
 }
 
 impl Volume {
-    /// Returns whether the volume wants fewer replicas than `default`, although no operator chose its number.
+    /// Returns whether the volume's replica count is below `default` without an operator having set it explicitly.
     #[must_use]
     pub fn is_below(&self, default: u32) -> bool {
         !self.replicas_explicit && self.replicas_wanted < default
     }
 }
 
-/// Names the volumes that want fewer replicas than the default, if there are any.
+/// Returns a message that lists the volumes configured with fewer replicas than the pool's default, or `None` if there
+/// are none.
 #[must_use]
 pub fn below_default(state: &PoolState) -> Option<String> {
     let mut volumes = state.volumes_below_default();

@@ -6,24 +6,25 @@
 /// A data safety rule that simulations can disable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
-    /// After a power loss on all hosts, a replica counts only if it is still in the store in which it joined the
-    /// in-sync set.
+    /// After a power loss on all hosts, a replica is trusted as in sync only if it is still in the store in which it
+    /// joined the in-sync set.
     CopyKeepsItsStore,
-    /// A recovered pool continues with replicas that have every flushed write, and uses other replicas only if none
-    /// does.
+    /// After a pool recovery, a volume uses the replicas that have every flushed write, and other replicas only if
+    /// there are none.
     FlushedCopiesGoFirst,
     /// After a pool recovery, volume data that the recovered state does not list is left in place.
     UnknownDataStays,
     /// A recovery never reuses ids or epochs that an earlier recovery issued.
     RecoveriesKeepApart,
-    /// After a recovery, a volume continues with its most advanced replicas, regardless of what the recovered state
-    /// says about them.
+    /// After a pool recovery, a volume continues from the replicas with the newest writes, even if the recovered state
+    /// doesn't list them as in sync.
     FurthestCopiesCount,
-    /// The default number of replicas of a new volume counts hosts that are drained or down.
+    /// When a new volume's default replica count is chosen, hosts that are drained or down count as available.
     WantedReplicasCountAbsentHosts,
-    /// A recovery ends the imports and full clones that its state lists, so that they are neither cleaned up nor repeated.
+    /// A pool recovery ends the imports and full clones that are in progress in the recovered state, so that they are
+    /// neither cleaned up nor repeated.
     RecoveryEndsTransfers,
-    /// A recovered pool lists the snapshots that its stores have.
+    /// A pool recovery adds the snapshots that it finds in the block stores to the pool state.
     RecoveryFindsSnapshots,
 }
 
@@ -40,7 +41,8 @@ impl Rule {
         Self::RecoveryFindsSnapshots,
     ];
 
-    /// Returns `true`: rules can be disabled only in simulation builds.
+    /// Returns whether this safety rule is enforced. Always `true` here, because rules can be disabled only in
+    /// simulation builds.
     #[cfg(not(feature = "simulation"))]
     #[inline]
     #[must_use]
@@ -48,7 +50,7 @@ impl Rule {
         true
     }
 
-    /// Returns whether the rule is enabled on this thread.
+    /// Returns whether this safety rule is in force. A simulation can disable one rule for the current thread.
     #[cfg(feature = "simulation")]
     #[must_use]
     pub fn holds(self) -> bool {

@@ -14,13 +14,13 @@ pub struct Timing {
     pub fence_exit_ms: u64,
     /// Silence after which the leader declares a host down.
     pub host_lost_ms: u64,
-    /// Silence after which a voter is replaced.
+    /// Time without contact after which a Raft voter is replaced by another host.
     pub voter_replace_ms: u64,
     /// Shortest election timeout.
     pub election_min_ms: u64,
     /// Longest election timeout.
     pub election_max_ms: u64,
-    /// Timeout of a Raft heartbeat; the leader sends at least one in twice this time.
+    /// Timeout of a Raft heartbeat. The leader sends heartbeats at intervals of at most twice this value.
     pub heartbeat_ms: u64,
     /// Window within which host failures count as one event for the recovery hold.
     pub brake_window_ms: u64,
@@ -44,13 +44,13 @@ pub struct Timing {
 pub struct TimingError {
     /// The rule between two timing settings that is violated.
     pub rule: TimingRule,
-    /// Value of the left side of the violated timing rule, in milliseconds.
+    /// Value of the left-hand side of the violated inequality `rule`, in milliseconds.
     pub left: u64,
-    /// Value of the right side of the violated timing rule, in milliseconds.
+    /// Value of the right-hand side of the violated inequality `rule`, in milliseconds.
     pub right: u64,
 }
 
-/// The relations between timings that safety and liveness depend on.
+/// The inequalities between the pool's timing settings on which safety and liveness depend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum TimingRule {
     /// A VM process must have fenced itself before its VM may start elsewhere.
@@ -65,10 +65,10 @@ pub enum TimingRule {
     /// The election timeout is drawn from a range, which must not be empty.
     #[error("election_min < election_max")]
     ElectionRange,
-    /// The timeout for declaring a host down must not exceed the one for replacing it as a Raft voter.
+    /// The timeout for declaring a host down must not exceed the timeout for replacing that host as a Raft voter.
     #[error("host_lost <= voter_replace")]
     LostBeforeReplaced,
-    /// Every timing interval must be positive. A violation reports the smallest interval as the right-hand side.
+    /// Every timing interval must be positive. On a violation, the error's `right` value is the smallest interval.
     #[error("1 <= every interval")]
     Positive,
 }

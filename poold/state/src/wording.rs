@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl PoolState {
-    /// Returns the `current` message text if the pool's feature level allows it, and the `released` text otherwise.
+    /// Chooses between two wordings of a message: `current` if the pool's feature level allows it, otherwise
+    /// `released`, which older releases use.
     pub(crate) fn wording<T>(&self, released: T, current: T) -> T {
         if self.has_feature(Feature::StandardWording) { current } else { released }
     }

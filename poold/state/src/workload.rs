@@ -15,20 +15,21 @@ use crate::{
 };
 use types::{Epoch, HostId, ProcessKey, StopMode, Subject, VolumeId};
 
-/// A remaining back-off above this multiple of the longest delay must come from a wrong clock; normal clock skew can't
-/// explain it.
+/// A remaining back-off longer than this multiple of the maximum back-off is attributed to a wrong clock, since normal
+/// clock skew can't explain it.
 const CLOCK_SKEW_FACTOR: u64 = 2;
 
 /// The desired state of the process of a VM or volume.
 #[derive(Debug, Clone, Copy)]
 pub struct Workload<'a> {
-    /// The only host that may run the workload.
+    /// The only host that may run the VM's or volume's process.
     pub host: HostId,
-    /// The workload's process. After a reclaimed migration, its epoch is older than the placement's.
+    /// Identifies the VM's or volume's process. If a migration returned the VM to its source, the process's epoch is
+    /// older than the placement's.
     pub process: ProcessKey,
-    /// The desired state of the process.
+    /// Whether the workload's process should be running or stopped.
     pub wanted: DesiredRunState,
-    /// Whether the process was reported as running for the present placement.
+    /// Whether the host has reported the process as running since the workload's current placement began.
     pub is_reported: bool,
     /// Unix time before which no process may be started (back-off).
     pub not_before_ms: u64,
@@ -39,7 +40,7 @@ pub struct Workload<'a> {
 /// The desired state of a workload's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DesiredRunState {
-    /// The process should run.
+    /// The workload's process should be running, and not paused.
     Running,
     /// The process should exist with paused vCPUs.
     Paused,
@@ -47,7 +48,7 @@ pub enum DesiredRunState {
     Ended(StopMode),
 }
 
-/// What a workload runs: a VM, or a volume without a VM.
+/// The kind of a workload: a VM, or a volume that is served without a VM.
 #[derive(Debug, Clone, Copy)]
 pub enum WorkloadKind<'a> {
     Vm(&'a Vm),
@@ -58,16 +59,16 @@ pub enum WorkloadKind<'a> {
 /// The back-off before a process that has ended may be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Retry {
-    /// Number of consecutive failures, including the last.
+    /// Number of consecutive process failures, including the one that caused this back-off.
     pub(crate) failures: u32,
-    /// Unix time before which the next process must not start.
+    /// Unix time before which the replacement process must not start.
     pub(crate) not_before_ms: u64,
 }
 
 /// How many consecutive failures of a workload's process the pool tolerates before it stops restarting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryLimit {
-    /// No retry: an operator is waiting for the first start and gets the error at once.
+    /// The workload's first start, which is never retried: an operator is waiting and gets the error at once.
     FirstStart,
     /// The workload is restarted at most [`RESTARTS_MAX`] times.
     Limited,
@@ -76,7 +77,8 @@ pub(crate) enum RetryLimit {
 }
 
 impl Retry {
-    /// Computes the back-off after a failure, for all kinds of workload. Returns `None` if the pool gives up.
+    /// Computes the restart back-off after a VM or volume process has failed. Returns `None` if it gets no further
+    /// retry.
     pub(crate) fn after(timing: &Timing, now_ms: u64, failures: u32, patience: RetryLimit) -> Option<Self> {
         let gives_up = match patience {
             RetryLimit::FirstStart => true,
@@ -107,7 +109,8 @@ impl<'a> Workload<'a> {
         })
     }
 
-    /// Returns a volume's workload, or `None` if the volume has no process of its own.
+    /// Returns the workload that describes a volume's standalone owner process, or `None` if the volume has no such
+    /// process.
     fn of_volume(volume: &'a Volume) -> Option<Self> {
         let service = volume.service.as_ref()?;
         let wanted = match service.wanted {
@@ -159,21 +162,22 @@ impl<'a> Workload<'a> {
         left_ms == 0 || left_ms > timing.restart_pause_ms(u32::MAX).saturating_mul(CLOCK_SKEW_FACTOR)
     }
 
-    /// Returns whether the process runs without a lease, because only an operator can start a replacement.
+    /// Returns whether the workload is a VM that needs no lease, because the pool never starts it elsewhere without an
+    /// operator's request.
     #[must_use]
     pub fn is_lease_exempt(&self) -> bool {
         self.vm().is_some_and(Vm::is_lease_exempt)
     }
 
-    /// Returns whether the state shows that a process of the current epoch has existed; that epoch must never start
-    /// again.
+    /// Returns whether the pool state shows that a process has already run at the workload's current epoch. If so, no
+    /// new process may be started at that epoch.
     pub(crate) fn has_begun(&self) -> bool {
-        // A live migration also proves that the process existed, since the guest arrived in it.
+        // A guest that arrived by live migration must have had a process here, even if none was reported yet.
         self.is_reported || self.vm().is_some_and(|vm| vm.start_cause.is_live())
     }
 
-    /// Returns whether an operator is waiting for the workload's first start. A failed first start is reported at once;
-    /// later failures are retried.
+    /// Returns whether this is the workload's first start, for which an operator is waiting. If it fails, the failure
+    /// is reported at once instead of being retried.
     pub(crate) fn is_at_first_start(&self) -> bool {
         match self.kind {
             WorkloadKind::Vm(vm) => vm.start_cause == StartCause::Operator && !self.is_reported,
@@ -182,7 +186,7 @@ impl<'a> Workload<'a> {
     }
 }
 
-/// Converts the stored stop mode that an operator requested into the process's stop mode.
+/// Converts the stop mode that an operator requested, as stored in the pool state, to the mode sent to the VM process.
 impl From<state::StopMode> for StopMode {
     fn from(mode: state::StopMode) -> Self {
         match mode {
@@ -193,7 +197,7 @@ impl From<state::StopMode> for StopMode {
 }
 
 impl PoolState {
-    /// Returns the workload of a VM or volume, if it may run anywhere.
+    /// Returns the workload of a VM or volume, or `None` if the pool has not assigned it to any host.
     #[must_use]
     pub fn workload(&self, subject: Subject) -> Option<Workload<'_>> {
         match subject {
@@ -208,7 +212,8 @@ impl PoolState {
         vms.chain(self.services_on(host).filter_map(|(volume, _)| Workload::of_volume(volume)))
     }
 
-    /// Returns the workload that a process on `host` serves, or `None` if its epoch is over or it is placed elsewhere.
+    /// Returns the workload (VM or volume) that `process` serves. Returns `None` if the process's epoch is outdated or
+    /// the workload is not placed on `host`.
     #[must_use]
     pub fn served_by(&self, host: HostId, process: ProcessKey) -> Option<Workload<'_>> {
         self.workload(process.subject).filter(|it| it.host == host && it.process == process)

@@ -13,14 +13,14 @@ use storage::{
 };
 use types::{Epoch, IsrVersion, Sequence, StoreId, VolumeId};
 
-/// A volume owner's proposal, translated into a state machine command.
+/// A volume owner's proposal, translated into a command for the pool's state machine.
 pub struct Terms {
     pub volume: VolumeId,
     /// Epoch of the proposing owner.
     pub epoch: Epoch,
-    /// Version of the in-sync set that the owner saw, or `None` when it records the start of an epoch.
+    /// Version of the in-sync set on which the owner based its proposal; `None` for a proposal that records the start
+    /// of an epoch.
     pub isr_version: Option<IsrVersion>,
-    /// The command that the volume's owner proposes to the pool.
     pub command: Command,
 }
 
@@ -51,7 +51,7 @@ impl Terms {
     }
 }
 
-/// Decides whether an owner at `epoch` may attach to the replica in the store `me`.
+/// Decides whether a volume owner at `epoch` may attach to the volume's replica in the local store `me`.
 pub fn attachment(
     state: &PoolState,
     me: StoreId,
@@ -87,8 +87,8 @@ pub fn attachment(
     }
 }
 
-/// Returns the volumes in store `me` that a linked clone can share data with when it is resynced from another replica.
-/// Returns `None` for any other volume.
+/// Returns the volumes in store `me` with which the linked clone `clone` can share data while it is resynced from
+/// another replica. Returns `None` if `clone` is not such a volume.
 fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes> {
     let has_source = state.serving_members(clone).any(|member| member.store != me);
     if clone.origin.is_none() || !has_source || !state.has_feature(Feature::SharingResyncs) {
@@ -96,15 +96,16 @@ fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes>
     }
     let is_awaited = state.awaits_relative(clone, me);
     if clone.is_being_cloned() {
-        // The in-sync replicas are about to perform the clone operation in write order. Any other replica must wait for
-        // that, or it would be resynced as an ordinary volume.
+        // The in-sync replicas have yet to perform the clone operation. A replica outside the in-sync set must wait
+        // until they have, or it would be resynced as an ordinary volume that shares no blocks.
         return (is_awaited && clone.isr_member(me).is_none())
             .then_some(RelatedVolumes { is_awaited, ..RelatedVolumes::default() });
     }
     let origin = state.origin_of(clone).and_then(|snapshot| {
         let at = snapshot.taken_at()?;
-        // Distrust the oldest epoch history entry unless it is epoch 1: after a recovery, it may claim sequence 1 for
-        // an epoch that is later than some of the clone's writes.
+        // Find the epoch in which the clone was created, which starts at sequence 1. Skip the oldest history entry
+        // unless it is epoch 1: after a pool recovery, it may claim sequence 1 although the clone has writes from
+        // earlier epochs.
         let reliable =
             clone.epoch_history.iter().enumerate().filter(|(at, it)| *at > 0 || it.epoch == Epoch(1));
         let first = reliable.map(|(_, it)| it).rfind(|epoch| epoch.start_seq == Some(Sequence(1)));
@@ -124,8 +125,9 @@ fn kin(state: &PoolState, clone: &Volume, me: StoreId) -> Option<RelatedVolumes>
     Some(RelatedVolumes { origin, relative, is_awaited })
 }
 
-/// Returns whether the replica in store `me` is expected to hold data from an earlier owner. An owner records its
-/// epoch's start once every in-sync member has accepted it, and a replica joins the in-sync set only after its resync.
+/// Returns what the replica in store `me` is expected to hold. It must have an earlier owner's data only if it is in
+/// sync and an epoch start is recorded. This holds because an owner records the start only after every in-sync member
+/// has accepted it, and a replica joins the in-sync set only after its resync.
 fn history(volume: &Volume, me: StoreId) -> ReplicaHistory {
     if volume.chosen == Some(me) {
         let is_half_made = volume.chosen_half_made;
@@ -136,7 +138,8 @@ fn history(volume: &Volume, me: StoreId) -> ReplicaHistory {
     if is_in_sync && was_opened { ReplicaHistory::Opened } else { ReplicaHistory::Blank }
 }
 
-/// Returns the volume's view after an accepted proposal, or an error if the volume has a newer epoch or was deleted.
+/// Returns the volume's epoch and in-sync set after an owner's proposal was accepted. Fails if the volume has since got
+/// a newer epoch or was deleted.
 pub fn accepted(state: &PoolState, volume: VolumeId, epoch: Epoch) -> Result<VolumeView, ProposalError> {
     match state.volumes.get(&volume) {
         Some(volume) if volume.epoch == epoch => Ok(view(volume)),
@@ -145,7 +148,8 @@ pub fn accepted(state: &PoolState, volume: VolumeId, epoch: Epoch) -> Result<Vol
     }
 }
 
-/// Maps a rejection to the owner's error, based on the state in which it was rejected or a later one.
+/// Converts the pool's rejection of an owner's proposal into the error for that owner. `state` is the pool state that
+/// rejected the proposal, or a later one.
 pub fn refused(
     state: &PoolState,
     volume: VolumeId,

@@ -8,7 +8,8 @@ use pool_state::{
 use storage::{Condition, Lineage, ReplicaProgress, Tail};
 use types::{ByteCount, VolumeId};
 
-/// Builds the report for one replica. `size` is the volume's size as the store remembers it, or 0 if unknown.
+/// Builds a replica's entry in a store inventory. `size` is the volume size that the store has recorded, or 0 if
+/// unknown.
 pub fn reported(volume: VolumeId, reach: ReplicaProgress, size: ByteCount) -> ReportedReplica {
     let ReplicaProgress { last, promised, condition } = reach;
     let condition = match condition {
@@ -19,8 +20,8 @@ pub fn reported(volume: VolumeId, reach: ReplicaProgress, size: ByteCount) -> Re
     ReportedReplica { volume, last: position(last), promised, condition, size }
 }
 
-/// Returns the last write and the snapshots of a replica, unless it is incomplete or damaged. `reach` must be read
-/// before `lineage`.
+/// Returns a replica's last write position and its snapshots, or `None` if it is incomplete or damaged. The caller must
+/// read `reach` from the store before `lineage`.
 pub fn contents(reach: ReplicaProgress, lineage: &Lineage) -> Option<CopyContents> {
     let snapshots = lineage.snapshots.iter().map(|found| (found.snapshot, position(found.tail))).collect();
     (reach.condition == Condition::Whole).then_some(CopyContents { last: position(reach.last), snapshots })

@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 /// Reasons why the process directory can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// Another process has already used this directory.
+    /// The process directory has been used before, by an earlier process for the same epoch.
     #[error("a process has run in {path} before: each epoch is run once, in a directory of its own")]
     Used { path: PathBuf },
     /// A file system operation failed.
@@ -25,7 +25,7 @@ pub enum DirectoryError {
     },
 }
 
-/// A directory that belongs to this process.
+/// The runtime directory of this process, which holds its `pid` file and control socket.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -78,8 +78,8 @@ impl Directory {
     pub fn listen(&self) -> Result<UnixListener, DirectoryError> {
         let path = self.path.join("machine.sock");
         let at = |source| DirectoryError::Io { path: path.clone(), source };
-        // Bind under a temporary name and set the mode first, because the daemon treats the socket's appearance as
-        // readiness.
+        // Bind the socket under a temporary name and set its permissions before renaming it, because the daemon takes
+        // the appearance of `machine.sock` to mean that it is ready.
         let unready = self.path.join("machine.sock.new");
         let socket = UnixListener::bind(&unready).map_err(at)?;
         std::fs::set_permissions(&unready, Permissions::from_mode(0o600)).map_err(at)?;

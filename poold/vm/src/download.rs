@@ -28,7 +28,8 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Interval between progress reports to the daemon.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Executes the order that the daemon sends over the socket on standard input, and writes the disk to standard output.
+/// Runs the download or image read that the daemon requests over the socket on standard input, and writes the resulting
+/// disk contents to standard output.
 ///
 /// # Errors
 /// The process can't be sandboxed, or the daemon has gone. All other errors are reported to the daemon instead.
@@ -85,7 +86,7 @@ fn fetch(
     let mut report = |have, of| {
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
-            // Ignore errors: if the daemon is gone, the next connection fails anyway.
+            // Ignore a failed progress report: if the daemon is gone, the download fails at its next connection anyway.
             let _ = inside.report_progress(have, of);
         }
     };

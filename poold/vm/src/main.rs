@@ -103,7 +103,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     storage::heap::tune_allocator();
     let views = if arguments.volume {
-        // A volume process is not sandboxed: it listens on an address that the operator chooses, and runs no guest.
+        // Don't sandbox a volume process: it runs no guest, and must listen on whatever address the operator chooses.
         SandboxPaths::unconfined(&arguments.dir)
     } else {
         engine::open_host_devices();

@@ -22,7 +22,7 @@ impl std::fmt::Debug for Content {
     }
 }
 
-/// Reply channel of a request.
+/// Channel on which the VM or volume process answers a request from its daemon.
 pub type Answer<T> = oneshot::Sender<Result<T, Refusal>>;
 
 /// Reply channel of a request that returns the process's resulting status.
@@ -33,7 +33,8 @@ pub type Reply = Answer<v1::MachineStatus>;
 pub struct GuestShutdownTimeout(pub Duration);
 
 impl GuestShutdownTimeout {
-    /// Converts the daemon's timeout in milliseconds. Zero, which a 0.1 daemon always sends, selects the default.
+    /// Converts the timeout in milliseconds from a daemon's request. Zero, which daemons of release 0.1 always send,
+    /// selects the default.
     pub fn of_message(ms: u64) -> Self {
         if ms == 0 { Self::default() } else { Self(Duration::from_millis(ms)) }
     }
@@ -55,7 +56,7 @@ pub enum Request {
     Stop(StopMode, GuestShutdownTimeout, Reply),
     /// Extends the lease to a new deadline.
     ExtendLease(v1::ExtendLeaseRequest, Reply),
-    /// Updates the volumes' replica sets and addresses.
+    /// Gives the process the current replicas of its volumes and their addresses.
     UpdateVolumes(Vec<v1::VolumeAttachment>, Reply),
     /// Opens a volume that has no VM for reading and writing.
     OpenContent(Answer<Content>),
@@ -73,7 +74,7 @@ pub enum VmRequest {
     Resume(Reply),
     /// Sends input to the serial console. The reply holds the offset of the first byte not yet accepted.
     Type(v1::MachineTypeRequest, Answer<v1::MachineTypeResponse>),
-    /// Returns the VM's statistics; the service adds the status.
+    /// Requests the VM's statistics. The gRPC service adds the process status to the reply.
     Stats(Answer<v1::MachineStats>),
     /// Prepares this process as the target of a migration.
     PrepareIncoming(v1::PrepareIncomingRequest, Answer<v1::PrepareIncomingResponse>),
@@ -83,7 +84,8 @@ pub enum VmRequest {
     CommitProposed(u64, Reply),
     /// Delivers the migration's outcome as committed in the Raft log.
     Outcome(v1::MigrationOutcomeRequest, Reply),
-    /// Resumes the VM on the source, to which the pool has returned it after the commit.
+    /// Resumes the VM on the migration source, after the pool has moved the VM back there following a committed
+    /// migration.
     TakeBack(v1::TakeBackRequest, Reply),
     /// Sets the VM's desired disks, NICs and memory size (hot-plug).
     SetDevices(v1::SetDevicesRequest, Reply),
@@ -93,16 +95,16 @@ pub enum VmRequest {
     SaveMemory(v1::SaveMemoryRequest, Reply),
     /// Abandons a memory save that the pool has given up.
     EndSave(Reply),
-    /// Reports that the pool has marked the VM's saved memory as used, so that the guest may run.
+    /// Lets a restored guest run, once the pool has recorded that its saved memory image is consumed.
     UseMemory(Reply),
     /// Applies a change in the guest through the guest agent.
     ChangeGuest(v1::ChangeGuestRequest, Answer<v1::ChangeGuestResponse>),
-    /// Snapshots all disks at the same instant.
+    /// Snapshots all of the VM's disks at the same instant.
     SnapshotDisks(v1::SnapshotDisksRequest, Answer<v1::SnapshotDisksResponse>),
 }
 
 impl VmRequest {
-    /// Replies with a refusal. A caller that has disconnected repeats its request.
+    /// Answers the request with `refusal`. Send errors are ignored, because a caller that has disconnected retries.
     pub fn refuse(self, refusal: Refusal) {
         match self {
             Self::Pause(reply)
@@ -140,16 +142,16 @@ pub enum Refusal {
     /// A field of the request is invalid.
     #[error("field `{field}`: {problem}")]
     Invalid { field: &'static str, problem: String },
-    /// The source has already aborted the migration and resumed.
+    /// The migration's source has already aborted it and resumed the guest.
     #[error("migration {migration} has been aborted: {cause}")]
     Aborted { migration: u64, cause: String },
     /// The request names a migration other than the current one.
     #[error("no migration {migration} in this process")]
     UnknownMigration { migration: u64 },
-    /// The guest agent is unavailable or refuses.
+    /// The guest agent is unavailable or refused the request.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// The requested action was attempted and failed.
+    /// The request was valid, but carrying it out failed.
     #[error("{action} failed: {cause}")]
     Failed { action: &'static str, cause: String },
 }

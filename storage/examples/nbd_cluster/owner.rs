@@ -55,7 +55,8 @@ pub async fn run(dir: PathBuf, size: ByteCount) -> Result<()> {
         }
     });
     println!("ready");
-    // The parent process holds the other end of stdin, so this process exits with its parent.
+    // Read commands from stdin until EOF. The parent holds the other end, so this process also exits when its parent
+    // does.
     let mut input = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = input.next_line().await? {
         let (command, store) = line.split_once(' ').context("a command and a host")?;

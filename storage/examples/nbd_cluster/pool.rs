@@ -26,7 +26,7 @@ impl Pool {
         Arc::new(Self { view: Mutex::new(view) })
     }
 
-    /// Returns the committed state of the volume.
+    /// Returns the volume's state as committed in this mock pool.
     pub fn view(&self) -> VolumeView {
         self.view.lock().expect("nobody panics with the lock").clone()
     }
@@ -79,7 +79,8 @@ pub struct RemotePool {
 
 impl Authority for RemotePool {
     fn attachment(&self, _: VolumeId, _: types::Epoch) -> BoxFuture<'_, Result<Attachment, AttachRefused>> {
-        // The replica is always blank, because this example's only owner creates a new volume on every run.
+        // Report the replica as never opened before, because this example's only owner creates a new volume on every
+        // run.
         let history = ReplicaHistory::Blank;
         let attachment = Attachment {
             epoch: EPOCH,

@@ -12,14 +12,14 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use types::{ByteCount, CertificateFingerprint, Incarnation, StoreId};
 
-/// Number of the replica that is local to the owner.
+/// Store number of the replica that the owner reaches through a local socket.
 const LOCAL: u64 = 1;
 
-/// Base capacity of a store in bytes.
+/// Capacity of each store in bytes, before the part that grows with the volume's size is added.
 const CAPACITY_MIN: u64 = 4 << 30;
 
-/// Additional store capacity per byte of the volume, so that space never runs short. A capacity derived from the disk's
-/// size would make benchmark results depend on how full the disk is.
+/// Bytes of store capacity added per byte of the volume, so that space never runs short. If the capacity followed the
+/// disk's size instead, benchmark results would depend on how full the disk is.
 const CAPACITY_FACTOR: u64 = 4;
 
 fn socket(dir: &Path, store: u64) -> PathBuf {

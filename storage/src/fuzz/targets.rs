@@ -167,7 +167,7 @@ fn log_image(batches: u64) -> Vec<u8> {
     image
 }
 
-/// Recomputes the hash of the first batch header.
+/// Recomputes the hash of the first batch header in a fuzzed log segment, so that the header passes validation.
 fn fix_header_hash(image: &mut [u8]) {
     let Some(len) = image.get(8..12).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]])) else {
         return;

@@ -35,55 +35,57 @@ pub enum RecordKind {
     /// Invalidates all writes after the record's sequence, of any epoch: a divergent tail or an unfinished resync. The
     /// replica is incomplete until `Complete`.
     Truncate,
-    /// Marks the replica as complete up to the record's sequence.
+    /// Ends a resync: marks the replica as holding every write up to this log record's sequence number.
     Complete,
     /// Deletes the volume's replica on this host.
     Delete,
-    /// A block copied from another replica, keeping its version there; not part of the ordered write stream. Has one
-    /// checksum.
+    /// A block that a resync copied from another replica, with the version it has there. It is not part of the ordered
+    /// write stream. `checksums` has one element.
     Copy { checksums: Vec<u64> },
-    /// Like `Copy`, for a block that is zero on the other replica.
+    /// A block copied from another replica, as with `Copy`, whose content is all zeros.
     CopyZero,
-    /// Existing blocks at a new location, relocated by garbage collection or rewritten by a repair.
+    /// New copies of existing blocks, written by garbage collection or by a repair.
     Moved { checksums: Vec<u64> },
-    /// Pages of block maps with their keys. Replay ignores them, because they are reached from a checkpoint.
+    /// Block map pages and their keys. Log replay skips these records, because map pages are found through a
+    /// checkpoint.
     Pages { keys: Vec<PageKey>, checksums: Vec<u64> },
     /// A volume operation that is ordered with the writes but carries no data.
     Op(VolumeOp),
-    /// Invalidates all writes since snapshot `parent` (all writes if `None`) and restarts the volume's layer there.
-    /// `begun` is the sequence of the snapshot or revert that started this layer on the other replicas. The replica is
-    /// incomplete until `Complete`.
+    /// Rolls the replica back to snapshot `parent` (to empty if `None`) and starts a new layer on top of it. `begun` is
+    /// the sequence number of the snapshot or revert that started this layer on the other replicas. The replica is
+    /// incomplete until a `Complete` record follows.
     Rebase { parent: Option<SnapshotId>, begun: Sequence },
-    /// Turns the replica's current content, which has all writes up to the record's sequence, into a snapshot. The
-    /// replica stays incomplete until `Complete`.
+    /// Turns the replica's current content into a snapshot during a resync. The content includes all writes up to the
+    /// record's sequence number. The replica stays incomplete until a `Complete` record.
     Freeze { snapshot: SnapshotId },
     /// Removes a snapshot from the replica during a resync.
     Forget { snapshot: SnapshotId },
-    /// Like `Copy`, for blocks that no replica could read. Filler replaces their content, so reads fail until the
-    /// blocks are repaired or overwritten. Since feature level 6.
+    /// Like `Copy`, for blocks that no replica could read. They are stored with placeholder data that fails the
+    /// checksum, so reads fail until the blocks are repaired or overwritten. Since feature level 6.
     CopyDamaged { checksums: Vec<u64> },
-    /// Like `Moved`, for blocks stored as filler by `CopyDamaged`. Since feature level 6.
+    /// Like `Moved`, but relocates the filler that `CopyDamaged` stored for unreadable blocks. Since feature level 6.
     MovedDamaged { checksums: Vec<u64> },
-    /// Bases the empty replica of a clone on a snapshot or the current content of a related volume, whose position is
-    /// in the record. In the second case the related volume continues in the record's layer. Since feature level 6.
+    /// Bases a clone's empty replica on a related volume: on `snapshot`, or on its live content if that is `None`. The
+    /// record's position is that of the base. With live content, the related volume's further writes go to the layer
+    /// that the record names. Since feature level 6.
     Share { relative: VolumeId, snapshot: Option<SnapshotId> },
 }
 
 impl RecordKind {
-    /// Whether the record's content is filler that deliberately doesn't match its checksums.
+    /// Whether the record stands for damaged blocks. Its data is then filler that deliberately fails the checksums.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         matches!(self, Self::CopyDamaged { .. } | Self::MovedDamaged { .. })
     }
 
-    /// Returns the record kind that relocates the given range of this record's blocks.
+    /// Returns the kind of log record that rewrites the `blocks` range of this record's blocks at a new address.
     #[must_use]
     pub fn moved(&self, blocks: std::ops::Range<usize>) -> Self {
         let checksums = self.checksums()[blocks].to_vec();
         if self.is_damaged() { Self::MovedDamaged { checksums } } else { Self::Moved { checksums } }
     }
 
-    /// Whether the record is a step of a resync, and so depends on all earlier steps.
+    /// Returns whether the log record is a step of a resync, and so depends on all earlier steps of that resync.
     #[must_use]
     pub fn is_of_resync(&self) -> bool {
         match self {
@@ -134,7 +136,7 @@ impl RecordKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub volume: VolumeId,
-    /// The layer that this record creates, or 0 if it creates none.
+    /// ID of the block map layer that this log record creates, or 0 if it creates none.
     pub layer: TreeId,
     /// Epoch of the write, as issued by the volume's owner.
     pub epoch: Epoch,
@@ -164,23 +166,23 @@ pub struct BatchHeader {
     pub segment: u64,
     /// Log sequence number of the batch, counted from 1 across all segments.
     pub lsn: u64,
-    /// Hash of the previous batch's header; zeros for the first.
+    /// Hash of the previous log batch's header; all zeros in the log's first batch.
     pub previous: [u8; 32],
-    /// LSN of the last batch that was durable when this batch was written.
+    /// Log sequence number of the last batch that was already durable when this batch was written.
     pub durable_lsn: u64,
     pub records: Vec<Record>,
 }
 
-/// The reason why bytes can't be decoded as a batch.
+/// The reason why bytes in a log segment can't be decoded as a batch of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The bytes do not start with a batch's magic number.
     #[error("no batch begins here")]
     NoBatch,
-    /// The header does not match its hash.
+    /// The batch header does not match its hash.
     #[error("the header is damaged")]
     BadHeader,
-    /// The header is intact but stale: it was written for another segment.
+    /// The batch header is intact but stale: it was written for another log segment.
     #[error("the batch belongs to another segment")]
     OutOfPlace,
 }
@@ -212,7 +214,7 @@ impl BatchHeader {
         EncodedHeader { bytes, hash }
     }
 
-    /// Returns the padded length of a header from its first block. The caller reads that many bytes before calling
+    /// Returns the padded length of a batch header, given its first block. The caller reads that many bytes for
     /// `decode`.
     ///
     /// # Errors

@@ -36,17 +36,16 @@ pub struct SegmentId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
     pub segment: SegmentId,
-    /// Byte offset in the segment.
+    /// Byte offset of the block within its log segment.
     pub offset: u32,
 }
 
 /// A log failure: either the store can't continue, or part of the log is unreadable.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk is full.
     #[error("the disk is full")]
     NoSpace,
-    /// A file operation failed.
+    /// I/O on a log segment file failed.
     #[error("{action} segment {}: {source}", segment.0)]
     Io {
         action: &'static str,
@@ -57,7 +56,7 @@ pub enum LogError {
     /// The segment directory can't be listed.
     #[error("the segments can't be listed: {0}")]
     List(#[source] std::io::Error),
-    /// Stored data before the end of the log is corrupt or missing.
+    /// Data in the middle of the log, as opposed to a torn write at its end, is corrupt or missing.
     #[error("segment {} is damaged at byte {offset}: {what}", segment.0)]
     Damaged { segment: SegmentId, offset: u64, what: String },
 }

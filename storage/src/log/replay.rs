@@ -14,7 +14,7 @@ use std::io;
 use types::BlockIndex;
 use types::limits::BLOCK_BYTES;
 
-/// A replayed record with the location of its first block.
+/// A record read during log replay, with the log location of its first data block.
 pub struct ReplayedRecord {
     pub record: Record,
     /// Location of the record's data, if it has any.
@@ -38,7 +38,7 @@ pub struct Batch {
     pub hash: [u8; 32],
     /// Byte offset of the batch's data in the segment.
     pub data: u64,
-    /// Byte offset of the end of the batch.
+    /// Byte offset in the log segment at which this batch ends.
     pub end: u64,
 }
 
@@ -66,14 +66,14 @@ pub fn replay(disk: &dyn Disk, from: LogEnd, mut take: impl FnMut(ReplayItem)) -
         take(ReplayItem::Gap);
     }
     for (index, &segment) in segments.iter().enumerate() {
-        // Verify data only in the last segment, where a crash may have torn it. Other blocks are verified when they are
-        // read.
+        // Verify block data only in the last log segment, where a crash may have torn a write. Blocks in other segments
+        // are verified when they are read.
         let is_last = index + 1 == segments.len();
         let begin = if Some(segment) == from.segment { from.offset } else { 0 };
         let mut offset = begin;
         while let Some(found) = next_batch(disk, segment, offset, is_last) {
             let chained = found.header.lsn == end.lsn + 1 && found.header.previous == end.previous;
-            // After corruption, the first batch of a later segment may start a new hash chain.
+            // Accept a break in the hash chain at the start of a segment, where a new chain may begin after corruption.
             let begins = offset == 0 && found.header.lsn > end.lsn;
             if !chained && !begins {
                 break;
@@ -106,7 +106,7 @@ pub fn replay(disk: &dyn Disk, from: LogEnd, mut take: impl FnMut(ReplayItem)) -
         end.segment = segments.last().copied();
         end.offset = disk.segment_bytes();
     } else if end.segment != segments.last().copied() {
-        // The last segment was created but never written, so the log continues at its start.
+        // The last segment was created but never written, so continue the log at the start of that segment.
         end.segment = segments.last().copied();
         end.offset = 0;
     }
@@ -119,14 +119,14 @@ fn next_batch(disk: &dyn Disk, segment: SegmentId, offset: u64, may_be_torn: boo
     if let Ok(Ok(found)) = read_batch(disk, segment, offset, may_be_torn) {
         return Some(found);
     }
-    // Retry, checking only the batch's header: if the batch was once durable, only some of its blocks are corrupt, and
-    // reads will detect that.
+    // Read the batch again, verifying only its header. If it is known to have been durable, it is not torn but has
+    // corrupt blocks, which later reads will detect.
     let found = read_batch(disk, segment, offset, false).ok()?.ok()?;
     last_lsn_if_durable(disk, segment, found.end, found.header.lsn).map(|_| found)
 }
 
-/// Scans the intact batch headers from `offset` on. If one shows that batch `lsn` was durable, returns the highest LSN
-/// found.
+/// Scans a segment's intact batch headers from `offset` on, and returns their highest LSN. Returns `None` unless one of
+/// them records that batch `lsn` had become durable.
 fn last_lsn_if_durable(disk: &dyn Disk, segment: SegmentId, offset: u64, lsn: u64) -> Option<u64> {
     let mut bytes = vec![0; BLOCK_BYTES];
     let (mut was_durable, mut last) = (false, 0);

@@ -1,8 +1,8 @@
-//! A read-ahead window for scanning a segment sequentially: a device returns a hundred adjacent blocks about as fast as
-//! one.
+//! A read-ahead buffer for scanning a log segment sequentially. It pays off because a device returns a hundred adjacent
+//! blocks about as fast as one.
 //!
-//! The window bypasses the page cache, so it doesn't evict data that guests read. For large batches, only the header is
-//! read until the caller asks for data, which is often all dead.
+//! Its reads bypass the page cache, so they don't evict data that guests read. Of a large batch, only the header is
+//! read until the caller asks for the data, because often none of that data is still live.
 
 use super::SegmentId;
 use super::disk::{Disk, aligned};
@@ -14,7 +14,7 @@ use std::io;
 /// Size of one read-ahead request.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Size of a log batch from which the next batch's header is read on its own, without read-ahead.
+/// A log batch of at least this size disables read-ahead for the following batch's header.
 const LARGE_BYTES: u64 = 256 << 10;
 
 /// A read-ahead buffer over a segment that is no longer being written.
@@ -24,9 +24,10 @@ pub struct Window {
     /// Offset of the buffered data in the segment.
     from: u64,
     piece: BytesMut,
-    /// End of a range in which read-ahead failed; below this offset only the requested bytes are read.
+    /// End offset of a segment range in which read-ahead failed. Reads below this offset fetch only the requested
+    /// bytes.
     damaged_to: u64,
-    /// Start and end offsets of the previously read log batch, if it was large.
+    /// Start and end offsets of the log batch that was read last; `None` unless that batch was large.
     large: Option<[u64; 2]>,
 }
 

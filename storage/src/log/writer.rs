@@ -19,11 +19,11 @@ pub struct LogWriter {
     durable_lsn: u64,
     previous: [u8; 32],
     unsynced: BTreeSet<SegmentId>,
-    /// True until the first append since the log was opened.
+    /// Whether nothing has been appended since the log was opened.
     is_fresh: bool,
-    /// A failed write may have left part of a batch beyond the end of the log.
+    /// Whether a failed write may have left part of a batch beyond the end of the log.
     has_partial_batch: bool,
-    /// The current segment was created in an emergency and may be sparse.
+    /// Whether the current log segment was created in an emergency, so that its space may not be preallocated.
     is_sparse: bool,
     failed: bool,
 }
@@ -39,46 +39,47 @@ pub struct AppendedBatch {
 /// The durability level of an appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Survives {
-    /// The batch survives a crash of the process.
+    /// The batch survives a process crash, but not necessarily a power loss.
     Process,
     /// The batch is synced and survives a power loss.
     Power,
 }
 
-/// The admission class of a batch, which determines how much of a nearly full disk it may use.
+/// The kind of a log batch for admission control, which determines how much of a nearly full disk the batch may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteClass {
-    /// Data that guests write.
+    /// Data written by guests.
     Data,
-    /// Discards and writes of zeros, which dirty map pages and may free space.
+    /// Discard and write-zeroes requests. They dirty pages of the block map, but may free space.
     Discard,
     /// Blocks relocated by garbage collection.
     GarbageCollection,
-    /// Checkpoints, deletions and other records that dirty no map page. They may use all space, including the disk's
-    /// reserve.
+    /// Checkpoints, deletions and other log records that dirty no map page. They may use all free space, including the
+    /// disk's reserve.
     Unrestricted,
 }
 
 /// The position and hash-chain state at the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The log's last segment, if it has any.
+    /// The log's last segment, or `None` if the log has no segments.
     pub segment: Option<SegmentId>,
     /// Offset of the first free byte in the last segment.
     pub offset: u64,
     /// Log sequence number of the last batch.
     pub lsn: u64,
-    /// Hash of the last batch's header.
+    /// Hash of the header of the log's last batch; the next batch's header links to it.
     pub previous: [u8; 32],
 }
 
 impl LogEnd {
-    /// The end of an empty log.
+    /// The end position of an empty log, where the first batch is written.
     pub const BEGIN: Self = Self { segment: None, offset: 0, lsn: 0, previous: [0; 32] };
 }
 
 impl LogWriter {
-    /// Creates a writer that continues where replay ended. Earlier batches count as durable only after the next sync.
+    /// Creates a log writer that appends where replay ended. Replayed batches count as durable only after the next
+    /// sync.
     pub fn new(disk: Arc<dyn Disk>, end: LogEnd, next_segment: u64) -> Self {
         Self {
             disk,
@@ -96,7 +97,7 @@ impl LogWriter {
         }
     }
 
-    /// Returns the segment that is being written.
+    /// Returns the log segment that batches are currently appended to, or `None` if the log has no segment yet.
     #[must_use]
     pub fn segment(&self) -> Option<SegmentId> {
         self.segment
@@ -108,7 +109,7 @@ impl LogWriter {
         LogEnd { segment: self.segment, offset: self.offset, lsn: self.lsn, previous: self.previous }
     }
 
-    /// Returns the number of preallocated blocks after the end of the log.
+    /// Returns the number of preallocated blocks that are still free in the current log segment.
     #[must_use]
     pub fn blocks_left(&self) -> u64 {
         let is_allocated = self.segment.is_some() && !self.is_sparse;
@@ -137,9 +138,10 @@ impl LogWriter {
         survives: Survives,
     ) -> Result<AppendedBatch, LogError> {
         if self.is_fresh && Rule::LostBatchesStayLost.holds() {
-            // Start each run with an empty batch. A power loss may have left batches of the previous run beyond the end
-            // of the log, without their predecessors. If an owner resent the same writes, an identical batch would link
-            // those stale batches back into the chain. No lost batch is ever empty.
+            // Write an empty batch first after each opening of the log. A power loss may have left stale batches beyond
+            // the end of the log, whose predecessor was lost. If an owner resent the same writes, an identical batch
+            // would link the stale ones back into the hash chain. An empty batch can't, since no lost batch is ever
+            // empty.
             self.write_with_reserve(Vec::new(), &[], WriteClass::Unrestricted, Survives::Process)?;
             self.sync()?;
             self.is_fresh = false;
@@ -185,14 +187,14 @@ impl LogWriter {
             durable_lsn: log.durable_lsn,
             records,
         };
-        // The header contains the segment number but must be encoded first to learn whether the batch fits. Encoding it
-        // again on the rare segment change is simpler than estimating its length.
+        // Encode the header to learn whether the batch fits in the current segment. If it doesn't, encode it again with
+        // the new segment number; that is rare, and simpler than estimating the header's length.
         let mut encoded = header(self.segment.unwrap_or(SegmentId(0)), self, records.clone()).encode();
         let needed = (encoded.bytes.len() + data_bytes) as u64;
         if self.segment.is_none() || self.offset + needed > self.disk.segment_bytes() {
             if self.has_partial_batch {
-                // The failed batch may be complete on disk and would then be replayed as the segment's last. Overwrite
-                // it with an empty batch.
+                // Before leaving this segment, overwrite the batch of an earlier failed write with an empty one. It may
+                // be complete on disk and would otherwise be replayed.
                 self.write_batch(Vec::new(), &[], WriteClass::Unrestricted, Survives::Process)?;
             }
             // Sync the old segment before creating the new one, so that only the last segment can have a torn tail.
@@ -205,12 +207,13 @@ impl LogWriter {
         let batch_bytes = header_bytes + data_bytes as u64;
         assert!(batch_bytes <= self.disk.segment_bytes(), "a batch fits into a segment");
         let parts: Vec<&[u8]> = std::iter::once(&encoded.bytes[..]).chain(data.iter().copied()).collect();
-        // If nothing else is unsynced, write and sync in one call. Otherwise a later sync covers all batches.
+        // Write and sync a durable batch in one call if no earlier batch is unsynced. Otherwise only write it; a later
+        // sync covers all batches.
         if survives == Survives::Power && self.unsynced.is_empty() {
             let written = self.io("write", segment, |disk| disk.write_through(segment, self.offset, &parts));
             self.track_partial_batch(&written);
-            // `NoSpace` is recoverable here, whether the write or its sync hit it: this batch was the only one not yet
-            // durable, and it will be rewritten.
+            // Any error except `NoSpace` puts the log into the failed state. `NoSpace` is recoverable even if the sync
+            // caused it, because this batch was the only one not yet durable and will be rewritten.
             self.failed = written.as_ref().is_err_and(|error| !matches!(error, LogError::NoSpace));
             written?;
         } else {
@@ -266,8 +269,8 @@ impl LogWriter {
         act: impl FnOnce(&dyn Disk) -> io::Result<()>,
     ) -> Result<(), LogError> {
         assert!(!self.failed, "the log is not used after a failed sync");
-        // Some file systems preallocate a segment and still run out of space when it is written. A failed sync loses
-        // data whatever the cause, so it is never reported as `NoSpace`.
+        // Report a full disk as `NoSpace` on writes too, since some file systems run out of space even in a
+        // preallocated segment. A failed sync loses data whatever the cause, so it is always an I/O error.
         act(&*self.disk).map_err(|source| match is_out_of_space(&source) && action != "sync" {
             true => LogError::NoSpace,
             false => LogError::Io { action, segment, source },
@@ -320,7 +323,8 @@ mod tests {
         disk.write(lost.segment, header, &[0; BLOCK_BYTES]).unwrap();
         let (mut log, found) = open(&disk);
         assert_eq!(found, [1]);
-        // Sync as before the simulated power loss, so that the next batch is identical to the lost one byte for byte.
+        // Repeat the sync and the append from before the power loss, so that the new batch is byte-identical to the
+        // lost one.
         log.sync().unwrap();
         log.append(zero(2), &[], WriteClass::Unrestricted, Survives::Process).unwrap();
         assert_eq!(open(&disk).1, [1, 2]);

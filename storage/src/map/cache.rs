@@ -40,14 +40,15 @@ impl PageReader for InMemory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct MissingPage {
     pub key: PageKey,
-    /// Address of the page, as recorded in its parent.
+    /// Log address of the map page, as recorded in its parent page.
     pub place: BlockAddress,
 }
 
-/// A map page is unavailable. If it is unreadable or corrupt, the blocks below it must be resynced.
+/// Error for a block map page that can't be accessed. If the page is unreadable or corrupt, the volume blocks that it
+/// maps must be resynced.
 #[derive(Debug, thiserror::Error)]
 pub enum MapError {
-    /// The map page can't be read from the disk.
+    /// A page of the block map can't be read from the disk.
     #[error("page {level}/{index} of map {tree} can't be read: {source}", tree = key.tree.0, level = key.level, index = key.index)]
     Io {
         key: PageKey,
@@ -61,13 +62,14 @@ pub enum MapError {
         #[source]
         source: PageError,
     },
-    /// The page is not cached and must be read first. The operation changed nothing and can be retried.
+    /// A block map page is not cached and must be read from disk first. The operation changed nothing and can be
+    /// retried.
     #[error("a page of the map is not in memory")]
     Missing(MissingPage),
 }
 
 impl MapError {
-    /// Returns the key of the map page that the error concerns.
+    /// Returns the key of the block map page that could not be read.
     #[must_use]
     pub fn key(&self) -> PageKey {
         match self {
@@ -91,7 +93,7 @@ pub type Root = Option<(BlockAddress, u64)>;
 pub(super) struct Slot {
     pub(super) page: Page,
     pub(super) dirty: bool,
-    /// The page was copied for writeback and has not changed since.
+    /// Whether the map page has been copied for writeback and has not changed since.
     pub(super) is_copied: bool,
     /// Reference bit of the CLOCK eviction algorithm.
     used: bool,
@@ -107,9 +109,9 @@ pub struct Maps {
     pub(super) dirty: BTreeSet<(u8, PageKey)>,
     live: LiveCounts,
     live_total: u64,
-    /// The part of the `live` counts that is due to pages of merged maps.
+    /// How many of the blocks counted in `live` are pages of merged maps.
     live_merged: LiveCounts,
-    /// Number of data blocks in each tree.
+    /// Number of data blocks that each map tree references.
     held: BTreeMap<TreeId, u64>,
     pages_max: usize,
 }
@@ -134,14 +136,15 @@ impl Maps {
         &self.live
     }
 
-    /// Returns the live counts to store in a checkpoint. They exclude merged maps, which are rebuilt after a restart.
+    /// Returns each log segment's count of live blocks, for a checkpoint. Pages of merged maps are not counted, because
+    /// those maps are rebuilt after a restart.
     pub fn live_after_restart(&self) -> impl Iterator<Item = (SegmentId, u64)> {
         let merged = |segment: &SegmentId| self.live_merged.get(segment).copied().unwrap_or(0);
         let counts = self.live.iter().map(move |(segment, count)| (*segment, count - merged(segment)));
         counts.filter(|(_, count)| *count > 0)
     }
 
-    /// Returns the total number of live blocks and pages.
+    /// Returns the total number of live data blocks and map pages in the log.
     #[must_use]
     pub fn live_total(&self) -> u64 {
         self.live_total
@@ -159,7 +162,7 @@ impl Maps {
         self.held.values().sum()
     }
 
-    /// Returns the number of data blocks in `tree`.
+    /// Returns the number of data blocks that the block map of layer `tree` refers to.
     #[must_use]
     pub fn held(&self, tree: TreeId) -> u64 {
         self.held.get(&tree).copied().unwrap_or(0)
@@ -170,7 +173,7 @@ impl Maps {
         self.held.insert(tree, blocks);
     }
 
-    /// Updates a tree's count of data blocks after one entry changed from `old` to `new`.
+    /// Updates a block map tree's count of data blocks after one of its entries changed from `old` to `new`.
     pub(super) fn count_held(&mut self, tree: TreeId, old: Option<BlockAddress>, new: Option<BlockAddress>) {
         self.count_held_blocks(tree, old.is_some().into(), new.is_some().into());
     }
@@ -181,7 +184,7 @@ impl Maps {
             return;
         }
         let count = self.held.entry(tree).or_default();
-        // An unreadable map page can leave the tree's block count too high, but never too low.
+        // The count is an upper bound: an unreadable map page can leave it too high, but never too low.
         *count = (*count + new).saturating_sub(old);
     }
 
@@ -189,7 +192,7 @@ impl Maps {
         self.held.remove(&tree);
     }
 
-    /// Returns the tree roots as last written by a checkpoint.
+    /// Returns the root of each block map tree, as last written by a checkpoint.
     #[must_use]
     pub fn roots(&self) -> &BTreeMap<TreeId, Root> {
         &self.roots
@@ -244,7 +247,8 @@ impl Maps {
         Ok(true)
     }
 
-    /// Whether a page read from `place` is the latest version, according to its parent or the stored root checksum.
+    /// Returns whether the map page read from `place` is the latest version, according to its parent page or, for a
+    /// root page, the stored checksum.
     fn is_the_latest(&self, key: PageKey, place: BlockAddress, page: &Page) -> bool {
         let is_it = match key.parent() {
             Some((above, slot)) => self.page(above).has_child(slot, page),
@@ -253,9 +257,9 @@ impl Maps {
         is_it || !Rule::PageIsTheLatest.holds()
     }
 
-    /// Caches a page that was read without holding the lock; `page` is `None` if the read failed. If the page was
-    /// loaded, changed or relocated in the meantime, the result is discarded and the caller must repeat its lookup.
-    /// Returns `false` if the address is still current but didn't yield the right page.
+    /// Caches a map page that was read without holding the lock; `page` is `None` if the read failed. If the page was
+    /// loaded, changed or relocated during the read, `page` is discarded and the caller must repeat its lookup. Returns
+    /// `false` if the page's log address is still current but the read failed or returned the wrong page.
     pub fn insert_fetched(&mut self, missing: MissingPage, page: Option<Page>) -> bool {
         let MissingPage { key, place } = missing;
         if self.pages.contains_key(&key) || self.place_of(key) != Some(place) {
@@ -267,20 +271,20 @@ impl Maps {
         true
     }
 
-    /// Returns a cached page without visiting its ancestors.
+    /// Returns a block map page directly from the cache, without walking down to it from the root.
     pub(super) fn cached(&mut self, key: PageKey) -> Option<&Page> {
         let slot = self.pages.get_mut(&key)?;
         slot.used = true;
         Some(&slot.page)
     }
 
-    /// Whether the cached ancestors prove that an uncached page doesn't exist. This is the common case in a volume with
-    /// many layers, most of which are sparse.
+    /// Returns whether the cached ancestors of an uncached map page prove that it doesn't exist. Such pages are common
+    /// in a volume with many layers, since most layers are sparse.
     pub(super) fn is_absent(&mut self, mut key: PageKey) -> bool {
         while let Some((above, slot)) = key.parent() {
             if let Some(page) = self.cached(above) {
-                // An uncached child without a log address doesn't exist, because a page stays cached until it is first
-                // written.
+                // A map page stays cached until it is first written to the log, so an uncached page with no log address
+                // doesn't exist.
                 return page.child(slot).place.is_none();
             }
             key = above;
@@ -288,7 +292,7 @@ impl Maps {
         self.roots.get(&key.tree).copied().flatten().is_none()
     }
 
-    /// Like `load`, but creates the page and its ancestors if they don't exist.
+    /// Loads a map page like `load`, but creates the page and its ancestors if they don't exist.
     pub(super) fn ensure(&mut self, reader: &dyn PageReader, key: PageKey) -> Result<(), MapError> {
         if self.load(reader, key)? {
             return Ok(());
@@ -425,8 +429,8 @@ impl Maps {
     }
 
     pub(super) fn release_blocks(&mut self, segment: SegmentId, blocks: u64) {
-        // A removed segment has no live block count. A map with a corrupt page can leave a count too high, but never
-        // too low, so the subtraction is safe.
+        // Ignore a segment that has been removed. The subtraction can't underflow: a corrupt map page can leave a
+        // segment's live block count too high, but never too low.
         let Some(count) = self.live.get_mut(&segment) else { return };
         *count -= blocks;
         self.live_total -= blocks;
@@ -440,5 +444,5 @@ impl Maps {
 /// retried after a cache miss, and would never progress if the loaded page were evicted at once.
 const CLEAN_SHARE_DIVISOR: usize = 8;
 
-/// Number of stale keys that the clock queue may hold before it is rebuilt.
+/// Number of stale keys allowed in the cache's CLOCK eviction queue before the queue is rebuilt.
 const CLOCK_SLACK: usize = 1024;

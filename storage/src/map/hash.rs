@@ -4,8 +4,8 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// Multiplier of the hash's final mixing step. Without that step, one random hash key in a hundred made half of all map
-/// pages collide.
+/// Multiplier of the hash's final mixing step. Without that step, about 1 % of the random hash keys make half of all
+/// map pages collide.
 const LAST_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Builds hashers that share the same random keys.
@@ -76,7 +76,7 @@ mod tests {
             let hashes: Vec<u64> = keys.map(|place| hash.hash_one(key(place))).collect();
             for shift in [0, 52] {
                 let places: HashSet<u64> = hashes.iter().map(|hash| hash >> shift & 0xfff).collect();
-                // With a uniform hash, n keys occupy 63 % of n buckets.
+                // With a uniform hash, n keys are expected to hit 63 % of n buckets.
                 assert!((2_400..2_800).contains(&places.len()), "{} of 4,096 places", places.len());
             }
         }

@@ -8,22 +8,22 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use types::BlockIndex;
 
-/// Number of leaves visited per slice, which takes some tens of microseconds. Small in tests, so that lists span
-/// several slices.
+/// Number of leaf pages that a block map scan visits at a time, which takes some tens of microseconds. Small in tests,
+/// so that their scans take several slices.
 pub const SLICE_LEAVES: usize = if cfg!(test) { 3 } else { 128 };
 
 /// A partial result of a block map scan, with the position at which the scan continues.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListSlice {
-    /// The blocks of this slice, in ascending order.
+    /// The blocks that this part of the scan found, in ascending order.
     pub blocks: Vec<BlockIndex>,
     /// The block at which to continue the listing, or `None` if the list is complete.
     pub next: Option<BlockIndex>,
 }
 
 impl ListSlice {
-    /// Returns the union of several slices of the same range, up to the point that all of them cover and limited to
-    /// `limit` blocks.
+    /// Merges partial block lists for the same range. The result ends where the least complete list ends, and has at
+    /// most `limit` blocks.
     pub fn union(lists: impl IntoIterator<Item = Self>, limit: usize) -> Self {
         let (mut found, mut next) = (BTreeSet::new(), None);
         for list in lists {
@@ -39,8 +39,8 @@ impl ListSlice {
         Self { blocks, next }
     }
 
-    /// Collects up to `limit` blocks of `range`, slice by slice. `slice` receives the remaining range and limit; if it
-    /// returns `None` because there is nothing to list, so does this function.
+    /// Collects up to `limit` blocks of `range` by calling `slice` repeatedly with the remaining range and limit.
+    /// Returns `None` if `slice` does, which means that there is nothing to list.
     ///
     /// # Errors
     /// Returns the error of `slice`.

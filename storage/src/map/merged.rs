@@ -12,50 +12,55 @@ use crate::keys::{BlockVersion, PageKey, TreeId};
 use std::ops::Range;
 use types::{BlockIndex, Epoch, Sequence};
 
-/// Tree ids of merged maps. Layers named by log records count up from 1; unnamed layers have ids above this range.
+/// Range of tree ids reserved for merged maps. Layers that appear in log records have lower ids, counting up from 1;
+/// all other layers have higher ids.
 const MERGED: Range<u64> = 1 << 62..1 << 63;
 
-/// Number of merged-map ids reserved each time the store is opened, more than it can use before it is closed.
+/// Number of merged-map ids that a store reserves each time it is opened; more than it can use up before it is closed.
 const PER_RUN: u64 = 1 << 20;
 
-/// Maximum number of layers ever added to one merged map: their marks have 16 bits and are never reused.
+/// Maximum number of layers ever added to one merged map. Each layer gets a 16-bit number (its mark) that is never
+/// reused.
 pub const MARKS_MAX: u16 = 60_000;
 
-/// Number of layer IDs (marks) stored per block, for the topmost layers that contain it. Keeping several lets clones of
-/// older snapshots find versions below the latest ones.
+/// Number of layer IDs (marks) that a merged map stores per block, naming the topmost layers that contain the block.
+/// With several, a clone of an older snapshot can find its version of a block that later layers have overwritten.
 const MARKS: usize = 7;
 
-/// Overflow marker: the block may be in more layers than its entry has marks for.
+/// Special mark that means that a block may be in more layers than its merged-map entry can list.
 const MORE: u16 = u16::MAX;
 
 impl TreeId {
-    /// Returns the id just before the range of merged-map ids that the store uses until it restarts. `lsn` is the log's
-    /// last batch at startup, which differs at each start because the store always writes.
+    /// Returns the tree id that precedes the range of ids that the store gives to merged maps until its next restart.
+    /// The range is derived from `lsn`, the log's last batch at startup, which differs at each start because every run
+    /// writes to the log.
     #[must_use]
     pub fn before_merged(lsn: u64) -> Self {
         Self(MERGED.start + lsn % ((MERGED.end - MERGED.start) / PER_RUN) * PER_RUN)
     }
 
-    /// Whether this id belongs to a merged map.
+    /// Returns whether this tree id is in the range reserved for merged maps.
     #[must_use]
     pub fn is_merged(self) -> bool {
         MERGED.contains(&self.0)
     }
 }
 
-/// Marks of the topmost layers that contain a block, in descending order. Marks start at 1; unused slots are 0.
+/// The numbers (marks) of the topmost layers that contain a block, in descending order. Marks start at 1; unused array
+/// elements are 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Marks([u16; MARKS + 1]);
 
 /// The result of looking up a block in a merged map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergedLookup {
-    /// The block is in the layer with this mark, the topmost such layer at or below the starting layer. The content is
-    /// included if no higher layer contains the block.
+    /// The block was found. The mark identifies the topmost layer that contains it, at or below the layer where the
+    /// lookup started. The content is included only if no higher layer contains the block.
     InLayer(u16, Option<Content>),
     /// No layer at or below the starting layer contains the block.
     Nowhere,
-    /// The merged map can't locate the block, because too many higher layers have overwritten it.
+    /// The merged map can't tell which layer holds the block, because too many layers above the starting layer have
+    /// overwritten it.
     Unknown,
 }
 
@@ -74,8 +79,8 @@ impl Marks {
         BlockVersion { epoch: Epoch(half(&self.0[..4])), sequence: Sequence(half(&self.0[4..])) }
     }
 
-    /// Adds `mark` as the new topmost layer that contains the block. `is_part` returns whether a mark's layer still
-    /// belongs to the merged map.
+    /// Records that the layer tagged `mark` is now the topmost one that contains this block. `is_part` tells whether
+    /// the layer with a given tag still belongs to the merged map.
     fn note(self, mark: u16, is_part: impl Fn(u16) -> bool) -> Self {
         let has_more = self.0[MARKS] == MORE;
         let others =
@@ -89,7 +94,7 @@ impl Marks {
         marks
     }
 
-    /// Finds the topmost layer at or below `mark` that contains the block, and returns its slot and mark.
+    /// Finds the topmost layer at or below `mark` that contains the block. Returns its index in this list and its mark.
     fn from(self, mark: u16, is_part: impl Fn(u16) -> bool) -> Result<(usize, u16), MergedLookup> {
         let mut marks = self.0[..MARKS].iter().copied().enumerate();
         match marks.find(|(_, other)| (1..=mark).contains(other) && is_part(*other)) {
@@ -100,24 +105,24 @@ impl Marks {
     }
 }
 
-/// A range of a layer's leaves to be added to a merged map.
+/// A range of leaf pages in one block map layer, to be indexed in a merged map.
 #[derive(Debug, Clone, Copy)]
 pub struct LeavesToIndex {
     /// The layer whose leaves are added to the merged map.
     pub layer: TreeId,
-    /// The merged map to which the layer is added.
+    /// The merged map to which the leaves of `layer` are added.
     pub merged: TreeId,
-    /// The number that identifies the layer in the merged map; higher than those of all other layers.
+    /// The number that identifies `layer` within the merged map. It is higher than the marks of the map's other layers.
     pub mark: u16,
-    /// The block at which indexing of the layer continues.
+    /// The next block of the layer to index into the merged map.
     pub from: u64,
     /// Number of map leaves to index in one step.
     pub leaves: usize,
 }
 
 impl Maps {
-    /// Adds the blocks of some of a layer's leaves to a merged map. Returns the block at which to continue, or `None`
-    /// when the layer is done.
+    /// Indexes the next few leaves of a layer's block map into a merged map. Returns the block at which to continue, or
+    /// `None` when the whole layer is indexed.
     ///
     /// # Errors
     /// Fails if a page of the layer or the merged map is unavailable.

@@ -19,10 +19,10 @@ use types::{Epoch, Sequence};
 /// Size of a map page: one block of the log.
 pub const PAGE_BYTES: usize = BLOCK_BYTES;
 
-/// Number of blocks that one leaf maps.
+/// Number of volume blocks that one leaf page of a block map covers.
 pub const LEAF_BLOCKS: u64 = 128;
 
-/// Number of children of an inner node.
+/// Number of children of an inner page of the block map tree.
 pub const NODE_CHILDREN: u64 = 256;
 
 /// Tree level of a block map's root page; enough to address 2^39 blocks.
@@ -49,12 +49,12 @@ const _: () = assert!(SEGMENT_BYTES / (BLOCK_BYTES as u64) < VOID as u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockAddress {
     pub segment: SegmentId,
-    /// Index of the block in the segment.
+    /// Index of the 4 KiB block within its log segment.
     pub block: u16,
 }
 
 impl BlockAddress {
-    /// Converts the block address to a byte position.
+    /// Converts the block address to a segment and a byte offset within it.
     #[must_use]
     pub fn location(self) -> Location {
         Location { segment: self.segment, offset: u32::from(self.block) * BLOCK_BYTES as u32 }
@@ -71,7 +71,7 @@ impl From<Location> for BlockAddress {
 /// The content of a mapped block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
-    /// Data stored at an address in the log, with its checksum.
+    /// The block's data is in the log at `place`, and has this checksum.
     Data { place: BlockAddress, checksum: u64 },
     /// A tombstone: the block reads as zeros.
     Zero,
@@ -98,7 +98,7 @@ pub struct Entry {
 }
 
 impl PageKey {
-    /// Returns the key of the leaf that maps `block`.
+    /// Returns the key of the block map's leaf page that holds the entry for `block`.
     #[must_use]
     pub fn leaf_of(tree: TreeId, block: u64) -> Self {
         Self { tree, level: 0, index: block / LEAF_BLOCKS }
@@ -124,13 +124,13 @@ impl PageKey {
         Self { level: self.level - 1, index: self.index * NODE_CHILDREN + slot as u64, ..self }
     }
 
-    /// Returns the first block that this page covers.
+    /// Returns the index of the first volume block that this map page covers.
     #[must_use]
     pub fn first_block(self) -> u64 {
         self.index * self.blocks()
     }
 
-    /// Returns the number of blocks that this page covers.
+    /// Returns the number of volume blocks that this block map page covers.
     #[must_use]
     pub fn blocks(self) -> u64 {
         LEAF_BLOCKS * NODE_CHILDREN.pow(u32::from(self.level))
@@ -142,7 +142,7 @@ impl PageKey {
 pub struct Child {
     /// Log address at which the child page was last written; `None` if it exists only in memory or not at all.
     pub place: Option<BlockAddress>,
-    /// The newest sequence number in the child's subtree; 0 if the subtree is empty.
+    /// The highest write sequence number of any block in the child's subtree; 0 if the subtree is empty.
     pub newest: Sequence,
 }
 
@@ -157,8 +157,8 @@ pub enum PageError {
     OutOfPlace,
 }
 
-/// Writes the header and checksum into a copy of a page, and returns the checksum. `newest` is the sequence number that
-/// the parent records for the page.
+/// Writes the header and checksum into the bytes of a map page, and returns the checksum. `newest` is the sequence
+/// number that the parent page records for it.
 pub fn seal(bytes: &mut [u8; PAGE_BYTES], key: PageKey, newest: Sequence) -> u64 {
     let mut put = |at: usize, number: u64| bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
     put(0, u64::from(MAGIC) | u64::from(key.level) << 32);
@@ -186,7 +186,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// Creates an empty page for the given level.
+    /// Creates an empty block map page for the given tree level.
     #[must_use]
     pub fn empty(level: u8) -> Self {
         let mut page = Self { bytes: Box::new([0; PAGE_BYTES]) };
@@ -209,31 +209,33 @@ impl Page {
         if found == (key.level, key.tree.0, key.index) { Ok(page) } else { Err(PageError::OutOfPlace) }
     }
 
-    /// Returns the page's bytes. The header may be outdated, because only copies of the page are [sealed](seal).
+    /// Returns the map page's bytes. Its header may be outdated, because only the copy made for writeback is
+    /// [sealed](seal).
     #[must_use]
     pub fn bytes(&self) -> &[u8; PAGE_BYTES] {
         &self.bytes
     }
 
-    /// Returns the checksum that the page had when it was read.
+    /// Returns the checksum stored in the map page, as of the time the page was read from disk.
     #[must_use]
     pub fn seal(&self) -> u64 {
         self.u64(CHECKSUM_AT)
     }
 
-    /// Returns the newest sequence number that the page's header had when it was read.
+    /// Returns the newest sequence number in this map page, as its header recorded it when the page was read from disk.
     #[must_use]
     pub fn newest(&self) -> Sequence {
         Sequence(self.u64(NEWEST_AT))
     }
 
-    /// Whether `child` matches the sequence number and checksum byte recorded in `slot`.
+    /// Returns whether the map page `child` is the version that this parent page refers to, by comparing the sequence
+    /// number and checksum byte recorded in `slot`.
     #[must_use]
     pub fn has_child(&self, slot: usize, child: &Self) -> bool {
         self.child(slot).newest == child.newest() && self.bytes[TAGS_AT + slot] == child.bytes[CHECKSUM_AT]
     }
 
-    /// Records the address and checksum byte of a child page that was written.
+    /// Records where a child page was written, and the low byte of its checksum `seal`.
     pub fn put_child(&mut self, slot: usize, place: BlockAddress, seal: u64) {
         let child = self.child(slot);
         self.set_child(slot, Child { place: Some(place), ..child });

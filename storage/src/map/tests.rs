@@ -72,7 +72,8 @@ fn content(block: u16) -> (BlockAddress, u64) {
     (BlockAddress { segment: DATA, block }, u64::from(block) + 1000)
 }
 
-/// Collects all changed blocks, slice by slice.
+/// Lists the blocks in `range` that were written at a sequence number in `written`, by joining the map's partial
+/// results.
 fn changed(
     maps: &mut Maps,
     disk: &Disk,
@@ -197,7 +198,8 @@ fn a_page_that_changes_while_it_is_written_stays_dirty() {
     };
     write(&mut maps, 0, 1);
     write(&mut maps, 128, 2);
-    // Writeback proceeds from the leaves up, so a page must stay dirty if a descendant changes during its write.
+    // Write map pages back while changing blocks in between. Writeback goes from the leaves up, so a page must stay
+    // dirty if a descendant changes while it is being written.
     for round in 0..12 {
         let mut leaving = PageWriteback::up_to(usize::MAX);
         while maps.copy_dirty(&mut leaving, 1) {}
@@ -208,7 +210,7 @@ fn a_page_that_changes_while_it_is_written_stays_dirty() {
         let pages: Vec<_> = leaving.keys().zip(leaving.data().as_chunks::<PAGE_BYTES>().0).collect();
         let Ok(places) = disk.put(&pages);
         maps.mark_written(&leaving, 0..leaving.len(), |at| places[at]);
-        // Evicting the clean pages would lose any page that was wrongly marked clean.
+        // Evict the clean pages, so that a page wrongly marked clean loses its changes and fails the check below.
         maps.forget_clean_pages();
     }
     disk.checkpoint(&mut maps);
@@ -235,7 +237,8 @@ fn a_page_that_comes_late_takes_no_place_that_is_not_its_own_any_more() {
         Page::decode(leaf, bytes).ok()
     };
     assert!(!maps.insert_fetched(missing, None), "it is still to be found there");
-    // While the read is in flight, the page is modified, rewritten elsewhere and evicted.
+    // Modify the map page, write it elsewhere and evict it while its read is in flight. The stale result must not be
+    // cached.
     put(&mut maps, &disk, 0, version(1, 2), Some(2));
     assert!(maps.insert_fetched(missing, read()));
     disk.checkpoint(&mut maps);
@@ -318,7 +321,8 @@ fn an_older_page_of_the_same_leaf_is_an_error() {
     put(&mut maps, &disk, 0, version(1, 2), Some(2));
     disk.checkpoint(&mut maps);
     let place = |block| BlockAddress { segment: PAGES, block };
-    // Both checkpoints wrote one page per level. Put each old page at the new address, as after a misdirected write.
+    // Each checkpoint wrote one map page per tree level. Put each old page at its successor's address, as a misdirected
+    // write would.
     for level in 0..before {
         let mut pages = disk.pages.borrow_mut();
         let old = pages[&place(level)];
@@ -441,7 +445,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Compares the tree with a `BTreeMap` model, and checks the live counts by recounting.
+    /// Compares the block map with a `BTreeMap` model, and verifies its counts of live blocks by recounting them.
     #[test]
     fn the_tree_is_a_map(steps in steps(), pages_max in 1_usize..40) {
         let (mut maps, disk) = (fresh(pages_max), Disk::default());

@@ -7,7 +7,7 @@ use crate::log::SegmentId;
 use std::ops::Range;
 use types::{BlockIndex, Sequence};
 
-/// Bitmaps of the slots of a leaf that are in use.
+/// Bitmaps that show which slots of a block map's leaf page are in use.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Occupancy {
     /// Bitmap of the leaf slots that hold any entry.
@@ -101,8 +101,8 @@ impl Maps {
         Ok(put)
     }
 
-    /// Applies a run's changes to the live counts. New blocks are counted first, so that no segment's count drops to
-    /// zero in between.
+    /// Updates the per-segment counts of live blocks after a run of blocks was remapped. New locations are counted
+    /// before old ones are released, so that no count drops to zero in between.
     fn count(&mut self, tree: TreeId, places: &RunDelta) {
         places.new.iter().for_each(|(segment, blocks)| self.hold_blocks(*segment, *blocks));
         places.old.iter().for_each(|(segment, blocks)| self.release_blocks(*segment, *blocks));
@@ -124,8 +124,8 @@ impl Maps {
     ) -> Result<bool, MapError> {
         let leaf = PageKey::leaf_of(tree, block.0);
         let slot = slot_of(block.0);
-        // Fast path: in most layers the block is absent or has another version, which the cache can show without
-        // loading the leaf's ancestor pages.
+        // Fast path: most layers lack the block or have another version of it. The cache can often show that without
+        // loading the leaf page and its ancestors.
         let may_be_there = match self.cached(leaf) {
             Some(page) => page.entry(slot).is_some_and(|entry| is_same(&entry)),
             None => !self.is_absent(leaf),
@@ -151,7 +151,8 @@ impl Maps {
         Ok(moved)
     }
 
-    /// Marks a page dirty if it is still stored at `at`, so that the next checkpoint rewrites it.
+    /// Marks a map page dirty if its current address in the log is `at`, so that the next checkpoint writes it
+    /// elsewhere. Returns whether it did.
     ///
     /// # Errors
     /// Fails if a map page is unavailable.
@@ -161,7 +162,7 @@ impl Maps {
         key: PageKey,
         at: BlockAddress,
     ) -> Result<bool, MapError> {
-        // Load the ancestors first, because the parent holds the page's current address.
+        // Load the page's ancestors first, because only its parent records where the page is currently stored.
         let is_there = match key.parent() {
             Some((above, _)) => self.load(reader, above)?,
             None => self.roots.contains_key(&key.tree),
@@ -174,8 +175,8 @@ impl Maps {
     }
 }
 
-/// Per-segment counts of the blocks that one update of consecutive blocks has added and replaced. Such blocks usually
-/// share a segment.
+/// Counts, per log segment, the blocks that one map update of a block range has added and replaced. Consecutive blocks
+/// usually share a segment, so the lists stay short.
 #[derive(Debug, Default)]
 struct RunDelta {
     put: u64,

@@ -16,7 +16,7 @@ enum LeafAccess {
 }
 
 impl Maps {
-    /// Returns one slice of at most `limit` blocks of `range` whose sequence number is within `written`.
+    /// Lists the blocks in `range` whose last write has a sequence number in `written`, at most `limit` per call.
     ///
     /// # Errors
     /// Fails if a map page is unavailable.
@@ -34,7 +34,8 @@ impl Maps {
         self.list(reader, tree, after, range, limit, is_changed)
     }
 
-    /// Returns one slice of at most `limit` void blocks of `range`, searching only subtrees written after `after`.
+    /// Returns up to `limit` void blocks in `range`, and where to continue the listing. Searches only the subtrees
+    /// written after sequence `after`.
     ///
     /// # Errors
     /// Fails if a map page is unavailable.
@@ -76,8 +77,8 @@ impl Maps {
         let mut from = range.start.0;
         for _ in 0..SLICE_LEAVES {
             let leaf = match self.next_leaf(reader, tree, from, after) {
-                // On a cache miss, return the blocks found so far, so that they aren't searched again after the page is
-                // loaded.
+                // If a map page is not cached, return the blocks found so far, so that the scan need not repeat them
+                // once the page is loaded.
                 Err(MapError::Missing(_)) if from > range.start.0 => {
                     return Ok(ListSlice { blocks, next: Some(BlockIndex(from)) });
                 }
@@ -102,7 +103,8 @@ impl Maps {
         Ok(ListSlice { blocks, next: (from < range.end.0).then_some(BlockIndex(from)) })
     }
 
-    /// Voids all blocks written after sequence `after`. Returns whether any visited block is void afterwards.
+    /// Marks all blocks written after sequence number `after` as void, i.e. to be fetched again from another replica.
+    /// Returns whether any visited block is void afterwards.
     ///
     /// # Errors
     /// Fails if a map page is unavailable; blocks already voided stay void.
@@ -113,13 +115,13 @@ impl Maps {
         after: Sequence,
     ) -> Result<bool, MapError> {
         self.change_after(reader, tree, after, |entry| {
-            // Mark the entry as void instead of removing it: the version that it replaced may be gone, and only another
-            // replica has the right content.
+            // Mark the block's entry as void instead of removing it. The block's previous version may be gone from this
+            // store, so the right content must come from another replica.
             Rule::VoidIsRemembered.holds().then_some(Entry { content: Content::Void, ..entry })
         })
     }
 
-    /// Removes the void entries that were written after sequence `after`.
+    /// Removes the map entries of voided blocks that were written after sequence number `after`.
     ///
     /// # Errors
     /// Fails if a map page is unavailable.
@@ -133,8 +135,8 @@ impl Maps {
         self.change_after(reader, tree, after, without_void).map(drop)
     }
 
-    /// Applies `change` to each map entry written after sequence `after`. Returns whether any visited entry is then
-    /// void.
+    /// Applies `change` to each map entry written after sequence `after`. Returns whether the visited leaves contain a
+    /// void entry afterwards.
     fn change_after(
         &mut self,
         reader: &dyn PageReader,
@@ -162,12 +164,13 @@ impl Maps {
         Ok(has_void)
     }
 
-    /// Releases the blocks and pages of up to `leaves` leaves, and returns `true` once the tree is gone. An unreadable
-    /// page is skipped; the blocks below it stay counted until their segments are garbage-collected.
+    /// Frees part of a map tree: up to `leaves` leaf pages and their data blocks. Returns `true` once the whole tree is
+    /// gone. An unreadable page is skipped; the blocks below it count as live until their segments are
+    /// garbage-collected.
     pub fn release_some(&mut self, reader: &dyn PageReader, tree: TreeId, leaves: usize) -> bool {
         for _ in 0..leaves {
-            // Load the map's leaves only if the tree owns data blocks to release. Tombstones have none, and a merged
-            // map only refers to those of its layers.
+            // Load the leaves only if the tree owns data blocks that must be released. A tree of tombstones owns none,
+            // and a merged map only points to blocks that its layers own.
             let (leaves, slots) =
                 if self.held(tree) > 0 { (LeafAccess::Load, LEAF_BLOCKS) } else { (LeafAccess::Name, 0) };
             match self.next_leaf_below(reader, PageKey::root(tree), 0, Sequence(0), leaves) {
@@ -180,7 +183,7 @@ impl Maps {
                     self.prune(leaf);
                 }
                 Ok(None) => return self.drop_root(tree),
-                // A cache miss is not corruption: retry after the page has been read.
+                // The map page is merely not cached, so stop here and retry once it has been read.
                 Err(MapError::Missing(_)) => return false,
                 Err(error) if error.key() == PageKey::root(tree) => return self.drop_root(tree),
                 Err(error) => self.prune(error.key()),
@@ -225,8 +228,8 @@ impl Maps {
         Ok(false)
     }
 
-    /// Releases the blocks of the trees `below` that are shadowed by `above`, for up to `leaves` leaves starting at
-    /// block `from`. Returns the block at which to continue, or `None` when done.
+    /// Releases blocks in the trees `below` that the tree `above` has overwritten. Processes up to `leaves` leaves,
+    /// starting at block `from`, and returns the block at which to continue, or `None` when done.
     ///
     /// # Errors
     /// Fails if a map page is unavailable; blocks already released stay released.
@@ -258,8 +261,8 @@ impl Maps {
         let mut is_empty = true;
         for slot in (0..LEAF_BLOCKS).map(at) {
             let Some(old) = self.page(below).entry(slot) else { continue };
-            // Keep the lower entry if the upper one is absent or void: a void entry shadows nothing until a resync
-            // copies its block.
+            // Keep the entry in `below` if the entry in `above` is absent or void. A void entry shadows nothing until a
+            // resync has copied its block.
             if self.page(above).entry(slot).is_none_or(|entry| entry.content == Content::Void) {
                 is_empty = false;
                 continue;
@@ -297,7 +300,8 @@ impl Maps {
         }
     }
 
-    /// Removes a map tree that has been released down to its root, apart from the remains of unreadable pages.
+    /// Removes the root of a map tree whose other pages have been released, along with anything left by unreadable
+    /// pages. Always returns `true`.
     fn drop_root(&mut self, tree: TreeId) -> bool {
         self.drop_tree(tree);
         self.forget_held(tree);

@@ -20,15 +20,15 @@ use types::Sequence;
 /// Maximum number of map pages in one log batch; they fill one large buffer.
 pub const CHECKPOINT_PAGES_MAX: usize = 256;
 
-/// Copies of dirty pages of one tree level, to be written to the log as one batch.
+/// Copies of dirty block map pages from one tree level, to be written to the log as one batch.
 pub struct PageWriteback {
-    /// Maximum number of pages in this batch.
+    /// Maximum number of map pages in this writeback batch.
     max: usize,
-    /// Key of each copied page, with the newest sequence number that its parent records for it.
+    /// Key of each map page in the batch, with the newest write sequence number that its parent page records for it.
     pages: Vec<(PageKey, Sequence)>,
-    /// The contents of the copied pages, concatenated.
+    /// The contents of the map pages in this batch, concatenated.
     data: BytesMut,
-    /// Checksum of each copied page, set by `seal`.
+    /// Checksum of each map page copied for writeback, set by `seal`.
     seals: Vec<u64>,
 }
 
@@ -40,7 +40,8 @@ impl PageWriteback {
         Self { max, pages: Vec::new(), data: BytesMut::new(), seals: Vec::new() }
     }
 
-    /// Fills in the header and checksum of each copied page, making it ready to write.
+    /// Fills in the header and checksum of each map page in the batch, so that the batch is ready to be written to the
+    /// log.
     pub fn seal(&mut self) {
         let copies = self.data.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().zip(&self.pages);
         self.seals = copies.map(|(bytes, (key, newest))| seal(bytes, *key, *newest)).collect();
@@ -61,7 +62,7 @@ impl PageWriteback {
         self.pages.iter().map(|(key, _)| *key)
     }
 
-    /// Returns the contents of the copied pages, concatenated.
+    /// Returns the concatenated contents of the map pages that were copied for writeback.
     #[must_use]
     pub fn data(&self) -> &[u8] {
         &self.data
@@ -75,12 +76,14 @@ impl PageWriteback {
 }
 
 impl Maps {
-    /// Copies up to `count` more dirty pages into the batch, children first. Returns whether more pages may be added.
+    /// Copies up to `count` more dirty map pages into the writeback batch, children before their parents. Returns
+    /// whether more pages may be added.
     pub fn copy_dirty(&mut self, leaving: &mut PageWriteback, count: usize) -> bool {
         let Some((lowest, _)) = self.dirty.first().copied() else { return false };
         let last = leaving.pages.last().map(|(key, _)| (key.level, *key));
         if last.is_some_and(|(level, _)| level != lowest) {
-            // End the batch if a page on a lower level has become dirty, since children are written first.
+            // End the batch if the lowest dirty tree level has changed. A batch holds pages of one level, since
+            // children must be written before their parents.
             return false;
         }
         let count = count.min(leaving.max - leaving.len());

@@ -27,11 +27,11 @@ const BLOCK_BYTES_BEST: u32 = 4096;
 pub struct Negotiated {
     /// Whether replies are simple or structured.
     pub style: ReplyStyle,
-    /// Whether the client may request block status.
+    /// Whether the client may send `NBD_CMD_BLOCK_STATUS` requests.
     pub block_status: bool,
 }
 
-/// The next handshake phase after an option has been handled.
+/// The phase that the NBD handshake enters after the server has handled a client option.
 enum Next {
     Option,
     Transmission,
@@ -155,7 +155,8 @@ impl Handshake<'_> {
     fn contexts(&mut self, option: u32, data: &mut Bytes, answer: &mut BytesMut) {
         let name = take_text(data);
         let queries = take_u32(data).and_then(|count| {
-            // Reject impossible counts: each query takes at least four bytes.
+            // Reject a query count that the remaining data can't hold: each metadata context query takes at least four
+            // bytes.
             if count as usize > data.len() / 4 {
                 None
             } else {

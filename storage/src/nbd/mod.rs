@@ -25,7 +25,7 @@ use std::io;
 
 /// A block device that the NBD server can serve.
 pub trait Export: Send + Sync + 'static {
-    /// Size in bytes, a multiple of 512.
+    /// Returns the size of the export in bytes, a multiple of 512.
     fn size_bytes(&self) -> u64;
     /// Reads any byte range within the export. Clients that have not negotiated block sizes may read single bytes.
     fn read(&self, offset: u64, len: u32) -> BoxFuture<'_, Result<Bytes, ExportError>>;
@@ -38,7 +38,8 @@ pub trait Export: Send + Sync + 'static {
     /// Sets a byte range to zero.
     fn write_zeroes(&self, offset: u64, len: u64, zeroing: Zeroing)
     -> BoxFuture<'_, Result<(), ExportError>>;
-    /// Returns the leading extents of a byte range: at least one, in order and without gaps.
+    /// Returns the allocation status of a byte range as consecutive extents, starting at `offset`. There is at least
+    /// one extent, but they may end before the range does.
     fn extents(&self, offset: u64, len: u64) -> BoxFuture<'_, Result<Vec<Extent>, ExportError>>;
 }
 
@@ -72,10 +73,10 @@ pub enum ExtentKind {
 /// Error of a request to an NBD export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
-    /// The storage is full.
+    /// The storage behind the export is out of space.
     #[error("no space left")]
     NoSpace,
-    /// The request is out of range or unsupported.
+    /// The NBD request is outside the export's size, or is not supported.
     #[error("the request is out of range or unsupported")]
     Invalid,
     /// The export is shutting down: the volume has another owner or is being closed.

@@ -60,7 +60,8 @@ where
     let writing = tokio::spawn(write_replies(writer, queue));
     let session = Session { agreed, export, replies, window: Arc::new(Semaphore::new(DATA_BYTES_MAX)) };
     let ended = session.run(Buffered::new(reader)).await;
-    // The reply queue is now closed; wait for the remaining replies to be sent, unless the connection is lost.
+    // The session has ended and closed the reply queue. Wait until the writer has sent the remaining replies or lost
+    // the connection.
     if let Ok(Err(error)) = writing.await {
         tracing::debug!(%error, "failed to send NBD replies");
     }

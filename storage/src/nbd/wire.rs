@@ -17,7 +17,8 @@ const CHUNK_MAGIC: u32 = 0x668e_33ef;
 pub const FIXED_NEWSTYLE: u16 = 1;
 pub const NO_ZEROES: u16 = 1 << 1;
 
-/// Transmission flags of every export: has flags, flush, FUA, trim, write zeroes, multi-conn; DF with structured replies.
+/// NBD transmission flags of every export: has-flags, flush, FUA, trim, write-zeroes and multi-conn. The don't-fragment
+/// flag (DF) is added if structured replies are negotiated.
 pub const TRANSMISSION_FLAGS: u16 = 1 | 1 << 2 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 8;
 pub const FLAG_SEND_DF: u16 = 1 << 7;
 
@@ -78,7 +79,7 @@ pub enum CommandKind {
     Trim,
     WriteZeroes,
     BlockStatus,
-    /// An unsupported command.
+    /// An NBD command that this server does not support.
     Unknown,
 }
 

@@ -12,19 +12,17 @@ use types::{
 /// The owner's configuration of a volume, taken from the pool state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeConfig {
-    /// Id of the volume.
     pub volume: VolumeId,
-    /// Size of the volume.
     pub size: ByteCount,
     /// The owner's epoch.
     pub epoch: Epoch,
-    /// Version of the in-sync set.
+    /// Version of the volume's in-sync set in the pool state.
     pub isr_version: IsrVersion,
     /// Attachment secret that authenticates the owner to replicas in this epoch.
     pub secret: AttachmentSecret,
     /// Endpoints of all replicas of the volume.
     pub replicas: Vec<ReplicaEndpoint>,
-    /// Known epochs of the volume, in ascending order.
+    /// The volume's known epochs and where each starts in the write sequence, in ascending order.
     pub epoch_history: Vec<EpochStart>,
     /// Minimum size of the in-sync set; writes stall below it.
     pub min_isr: u32,
@@ -46,7 +44,7 @@ pub struct ReplicaEndpoint {
 pub enum ReplicaRoute {
     /// A replica on the owner's host, reached through a unix socket.
     Unix(PathBuf),
-    /// A replica on another host. The server must present the certificate with this fingerprint.
+    /// A replica on another host, reached over QUIC. Its server must present the certificate with `fingerprint`.
     Quic { address: SocketAddr, fingerprint: CertificateFingerprint },
 }
 
@@ -55,19 +53,19 @@ pub enum ReplicaRoute {
 pub enum ActivationStart {
     /// The previous owner's last write is unknown, so start after the newest write of any in-sync replica.
     Recover,
-    /// Start after `last`, the final write of the previous owner, which handed the volume over.
+    /// The previous owner handed the volume over, so the new epoch starts after its final write, `last`.
     Handover { last: Sequence },
-    /// Take the volume back after this owner handed it over at sequence `last`. Allowed only if the handover's target
-    /// epoch, `never`, was never active and never will be.
+    /// Take the volume back after this owner has handed it over at sequence number `last`. `never` is the epoch of the
+    /// intended new owner, which must not have been active and must never become so.
     Reclaim { last: Sequence, never: Epoch },
 }
 
-/// The state of an owner.
+/// The state of a volume in its owner process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeState {
-    /// The volume is open, but the owner has no right to access it yet.
+    /// The volume is open, but this owner may not read or write it yet.
     Inactive,
-    /// The owner is taking over the volume.
+    /// The owner is taking over the volume, and serves no I/O yet.
     Activating,
     /// The owner serves reads and writes.
     Active,
@@ -80,7 +78,7 @@ pub enum VolumeState {
 }
 
 impl VolumeState {
-    /// Returns the state name shown to operators.
+    /// Returns the name of this volume state as shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -97,15 +95,15 @@ impl VolumeState {
 /// Current status of a volume owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeStatus {
-    /// Lifecycle state of the owner.
+    /// Lifecycle state of the volume's owner.
     pub state: VolumeState,
-    /// The owner's epoch or, once fenced, the epoch that fenced it.
+    /// The owner's epoch. If the owner has been fenced, this is the newer epoch that fenced it.
     pub epoch: Epoch,
     /// Version of the in-sync set.
     pub isr_version: IsrVersion,
     /// Sequence of the last write sent to the replicas.
     pub issued: Sequence,
-    /// Sequence of the last acknowledged write.
+    /// Sequence number of the last write that all in-sync replicas have acknowledged.
     pub acknowledged: Sequence,
     /// Sequence of the last write known to be durable on the whole in-sync set.
     pub durable: Sequence,
@@ -113,7 +111,7 @@ pub struct VolumeStatus {
     pub damaged_reads: u64,
     /// Number of times damaged data on a replica was replaced with intact data.
     pub repairs: u64,
-    /// Whether writes in flight are blocked because a replica ran out of space after they were issued.
+    /// Whether writes that were already issued are stalled because a replica has since run out of space.
     pub lacks_space: bool,
 }
 
@@ -124,10 +122,10 @@ pub struct ResyncStatus {
     pub store: StoreId,
     /// Number of blocks copied to the replica so far.
     pub copied: u64,
-    /// Number of blocks that are known to still need copying.
+    /// Number of blocks that the resync has found so far and not yet copied.
     pub left: u64,
-    /// Whether `left` is the full count. False until all blocks are listed, and while further snapshots remain to be
-    /// copied.
+    /// Whether `left` counts all remaining blocks. It doesn't while blocks are still being listed or further snapshots
+    /// remain to be copied.
     pub counted: bool,
     /// Time since the resync started.
     pub running: Duration,
@@ -148,7 +146,7 @@ pub enum VolumeError {
     /// A replica's disk is full.
     #[error("no space left on a replica's disk")]
     NoSpace,
-    /// The byte range lies outside the volume.
+    /// The requested byte range is not entirely within the volume.
     #[error("bytes {offset}+{len} are not within the volume of {size} bytes")]
     OutOfRange { offset: u64, len: u64, size: u64 },
     /// The volume has been closed.
@@ -163,7 +161,7 @@ pub enum VolumeError {
     /// The target of a clone operation has already been written to.
     #[error("the volume has already been written to; only an empty volume can become a clone")]
     NotEmpty,
-    /// The store holds no in-sync replica, or is unreachable.
+    /// The requested store holds no in-sync replica of the volume, or is unreachable.
     #[error("{store} has no in-sync replica of the volume")]
     NoReplica { store: StoreId },
     /// No in-sync replica has an intact copy of the block.
@@ -189,13 +187,13 @@ pub enum ActivateError {
          back and restart poold there, else restore the volume from a backup"
     )]
     Lost { members: String },
-    /// An in-sync replica lacks writes that the previous owner handed over.
+    /// An in-sync replica ends before the last sequence number that the previous owner reported at the handover.
     #[error("{store} holds writes up to {held}, but the previous owner handed over {handed}")]
     Behind { store: StoreId, held: Sequence, handed: Sequence },
     /// The volume can't be reclaimed, because the owner it was handed to may have written to it.
     #[error("epoch {epoch} may have been active at every in-sync replica")]
     MayHaveBeenActive { epoch: Epoch },
-    /// The pool rejected a proposal needed for the activation.
+    /// The pool rejected a change that the owner must commit in order to activate the volume.
     #[error("the pool rejected the activation: {cause}")]
     Refused { cause: String },
     /// The volume was closed during the activation.

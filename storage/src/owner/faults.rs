@@ -20,7 +20,8 @@ pub struct UnreadableBlocks {
     pub count: u64,
     /// Number of unreadable blocks in snapshots, counted once per snapshot in which they were found.
     pub in_snapshots: u64,
-    /// Whether more blocks were unreadable than can be tracked, which makes the counts lower bounds.
+    /// Whether there were too many unreadable blocks to track, so that `count` and `in_snapshots` are only lower
+    /// bounds.
     pub is_partial: bool,
     /// Byte offsets of the first few unreadable blocks of the live volume, in ascending order.
     pub offsets: Vec<u64>,
@@ -35,20 +36,21 @@ pub struct StalledResync {
     pub obstacle: ResyncObstacle,
 }
 
-/// Why a resync does not advance.
+/// The reason why a replica's resync is stalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResyncObstacle {
     /// There is no connection to the replica's store.
     Unreachable,
     /// The store refuses the owner's attachment, or the pool refuses the replica as a member.
     Refused,
-    /// The replica's disk is full.
+    /// The disk that holds the resyncing replica is full.
     NoSpace,
-    /// No in-sync replica can be read.
+    /// The resync has no source, because no in-sync replica can be read.
     NoSource,
-    /// A linked clone waits for its origin to reach the same disk.
+    /// The replica belongs to a linked clone, and its resync waits until the clone's origin has been copied to the same
+    /// disk.
     AwaitsOrigin,
-    /// The replica fell too far behind the writes, and its resync is delayed.
+    /// The replica's resync is postponed, because the replica fell too far behind the live writes.
     TooSlow,
     /// The replica failed a step of the resync.
     Failed,

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 use types::{BlockIndex, SnapshotId, StoreId, VolumeId};
 
-/// A page of disjoint byte ranges in ascending order.
+/// One batch of a paginated list of disjoint byte ranges, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranges {
     pub ranges: Vec<Range<u64>>,
@@ -26,7 +26,7 @@ pub struct ScrubProgress {
     pub damaged: u64,
     /// Number of damaged blocks repaired from another replica.
     pub repaired: u64,
-    /// Share of the address range scrubbed so far, in permille.
+    /// Share of the volume's blocks that the scrub has passed so far, in permille.
     pub permille: u32,
 }
 
@@ -121,7 +121,7 @@ impl VolumeHandle {
         Ok(ranges)
     }
 
-    /// Returns one page of the byte ranges in which a view differs from a snapshot, starting at `offset`.
+    /// Returns the next batch of byte ranges, from `offset` on, in which `view` differs from snapshot `since`.
     ///
     /// # Errors
     /// Fails if the snapshot doesn't exist, or the volume is fenced or closed.
@@ -181,7 +181,8 @@ impl VolumeHandle {
         Ok(total)
     }
 
-    /// Returns the scrub progress in permille when part `part` of `parts` continues at block `next`, or has ended.
+    /// Returns the progress, in permille, of a scrub that makes `parts` passes over the volume. `next` is the block at
+    /// which pass `part` continues, or `None` if that pass has ended.
     fn permille_of(&self, part: u64, next: Option<BlockIndex>, parts: u64) -> u32 {
         let blocks = (self.size_bytes() / BLOCK).max(1);
         let at = next.map_or(blocks, |next| next.0.min(blocks));
@@ -199,8 +200,8 @@ impl VolumeHandle {
             let len = usize::try_from(len).expect("a block is small");
             let Ok(data) = self.read_view(view, first.0 * BLOCK, len).await else {
                 if view != View::Live {
-                    // The live volume may share the snapshot's damaged block. Read it there too, so that a failure
-                    // lists it as unreadable.
+                    // The live volume may share the snapshot's damaged block. Read the block from the live volume too,
+                    // so that it is recorded as unreadable if that read fails.
                     let _ = self.read_view(View::Live, first.0 * BLOCK, len).await;
                 }
                 continue;
@@ -215,7 +216,8 @@ impl VolumeHandle {
     }
 }
 
-/// Merges a page of blocks into byte ranges, and returns the block at which the next page starts, if any.
+/// Merges one batch of a paginated block list into the byte ranges in `ranges`. Returns the block at which the next
+/// batch starts, if any.
 fn add_blocks(ranges: &mut Vec<Range<u64>>, looked: QueryResult) -> Option<BlockIndex> {
     let QueryResult::Blocks { blocks, full } = looked else { unreachable!("an answer to another question") };
     for block in &blocks {

@@ -15,9 +15,9 @@ use types::{Sequence, SnapshotId};
 /// Result of applying an operation to a lineage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpOutcome {
-    /// The operation is new and must be issued to the replicas.
+    /// The operation has not been applied before, so the owner must send it to the replicas.
     New,
-    /// The operation was already applied at `at`; the caller is retrying after a lost reply.
+    /// The operation was already applied at write position `at`; the caller is retrying after a lost reply.
     AlreadyApplied { at: Tail },
 }
 
@@ -40,8 +40,8 @@ pub fn operate(lineage: &mut Lineage, op: &VolumeOp, at: Tail) -> Result<OpOutco
         }
         VolumeOp::DeleteSnapshot { snapshot } => {
             if find(lineage, snapshot).is_none() {
-                // The snapshot is already deleted, but perhaps not durably, so return the position of the latest
-                // operation.
+                // The snapshot is already deleted, but its deletion may not be durable yet. Return the latest
+                // operation's position, which covers the deletion.
                 let sequence = Sequence(at.sequence.0.saturating_sub(1));
                 return Ok(OpOutcome::AlreadyApplied { at: Tail { sequence, ..at } });
             }
@@ -70,9 +70,9 @@ fn freeze(lineage: &mut Lineage, snapshot: SnapshotId, tail: Tail) {
     (lineage.parent, lineage.begun) = (Some(snapshot), tail.sequence);
 }
 
-/// Removes a snapshot and re-parents its children to its parent. A child that directly continued the snapshot inherits
-/// its start. A child created by a revert keeps its own start; otherwise a replica that missed the revert would keep
-/// the reverted data.
+/// Removes a snapshot from the lineage and re-parents its children to its parent. A child that began directly after the
+/// snapshot inherits the snapshot's start sequence. A child that began with a revert keeps its own; otherwise a replica
+/// that missed the revert would keep the discarded data.
 fn remove_snapshot(lineage: &mut Lineage, snapshot: SnapshotId) {
     let Some(at) = lineage.snapshots.iter().position(|info| info.snapshot == snapshot) else { return };
     let gone = lineage.snapshots.remove(at);
@@ -93,10 +93,10 @@ fn remove_snapshot(lineage: &mut Lineage, snapshot: SnapshotId) {
 pub struct ResyncPass {
     /// The snapshot or live view that this resync pass rebuilds.
     pub view: View,
-    /// The parent snapshot of the view that this resync pass rebuilds.
+    /// Parent snapshot of `view`, which is the snapshot or live volume being rebuilt.
     pub since: Option<SnapshotId>,
-    /// If set, the replica rebuilds the snapshot or live view from its parent, with the writes after this sequence
-    /// number. `None` if the replica holds an earlier state of that view.
+    /// If set, the replica rebuilds `view` from its parent snapshot plus the writes after this sequence number. `None`
+    /// if the replica already holds an earlier state of `view`.
     pub rebase: Option<Sequence>,
     /// The resync pass copies only blocks written after this sequence number.
     pub after: Sequence,
@@ -113,7 +113,8 @@ pub struct Plan {
     pub passes: VecDeque<ResyncPass>,
 }
 
-/// Plans the resync of a replica that holds all writes up to `cut`, from its lineage `have` to the lineage `want`.
+/// Plans the resync of a replica that holds all writes up to position `cut`, turning its snapshot lineage `have` into
+/// `want`.
 #[must_use]
 pub fn plan(cut: Tail, have: &Lineage, want: &Lineage) -> Plan {
     let mut have = have.clone();
@@ -130,11 +131,12 @@ pub fn plan(cut: Tail, have: &Lineage, want: &Lineage) -> Plan {
         here = (None, Sequence(0));
     }
     let mut after = cut.sequence;
-    // The replica's live data is invalid if it began after `cut`, regardless of its parent snapshot.
+    // Discard the replica's live (post-snapshot) data if that data starts after `cut`, whichever snapshot it is based
+    // on.
     let mut is_void = here.1 > cut.sequence;
     let mut legs = VecDeque::new();
     let mut go = |view, base: (Option<SnapshotId>, Sequence), tail: Option<Tail>| {
-        // The replica lacks this snapshot and has written past it, so it can't be rebuilt incrementally.
+        // If the replica has written past a snapshot that it lacks, that snapshot can't be rebuilt incrementally.
         let is_beyond = tail.is_some_and(|tail| tail.sequence < after);
         let continues = base == here && !is_void && !is_beyond;
         let rebase = (!continues).then_some(base.1);
@@ -195,7 +197,7 @@ mod tests {
         let expected = [(View::Snapshot(SnapshotId(1)), None, 50), (View::Live, None, 60)];
         assert_eq!(legs(50, &have, &want), expected);
         assert_eq!(legs(70, &want, &want), [(View::Live, None, 70)], "it has it");
-        // A replica that has deleted a snapshot which the source still has must copy that snapshot again.
+        // If the replica has deleted a snapshot that the source still has, the resync must copy that snapshot again.
         let expected = [(View::Snapshot(SnapshotId(1)), Some(0), 0), (View::Live, None, 60)];
         assert_eq!(legs(70, &have, &want), expected);
     }
@@ -214,7 +216,7 @@ mod tests {
         let have = lineage(&[(10, snapshot(1))]);
         let want = lineage(&[(10, snapshot(1)), (60, VolumeOp::Revert { snapshot: SnapshotId(1) })]);
         assert_eq!(legs(50, &have, &want), [(View::Live, Some(60), 0)]);
-        // Reverse case: only the replica being resynced has applied the revert.
+        // Swap the roles: the replica being resynced has applied the revert, but the resync's source has not.
         assert_eq!(legs(50, &want, &have), [(View::Live, Some(10), 0)]);
     }
 

@@ -27,14 +27,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// pieces, and each piece would wait for the replica to be scheduled.
 const SEND_BUFFER_BYTES: usize = 2 << 20;
 
-/// An event that a link reports to the volume task.
+/// An event on the owner's connection to one replica, reported to the volume's task.
 #[derive(Debug)]
 pub struct LinkEvent {
-    /// The store at the other end of the link.
+    /// The block store that the link connects to.
     pub store: StoreId,
     /// Generation of the replica connection that produced the event.
     pub generation: Generation,
-    /// The kind of event, with its data.
+    /// What happened on the connection to the replica, with any data received.
     pub kind: LinkEventKind,
 }
 
@@ -71,8 +71,9 @@ pub struct LinkTask {
 }
 
 impl LinkTask {
-    /// Creates a link task that reports to `events`. `generations` is shared by all links of a volume, and `sent` by
-    /// all connections to one store.
+    /// Creates the task that maintains the owner's connection to `store` and reports to `events`. The connection
+    /// counter `generations` is shared by all links of the volume; the byte counter `sent` by all connections to this
+    /// store.
     pub fn new(
         store: StoreId,
         route: ReplicaRoute,
@@ -137,8 +138,8 @@ impl LinkTask {
         let generation = Generation(self.generations.fetch_add(1, Ordering::Relaxed));
         let frames = FrameSender(frames);
         self.report(generation, LinkEventKind::Up { incarnation, frames }).await;
-        // A replica announces wire version 6 before its attach response, so this flag is set before any request that
-        // needs it.
+        // Whether the replica supports wire version 6. It announces this before its attach response, so the flag is set
+        // before any request depends on it.
         let has_version_6 = AtomicBool::new(false);
         let result = tokio::select! {
             result = self.send_all(write, outbox, generation, &has_version_6) => result,
@@ -193,12 +194,12 @@ impl LinkTask {
             }
             self.sent.fetch_add(write.flush().await?, Ordering::Relaxed);
         }
-        // The owner has dropped the frame sender to close this connection.
+        // The frame channel is closed, which is how the owner ends this connection.
         Ok(())
     }
 
     async fn report(&self, generation: Generation, kind: LinkEventKind) {
-        // Ignore a send error: the volume has been closed.
+        // Ignore a send error, which only means that the volume has been closed.
         let _ = self.events.send(LinkEvent { store: self.store, generation, kind }).await;
     }
 }

@@ -17,11 +17,11 @@ const CLASSES: usize = LATENCY_US.len() + 1;
 /// Counters for one kind of I/O operation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IoCounts {
-    /// Number of successful operations.
+    /// Number of I/O operations of this kind that succeeded.
     pub operations: u64,
     /// Bytes transferred or zeroed by successful operations.
     pub bytes: u64,
-    /// Number of failed operations.
+    /// Number of I/O operations that failed.
     pub errors: u64,
     /// Total latency of successful operations in microseconds.
     pub total_us: u64,
@@ -55,12 +55,12 @@ struct Counter {
 pub(super) struct Traffic(Mutex<BTreeMap<StoreId, Arc<AtomicU64>>>);
 
 impl Traffic {
-    /// Returns the byte counter of a store, creating it if necessary.
+    /// Returns the counter of bytes sent to a store, creating it if necessary.
     pub fn to(&self, store: StoreId) -> Arc<AtomicU64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(store).or_default().clone()
     }
 
-    /// Returns the bytes sent to each store.
+    /// Returns the number of bytes that this volume's owner has sent to each store.
     pub fn sent(&self) -> BTreeMap<StoreId, u64> {
         let counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counters.iter().map(|(store, sent)| (*store, sent.load(Ordering::Relaxed))).collect()
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!((writes.operations, writes.bytes, writes.errors), (1, 4096, 1));
         assert_eq!(writes.classes.iter().sum::<u64>(), 1);
         assert_eq!(reads, IoCounts::default());
-        // The upper bound of a latency bucket is inclusive.
+        // Check that a latency equal to a histogram bucket's upper bound is counted in that bucket.
         meter.reads.succeeded(1, Duration::from_micros(100));
         meter.reads.succeeded(1, Duration::from_secs(9));
         let classes = meter.stats().reads.classes;

@@ -4,24 +4,25 @@ use crate::safety::Rule;
 use crate::types::{EpochStart, IsrMember, Tail};
 use types::{Epoch, Incarnation, Sequence, StoreId};
 
-/// Returns the position up to which a replica's history certainly matches the volume's: its own tail or the last write
-/// before any later epoch, whichever is earlier. Its writes beyond that position are divergent.
+/// Returns the position up to which a replica's writes certainly match the volume's history. This is the replica's last
+/// write, `tail`, or the last write before any later epoch started, whichever comes first. The replica's writes beyond
+/// that position are divergent.
 ///
-/// Returns `None` if no common prefix is known, so that everything must be copied.
+/// Returns `None` if no common prefix is known, so that a resync must copy everything.
 #[must_use]
 pub fn common_prefix(tail: Tail, history: &[EpochStart]) -> Option<Tail> {
     let known_from = history.first()?.epoch;
     if tail.epoch < known_from {
         return None;
     }
-    // Epochs without a start never wrote. Consider all later epochs, not just the next: after a power loss of all
-    // members, a later epoch may start at a lower sequence.
+    // Skip epochs without a start sequence, whose owners never wrote. Consider all later epochs, not just the next:
+    // after all in-sync replicas lose power, a later epoch may start at a lower sequence number.
     let starts = history.iter().filter(|entry| entry.epoch > tail.epoch).filter_map(|entry| entry.start);
     let end = starts.min().map_or(tail.sequence, |start| Sequence(start.0.saturating_sub(1)));
     Some(Tail { epoch: tail.epoch, sequence: tail.sequence.min(end) })
 }
 
-/// An attached replica, as input for planning a recovery.
+/// The state of an attached replica, from which a new volume owner plans how to recover the volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     /// The store that holds the replica.
@@ -32,23 +33,23 @@ pub struct Candidate {
     pub tail: Tail,
 }
 
-/// A new owner's plan for bringing all in-sync replicas up to the same last write.
+/// The plan by which a volume's new owner brings all in-sync replicas up to the same last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// The longest tail among the attached members.
+    /// Position of the last write on the most advanced of the attached in-sync replicas.
     pub longest: Tail,
     /// The in-sync replica with the most writes, from which the others catch up.
     pub source: StoreId,
-    /// The in-sync members whose tail is shorter than `longest`, each with its own tail.
+    /// The in-sync replicas that lack some of the writes up to `longest`, each with the position of its own last write.
     pub behind: Vec<(StoreId, Tail)>,
     /// In-sync members that have not attached with the expected store incarnation.
     pub missing: Vec<IsrMember>,
 }
 
-/// Plans a recovery. Only members whose incarnation matches the in-sync set count, because each of those has every
-/// acknowledged write.
+/// Plans how a new owner brings a volume's in-sync replicas to the same position. It uses only replicas whose store
+/// incarnation matches the in-sync set, because each of those has every acknowledged write.
 ///
-/// Returns `None` if no such member is attached.
+/// Returns `None` if no such replica is attached.
 #[must_use]
 pub fn plan_recovery(isr: &[IsrMember], attached: &[Candidate]) -> Option<Recovery> {
     let is_member = |candidate: &&Candidate| {
@@ -69,13 +70,14 @@ pub fn plan_recovery(isr: &[IsrMember], attached: &[Candidate]) -> Option<Recove
 /// Write progress of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Sequence up to which all writes are in the log.
+    /// Sequence number up to which the replica has appended all writes to its log, not necessarily durably.
     pub written: Sequence,
     /// Sequence up to which all writes are durable.
     pub durable: Sequence,
 }
 
-/// Returns the progress that may be acknowledged: the minimum over all required replicas, or zero if there are none.
+/// Returns the sequence numbers up to which writes may be acknowledged: the minimum progress of the `required`
+/// replicas, or zero if there are none.
 #[must_use]
 pub fn acknowledged(required: impl Iterator<Item = Progress>) -> Progress {
     let least = |a: Progress, b: Progress| {
@@ -90,7 +92,7 @@ pub fn acknowledged(required: impl Iterator<Item = Progress>) -> Progress {
 /// The state that a replica reports when it attaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttachedState {
-    /// Position up to which the replica holds all writes.
+    /// Position in the volume's write order up to which the replica holds all writes.
     pub tail: Tail,
     /// Whether the replica is incomplete because a resync has not finished.
     pub incomplete: bool,
@@ -139,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_later_epoch_that_started_before_the_next_one_decides() {
-        // In this history, all in-sync replicas lost power in epoch 2, and with it the last writes of epoch 1.
+        // All in-sync replicas lost power in epoch 2, which also lost the last writes of epoch 1. Epoch 3 therefore
+        // starts at a lower sequence than epoch 2.
         let history = [start(1, Some(1)), start(2, Some(101)), start(3, Some(91))];
         assert_eq!(common_prefix(tail(1, 100), &history), Some(tail(1, 90)));
     }
@@ -156,7 +159,8 @@ mod tests {
         let attached = [
             candidate(1, "a", tail(1, 10)),
             candidate(2, "b", tail(1, 12)),
-            // Replicas that are out of sync or have another incarnation are ignored, even with a longer tail.
+            // These two must be ignored despite their longer tails: one has a different incarnation, and the other is
+            // not in the in-sync set.
             candidate(3, "other", tail(1, 99)),
             candidate(4, "d", tail(2, 50)),
         ];

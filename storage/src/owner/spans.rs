@@ -22,7 +22,8 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 pub struct Span {
     /// The range of all blocks that the write touches, fully or partially.
     pub blocks: Range<u64>,
-    /// The first and last block, each only if the write covers it partially. A single block is listed once.
+    /// Indices of the write's first and last block, each set only if the write covers that block partially. If both are
+    /// the same block, it is listed once.
     pub partial: [Option<u64>; 2],
 }
 
@@ -35,12 +36,12 @@ impl Span {
         Self { partial: [first, last.filter(|last| first != Some(*last))], blocks }
     }
 
-    /// Returns the span of a range of whole blocks.
+    /// Returns a `Span` that covers `blocks` completely, with no partly covered block at either end.
     pub fn whole(blocks: Range<u64>) -> Self {
         Self { blocks, partial: [None; 2] }
     }
 
-    /// Returns whether the write covers all its blocks completely.
+    /// Returns whether the span consists of whole blocks, with no partially written block at either end.
     pub fn is_whole(&self) -> bool {
         self.partial == [None; 2]
     }
@@ -81,7 +82,8 @@ impl Spans {
     pub async fn hold(self: &Arc<Self>, span: Span) -> SpanGuard {
         let (held, go) = self.ask(span);
         if let Some(go) = go {
-            // Waiting can't fail: the sender is kept until it has sent the wakeup.
+            // Wait for the conflicting writes to finish. The receive can't fail, because the sender is never dropped
+            // before it sends.
             let _ = go.await;
         }
         held
@@ -113,7 +115,8 @@ impl Spans {
             if write.before == 0
                 && let Some(go) = write.go.take()
             {
-                // Ignore a failed send: a write that was cancelled while waiting releases its own span.
+                // Wake the waiting write. The send fails if that write was cancelled, in which case it releases its own
+                // span.
                 let _ = go.send(());
             }
         }

@@ -28,8 +28,8 @@ type Answer<T, E> = oneshot::Sender<Result<T, E>>;
 
 type ResyncSender = watch::Sender<(Vec<ResyncStatus>, VolumeFaults)>;
 
-/// A request from a handle to the volume task. A permit is a share of the read or write window, released when the
-/// request completes.
+/// A request from a volume handle to the task that runs the volume's owner. A `permit` counts the request against the
+/// limit on reads or writes in flight until it completes.
 pub enum Message {
     Activate {
         config: VolumeConfig,
@@ -107,7 +107,7 @@ impl Waiter {
     }
 }
 
-/// A command that is waiting for its reply.
+/// A command that was passed to the volume owner and awaits its reply.
 struct PendingCommand {
     waiter: Waiter,
     _permit: Option<OwnedSemaphorePermit>,
@@ -116,7 +116,7 @@ struct PendingCommand {
 /// The link task and current connection for one replica.
 struct Route {
     task: AbortHandle,
-    /// The current connection, if the link is up.
+    /// The current connection to the replica; `None` while disconnected.
     connection: Option<(Generation, FrameSender)>,
 }
 
@@ -138,7 +138,7 @@ pub struct VolumeTask {
 }
 
 impl VolumeTask {
-    /// Creates the task for an inactive volume.
+    /// Creates the async task that drives the owner of a volume that is not active yet.
     pub fn new(
         owner: Owner,
         messages: mpsc::Receiver<Message>,
@@ -176,7 +176,7 @@ impl VolumeTask {
                         return self.command(Command::Close, None);
                     }
                     if let ControlFlow::Break(closed) = self.take_messages(messages.drain(..)) {
-                        // Ignore a send error: the handle may have stopped waiting for the close to be confirmed.
+                        // Confirm the close. Ignore a send error, since the caller may have stopped waiting.
                         let _ = closed.send(());
                         return;
                     }
@@ -190,7 +190,7 @@ impl VolumeTask {
         }
     }
 
-    /// Handles a batch of messages from handles. Returns `Break` if the volume was closed.
+    /// Processes a batch of messages from the volume's handles. Returns `Break` if one of them closed the volume.
     fn take_messages(&mut self, messages: impl Iterator<Item = Message>) -> ControlFlow<oneshot::Sender<()>> {
         let mut commands = Vec::with_capacity(FRAMES_MAX);
         for message in messages {
@@ -279,14 +279,15 @@ impl VolumeTask {
 
     fn apply_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
         let outputs = self.owner.handle(self.opened.elapsed(), inputs);
-        // Publish the status before any reply, so that a caller sees the state that its reply refers to.
+        // Publish the owner's status before sending replies, so that a caller that gets a reply never reads an older
+        // status.
         let status = self.owner.status();
         self.published.send_if_modified(|old| std::mem::replace(old, status) != status);
         outputs.into_iter().for_each(|output| self.perform(output));
     }
 
-    /// Publishes resync progress and faults. Runs only on ticks, because computing them costs more than handling most
-    /// inputs.
+    /// Publishes the volume's resync progress and faults. Called only on timer ticks, because it is too expensive to
+    /// run after every input.
     fn publish_resyncs(&self) {
         let now = (self.owner.resyncs(), self.owner.faults());
         self.resyncs.send_if_modified(|before| {

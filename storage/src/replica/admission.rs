@@ -1,20 +1,21 @@
-//! State and write classes for admission control on a nearly full disk. The rules are in `headroom`.
+//! Admission control for a nearly full disk: its state, and the classification of writes. The admission rules are in
+//! the `headroom` module.
 
 use crate::log::{Record, RecordKind, WriteClass};
 
 /// State of the admission control that limits writes on a nearly full disk.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// The headroom is so small that the disk counts as full.
+    /// Whether the disk has so little free space left that it counts as full.
     pub(super) is_tight: bool,
-    /// Whether the disk has had headroom for garbage collection at any time since startup. If not, the remaining space
-    /// is better used for discards.
+    /// Whether the disk has had enough free space for garbage collection at any time since startup. If not, the space
+    /// that is left goes to discards instead of being kept for garbage collection.
     pub(super) had_headroom: bool,
     /// The last checkpoint failed for lack of space, and the failure has been logged.
     pub(super) lacks_checkpoint: bool,
 }
 
-/// Classifies a batch of records for admission control: data, discards or unrestricted.
+/// Returns the `WriteClass` of a batch of log records, which determines how much of a nearly full disk it may use.
 pub(super) fn write_class(records: &[Record]) -> WriteClass {
     if records.iter().any(|record| !record.kind.checksums().is_empty()) {
         WriteClass::Data

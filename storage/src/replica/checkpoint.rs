@@ -28,7 +28,7 @@ const VERSION: u32 = 2;
 const HASH_BYTES: usize = 32;
 const HEADER_BYTES: usize = 4 + HASH_BYTES;
 
-/// The checkpoint can't be loaded.
+/// The reason why a store's checkpoint can't be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// A checkpoint file can't be read.
@@ -38,7 +38,7 @@ pub enum CheckpointError {
         #[source]
         source: io::Error,
     },
-    /// A checkpoint exists, but both copies are corrupt.
+    /// Both copies of the store's checkpoint are corrupt.
     #[error(
         "both copies of the checkpoint are damaged: the store's content is unknown; remove the store's directory, so that \
          its replicas are resynced from other hosts"
@@ -71,7 +71,7 @@ struct DiskLayer {
     parent: Option<u64>,
     begun: u64,
     reset_at: u64,
-    /// Segment and block of the root page, and its checksum.
+    /// Location (segment and block) and checksum of the root page of the layer's block map.
     root: Option<(u64, u16, u64)>,
     /// Number of data blocks in the layer.
     held: u64,
@@ -125,7 +125,7 @@ pub struct LoadedCheckpoint {
 }
 
 impl Checkpoints {
-    /// Stores checkpoints in the directory `files`.
+    /// Creates a checkpoint store that keeps its files in `files`.
     pub fn new(files: impl SmallFiles) -> Self {
         Self { files: Box::new(files) }
     }
@@ -223,7 +223,8 @@ impl DiskCheckpoint {
         let mut catalog = Catalog {
             layers: Layers::new(layers, self.last_tree),
             maps: Maps::new(roots, live, pages_max),
-            // Restart any layer work that the shutdown interrupted.
+            // Flag the layers as changed, so that any background work on them that the shutdown interrupted starts
+            // again.
             is_restructured: true,
             ..Catalog::default()
         };

@@ -1,7 +1,8 @@
-//! Discards and writes of zeros: only a block that shows data gets a tombstone.
+//! Applies discard and write-zeroes requests to a replica. Only a block that currently reads as data gets a tombstone.
 //!
-//! A tombstone hides the data of lower layers, and tells a resync that a replica that was offline must drop its data
-//! for the block. A block that was never written needs neither, and an existing tombstone serves both purposes.
+//! A tombstone has two purposes: it hides the data of lower layers, and it tells a resync that a replica that was
+//! offline must drop its data for the block. A block that was never written, or that already has a tombstone, needs no
+//! new one.
 //!
 //! Invariant: a complete replica has an entry for every block of a view that ever held data. So a replica that is being
 //! resynced records every discard in full, because the block may not have been copied yet, and stores every tombstone
@@ -52,7 +53,8 @@ impl Catalog {
         leaves(blocks_of(record)).filter_map(missed).collect()
     }
 
-    /// Returns the subset of a leaf's `slots` whose topmost entry exists and is not a tombstone.
+    /// Returns which of the blocks in the bitmap `slots` of leaf `index` currently hold data: the topmost layer that
+    /// has an entry for them has no tombstone.
     fn visible_data(
         &mut self,
         pages: &dyn PageReader,
@@ -72,8 +74,8 @@ impl Catalog {
         Ok(visible)
     }
 
-    /// Returns one slice of the blocks for which some layer of a view has an entry other than a tombstone, or `None` if
-    /// the view doesn't exist.
+    /// Lists up to `limit` blocks in `range` that have an entry other than a tombstone in any layer of the volume or
+    /// snapshot. Returns `None` if that volume or snapshot doesn't exist.
     pub(super) fn written_with_data(
         &mut self,
         pages: &dyn PageReader,

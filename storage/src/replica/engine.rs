@@ -42,8 +42,8 @@ pub(super) const OP_BLOCKS_MAX: usize = DATA_BYTES_MAX / BLOCK_BYTES;
 /// Default size of the map page cache: 256 MiB including bookkeeping, independent of the volumes.
 pub const MAP_PAGES_MAX: usize = 60_000;
 
-/// Maximum number of blocks that the discards of one batch may cover. Their tombstones dirty 8 MiB of map pages, plus
-/// one or two pages per discard.
+/// Maximum total number of blocks that one log batch may discard. Tombstones for this many blocks dirty 8 MiB of block
+/// map pages, plus one or two pages per discard request.
 const BATCH_DISCARD_BLOCKS_MAX: u64 = 1 << 18;
 
 const _: () = assert!(OP_BLOCKS_MAX <= BATCH_BLOCKS_MAX);
@@ -57,16 +57,16 @@ pub struct Engine<T> {
     gathered: PendingBatch<T>,
     pub(super) space: SpaceWatch,
     pub(super) admission: Admission,
-    /// All existing segments, except those queued for removal.
+    /// All log segments on disk, except those queued for removal.
     pub(super) segments: BTreeSet<SegmentId>,
-    /// Segments queued for removal: nothing needs them, even after a crash.
+    /// Log segments queued for removal. They hold no live data and aren't needed for crash recovery.
     pub(super) dead_segments: VecDeque<SegmentId>,
     pub(super) gc: GcState,
-    /// The segment in which the last checkpoint ended, if there is a checkpoint.
+    /// The log segment in which the last checkpoint ended, or `None` if there is no checkpoint.
     pub(super) checkpointed_at: Option<SegmentId>,
     pub(super) scans: ScanSchedule,
     pub(super) clones: Clones,
-    /// Set while a checkpoint is due: the number of remaining steps in which dirty pages are written in advance.
+    /// While a checkpoint is due, the number of background steps left for writing dirty map pages ahead of it.
     pub(super) writeback_steps_left: Option<usize>,
 }
 
@@ -93,8 +93,8 @@ impl<T> Engine<T> {
             let pages = reader.pages();
             replay(&*disk, from, |replayed| match replayed {
                 ReplayItem::Record(replayed) => {
-                    // A resync record after a gap in the log means that the resync may have begun inside the gap and
-                    // irreversibly changed the volume, so its position before the gap can't be trusted.
+                    // If a volume has a resync record after a gap in the log, forget its position from before the gap.
+                    // The resync may have begun inside the gap and changed the volume irreversibly.
                     if let Some(known) = suspects.as_mut().filter(|_| replayed.record.kind.is_of_resync()) {
                         known.remove(&replayed.record.volume);
                     }
@@ -121,8 +121,8 @@ impl<T> Engine<T> {
                 }
             }
         }
-        // Distrust the replicas that a log gap may affect only after loading the promised epochs, which also reveal
-        // volumes whose records were all in the gap.
+        // Mark the replicas that a gap in the log may have affected as untrusted. This must follow loading the promised
+        // epochs, which also reveals volumes whose log records were all lost in the gap.
         must_save |= suspects.is_some();
         if let Some(suspects) = suspects {
             reader.change(|catalog| catalog.distrust(&suspects));
@@ -147,7 +147,8 @@ impl<T> Engine<T> {
         };
         engine.space.measure(engine.reader.disk());
         if must_save {
-            // Persist the invalidations before any new promise or write.
+            // Checkpoint the replicas that were invalidated while opening, before any new epoch is promised or write
+            // accepted.
             engine.checkpoint()?;
         }
         Ok(engine)
@@ -193,7 +194,8 @@ impl<T> Engine<T> {
     pub fn gather(&mut self, op: Op<T>, tell: &mut impl FnMut(T, OpCompletion)) -> Result<(), LogError> {
         let Op { volume, session, kind, waiter } = op;
         let is_alone = !matches!(kind, OpKind::Write { .. } | OpKind::Flush | OpKind::Copy { .. });
-        // On a full disk a batch with data is refused as a whole, so each discard gets a batch of its own.
+        // On a full disk, give each discard a batch of its own, because a batch that contains any data is refused as a
+        // whole.
         let is_alone = is_alone || (self.is_full() && matches!(kind, OpKind::Write { content: None, .. }));
         if is_alone || !self.has_capacity() {
             self.commit(tell)?;
@@ -322,8 +324,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Promises an epoch and attaches its owner, fencing older owners. `history` is the pool's knowledge of this
-    /// replica.
+    /// Attaches a volume's owner and promises it `epoch`, which fences the owners of older epochs. `history` is what
+    /// the pool knows about this replica.
     ///
     /// # Errors
     /// The outer error means that the log can't be written. The inner error means that a newer epoch was promised, or
@@ -351,8 +353,8 @@ impl<T> Engine<T> {
             && self.reader.look(|catalog| !catalog.volumes.contains_key(&volume))
             && Rule::LostIsNotEmpty.holds();
         if is_lost {
-            // Record the replica's loss before promising the epoch: a promise alone would make the volume look empty
-            // and never written.
+            // Record that the replica's data is lost before accepting the owner's epoch. An accepted epoch alone would
+            // make the replica look like a volume that was never written.
             match self.record_loss(volume) {
                 Err(LogError::NoSpace) => return Ok(Err(OpError::NoSpace)),
                 written => written?,
@@ -377,12 +379,13 @@ impl<T> Engine<T> {
         })))
     }
 
-    /// Marks an incomplete replica as complete, because no source is left to finish its resync and an operator has
+    /// Marks an incomplete replica as complete, when no source is left to finish its resync and an operator has
     /// accepted the data loss. A replica that has received nothing is left unchanged, since it would become an empty
-    /// volume. The new position is at or after every block that the replica holds, because a resync from it copies only
-    /// the writes up to its position.
+    /// volume. The replica's write position is advanced to at least its newest block, because later resyncs from it
+    /// copy only the writes up to that position.
     fn force_complete(&mut self, volume: VolumeId) -> Result<(), LogError> {
-        // Scan the replica's block map for its newest block. The scan stalls all guests of the host.
+        // Scan the replica's block map for its most recently written block. This scan stalls the I/O of all guests on
+        // the host.
         let found =
             self.reader.describe(volume).and_then(|copy| Ok((copy, self.reader.newest_block(volume)?)));
         let (copy, newest) = match found {
@@ -395,25 +398,27 @@ impl<T> Engine<T> {
         };
         tracing::warn!(%volume, "an operator has chosen an incomplete replica; it now counts as complete");
         let Tail { epoch, sequence } = self.replica(volume).last_write();
-        // Also consider the sequence at which the top layer began: a revert may be later than the last write.
+        // Take the highest known sequence, including the start of the top layer: a revert may be newer than the last
+        // write.
         let lineage = self.reader.lineage(volume);
         let (layer, first, count, sequence) =
             (TreeId(0), BlockIndex(0), 0, sequence.max(newest).max(lineage.begun));
         let record = |kind| Record { volume, layer, epoch, sequence, first, count, kind };
-        // Drop the snapshots taken while the replica had gaps, because they will never be complete.
+        // Drop the snapshots that were taken while the replica was missing blocks, because they will never be complete.
         let is_whole = |id: SnapshotId| copy.lineage.snapshots.iter().any(|whole| whole.snapshot == id);
         let snapshots = lineage.snapshots.into_iter().map(|info| info.snapshot);
         let partial = snapshots.filter(|id| !is_whole(*id)).map(|snapshot| RecordKind::Forget { snapshot });
         let records: Vec<Record> = partial.chain([RecordKind::Complete]).map(record).collect();
         let written = self.append(records.clone(), &[], WriteClass::Unrestricted, Survives::Power)?;
         self.index(records, written.data);
-        // Also accept the replica in the catalog, because the log record alone doesn't restore an invalidated replica.
-        // The next start begins at a checkpoint after the corruption.
+        // Also mark the replica as usable in the catalog, because the `Complete` record doesn't undo an invalidation.
+        // The mark survives a restart, which starts from a checkpoint later than the corruption.
         self.reader.change(|catalog| catalog.volume(volume).replica.accept());
         Ok(())
     }
 
-    /// Records that the store has lost a volume's data, as a truncation to sequence 0 that requires a full resync.
+    /// Logs that the store has lost a volume's data, by appending a truncation to sequence 0. The replica then needs a
+    /// full resync.
     fn record_loss(&mut self, volume: VolumeId) -> Result<(), LogError> {
         tracing::error!(
             %volume,
@@ -444,13 +449,14 @@ impl<T> Engine<T> {
         self.commit(tell)?;
         let is_gone = self.reader.look(|catalog| !catalog.volumes.contains_key(&volume));
         if is_gone && let Err(error) = self.promises.remove(volume) {
-            // Only warn: the leftover promise file is found and removed when the store next starts.
+            // A warning suffices: the store removes the deleted volume's leftover promise file at its next start.
             tracing::warn!(%error, %volume, "the promise file of a deleted volume can't be removed");
         }
         Ok(())
     }
 
-    /// Writes the pending batch, completes its waiters, and does a share of the background work.
+    /// Writes the pending batch to the log, reports its operations as complete through `tell`, and then does a portion
+    /// of the store's background work.
     ///
     /// # Errors
     /// Fails if the log can't be written.
@@ -491,7 +497,7 @@ impl<T> Engine<T> {
         for (volume, waiter) in marks {
             let (replica, durable) = self.reader.position(volume);
             let written = replica.last_write().sequence;
-            // If the replica was invalidated while the batch was applied, its writes must not be acknowledged.
+            // Refuse to acknowledge the writes if the replica was marked broken while the batch was applied.
             let refused = (replica.is_broken()).then_some(Refused::Broken);
             tell(waiter, OpCompletion::Mark(Watermark { written, durable, full, refused }));
         }
@@ -555,12 +561,12 @@ pub enum OpenError {
     /// The files that record each volume's promised epoch can't be read.
     #[error("the promised epochs can't be read: {0}")]
     Promises(#[source] std::io::Error),
-    /// The checkpoint can't be read.
+    /// The block store's checkpoint can't be read.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
 }
 
-/// Returns the completion for an operation that was refused.
+/// Builds the result that tells the volume's owner that the replica refused an operation.
 fn refusal(kind: &OpKind, refused: WriteRefused) -> OpCompletion {
     let is_marked = matches!(kind, OpKind::Write { .. } | OpKind::Op { .. } | OpKind::Flush);
     match refused {
@@ -575,8 +581,8 @@ fn refusal(kind: &OpKind, refused: WriteRefused) -> OpCompletion {
     }
 }
 
-/// Fails all operations of a batch that didn't fit on the disk. Every write stream in it is broken, since later writes
-/// would leave a gap.
+/// Fails all operations of a batch that didn't fit on the disk. Each affected volume's write stream is reported as
+/// broken, since accepting its later writes would leave a gap.
 fn no_space<T>(marks: Vec<(VolumeId, T)>, dones: Vec<T>, tell: &mut impl FnMut(T, OpCompletion)) {
     let mark = Watermark { full: true, refused: Some(Refused::Broken), ..Watermark::default() };
     marks.into_iter().for_each(|(_, waiter)| tell(waiter, OpCompletion::Mark(mark)));

@@ -1,4 +1,4 @@
-//! The small files of one directory, behind a trait so that tests can lose unsynced data.
+//! Access to a store's small metadata files, behind a trait so that tests can simulate the loss of unsynced data.
 
 use crate::pinned::PinnedFolder;
 use std::fs::{self, File};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Operations on the small files of one directory.
 pub trait SmallFiles: Send + 'static {
-    /// Lists the names of all files.
+    /// Lists the names of all files in the directory.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;

@@ -29,11 +29,12 @@ const SHORT_SEGMENTS: u64 = 4;
 /// that three segments stay free: two for the disk's reserve, and one for a Raft log on the same file system.
 const FULL_HALF_SEGMENTS: u64 = 7;
 
-/// Minimum slack above each free-space threshold, in blocks: the map pages that one write of zeros can dirty, plus
-/// their headers.
+/// Minimum safety margin above each free-space threshold, in blocks. It covers the block map pages that one write of
+/// zeros can dirty, plus their headers.
 const SLACK_BLOCKS_MIN: u64 = 48;
 
-/// Minimum number of segments at which a store has garbage to collect and its disk holds segments in reserve.
+/// Once a store has this many log segments, it can have garbage to collect, and its disk keeps spare segments in
+/// reserve.
 const SEGMENTS_WITH_RESERVE: usize = 3;
 
 impl<T> Engine<T> {
@@ -51,7 +52,8 @@ impl<T> Engine<T> {
         pages + pages.div_ceil(64)
     }
 
-    /// Returns the number of blocks left for the log after a checkpoint, based on the last measurement of the disk.
+    /// Returns how many more blocks the log can take while leaving space for a checkpoint, based on the disk's last
+    /// measured free space.
     pub(super) fn headroom(&self) -> u64 {
         if !Rule::CheckpointHasRoom.holds() {
             return u64::MAX;
@@ -67,7 +69,7 @@ impl<T> Engine<T> {
         blocks.saturating_sub(self.log.blocks_left())
     }
 
-    /// Returns the headroom that a batch of the given class must leave.
+    /// Returns the number of free log blocks that must remain after a batch of the given write class.
     fn floor(&self, room: WriteClass) -> u64 {
         let segment = self.segment_blocks();
         let has_reserve = self.admission.had_headroom && self.segments.len() >= SEGMENTS_WITH_RESERVE;
@@ -81,7 +83,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether a batch of the given class with `blocks` data blocks may be written.
+    /// Returns whether the disk has enough headroom for a log batch of write class `room` with `blocks` data blocks.
     pub(super) fn admits(&mut self, room: WriteClass, blocks: u64) -> bool {
         if room == WriteClass::Unrestricted {
             return true;
@@ -94,13 +96,13 @@ impl<T> Engine<T> {
         self.headroom() >= needed
     }
 
-    /// Updates whether the disk counts as full for lack of headroom.
+    /// Re-evaluates whether the log's headroom is so low that the disk counts as full.
     pub(super) fn watch_headroom(&mut self) {
         if self.admission.is_tight {
             self.space.measure(self.reader.disk());
         }
         let (headroom, segment) = (self.headroom(), self.segment_blocks());
-        // Hysteresis: a disk at the limit would otherwise change state with every write.
+        // Add hysteresis, so that a disk near the limit doesn't flip between full and not full with every write.
         let margin = if self.admission.is_tight { segment / 4 } else { 0 };
         self.admission.is_tight = headroom < FULL_HALF_SEGMENTS * segment / 2 + margin;
         self.admission.had_headroom |= headroom >= segment;
@@ -111,7 +113,7 @@ impl<T> Engine<T> {
         self.space.is_full() || self.admission.is_tight
     }
 
-    /// Whether freeing segments takes priority over latency.
+    /// Returns whether space is so short that freeing log segments takes priority over I/O latency.
     pub(super) fn is_short_of_space(&self) -> bool {
         self.space.pressure() >= Pressure::Throttled
             || self.headroom() < SHORT_SEGMENTS * self.segment_blocks()
@@ -121,16 +123,17 @@ impl<T> Engine<T> {
     /// dirties.
     pub(super) fn gc_budget(&self) -> u64 {
         let (usable, segment) = (self.headroom().saturating_sub(self.slack()), self.segment_blocks());
-        // Garbage collection that writes more than it frees must leave enough space for a later run that frees more
-        // than it writes.
+        // Always allow up to one segment of writes, which is what the collection frees. Allow more only if a segment's
+        // worth of space remains for a later collection that does gain space.
         usable.min(segment).max(usable.saturating_sub(segment))
     }
 
-    /// Whether a layer operation must wait for free space, because it dirties map pages.
+    /// Returns whether `work` must be postponed because the disk lacks space for the map pages that it would dirty.
     pub(super) fn must_wait(&self, work: LayerWork) -> bool {
         match work {
             LayerWork::Release(_) | LayerWork::ReleaseMerged(_) => false,
-            // Merging and comparing layers free space as discards do, but yield to a garbage collection in progress.
+            // Merging layers and releasing shadowed blocks both free space, so they need only as much headroom as
+            // discards. They leave extra space while garbage collection is running.
             LayerWork::Merge { .. } | LayerWork::Compare { .. } => {
                 let floor = if self.is_collecting() { 2 * self.segment_blocks() } else { 0 };
                 self.headroom() < floor.max(self.floor(WriteClass::Discard))

@@ -22,7 +22,7 @@ const PIECE_BLOCKS: u64 = 16;
 /// Bytes of a volume that one fingerprint request covers: as much as a host can look up in a second or two.
 pub const COMPARED_BYTES: u64 = 1 << 30;
 
-/// Bytes of a volume that one fingerprint covers.
+/// Size in bytes of the volume range that is hashed into one fingerprint when replicas are compared.
 pub const PIECE_BYTES: u64 = PIECE_BLOCKS * BLOCK_BYTES as u64;
 
 /// Number of blocks looked up per acquisition of the catalog lock, during which the host's guests wait.
@@ -34,15 +34,15 @@ const BLOCKS_MAX: u64 = 1 << 34;
 /// Whether a replica is complete, partly resynced or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// The replica is complete up to its last write.
+    /// The replica has no gaps: it holds every write up to the last one that it received.
     Whole,
-    /// A resync was interrupted, so some blocks are newer than others.
+    /// The replica's resync was interrupted, so it holds a mix of current and outdated blocks.
     Partial,
     /// The replica has lost data, because part of the store's log is lost.
     Damaged,
 }
 
-/// A description of a replica as its store holds it.
+/// A store's description of one of its replicas: write position, condition and snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredReplica {
     /// Position of the replica's last write.
@@ -50,14 +50,15 @@ pub struct StoredReplica {
     /// The highest epoch that the replica has promised.
     pub promised: Epoch,
     pub condition: Condition,
-    /// The position up to which the replica is complete.
+    /// Position in the volume's write order up to which this replica has all writes.
     pub whole_to: Tail,
-    /// For a partial replica, a lower bound on the missing bytes. The store doesn't know of writes that the replica
-    /// missed and has not yet received.
+    /// For a partial replica, the number of bytes known to be missing. This is a lower bound, since the store doesn't
+    /// know about missed writes until it receives them.
     pub missing_bytes: u64,
-    /// The replica's complete snapshots.
+    /// The snapshots whose data the replica holds in full.
     pub lineage: Lineage,
-    /// Number of layers of other volumes below this replica.
+    /// Number of block map layers in this replica's chain that belong to other volumes, such as a linked clone's
+    /// origin.
     pub depth: u32,
     /// Byte offset of the end of the last written block.
     pub end_bytes: u64,
@@ -66,7 +67,7 @@ pub struct StoredReplica {
 /// A replica's last write position, promised epoch and completeness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
-    /// Position of the replica's last write.
+    /// Epoch and sequence number of the replica's last write.
     pub last: Tail,
     /// The highest epoch that the replica has promised.
     pub promised: Epoch,
@@ -117,7 +118,7 @@ impl Reader {
             if condition != Condition::Whole {
                 lineage.snapshots.retain(|snapshot| snapshot.tail.sequence <= whole_to.sequence);
             }
-            // A volume that was only attached has a promised epoch but no data, so it doesn't count as a replica.
+            // Don't report a volume that an owner only attached to: it has a promised epoch, but no data.
             let is_begun = condition != Condition::Whole || last.sequence == Sequence(0);
             if is_begun && end == 0 && lineage.snapshots.is_empty() {
                 return None;
@@ -135,7 +136,8 @@ impl Reader {
         }))
     }
 
-    /// Counts the void blocks: those that were invalidated and have not been copied again.
+    /// Counts a replica's voided blocks, i.e. those that were invalidated for a resync and have not been copied again
+    /// yet.
     fn void_blocks(&self, id: VolumeId) -> io::Result<u64> {
         let (mut count, mut from) = (0, Some(BlockIndex(0)));
         while let Some(block) = from {
@@ -147,8 +149,8 @@ impl Reader {
         Ok(count)
     }
 
-    /// Returns the highest sequence of any block. An interrupted resync may have copied blocks newer than the last
-    /// ordered write.
+    /// Returns the highest sequence number of any block in the replica. After an interrupted resync, it may exceed that
+    /// of the replica's last ordered write.
     ///
     /// # Errors
     /// Fails if the replica's map can't be read.
@@ -164,7 +166,7 @@ impl Reader {
         Ok(Sequence(low))
     }
 
-    /// Returns the index just past the last block that was ever written.
+    /// Returns the index of the volume's highest block that was ever written, plus one.
     fn end_of(&self, id: VolumeId) -> Result<u64, MapError> {
         let (mut low, mut high) = (0, BLOCKS_MAX);
         while low < high {
@@ -223,8 +225,8 @@ impl Reader {
         Ok(pieces)
     }
 
-    /// Returns a batch of the data blocks in `range` with their versions, and the block at which to continue. `None` if
-    /// the volume doesn't exist.
+    /// Returns the next batch of data blocks in `range` with their versions, and the block at which the following batch
+    /// starts. Returns `None` if the volume doesn't exist.
     #[expect(clippy::type_complexity, reason = "it is taken apart at once")]
     fn versions(
         &self,
@@ -253,8 +255,8 @@ impl Reader {
     }
 }
 
-/// Counts the void blocks in the next slice and returns where to continue. Lower layers are included, because a
-/// snapshot taken during the resync holds some void blocks.
+/// Counts a replica's voided blocks in one batch starting at block `from`, and returns the count and the start of the
+/// next batch. Lower layers are searched too, because a snapshot taken during a resync can hold voided blocks.
 fn some_void(
     catalog: &mut Catalog,
     pages: &dyn PageReader,

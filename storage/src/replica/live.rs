@@ -1,4 +1,4 @@
-//! Reference counts that keep segments alive.
+//! Per-segment counts of retained blocks, which keep log segments from being freed.
 
 use crate::log::SegmentId;
 use std::collections::HashMap;
@@ -11,13 +11,13 @@ pub struct LiveSegments {
 }
 
 impl LiveSegments {
-    /// Adds `blocks` to a segment's count.
+    /// Adds `blocks` to the number of blocks retained in a log segment.
     pub fn retain_blocks(&mut self, segment: SegmentId, blocks: u64) {
         *self.counts.entry(segment).or_default() += blocks;
         self.total += blocks;
     }
 
-    /// Subtracts `blocks` from a segment's count.
+    /// Subtracts `blocks` from a segment's count of live blocks.
     ///
     /// # Panics
     /// Panics if more blocks are released than were retained.
@@ -30,7 +30,7 @@ impl LiveSegments {
         }
     }
 
-    /// Returns the number of retained blocks in a segment.
+    /// Returns the number of blocks in a log segment that are still in use.
     #[must_use]
     pub fn count(&self, segment: SegmentId) -> u64 {
         self.counts.get(&segment).copied().unwrap_or(0)
@@ -42,7 +42,7 @@ impl LiveSegments {
         self.total
     }
 
-    /// Whether a segment has any retained blocks.
+    /// Returns whether a log segment still holds blocks that are in use.
     #[must_use]
     pub fn is_needed(&self, segment: SegmentId) -> bool {
         self.counts.contains_key(&segment)

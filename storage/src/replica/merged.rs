@@ -19,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// How exact the result of a block lookup must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precision {
-    /// Returns the entry from the layer's own map.
+    /// The lookup must return the entry from the layer's own block map, not from a merged map.
     Exact,
-    /// May return a stale address from a merged map; the checksum detects this when the block is read.
+    /// The lookup may return a stale log address from a merged map; the block's checksum reveals this when it is read.
     Quick,
-    /// Like `Quick`, for callers that need only the block's content and not its version.
+    /// Like `Quick`, but only the block's content has to be right, not the version returned with it.
     Content,
 }
 
@@ -31,19 +31,19 @@ pub enum Precision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingLayer {
     pub layer: TreeId,
-    /// The number that identifies the layer in the merged map.
+    /// The number with which the merged map tags the entries that come from this layer.
     pub mark: u16,
-    /// The first block of the layer that has not been added to the merged map yet.
+    /// Index of the layer's first block that is still to be added to the merged map.
     pub from: u64,
 }
 
-/// The layers that one merged map covers.
+/// Metadata of a merged block map, which indexes the blocks of several layers at once.
 #[derive(Debug, Default)]
 pub struct MergedMap {
-    /// The layers that the merged map covers, lowest first, each with the number (mark) that identifies it there. A
-    /// layer that has absorbed another has the marks of both.
+    /// The layers that the merged map covers, lowest first, each with its number (mark) within the map. A layer into
+    /// which another was merged has the marks of both.
     pub layers: Vec<(TreeId, u16)>,
-    /// The last mark (a layer's tag within this map) that was assigned.
+    /// The highest number (mark) assigned to a layer of this map so far.
     last: u16,
     pub adding: Option<PendingLayer>,
 }
@@ -55,7 +55,8 @@ impl MergedMap {
         Some(self.layers[at].0)
     }
 
-    /// Resumes adding `layer` to the merged map, or starts adding it under a new mark (its number within the map).
+    /// Continues merging `layer` into this map if that is under way; otherwise starts, giving the layer a new number
+    /// (mark).
     pub fn begin_adding(&mut self, layer: TreeId) -> PendingLayer {
         match self.adding.filter(|adding| adding.layer == layer) {
             Some(adding) => adding,
@@ -66,7 +67,8 @@ impl MergedMap {
         }
     }
 
-    /// Whether an unused mark value remains, so that one more layer can be merged into the map.
+    /// Returns whether one more layer can be added to the merged map. Each layer needs its own identifying number
+    /// (mark).
     pub fn has_free_mark(&self) -> bool {
         self.last < MARKS_MAX
     }
@@ -80,15 +82,17 @@ impl MergedMap {
 #[derive(Debug, Default)]
 pub struct MergedMaps {
     pub maps: BTreeMap<TreeId, MergedMap>,
-    /// For each layer, the merged maps that it belongs to and its highest mark in each.
+    /// For each layer, the merged maps that include it, each with the highest number (mark) that identifies the layer
+    /// in that map.
     of_layer: HashMap<TreeId, Vec<(TreeId, u16)>, QuickHash>,
     last: u64,
-    /// Layers that a corrupt map page keeps out of the merged maps. The corruption is reported when a read hits it.
+    /// Layers that can't be added to a merged map because one of their map pages is corrupt. The corruption is reported
+    /// only when a read hits it.
     pub damaged: BTreeSet<TreeId>,
 }
 
 impl MergedMaps {
-    /// Discards all merged maps. The ids of new merged maps start after `last`.
+    /// Discards all merged block maps. Maps created afterwards get tree ids above `last`.
     pub fn begin(&mut self, last: TreeId) {
         *self = Self { last: last.0, ..Self::default() };
     }
@@ -104,7 +108,8 @@ impl MergedMaps {
         self.maps.entry(map).or_default()
     }
 
-    /// Returns the merged map that contains `layer` and the most layers below it, and the layer's mark in that map.
+    /// Among the merged maps that contain `layer`, returns the one that covers the most layers below it, with the
+    /// number (mark) that identifies `layer` in that map.
     pub fn of(&self, layer: TreeId) -> Option<(TreeId, u16)> {
         match &self.of_layer.get(&layer)?[..] {
             [only] => Some(*only),
@@ -112,7 +117,8 @@ impl MergedMaps {
         }
     }
 
-    /// Removes a layer and those above it from all merged maps. Call before the layer gains blocks or is removed.
+    /// Removes `layer` and the layers above it from all merged maps. Must be called before `layer` gains blocks or is
+    /// deleted.
     pub fn leave(&mut self, layer: TreeId) {
         for (map, _) in self.of_layer.get(&layer).cloned().unwrap_or_default() {
             self.cut(map, layer);
@@ -120,7 +126,8 @@ impl MergedMaps {
         self.stop_adding(layer);
     }
 
-    /// Prepares for merging `layer` into its parent `into`, by truncating the merged maps that cover only one of them.
+    /// Prepares for merging `layer` into its parent `into`: truncates every merged map that covers only one of the two
+    /// layers.
     pub fn merge(&mut self, layer: TreeId, into: TreeId) {
         for (one, other) in [(layer, into), (into, layer)] {
             for (map, _) in self.of_layer.get(&one).cloned().unwrap_or_default() {
@@ -158,7 +165,8 @@ impl MergedMaps {
         }
     }
 
-    /// Stops adding a layer to the merged maps, because the part indexed so far may become incomplete.
+    /// Cancels the indexing of `layer` into any merged map, because the part that is already indexed may become
+    /// incomplete.
     fn stop_adding(&mut self, layer: TreeId) {
         let is_it = |merged: &&mut MergedMap| merged.adding.is_some_and(|adding| adding.layer == layer);
         self.maps.values_mut().filter(is_it).for_each(|merged| merged.adding = None);
@@ -182,8 +190,8 @@ impl MergedMaps {
         }
     }
 
-    /// Finds a merged map that `next` can extend: one that ends with the layer `below`, or an empty one that is already
-    /// adding `next`.
+    /// Finds a merged map to which the layer `next` can be added: one whose top layer is `below`, or an empty one to
+    /// which `next` is already being added.
     pub fn to_extend(&self, below: Option<TreeId>, next: TreeId) -> Option<TreeId> {
         let fits = |merged: &MergedMap| match merged.layers.last() {
             Some((last, _)) => Some(*last) == below && merged.has_free_mark(),

@@ -15,11 +15,11 @@ use types::{BlockIndex, VolumeId};
 /// Minimum number of layers that justifies a new merged map. Lower in tests, where chains are short.
 const LAYERS_MIN: usize = if cfg!(test) { 2 } else { 4 };
 
-/// Maximum number of merged maps that a lookup consults; clones of clones may each have one for their own snapshots.
-/// Beyond this, one map is built for the whole chain.
+/// Maximum number of merged maps that a block lookup consults; in a chain of clones, each clone may have its own. If
+/// more would be needed, one map is built for the whole chain.
 const MAPS_MAX: usize = if cfg!(test) { 2 } else { 3 };
 
-/// The next layer to add to a merged map, and the existing map that it extends, if any.
+/// (The next layer to index, the existing merged map to add it to). `None` means that a new merged map is needed.
 type Next = (TreeId, Option<TreeId>);
 
 /// The next step of a block lookup through a chain of layers.
@@ -33,8 +33,8 @@ pub enum Search {
 }
 
 impl Catalog {
-    /// Returns a block's topmost entry in a volume's chain, and the layer that contains it. The entry's version is
-    /// valid unless `precision` waives it or the layer belongs to another volume.
+    /// Looks up a block in a volume's layer chain, and returns the topmost entry and its layer. The entry's block
+    /// version is valid only if `precision` requires it and the layer belongs to this volume.
     pub fn find(
         &mut self,
         pages: &dyn PageReader,
@@ -42,8 +42,8 @@ impl Catalog {
         block: BlockIndex,
         precision: Precision,
     ) -> Result<Option<(Layer, Entry)>, MapError> {
-        // `unknown` names a merged map that can't locate the block, so that the layers it covers are searched one by
-        // one.
+        // `unknown` is set to a merged block map that couldn't locate the block. The search then bypasses that map and
+        // visits the layers that it covers one by one.
         let (mut next, mut unknown, mut passed) = (Some(top), None, 0);
         while let Some(tree) = next {
             self.layers.check_depth(passed);
@@ -75,16 +75,16 @@ impl Catalog {
                 }
                 return Ok(Some((layer, entry)));
             }
-            // The block may have been moved into the parent by a merge in progress, which the merged map doesn't
-            // reflect.
+            // Continue in the parent layer without the merged map: a layer merge in progress may have moved the block
+            // there, and the merged map doesn't reflect that.
             unknown = noted.map(|(map, _)| map).or(unknown);
             next = layer.parent;
         }
         Ok(None)
     }
 
-    /// Returns the next step of a block lookup that has reached `layer`, without using the merged map given in
-    /// `unknown`. A corrupt merged map is dropped, so the only possible error is a cache miss.
+    /// Returns the next step of a block lookup that has reached `layer`. `unknown` is a merged map to bypass. A corrupt
+    /// merged map is dropped, so the only possible error is a cache miss.
     pub(super) fn search(
         &mut self,
         pages: &dyn PageReader,
@@ -116,7 +116,8 @@ impl Catalog {
         self.is_restructured = true;
     }
 
-    /// Returns the next background operation on merged maps. Used when no other layer work is due.
+    /// Returns the next background task that extends or releases a merged map, if any. These tasks run only when no
+    /// other work on block map layers is due.
     pub fn next_merged_work(&self) -> Option<LayerWork> {
         let wanted = self.volumes.iter().filter_map(|(id, volume)| Some((*id, self.to_add(volume)?)));
         if let Some((_, (layer, map))) = wanted.min_by_key(|(id, _)| *id) {
@@ -129,8 +130,8 @@ impl Catalog {
     /// Returns the next layer to add to a merged map, if reads of the volume consult too many maps.
     fn to_add(&self, volume: &Volume) -> Option<Next> {
         let parent = |layer: TreeId| self.layers.get(layer)?.parent;
-        // Collect the unindexed layers directly below the top layer, and count the maps that a read consults below
-        // them.
+        // Walk down from the top layer's parent. Collect layers in `single` until one belongs to a merged map; from
+        // there on, count in `below` the maps that a read must consult.
         let (mut single, mut below, mut lies_on) = (Vec::new(), 0, None);
         let mut next = parent(volume.top);
         for passed in 0.. {
@@ -156,7 +157,8 @@ impl Catalog {
         (!self.merged.damaged.contains(&next.0)).then_some(next)
     }
 
-    /// Returns the next layer to add to a single merged map that covers the whole chain below the volume's top layer.
+    /// Returns the next layer to index, working upwards from the bottom of the volume's chain. The goal is one merged
+    /// map that covers all layers below the top layer.
     fn next_from_below(&self, volume: &Volume) -> Option<Next> {
         let chain: Vec<TreeId> = self.layers.chain(volume.top).skip(1).map(|(layer, _)| layer).collect();
         let lowest = *chain.last()?;
@@ -172,7 +174,8 @@ impl Catalog {
         }
     }
 
-    /// Releases some leaves of an unneeded merged map, and returns whether it is gone.
+    /// Frees up to `leaves` leaf pages of a merged map that is no longer needed. Returns true once the whole map is
+    /// freed.
     pub fn release_merged(&mut self, pages: &dyn PageReader, map: TreeId, leaves: usize) -> bool {
         self.merged.retire(map);
         let done = self.maps.release_some(pages, map, leaves);

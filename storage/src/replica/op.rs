@@ -8,16 +8,16 @@ use crate::wire::AWAITS_ORIGIN;
 use bytes::Bytes;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
-/// How much of an owner's writes a replica holds.
+/// A replica's write progress, as reported to the volume's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Watermark {
-    /// The last write that is in the log and survives a crash of the process.
+    /// Sequence number of the last write that is in the log, and so survives a crash of the store's process.
     pub written: Sequence,
     /// The last write that is synced and survives a power loss.
     pub durable: Sequence,
-    /// The disk is too full for new writes.
+    /// Whether the replica's disk is too full for new writes.
     pub full: bool,
-    /// Set if the replica refuses all further writes of this session.
+    /// The reason why the replica refuses all further writes from this owner's session; `None` while it accepts them.
     pub refused: Option<Refused>,
 }
 
@@ -31,7 +31,8 @@ pub enum Refused {
 }
 
 impl Watermark {
-    /// Merges in a later watermark. Positions never decrease, and a refusal persists.
+    /// Merges a later watermark into this one. The written and durable positions never decrease, and an earlier refusal
+    /// is kept.
     pub fn advance(&mut self, later: Self) {
         self.written = self.written.max(later.written);
         self.durable = self.durable.max(later.durable);
@@ -39,7 +40,7 @@ impl Watermark {
         self.refused = self.refused.or(later.refused);
     }
 
-    /// Converts the watermark to the result of a single write, where writes are answered individually.
+    /// Converts the watermark to the result of a single write, for callers that wait for each write individually.
     ///
     /// # Errors
     /// Fails if the replica refused the write.
@@ -56,7 +57,7 @@ impl Watermark {
 /// The reason why an operation on a replica failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpError {
-    /// The owner is fenced or superseded, or its writes are out of order.
+    /// The replica refused the operation: the owner is fenced or superseded, or its writes are out of order.
     #[error(transparent)]
     Refused(#[from] WriteRefused),
     /// The block store's disk is full.
@@ -84,19 +85,21 @@ impl From<OpError> for AttachRefused {
 #[derive(Debug, Clone)]
 pub struct Op<T> {
     pub volume: VolumeId,
-    /// The session of the attachment that issued the operation.
+    /// The session in which the volume's owner issued this operation.
     pub session: Session,
     pub kind: OpKind,
-    /// Identifies the caller to notify when the operation completes.
+    /// Token that identifies the caller to notify when this operation completes.
     pub waiter: T,
 }
 
 /// The kind and arguments of an operation on a replica.
 #[derive(Debug, Clone)]
 pub enum OpKind {
-    /// The next ordered write, at position `tail`. Without content it writes zeros. Completes with `Mark`.
+    /// The next write in the volume's write order, at position `tail`. Writes zeros if `content` is `None`. Completes
+    /// with `Mark`.
     Write { tail: Tail, first: BlockIndex, count: u32, content: Option<HashedBlocks> },
-    /// A snapshot, revert or clone operation, ordered with the writes. Completes with `Mark` once it is durable.
+    /// A snapshot, revert or clone operation, ordered with the writes. Completes with the `Mark` variant of
+    /// `OpCompletion` once it is durable.
     Op { tail: Tail, op: VolumeOp },
     /// Makes all earlier writes durable. Completes with `Mark`.
     Flush,
@@ -107,11 +110,12 @@ pub enum OpKind {
     Copy { runs: Vec<CopiedRun> },
     /// Stores the version and checksum of a block that no replica can read. Completes with `Done`.
     CopyDamaged { block: BlockIndex, version: BlockVersion, checksum: u64 },
-    /// Durably voids all writes after `cut`. Completes with `Done`.
+    /// Durably invalidates all of the replica's writes after position `cut`. Completes with `Done`.
     Truncate { cut: Tail },
-    /// Voids all writes since snapshot `parent` and restarts the volume's layer on it. Completes with `Done`.
+    /// Invalidates all writes since snapshot `parent`, and starts a new top layer on that snapshot. Completes with
+    /// `Done`.
     Rebase { parent: Option<SnapshotId>, begun: Sequence },
-    /// Durably turns the content copied so far into a snapshot. Completes with `Done`.
+    /// Durably turns the data that a resync has copied so far into snapshot `snapshot`. Completes with `Done`.
     Freeze { snapshot: SnapshotId, tail: Tail },
     /// Removes a snapshot that the other replicas don't have. Completes with `Done`.
     Forget { snapshot: SnapshotId },
@@ -121,7 +125,8 @@ pub enum OpKind {
     Complete { tail: Tail },
 }
 
-/// Consecutive blocks of one version, copied from another replica. Without content they are zeros.
+/// A run of consecutive blocks with the same version, copied from another replica. If `content` is `None`, the blocks
+/// are zeros.
 #[derive(Debug, Clone)]
 pub struct CopiedRun {
     pub first: BlockIndex,
@@ -135,7 +140,7 @@ pub struct CopiedRun {
 pub enum OpCompletion {
     /// The replica's written and durable positions.
     Mark(Watermark),
-    /// The result of an operation outside the ordered write stream.
+    /// The result of an operation that is not part of the volume's ordered write stream, such as a resync step.
     Done(Result<(), OpError>),
 }
 
@@ -144,15 +149,15 @@ pub enum OpCompletion {
 pub struct Attached {
     /// The session identifier that the volume's owner must pass with each operation.
     pub session: Session,
-    /// The position up to which the replica is complete.
+    /// The write position up to which the replica holds all writes.
     pub tail: Tail,
     /// Whether a resync of the replica has started but not completed.
     pub incomplete: bool,
     /// The disk is too full for new writes.
     pub full: bool,
-    /// The highest epoch that the replica had promised before this attachment.
+    /// The highest epoch that the replica had promised before this attach request.
     pub before: Epoch,
-    /// The replica's snapshot lineage at the time of the attach.
+    /// The replica's snapshots and their ancestry when the owner attached.
     pub lineage: Lineage,
 }
 
@@ -161,6 +166,6 @@ pub struct Attached {
 pub struct ReadBlock {
     /// The block's version; zero if it was never written.
     pub version: BlockVersion,
-    /// The block's content; `None` for zeros.
+    /// The block's content; `None` if the block is all zeros.
     pub data: Option<Bytes>,
 }

@@ -24,8 +24,9 @@ use bytes::BytesMut;
 use std::io;
 use types::{BlockIndex, Sequence, VolumeId};
 
-/// Maximum number of prefetch rounds by the engine: one page per tree level, for several layers with which a copied
-/// block is compared. Pages still missing are read under the catalog lock.
+/// Maximum number of times that the engine prefetches missing block map pages for one operation. Allows one page per
+/// tree level in each of several layers that a copied block is compared with. Pages that are still missing are then
+/// read under the catalog lock.
 const ROUNDS_MAX: usize = 5 * 8;
 
 impl Reader {
@@ -43,8 +44,8 @@ impl Reader {
                     let bytes: Option<Box<[u8; PAGE_BYTES]>> =
                         read.ok().and_then(|read| Box::<[u8]>::from(&read[..]).try_into().ok());
                     let has_come = reader.cache_page(page, bytes);
-                    // Cache the page before taking its waiters, so that a lookup that registers too late finds the page
-                    // on its retry.
+                    // Wake the waiters only after the page is cached. A lookup that registers too late to be woken then
+                    // finds the page in the cache when it retries.
                     reader.page_waiters().end(page.place).into_iter().for_each(|waiter| waiter(has_come));
                 };
                 self.disk().read_async(segment, offset.into(), PAGE_BYTES, Box::new(take_in));
@@ -52,7 +53,8 @@ impl Reader {
         }
     }
 
-    /// Loads map pages synchronously. Returns `false` if a page must be reread under the catalog lock.
+    /// Reads missing map pages synchronously into the cache. Returns `false` if one was unreadable or invalid, and must
+    /// be reread under the catalog lock.
     pub(super) fn fetch(&self, missing: &[MissingPage]) -> bool {
         missing.iter().all(|page| {
             let mut bytes = Box::new([0; PAGE_BYTES]);
@@ -62,12 +64,14 @@ impl Reader {
     }
 
     fn cache_page(&self, missing: MissingPage, bytes: Option<Box<[u8; PAGE_BYTES]>>) -> bool {
-        // Verify the checksum before taking the catalog lock.
+        // Decode the page, which verifies its checksum, before taking the catalog lock, so that the lock is held only
+        // briefly.
         let page = bytes.and_then(|bytes| Page::decode(missing.key, bytes).ok());
         self.change(|catalog| catalog.maps.insert_fetched(missing, page))
     }
 
-    /// Runs a retryable lookup, loading any missing map pages on this thread without the catalog lock.
+    /// Runs the block map lookup `look`, retrying it after each cache miss. Missing map pages are read on this thread,
+    /// without holding the catalog lock.
     pub(super) fn look_up<R>(
         &self,
         mut look: impl FnMut(&mut Catalog, &dyn PageReader) -> Result<R, MapError>,
@@ -86,7 +90,7 @@ impl Reader {
     pub(super) fn prepare(&self, records: &[Record]) {
         for _ in 0..ROUNDS_MAX {
             let missing = self.change(|catalog| catalog.missed_by(records));
-            // Just stop if a map page is unreadable: the error is reported later, when the record is applied.
+            // Stop prefetching if a map page is unreadable; the error is reported later, when the record is applied.
             if missing.is_empty() || !self.fetch(&missing) {
                 return;
             }
@@ -151,7 +155,8 @@ impl Catalog {
         missed
     }
 
-    /// Returns the uncached pages needed to compare copied blocks with their local versions, in any layer.
+    /// Returns the uncached map pages, of any layer, that are needed to compare the blocks in a resync's copy record
+    /// with their local versions.
     fn missed_by_copy(&mut self, record: &Record) -> Vec<MissingPage> {
         let Some(volume) = self.volumes.get(&record.volume) else { return Vec::new() };
         let (of, blocks) =

@@ -5,14 +5,15 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Maximum number of retries of a lookup after cache misses. Each retry finds one more page cached unless pages are
-/// evicted as fast; after the limit, pages are read under the catalog lock.
+/// Maximum number of retries of a block map lookup after page cache misses. Each retry normally finds one more page
+/// cached, but eviction can undo that. After the limit, pages are read under the catalog lock.
 pub const TRIES_MAX: usize = 1_000;
 
-/// Callback for a finished page read. `false` means that the page must be reread under the catalog lock.
+/// Callback for a finished read of a block map page. Its argument is `false` if the page must be reread under the
+/// catalog lock.
 pub type Waiter = Box<dyn FnOnce(bool) + Send>;
 
-/// The waiters of each map page that is being read. Addresses are never reused, so an address identifies a page.
+/// The callbacks waiting for each map page that is being read, keyed by its log address, which is never reused.
 #[derive(Default)]
 pub struct PageWaiters(Mutex<HashMap<BlockAddress, Vec<Waiter>>>);
 
@@ -25,7 +26,7 @@ impl PageWaiters {
         waiters.len() == 1
     }
 
-    /// Removes and returns the waiters of a page whose read has finished.
+    /// Removes and returns the callbacks that wait for the block map page at `place`, once its read has finished.
     pub fn end(&self, place: BlockAddress) -> Vec<Waiter> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&place).unwrap_or_default()
     }
@@ -45,7 +46,8 @@ impl PageLatch {
         Arc::new(Self { left, have_come, then: Mutex::new(Some(then)) })
     }
 
-    /// Counts one finished map page read, and calls the waiter after the last. `has_come` is whether it succeeded.
+    /// Records that one map page read has finished, successfully if `has_come`. Calls the waiter once all reads have
+    /// finished.
     pub fn count(&self, has_come: bool) {
         self.have_come.fetch_and(has_come, Ordering::AcqRel);
         if self.left.fetch_sub(1, Ordering::AcqRel) > 1 {

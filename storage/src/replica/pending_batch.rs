@@ -17,8 +17,8 @@ pub(super) struct PendingBatch<T> {
     pub blocks: usize,
     /// Number of blocks that the batch discards.
     pub discarded: u64,
-    /// Position of each volume's last ordered operation in this batch. The replicas advance only once the batch is
-    /// written.
+    /// Write position of each volume's last ordered operation in this batch. A replica's position advances to it only
+    /// once the batch is written.
     pub tails: HashMap<VolumeId, Tail>,
     pub marks: Vec<(VolumeId, T)>,
     pub dones: Vec<T>,
@@ -63,7 +63,8 @@ impl<T> PendingBatch<T> {
         }
     }
 
-    /// Adds a record without data and requests a sync, so that the record is durable on completion.
+    /// Adds a log record without data to the batch. Also requests a sync, so that the record is durable when its
+    /// operation completes.
     pub fn record(&mut self, volume: VolumeId, tail: Tail, kind: RecordKind, layer: TreeId) {
         let Tail { epoch, sequence } = tail;
         self.records.push(Record { volume, layer, epoch, sequence, first: BlockIndex(0), count: 0, kind });

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence};
 
-/// The content of a volume's recent write or other operation.
+/// The payload of a recent write or other operation on a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WritePayload {
     /// A write of data, with the location of its first block and the checksums of all blocks.
@@ -27,11 +27,11 @@ pub enum WritePayload {
 /// One of a volume's recent ordered operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecentWrite {
-    /// The operation's position in the write stream.
+    /// The operation's position in the volume's write order.
     pub tail: Tail,
     /// Index of the first block that the operation wrote.
     pub first: BlockIndex,
-    /// Number of blocks written.
+    /// Number of consecutive blocks that the operation wrote.
     pub count: u32,
     pub payload: WritePayload,
     /// The log segment that holds this write's record.
@@ -46,7 +46,7 @@ impl RecentWrite {
         }
     }
 
-    /// Returns the number of log blocks that this write keeps from garbage collection, at least one.
+    /// Returns the number of log blocks that this write protects from garbage collection, counting at least one.
     fn blocks(&self) -> u64 {
         self.data_blocks().max(1) as u64
     }
@@ -64,7 +64,7 @@ pub struct RecentWrites {
 }
 
 impl RecentWrites {
-    /// Appends the next operation and drops the oldest ones that no longer fit in the write window.
+    /// Appends a write to the recent writes, and drops the oldest ones that no longer fit in the owner's write window.
     pub fn push(&mut self, write: RecentWrite, live: &mut LiveSegments) {
         live.retain_blocks(write.segment, write.blocks());
         self.cost += write.cost();
@@ -81,13 +81,13 @@ impl RecentWrites {
         self.writes.iter()
     }
 
-    /// Whether the operation at `tail` is among the recent writes and has its log record in `segment`.
+    /// Returns whether the write or operation at position `tail` is still tracked as recent and is logged in `segment`.
     #[must_use]
     pub fn is_in(&self, tail: Tail, segment: SegmentId) -> bool {
         self.position(tail).is_some_and(|at| self.writes[at].segment == segment)
     }
 
-    /// Updates the location of an operation that garbage collection has rewritten.
+    /// Updates the log location of the recent write at `tail` after garbage collection has relocated it.
     pub fn moved(&mut self, tail: Tail, data: Location, live: &mut LiveSegments) {
         let Some(at) = self.position(tail) else { return };
         let write = &mut self.writes[at];
@@ -105,13 +105,13 @@ impl RecentWrites {
             .filter(|at| self.writes[*at].tail == tail)
     }
 
-    /// Drops all operations and releases their segments.
+    /// Forgets all recent writes, and releases their references to log segments.
     pub fn clear(&mut self, live: &mut LiveSegments) {
         self.writes.drain(..).for_each(|write| live.release_blocks(write.segment, write.blocks()));
         self.cost = 0;
     }
 
-    /// Returns the operation directly after `sequence`, if it is still kept.
+    /// Returns the write that directly follows `sequence`, if it is still among the recent writes.
     #[must_use]
     pub fn next_after(&self, sequence: Sequence) -> Option<&RecentWrite> {
         let at = self.writes.partition_point(|write| write.tail.sequence <= sequence);

@@ -16,25 +16,26 @@ use std::time::Duration;
 /// Disk usage in percent at which operators are warned.
 pub const WARN_PERCENT: u64 = 75;
 
-/// Disk usage in percent from which no replica of a new volume is placed on this host.
+/// Disk usage in percent at or above which the disk receives no replicas of new volumes.
 pub const NO_NEW_VOLUMES_PERCENT: u64 = 85;
 
-/// Disk usage in percent from which writes are throttled. A full disk accepts writes again only below this level, so
-/// that a resync doesn't refill it at once.
+/// Disk usage in percent at which write throttling starts. A disk that became full accepts writes again only below this
+/// level, so that a resync doesn't refill it at once.
 pub const THROTTLE_PERCENT: u64 = 90;
 
-/// Disk usage in percent from which owners return ENOSPC to their guests. The rest is kept for writes in flight,
-/// garbage collection and checkpoints.
+/// Disk usage in percent at which volume owners start returning ENOSPC to their guests. The remaining space is kept for
+/// writes in flight, garbage collection and checkpoints.
 pub const FULL_PERCENT: u64 = 95;
 
 /// Number of commits between two polls of the disk's usage, each of which costs a system call.
 const POLL_INTERVAL_COMMITS: u32 = 64;
 
-/// Number of polls for which reported free space is distrusted after a write failed with ENOSPC. This takes a few
-/// seconds while owners keep asking.
+/// Number of disk usage polls for which a disk still counts as full after a write failed with ENOSPC, unless its free
+/// space grows. These polls take a few seconds while volume owners keep sending requests.
 const POLLS_AFTER_REFUSAL: u32 = 8;
 
-/// Delay per MiB written and per percentage point above the throttle level: at 94 percent, 50 MiB/s are left.
+/// Write delay per MiB, for each percentage point of disk usage above the throttling threshold. At 94 % usage, this
+/// limits writes to 50 MiB/s.
 const PAUSE_PER_MIB: Duration = Duration::from_millis(5);
 
 /// The space pressure level of a store's disk.
@@ -43,7 +44,7 @@ pub enum Pressure {
     /// The disk has enough free space.
     #[default]
     Low,
-    /// Operators are warned that the disk is filling up.
+    /// The disk is filling up, which only raises a warning.
     Warn,
     /// The disk accepts no replicas of new volumes.
     NoNewVolumes,
@@ -67,7 +68,7 @@ impl Pressure {
         }
     }
 
-    /// Returns the name of the level as shown to operators.
+    /// Returns the name of the disk space pressure level, as shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -92,10 +93,10 @@ pub struct SpaceWatch {
     refusal: Option<Refusal>,
 }
 
-/// State kept after a write failed for lack of space.
+/// The record of a write that failed with ENOSPC, kept while the disk's reported free space is distrusted.
 #[derive(Debug)]
 struct Refusal {
-    /// Free bytes that the disk reported when the write failed.
+    /// Number of free bytes that the disk reported when it refused the write for lack of space.
     free: u64,
     looks: u32,
 }
@@ -116,19 +117,19 @@ impl SpaceWatch {
         self.free
     }
 
-    /// Updates only the number of free bytes, not the pressure level.
+    /// Re-reads the disk's free space, without updating the space pressure level.
     pub fn measure(&mut self, disk: &dyn Disk) {
-        // Keep the old value if the disk usage can't be read; the next poll logs the error.
+        // Keep the previous free byte count if the disk usage can't be read; the next poll logs the error.
         self.free = disk.usage().map_or(self.free, DiskUsage::free);
     }
 
-    /// Whether writes with data are refused.
+    /// Returns whether the disk is so full that writes carrying data are refused.
     pub fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Marks the disk as full after a write failed with ENOSPC, whatever usage it reports: there may be a quota, or the
-    /// file system may overcommit.
+    /// Marks the disk as full after a write failed with ENOSPC. The reported usage is ignored, because a quota or an
+    /// overcommitting file system can make it misleading.
     pub fn refused(&mut self, disk: &dyn Disk) {
         self.full = true;
         self.pressure = Pressure::Full;
@@ -179,7 +180,7 @@ impl SpaceWatch {
         self.percent = used.saturating_mul(100) / capacity.max(1);
     }
 
-    /// Returns how long to throttle after writing `bytes`.
+    /// Returns how long to pause after writing `bytes`, to throttle writes on a nearly full disk.
     pub fn pause(&self, bytes: usize) -> Duration {
         if self.pressure < Pressure::Throttled {
             return Duration::ZERO;

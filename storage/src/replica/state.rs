@@ -15,12 +15,13 @@ use crate::safety::Rule;
 use crate::types::Tail;
 use types::{Epoch, Sequence};
 
-/// Identifies one attachment of an owner. Operations still in flight from an earlier session are refused.
+/// Identifies one attachment of a volume owner to a replica, so that operations from an earlier attachment can be
+/// refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// Epoch of the owner.
+    /// Epoch at which the volume owner attached.
     pub epoch: Epoch,
-    /// Number of this attachment to the volume, counted since the store was opened.
+    /// Counts the owner attachments to this volume since the store was opened.
     pub number: u64,
 }
 
@@ -29,14 +30,14 @@ pub struct Session {
 pub struct Replica {
     promised: Epoch,
     sessions: u64,
-    /// Position of the last ordered write.
+    /// Epoch and sequence number of the last write that the replica received through the ordered write stream.
     tail: Tail,
-    /// Set while a resync is unfinished: the position up to which the replica is complete.
+    /// The position up to which the replica is complete while a resync is unfinished; otherwise `None`.
     incomplete_after: Option<Tail>,
-    /// The replica was invalidated and serves nothing until an owner attaches again.
+    /// Whether the replica was invalidated; it then serves no requests until an owner attaches again.
     broken: bool,
-    /// The position after which the replica's data is lost; only a resync that starts at or before it repairs the
-    /// replica.
+    /// Set if the replica has lost its data after this write position. Only a resync that starts at or before that
+    /// position repairs the replica.
     lost_after: Option<Tail>,
 }
 
@@ -46,10 +47,11 @@ pub enum WriteRefused {
     /// The owner is fenced: a newer epoch has been promised.
     #[error("the replica has promised epoch {promised}")]
     Fenced { promised: Epoch },
-    /// The session has ended, because the owner attached again or the replica was invalidated.
+    /// The request belongs to an outdated attachment: the volume's owner has attached again, or the replica was
+    /// invalidated.
     #[error("the session has ended; the owner must attach again")]
     Superseded,
-    /// The write is not the next in sequence.
+    /// The write's sequence number does not directly follow that of the replica's last write.
     #[error("write {got} does not follow {tail}")]
     Gap { tail: Sequence, got: Sequence },
     /// The replica has more snapshots than any owner would create.
@@ -58,7 +60,7 @@ pub enum WriteRefused {
 }
 
 impl Replica {
-    /// Returns the highest promised epoch.
+    /// Returns the highest owner epoch that the replica has promised; it rejects all older owners.
     #[must_use]
     pub fn promised(&self) -> Epoch {
         self.promised
@@ -70,7 +72,8 @@ impl Replica {
         self.incomplete_after.unwrap_or(self.tail)
     }
 
-    /// Returns the position of the last write in the volume's write order, even if the replica lacks earlier data.
+    /// Returns the position of the latest write that the replica has received, even if a resync has yet to copy earlier
+    /// ones.
     #[must_use]
     pub fn last_write(&self) -> Tail {
         self.tail
@@ -82,7 +85,7 @@ impl Replica {
         self.incomplete_after.is_some()
     }
 
-    /// Whether the promise must be made durable before `attach` with this epoch.
+    /// Returns whether `epoch` is newer than the promised epoch, and so must be durably promised before `attach`.
     ///
     /// # Errors
     /// A newer epoch was promised.
@@ -102,7 +105,8 @@ impl Replica {
         self.promised = epoch;
     }
 
-    /// Starts a session for the owner of the promised epoch and ends all earlier sessions.
+    /// Starts a new session for the owner of the epoch that this replica has promised, which invalidates all earlier
+    /// sessions.
     pub fn attach(&mut self) -> Session {
         self.sessions += 1;
         self.broken = false;
@@ -120,10 +124,10 @@ impl Replica {
         Err(WriteRefused::Fenced { promised: self.promised })
     }
 
-    /// Checks that `session` may issue operations.
+    /// Checks that an owner's session may still issue operations on this replica.
     ///
     /// # Errors
-    /// Fails if the session is not the latest.
+    /// Fails if a newer epoch or a later session has superseded it.
     pub fn check(&self, session: Session) -> Result<(), WriteRefused> {
         self.check_epoch(session.epoch)?;
         let is_over = session.epoch == self.promised && session.number != self.sessions;
@@ -141,33 +145,34 @@ impl Replica {
         if is_next || !Rule::NoGap.holds() { Ok(()) } else { Err(WriteRefused::Gap { tail, got: sequence }) }
     }
 
-    /// Advances the position after an ordered write was appended to the log.
+    /// Advances the replica's write position to `tail`, after that write was appended to the log.
     pub fn wrote(&mut self, tail: Tail) {
         self.tail = tail;
     }
 
-    /// Starts a resync by voiding all writes after `cut`.
+    /// Invalidates all of the replica's writes after position `cut`, as the first step of a resync.
     pub fn truncate(&mut self, cut: Tail) {
-        // Keep a recorded data loss if the cut lies after it: a resync replayed from the log predates any loss found
-        // during that replay.
+        // Keep `lost_after` if the cut lies beyond it. During log replay, a logged truncation is older than any data
+        // loss that the replay has found, so it doesn't repair that loss.
         self.lost_after = self.lost_after.filter(|lost| cut > *lost);
         self.reached(cut);
     }
 
-    /// Makes the replica accept live writes after position `last`, while the resync copies the writes up to it.
+    /// Sets the replica's position to `last`, so that it accepts the live writes after it while a resync copies the
+    /// earlier ones.
     pub fn begin(&mut self, last: Tail) {
         self.tail = last;
     }
 
-    /// Records that a resync has reached or continues from a snapshot at `tail`. The replica stays incomplete;
-    /// otherwise the writes skipped by `begin` would count as held after an interruption.
+    /// Records that a resync has copied everything up to the snapshot at position `tail`, or resumes from there. The
+    /// replica stays marked incomplete, so that after an interruption it doesn't claim the writes that `begin` skipped.
     pub fn reached(&mut self, tail: Tail) {
         self.tail = tail;
         self.incomplete_after = Some(self.lost_after.map_or(tail, |lost| tail.min(lost)));
     }
 
-    /// Invalidates the replica's data after `cut` and ends the owner's session, because further writes would leave a
-    /// gap until a resync sets a new position.
+    /// Invalidates the replica's data after position `cut`. Also ends the owner's session: until a resync sets a new
+    /// position, further writes would leave a gap in the write order.
     pub fn invalidate(&mut self, cut: Tail) {
         let cut = self.tail().min(cut);
         self.sessions += 1;
@@ -288,7 +293,8 @@ mod tests {
         let (mut replica, _) = attached(1);
         replica.wrote(tail(1, 9));
         replica.invalidate(tail(1, 4));
-        // Replay an older resync from the log. It starts beyond the point of the loss, so the replica stays incomplete.
+        // Simulate the log replay of an older resync. It starts after the last write that survived the invalidation, so
+        // the replica must stay incomplete.
         replica.truncate(tail(1, 7));
         replica.reached(tail(1, 8));
         replica.complete(tail(1, 9));

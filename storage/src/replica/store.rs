@@ -25,11 +25,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Epoch, VolumeId};
 
-/// Capacity of the store thread's queue. Each message holds at most the operations from one read of a connection.
+/// Maximum number of messages queued for the store thread. One message carries at most the operations that arrived in
+/// one read from a connection.
 pub const MESSAGES_MAX: usize = 256;
 
-/// Idle time before background work starts; otherwise a guest that issues one request at a time would wait for some of
-/// that work on every request.
+/// Time for which the store must be idle before it starts background work. Without this delay, a guest that issues one
+/// request at a time would wait for background work on every request.
 const QUIET: Duration = Duration::from_millis(5);
 
 /// The store can't be opened, or has failed.
@@ -216,9 +217,9 @@ impl Store {
 /// How the store's thread waits for its next message.
 #[derive(Clone, Copy)]
 enum Wait {
-    /// Waits indefinitely.
+    /// Waits until a message arrives, with no timeout.
     Message,
-    /// Waits at most this long, then does background work.
+    /// Waits for a message for at most the given time, then does background work.
     Timeout(Duration),
 }
 
@@ -241,7 +242,8 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
                 }
                 QUIET
             }
-            // Connections wrote inline in the meantime, so the store is not idle.
+            // The wait timed out, but the store is not idle: connections have written to it directly, bypassing this
+            // thread.
             Err(_silence) if owed.is_some() => QUIET,
             Err(_silence) => {
                 let mut teller = Completer::default();
@@ -260,14 +262,15 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
     }
 }
 
-/// Whether the store's thread continues or exits.
+/// Whether the block store's thread continues its loop or exits.
 #[derive(PartialEq, Eq)]
 enum Next {
     GoOn,
     End,
 }
 
-/// Writes the queued messages as one batch, completes their waiters, then does a share of the background work.
+/// Runs one iteration of the store's thread: writes the queued operations as one log batch, notifies their waiters,
+/// then does some background work.
 fn work(
     worker: &Worker,
     engine: &mut Engine<OpWaiter>,

@@ -39,14 +39,14 @@ pub struct RamDisk {
     segments: Mutex<BTreeMap<SegmentId, Vec<u8>>>,
     /// The simulated page cache, filled by `warm_up`.
     cached: Mutex<BTreeMap<SegmentId, Vec<u8>>>,
-    /// Number of blocks that can still be written, regardless of preallocation. At zero, a synced write also fails with
-    /// ENOSPC.
+    /// Number of blocks that can still be written before the disk is full, even within preallocated segments. Once it
+    /// is zero, even a synced write fails with ENOSPC.
     pub writable_blocks: AtomicU64,
     segment_blocks: usize,
     /// Capacity of the disk in segments.
     pub segments_max: AtomicU64,
     pub sync_fails: AtomicBool,
-    /// Total number of bytes written.
+    /// Total number of bytes written to this test disk.
     pub written: AtomicU64,
     /// The threads that have written to this disk.
     pub writers: Mutex<HashSet<ThreadId>>,
@@ -79,7 +79,7 @@ impl RamDisk {
         }
     }
 
-    /// Runs `act` after `reads` more reads, just before the next one, to simulate a concurrent change.
+    /// Lets `reads` more disk reads pass, then runs `act` just before the next one, to simulate a concurrent change.
     pub fn before_read(&self, reads: usize, act: impl FnOnce() + Send + 'static) {
         *self.meanwhile.lock().unwrap() = Some((reads, Box::new(act)));
     }
@@ -266,7 +266,8 @@ impl Store {
         })
     }
 
-    /// Runs an operation. If it is refused, returns its completion formatted as the error.
+    /// Runs a replica operation on `volume`. If the store refuses it, returns the `Debug` text of its completion as the
+    /// error.
     pub fn try_op(&mut self, volume: VolumeId, kind: OpKind) -> Result<(), String> {
         let session = self.attach(volume).session;
         let is_refused = |completion: &OpCompletion| match completion {

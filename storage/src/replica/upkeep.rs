@@ -1,4 +1,4 @@
-//! The engine's background work: checkpoints, and releasing and merging layers.
+//! Background work of the block store's engine: writing checkpoints, and releasing and merging layers.
 
 use super::catalog::Catalog;
 use super::checkpoint::EncodedCheckpoint;
@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, VolumeId};
 
-/// Maximum number of log segments written between checkpoints: 1 GiB, whose batch headers a restart must read.
+/// Maximum number of log segments (1 GiB) written between checkpoints. It bounds the batch headers that a restart must
+/// read.
 const CHECKPOINT_SEGMENTS: u64 = 16;
 
 /// Number of dirty map pages that triggers a checkpoint. More would crowd out the pages that readers need, and take
@@ -25,24 +26,28 @@ const STEP_PAGES: usize = 2 * CHECKPOINT_PAGES_MAX;
 /// Maximum size, in blocks, of the header of a batch of map pages.
 const PAGES_HEADER_BLOCKS: u64 = 3;
 
-/// Number of map pages copied or updated per acquisition of the catalog lock; readers wait some tens of microseconds.
+/// Number of block map pages copied or updated each time the catalog lock is taken. At this size, readers wait some
+/// tens of microseconds for the lock.
 const PAGES_PER_LOCK: usize = 64;
 
-/// Number of segment scans that an idle store does before it sleeps.
+/// Number of scans over all log segments that an idle store performs before its thread sleeps.
 const IDLE_SCANS: u32 = 2;
 
 /// Minimum number of dead segments that justifies a checkpoint. A checkpoint writes every dirty map page, which under
 /// random writes is the whole map.
 const DEAD_SEGMENTS_MIN: usize = 4;
 
-/// At most `1 / DEAD_SHARE_DIVISOR` of all segments may be dead and waiting for a checkpoint; more would waste space.
+/// At most `1 / DEAD_SHARE_DIVISOR` of all log segments may hold no live data and be waiting for a checkpoint to free
+/// them; more would waste space.
 const DEAD_SHARE_DIVISOR: usize = 4;
 
-/// Number of block map leaves that background layer work processes per commit, plus one per block written.
+/// Minimum number of block map leaves that background layer maintenance may process per commit. Each block written adds
+/// one leaf to this budget.
 const LEAVES_MIN: usize = 8;
 
 impl<T> Engine<T> {
-    /// Does one step of each background task: layer work, garbage collection, checkpointing and segment removal.
+    /// Advances each background task by one step: layer maintenance, garbage collection, checkpointing and segment
+    /// removal.
     pub(super) fn upkeep(&mut self, share: UpkeepBudget) -> Result<(), LogError> {
         let leaves = share.blocks + LEAVES_MIN;
         self.tidy_layers(leaves);
@@ -63,7 +68,8 @@ impl<T> Engine<T> {
             && !self.must_wait(work)
         {
             let is_release = matches!(work, LayerWork::Release(_) | LayerWork::ReleaseMerged(_));
-            // Skip the prefetch when releasing a map without data blocks, because its leaves are not read.
+            // Prefetch the map's leaf pages, unless the map is being freed and has no data blocks: its leaves are then
+            // never read.
             if !is_release || self.reader.look(|catalog| catalog.maps.held(tree)) > 0 {
                 self.reader.prefetch_leaves(tree, from, leaves, &beside);
             }
@@ -71,13 +77,13 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Starts or continues a checkpoint, writing some dirty pages with each commit so that the next writer isn't
-    /// stalled. Pages dirtied again in the meantime are rewritten by the final step.
+    /// Starts or continues an incremental checkpoint. Each commit writes only some dirty map pages, so that writers
+    /// aren't stalled. The final step rewrites any pages that were dirtied again.
     fn advance_checkpoint(&mut self, should_scan: bool) -> Result<(), LogError> {
         let (pages, work) = self.reader.look(|catalog| (catalog.maps.dirty_pages(), catalog.work));
         if matches!(work, Some(LayerWork::Release(_))) && self.headroom() == 0 && self.dead_segments() == 0 {
-            // Skip the checkpoint: it would free nothing yet, and would spend the last free space on map pages of the
-            // layer being released.
+            // The log is full and a layer is being released, so skip the checkpoint. It would free nothing yet, and
+            // would use up the last free space on that layer's map pages.
             self.writeback_steps_left = None;
             return Ok(());
         }
@@ -93,7 +99,7 @@ impl<T> Engine<T> {
         self.writeback_steps_left = Some(steps - 1);
         for _ in 0..STEP_PAGES / CHECKPOINT_PAGES_MAX {
             match self.write_some_pages() {
-                // Ignore a full disk here; the final step of the checkpoint reports it.
+                // Ignore a full disk while writing map pages ahead; the checkpoint's final step reports it.
                 Err(LogError::NoSpace) => return Ok(()),
                 result => result?,
             };
@@ -101,7 +107,7 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Whether background work is pending. A commit without operations does some of it.
+    /// Whether the store has pending background work. Committing an empty batch performs some of that work.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let (work, is_restructured) = self.reader.look(|catalog| (catalog.work, catalog.is_restructured));
@@ -117,7 +123,8 @@ impl<T> Engine<T> {
         let Some(current) = self.log.segment() else { return false };
         let behind = self.checkpointed_at.map_or(0, |segment| segment.0);
         let enough = if self.is_short_of_space() { 1 } else { self.enough_dead() };
-        // On a full disk, checkpoint sooner: a dirty page keeps its old block live until it is rewritten.
+        // On a full disk, checkpoint sooner: the old copy of a dirty map page takes up log space until a checkpoint
+        // rewrites that page.
         let dirty_max = if self.is_full() { self.segment_blocks() as usize / 4 } else { DIRTY_PAGES_MAX };
         if current.0 - behind >= CHECKPOINT_SEGMENTS
             || self.dirty_pages() >= dirty_max
@@ -128,19 +135,20 @@ impl<T> Engine<T> {
         should_scan && self.dead_segments() >= enough
     }
 
-    /// Returns the number of segments that a checkpoint would free.
+    /// Returns the number of log segments that a checkpoint would free.
     fn dead_segments(&self) -> usize {
         let Some(current) = self.log.segment() else { return 0 };
         self.reader.look(|catalog| self.dead_before(catalog, current).len())
     }
 
-    /// Returns the minimum number of dead segments that makes a checkpoint worth its cost.
+    /// Returns how many log segments must be free of live data before a checkpoint to reclaim them is worth its cost.
     fn enough_dead(&self) -> usize {
         let most = usize::try_from(CHECKPOINT_SEGMENTS).expect("a few");
         (self.segments.len() / DEAD_SHARE_DIVISOR).clamp(DEAD_SEGMENTS_MIN, most)
     }
 
-    /// Writes a checkpoint, so that replay starts here, and frees the dead segments.
+    /// Writes a checkpoint, so that log replay starts at the current position, and frees the segments without live
+    /// data.
     ///
     /// # Errors
     /// Fails if the log can't be written. Lack of space only skips the checkpoint and loses nothing.
@@ -159,19 +167,21 @@ impl<T> Engine<T> {
         self.admission.lacks_checkpoint = false;
         self.sync()?;
         let (end, next_segment) = (self.log.end(), self.log.next_segment());
-        // Find the dead segments under the same lock that encodes the checkpoint: a reader may release more before the
-        // checkpoint is durable.
+        // List the dead segments and encode the checkpoint under one lock. Segments that a reader releases afterwards
+        // may still be needed by this checkpoint.
         let (checkpoint, dead) = self.reader.look(|catalog| {
             let dead = end.segment.map(|segment| self.dead_before(catalog, segment));
             (EncodedCheckpoint::of(end, next_segment, catalog), dead)
         });
         if let Err(error) = self.with_reserve(|| self.checkpoints.save(&checkpoint)) {
-            // This is not fatal: the previous checkpoint remains valid, and all segments that it needs still exist.
+            // Only log a failed save: the previous checkpoint remains valid, and all segments that it needs still
+            // exist.
             tracing::warn!(%error, "the checkpoint can't be saved");
             return Ok(());
         }
         self.checkpointed_at = end.segment;
-        // Replan the layer work, since clones may have shadowed blocks that nothing else needs.
+        // Have the background work on block map layers planned again: clones may have overwritten shared blocks that
+        // are now unused.
         self.reader.change(|catalog| catalog.is_restructured = true);
         self.remove_dead(dead.unwrap_or_default());
         Ok(())
@@ -234,7 +244,8 @@ impl<T> Engine<T> {
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
         let live = self.reader.look(|catalog| catalog.maps.live_total() + catalog.recent_segments.total());
         let stuck = self.gc.stuck.len() as u64;
-        // Allow twice the live data, plus the segments that await a checkpoint or can't be garbage-collected.
+        // Allow enough segments for twice the live data, plus those that await a checkpoint or can't be
+        // garbage-collected.
         usize::try_from(2 * live / blocks + 2 * CHECKPOINT_SEGMENTS + stuck).expect("a few")
     }
 
@@ -258,16 +269,16 @@ impl<T> Engine<T> {
     }
 }
 
-/// The map leaves to prefetch for the next step of background work on layers, such as a merge.
+/// The block map leaves to prefetch for the next step of a layer merge or other background work on layers.
 struct PrefetchPlan {
     tree: TreeId,
     from: u64,
-    /// Other block maps whose leaves for the same block range must be prefetched too.
+    /// Block maps other than `tree` whose leaves for the same block range must also be prefetched.
     beside: Vec<TreeId>,
 }
 
 impl Catalog {
-    /// Replans the layer work if the layer graph has changed.
+    /// Recomputes the background maintenance work on layers if the layer graph has changed.
     fn replan(&mut self) {
         if std::mem::take(&mut self.is_restructured) {
             self.plan_work();
@@ -294,7 +305,7 @@ impl Catalog {
 
     /// Performs one step of the pending background work on layers, such as a merge, covering up to `leaves` map leaves.
     fn tidy_layers(&mut self, pages: &dyn PageReader, leaves: usize) {
-        // Replan first: a reader may have invalidated a replica since the layer work was planned.
+        // Update the plan of layer work first: a reader may have invalidated a replica since the plan was made.
         self.replan();
         let done = match self.work {
             None => return,
@@ -333,7 +344,7 @@ impl Catalog {
         }
     }
 
-    /// Abandons a merge that hit a corrupt page. The layer stays for as long as clones depend on it.
+    /// Abandons the merge of a layer whose block map has a corrupt page. The layer is kept while clones depend on it.
     fn abandon_merge(&mut self, tree: TreeId, error: &MapError) {
         self.unmergeable.insert(tree);
         let owner = self.layers.get(tree).map(|layer| layer.volume);
@@ -401,7 +412,7 @@ impl Catalog {
             });
         }
         self.merged.merged(tree, into);
-        // The merged layer now holds more blocks, so earlier searches for shadowed blocks are outdated.
+        // Layer `into` now holds more blocks, so forget the earlier searches for shadowed blocks in both layers.
         self.compared.remove(&tree);
         self.compared.remove(&into);
         self.without_voids.remove(&tree);

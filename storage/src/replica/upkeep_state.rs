@@ -3,7 +3,7 @@
 use crate::log::{SegmentId, Window};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of commits between two scans of all segments, as long as the current segment doesn't change.
+/// Number of commits between two scans of all log segments, unless the log moves to a new segment sooner.
 const SCAN_INTERVAL_COMMITS: u32 = 64;
 
 /// The amount of background work that is due after a commit.
@@ -22,7 +22,7 @@ impl Default for UpkeepBudget {
 }
 
 impl UpkeepBudget {
-    /// Adds another commit's budget for background work to this one.
+    /// Adds the background work budget that another write commit has earned to this budget.
     pub(super) fn add(&mut self, other: Self) {
         self.blocks += other.blocks;
         self.is_idle &= other.is_idle;
@@ -53,41 +53,42 @@ impl ScanSchedule {
 /// The progress of garbage collection.
 #[derive(Debug, Default)]
 pub(super) struct GcState {
-    /// Position of the next record to process in the segment that is being collected.
+    /// Position of the next log record to examine in the segment that is being garbage-collected.
     pub(super) cursor: Option<Cursor>,
     /// Read-ahead buffer over the victim segment.
     pub(super) window: Option<Window>,
-    /// Garbage collection pace needed to keep up: blocks to examine, as a percentage of the blocks written.
+    /// Number of blocks that garbage collection must examine per 100 blocks written, in order to keep up.
     pub(super) pace: u64,
-    /// Segments that are fully processed and will be removed after the next checkpoint.
+    /// Segments that garbage collection has finished with; they are removed after the next checkpoint.
     pub(super) cleaned: BTreeSet<SegmentId>,
-    /// Segments that couldn't be collected, each with its live count at that time.
+    /// Log segments on which garbage collection failed, each with its number of live blocks at the time of the failure.
     pub(super) stuck: BTreeMap<SegmentId, u64>,
-    /// Whether the last search found a segment to collect, so that the next search need not wait for a scan.
+    /// Whether garbage collection's last search found a victim segment. If so, it searches again without waiting for
+    /// the next periodic scan.
     pub(super) found_victim: bool,
-    /// The segment that was being written when relocation ran out of space.
+    /// The log segment that was being written when garbage collection ran out of space for relocated blocks.
     pub(super) no_space_at: Option<SegmentId>,
     /// The series of segments that garbage collection is reclaiming while the disk is short of space.
     pub(super) series: Option<VictimSeries>,
 }
 
-/// Number of collected segments after which the log must have shrunk for garbage collection to continue.
+/// Garbage collection checks its progress after this many segments, and continues only if the log has shrunk.
 const SERIES_VICTIMS: u32 = 8;
 
-/// Progress of garbage collection over a series of consecutive victim segments. Collecting a segment rewrites map pages
-/// and so creates garbage elsewhere, which could go on forever.
+/// Progress of garbage collection over consecutive victim segments, used to stop when the log doesn't shrink.
+/// Collecting a segment rewrites map pages and so creates new garbage, so collection could otherwise run forever.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct VictimSeries {
-    /// Number of live data and recent-write blocks when this series of garbage collections began.
+    /// Number of blocks that held live data or recent writes when garbage collection began this series of segments.
     data_blocks: u64,
-    /// Length of the log in blocks when this series of garbage collections began.
+    /// Length of the log, in blocks, when this series of consecutive garbage collections began.
     log_blocks: u64,
     victims: u32,
 }
 
 impl GcState {
-    /// Counts a segment chosen for garbage collection. Returns `false` if the recently collected segments have freed no
-    /// space and no data was deleted since.
+    /// Records that another segment was chosen for garbage collection, and returns whether collecting it is worthwhile.
+    /// It isn't if the recently collected segments freed no space and no data has been deleted since.
     pub(super) fn is_worthwhile(&mut self, data_blocks: u64, log_blocks: u64) -> bool {
         let fresh = VictimSeries { data_blocks, log_blocks, victims: 0 };
         let series = self.series.get_or_insert(fresh);

@@ -34,7 +34,7 @@ impl Catalog {
             let blocks: u64 = layers.map(|tree| self.maps.held(tree)).sum();
             *used.entry(id).or_default() += blocks;
         }
-        // Unreferenced layers still take space until they are released.
+        // Also count unreferenced layers, which take space until they are released.
         for (tree, layer) in self.layers.iter().filter(|(tree, _)| !counted.contains(tree)) {
             if let Some(blocks) = used.get_mut(&layer.volume) {
                 *blocks += self.maps.held(tree);

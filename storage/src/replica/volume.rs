@@ -19,16 +19,17 @@ pub struct Snapshot {
 /// One volume's replica in the catalog.
 #[derive(Debug)]
 pub struct Volume {
-    /// The replica's promised epoch, session and position.
+    /// The replica's protocol state: the epoch that it has promised, its owner session and its write position.
     pub replica: Replica,
     /// The volume's top layer, which receives its writes.
     pub top: TreeId,
     pub snapshots: BTreeMap<SnapshotId, Snapshot>,
-    /// Position at which the volume was cloned. Inherited blocks count as written then.
+    /// For a linked clone, the position in its write order at which it was cloned. Blocks inherited from the origin
+    /// count as written at that position.
     pub cloned_at: Option<Tail>,
-    /// The volume's most recent operations.
+    /// The volume's most recent writes and other ordered operations.
     pub recent: RecentWrites,
-    /// The last write that is known to be synced.
+    /// Sequence number of the volume's last write that is known to be synced to disk.
     pub durable: Sequence,
 }
 

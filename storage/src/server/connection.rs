@@ -15,7 +15,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use types::limits::BLOCK_BYTES;
 use types::{AttachmentSecret, Epoch, VolumeId};
 
-/// Capacity of the response queue; applies backpressure to an owner that doesn't read.
+/// Maximum number of responses queued per connection. A full queue applies backpressure to a volume owner that doesn't
+/// read them.
 const ANSWERS_MAX: usize = 64;
 
 /// Maximum number of requests per connection that run concurrently with the write stream.
@@ -44,9 +45,9 @@ impl Outgoing {
 pub(super) struct Connection {
     shared: Arc<Shared>,
     owner: Option<Owner>,
-    /// Whether the attachment says that each block is read only once, so that reads bypass the page cache.
+    /// Whether reads bypass the page cache, because the owner's attachment declares that each block is read only once.
     is_read_once: bool,
-    /// Whether the latest attachment allows storing blocks as damaged.
+    /// Whether the owner's latest attachment allows it to store blocks that are marked as damaged.
     carries_damage: bool,
     marks: Arc<watch::Sender<Watermark>>,
     concurrent_permits: Arc<tokio::sync::Semaphore>,
@@ -136,7 +137,7 @@ impl Connection {
         }
     }
 
-    /// Submits the collected write stream operations to the store.
+    /// Submits the ordered operations that this connection has collected in `stream` to the store, as one batch.
     async fn submit(&self, stream: &mut Vec<OpKind>) {
         let Some(Owner { volume, session, .. }) = self.owner.filter(|_| !stream.is_empty()) else { return };
         self.shared.store.submit(volume, session, std::mem::take(stream), &self.marks).await;
@@ -168,8 +169,8 @@ impl Connection {
         }
     }
 
-    /// Reloads the attachment, because the volume may have been resized or the pool's feature level raised since the
-    /// owner attached.
+    /// Fetches the owner's `Attachment` from the pool again, because the volume may have grown or the pool's feature
+    /// level may have been raised since the owner attached.
     async fn refresh_attachment(&mut self, mut owner: Owner) -> Owner {
         let attachment = self.shared.authority.attachment(owner.volume, owner.session.epoch).await;
         if let Ok(attachment) = attachment {
@@ -247,8 +248,8 @@ impl Connection {
     }
 }
 
-/// Runs a read request other than a block read on a blocking thread. A scrub may wait for the device hundreds of times
-/// and a listing may scan the whole map, which would stall all guests of the host. Shutdown waits for the thread.
+/// Runs a `ReadQuery` on a blocking thread, which shutdown waits for. A scrub may wait for the device hundreds of times
+/// and a block listing may scan the whole map; on the server's own thread, that would stall all guests of the host.
 async fn read(shared: &Shared, owner: Owner, reading: ReadQuery) -> (Answer, Bytes) {
     let store = shared.store.clone();
     let read = move || owner.read(&store, reading);

@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::watch;
 use types::{Epoch, VolumeId};
 
-/// The channel that publishes watermarks and fencing to an owner's connection.
+/// The channel that tells an owner's connection of the replica's write progress, and that the owner has been fenced.
 type Marks = watch::Sender<Watermark>;
 
-/// The attached owners of one volume, each with its epoch.
+/// The owners attached to one volume: each owner's epoch and the channel to its connection.
 type Owners = Vec<(Epoch, Weak<Marks>)>;
 
 /// Registry of the connected owners, by volume.
@@ -27,7 +27,7 @@ impl Attachments {
     /// Registers a newly attached owner and fences the volume's owners with older epochs.
     pub(super) fn add(&self, volume: VolumeId, epoch: Epoch, marks: &Arc<Marks>) {
         let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
-        // Prune closed connections, which bounds the registry by the number of open ones.
+        // Remove owners whose connections have closed, so that the registry doesn't grow beyond the open connections.
         owners.retain(|_, of_volume| {
             of_volume.retain(|(_, marks)| marks.strong_count() > 0);
             !of_volume.is_empty()

@@ -89,7 +89,7 @@ impl Disk for ReadOnly {
     }
 
     fn usage(&self) -> io::Result<DiskUsage> {
-        // Discarded writes take no space.
+        // Report an empty disk: this read-only wrapper drops all writes, so it never runs out of space.
         Ok(DiskUsage { used: 0, capacity: u32::MAX.into() })
     }
 }

@@ -176,7 +176,8 @@ impl ReplicaServer {
         ReplicaPort::listen(self, udp).map_err(failed)
     }
 
-    /// Makes the stores of a port reachable at an additional UDP address. Must be called on the port's first store.
+    /// Makes all stores served by `port` reachable at an additional UDP address. `self` must be the first of those
+    /// stores.
     ///
     /// # Errors
     /// Fails if the address can't be bound.
@@ -187,7 +188,7 @@ impl ReplicaServer {
         port.listen_also_at(self, udp).map_err(failed)
     }
 
-    /// Serves on a unix socket, until `shutdown`.
+    /// Serves this store's replicas to local owners on a Unix socket, until `shutdown` is called.
     ///
     /// # Errors
     /// Fails if the socket can't be created.
@@ -203,7 +204,8 @@ impl ReplicaServer {
         // Enter the server's runtime, because a socket is bound to the runtime that creates it.
         let _on_the_thread = self.shared.thread.handle().enter();
         let listener = UnixListener::bind(unix).map_err(failed)?;
-        // Owners run as other users and authenticate with their attachment secrets, so the socket is world-accessible.
+        // Make the socket accessible to all users, because volume owners run under other user ids. They authenticate
+        // with their attachment secrets instead.
         fs::set_permissions(unix, fs::Permissions::from_mode(0o666)).map_err(failed)?;
         self.shared.tasks.spawn(self.clone().accept_unix(listener));
         Ok(())
@@ -224,7 +226,7 @@ impl ReplicaServer {
                     Err(error) => tracing::warn!(%error, "failed to register an owner's connection"),
                 },
                 Err(error) => {
-                    // The process is probably out of file descriptors; wait for other connections to close.
+                    // `accept` probably failed for lack of file descriptors, so pause to let other connections close.
                     tracing::warn!(%error, "failed to accept an owner's connection");
                     tokio::time::sleep(quic::ACCEPT_RETRY).await;
                 }
@@ -283,7 +285,8 @@ impl ReplicaServer {
         self.shared.store.position(volume).0.last_write()
     }
 
-    /// Returns how far the replica of a volume has progressed, or `None` if the store has no replica.
+    /// Returns the last write, promised epoch and condition of a volume's replica, or `None` if the store has no
+    /// replica.
     #[must_use]
     pub fn reach(&self, volume: VolumeId) -> Option<ReplicaProgress> {
         self.shared.store.progress(volume)

@@ -80,7 +80,8 @@ impl Stores {
 }
 
 impl ReplicaPort {
-    /// Listens for a host's first store. Must be called on that store's thread.
+    /// Starts listening on `address` for connections to the host's first block store. Must be called on that store's
+    /// thread.
     pub(super) fn listen(first: &ReplicaServer, address: SocketAddr) -> io::Result<Self> {
         let stores = Arc::new(Stores(RwLock::new(vec![ServedStore::new(first)?])));
         let endpoint = quic::listen(address, stores.clone(), &first.shared.tasks)?;
@@ -89,7 +90,8 @@ impl ReplicaPort {
         Ok(port)
     }
 
-    /// Listens on an additional address. Must be called on the first store's thread.
+    /// Accepts QUIC connections to this port's stores at one more address. Must be called on the thread of `first`, the
+    /// port's first store.
     pub(super) fn listen_also_at(&self, first: &ReplicaServer, address: SocketAddr) -> io::Result<()> {
         let endpoint = quic::listen(address, self.stores.clone(), &first.shared.tasks)?;
         first.shared.tasks.spawn(self.clone().accept(endpoint, first.shared.clone()));
@@ -117,8 +119,8 @@ impl ReplicaPort {
         Ok(())
     }
 
-    /// Drops additional stores that have shut down, whose open files would otherwise prevent unmounting their disks.
-    /// May block.
+    /// Drops the stores that have shut down, except the host's first, so that their open files don't keep their disks
+    /// from being unmounted. May block.
     pub fn release(&self) {
         let ended: Vec<ServedStore> = {
             let mut stores = self.stores.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -129,7 +131,7 @@ impl ReplicaPort {
             *stores = open.into_iter().map(|(_, store)| store).collect();
             ended.into_iter().map(|(_, store)| store).collect()
         };
-        // Drop the stores outside the lock, because this joins their threads.
+        // Drop the stores after releasing the lock, because dropping a store joins its threads.
         drop(ended);
     }
 
@@ -144,7 +146,7 @@ impl ReplicaPort {
             first.spawn(first.shutdown.clone(), async move {
                 let Ok(connection) = incoming.await else { return counts.count_refusal() };
                 let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-                // The lookup can fail, because the store may have shut down since the TLS handshake.
+                // Drop the connection if the requested store is gone; it may have shut down since the TLS handshake.
                 let Some(store) = stores.find(data.and_then(|data| data.server_name).as_deref()) else {
                     return;
                 };
@@ -199,7 +201,8 @@ mod tests {
         ReplicaServer::open(options, Arc::new(Empty)).unwrap()
     }
 
-    /// Connects with a pinned certificate and a server name, and returns the incarnation of the store that responds.
+    /// Connects to the replica port with a pinned certificate and a TLS server name, and returns the incarnation of the
+    /// store that responds.
     async fn greeting(
         client: &ClientEndpoint,
         port: &ReplicaPort,
@@ -251,7 +254,7 @@ mod tests {
         second.shutdown().await;
         assert_eq!(ask(second, None).await, None);
         assert_eq!(ask(third, None).await, Some(third.incarnation()));
-        // Reopen the store that was shut down.
+        // Reopen the second store, which was shut down above; it must be reachable through the shared port again.
         let again = open(&dir.path().join("b"));
         port.add(&again).unwrap();
         assert_eq!(ask(&again, None).await, Some(again.incarnation()));

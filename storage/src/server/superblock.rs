@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Name of the file that holds the log id.
+/// Name of the superblock file, which holds the id of the store's log.
 const FILE: &str = "superblock";
 
 /// Name under which the old superblock is kept when the store gets a new log id.
@@ -42,9 +42,8 @@ pub(super) fn log_id_or_new(store: &Path) -> io::Result<String> {
     Ok(id)
 }
 
-/// Makes a closed store get a new log id at its next opening, so that its replicas no longer count as in sync. The old
-/// superblock is kept, and renaming it back undoes the change. Returns the paths of the kept file and of the
-/// superblock.
+/// Makes a closed store generate a new log id when it is next opened, so that its replicas no longer count as in sync.
+/// The superblock is renamed, and renaming it back undoes the reset. Returns its new and its original path.
 ///
 /// # Errors
 /// Fails if the store's directory can't be written.

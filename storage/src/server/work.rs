@@ -18,12 +18,12 @@ use std::ops::Range;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
-/// The owner attached to a connection, as the replica server sees it.
+/// The replica server's record of the volume owner that has attached on a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Owner {
     /// The volume that the owner has attached to.
     pub volume: VolumeId,
-    /// The owner's session on the replica.
+    /// Identifies this attachment of the owner to the replica.
     pub session: Session,
     /// Size of the volume in blocks.
     pub blocks: u64,
@@ -32,29 +32,31 @@ pub struct Owner {
 /// The work that a replica server performs for a validated request from an owner.
 #[derive(Debug)]
 pub enum Work {
-    /// An operation that runs in stream order and is acknowledged by the watermark.
+    /// An operation that runs in the order of the owner's write stream. It gets no response of its own; the replica
+    /// acknowledges it by advancing its watermark.
     Stream(OpKind),
-    /// An operation that starts in stream order and gets its own response.
+    /// An operation that starts in order with the owner's writes, but is acknowledged by its own response instead of
+    /// the watermark.
     Op { id: RequestId, kind: OpKind },
-    /// A block read, which may run in any order.
+    /// A block read. It needs no ordering with other requests.
     ReadBlocks { id: RequestId, view: View, blocks: Range<BlockIndex>, detail: ReadMode },
-    /// A read-only query other than a block read. It may run in any order.
+    /// A read-only query other than a block read. It needs no ordering with other requests.
     Read { id: RequestId, reading: ReadQuery },
-    /// A proposal to forward to the pool; it needs no ordering with other requests.
+    /// A volume owner's proposal, to be forwarded to the pool. It may run in any order relative to other requests.
     Propose { id: RequestId, proposal: VolumeProposal },
 }
 
-/// A read-only request other than a block read.
+/// A read-only request to a replica, other than reading block data.
 #[derive(Debug)]
 pub enum ReadQuery {
     /// Verifies blocks against their checksums.
     Verify { view: View, from: BlockIndex },
-    /// Lists the blocks that hold data.
+    /// Lists the blocks of `view` in `from..end` that hold data.
     Allocated { view: View, from: BlockIndex, end: BlockIndex },
-    /// Lists the blocks in which a view differs from a snapshot, limited to those written after `after` and up to
-    /// `upto`.
+    /// Lists the blocks in which `view` differs from snapshot `since`, counting only writes with a sequence number in
+    /// `(after, upto]`.
     Changed { view: View, since: Option<SnapshotId>, after: Sequence, upto: Sequence, from: BlockIndex },
-    /// Lists the blocks that a truncation has voided.
+    /// Lists the blocks whose writes were invalidated when the replica was truncated.
     Voided { from: BlockIndex },
     /// Reads the replica's next write after sequence number `after`.
     NextWrite { after: Sequence },
@@ -65,22 +67,22 @@ pub enum ReadQuery {
 /// A protocol violation by an owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The owner sent a second greeting or attach request.
+    /// The volume's owner sent a second `Hello` or `Attach` request on one connection.
     #[error("duplicate greeting or attach request")]
     Twice,
     /// The requested blocks lie outside the volume or exceed the size limit of a request.
     #[error("blocks outside of the volume")]
     OutOfRange,
-    /// The data length doesn't match the request.
+    /// The frame's payload does not have the length that its request header implies.
     #[error("the data length does not match the request")]
     WrongData,
-    /// The proposal concerns another volume or another owner's epoch.
+    /// The owner's proposal names a different volume or epoch than its attachment.
     #[error("the proposal is for a different volume or epoch than the attachment")]
     ForeignProposal,
 }
 
 impl Owner {
-    /// Validates a request of this owner and returns the work that it asks for.
+    /// Validates a request from the attached volume owner and converts it into work for the replica server.
     ///
     /// # Errors
     /// Fails if the request violates the protocol.
@@ -191,7 +193,8 @@ impl Owner {
         Ok(Work::Read { id, reading })
     }
 
-    /// Returns whether a request stays within the known volume size. If not, the caller reloads the attachment first.
+    /// Returns whether a request lies within the cached volume size. If not, the caller reloads the owner's attachment,
+    /// which includes the current size, before handling the request.
     pub fn fits_known_size(&self, request: &Request) -> bool {
         let (first, count) = match request {
             Request::Write { first, count, .. }
@@ -207,8 +210,8 @@ impl Owner {
             | Request::Verify { .. }
             | Request::CopyDamaged { .. }
             | Request::Begin { .. } => {
-                // Always reload the volume's size for these requests: they are rare, and either cover the whole volume
-                // or depend on the pool's feature level.
+                // Always reload the attachment for these rare requests, because they either cover the whole volume or
+                // depend on the pool's feature level.
                 return false;
             }
             _ => return true,
@@ -223,7 +226,8 @@ impl Owner {
         }
     }
 
-    /// Validates the payload of a write. Returns `None` for a write of zeros.
+    /// Validates a write request's block range, checksums and data, and returns its blocks. Returns `None` for a write
+    /// of zeros.
     fn check_content(
         &self,
         first: BlockIndex,
@@ -241,7 +245,8 @@ impl Owner {
         HashedBlocks::hashed(data, checksums).map(Some).ok_or(ProtocolError::WrongData)
     }
 
-    /// Validates the runs of a resync copy and splits the data and checksums among them.
+    /// Validates the block runs that a resync copies to this replica, and gives each run its slice of `data` and
+    /// `checksums`.
     fn check_runs(
         &self,
         runs: &[WireRun],
@@ -370,13 +375,14 @@ impl Owner {
 
     fn damaged(&self, reader: &Reader, error: &io::Error) -> (Answer, Bytes) {
         tracing::error!(%error, volume = %self.volume, "a block of this replica is damaged");
-        // If the whole replica is lost rather than one block, tell the owner now instead of at its next write.
+        // If the whole replica is lost rather than one block, tell the volume owner now, without waiting for its next
+        // write.
         let is_lost = reader.is_lost(self.volume);
         (if is_lost { Answer::Broken } else { Answer::Damaged }, Bytes::new())
     }
 }
 
-/// Blocks that were read for an owner and have not been verified yet.
+/// Blocks that a replica has read for the volume's owner, and whose checksums have not been verified yet.
 pub struct BlocksRead {
     owner: Owner,
     reader: Reader,
@@ -386,7 +392,7 @@ pub struct BlocksRead {
 }
 
 impl BlocksRead {
-    /// Verifies the checksums of the blocks and builds the response.
+    /// Verifies the checksums of the blocks that were read, and builds the response to the read request.
     pub fn answer(self) -> (Answer, Bytes) {
         match self.found.verified() {
             Ok(Ok(Blocks { data, .. })) if self.detail != ReadMode::Versions => (Answer::Data, data),
@@ -397,8 +403,8 @@ impl BlocksRead {
     }
 }
 
-/// Converts a wire version for storage, raising epoch 0 to 1 because a block map can't hold it. Older releases report
-/// epoch 0 for inherited blocks of a clone whose first epoch they have forgotten.
+/// Converts a block version from the wire protocol to its stored form. Epoch 0 becomes 1, because a block map can't
+/// hold epoch 0. Older releases send it for the inherited blocks of a clone whose first epoch they have forgotten.
 fn stored_version(WireVersion { epoch, sequence }: WireVersion) -> BlockVersion {
     BlockVersion { epoch: epoch.max(Epoch(1)), sequence }
 }
@@ -446,7 +452,8 @@ pub fn of_result(done: Result<(), OpError>) -> Answer {
     }
 }
 
-/// Converts a watermark into the response that the owner receives.
+/// Converts a replica's write progress into the response for the volume's owner, or into a refusal if the owner's
+/// session has ended.
 pub fn of_mark(mark: Watermark) -> Response {
     match mark.refused {
         Some(Refused::Fenced { promised }) => Response::Fenced { promised },

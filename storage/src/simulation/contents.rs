@@ -6,7 +6,7 @@ use std::ops::Range;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, VolumeId};
 
-/// Builds the bytes of block `block` for write number `content`.
+/// Builds a test block that is stamped with its write number `content` and its block index `block`.
 #[must_use]
 pub fn block_of(content: u64, block: u64) -> Vec<u8> {
     let mut bytes = vec![0; BLOCK_BYTES];
@@ -15,7 +15,7 @@ pub fn block_of(content: u64, block: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns the write number stored in a block.
+/// Returns the number in a test block's first eight bytes, which identifies the write that produced the block.
 #[must_use]
 pub fn content_of(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first))

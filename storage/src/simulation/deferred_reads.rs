@@ -4,7 +4,8 @@ use super::random::Random;
 use crate::log::SegmentId;
 use crate::log::disk::ReadDone;
 
-/// Percentage of writes, syncs and directory changes that are preceded by the completion of a pending read.
+/// Probability in percent that the simulated disk completes a pending read just before a write, sync or directory
+/// change.
 const MEANWHILE_PERCENT: u64 = 30;
 
 /// A pending asynchronous read.

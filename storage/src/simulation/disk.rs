@@ -13,11 +13,12 @@ use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 use types::limits::BLOCK_BYTES;
 
-/// Segment size in bytes; small, so that segments often fill up, are freed, and tear at their ends.
+/// Size of a simulated log segment in bytes. It is small, so that segments often fill up and are freed, and torn writes
+/// often hit a segment's end.
 const SEGMENT_BYTES: u64 = 256 << 10;
 
-/// A disk that lacks the space it had reserved fails one in this many page writes, so that writes are cut off at any
-/// point and sometimes succeed.
+/// When the simulated disk lacks the space that it had reserved, one in this many page writes fails. A larger write can
+/// thus be cut off at any point, and sometimes succeeds.
 const FAILED_PAGE_INTERVAL: u64 = 5;
 
 /// Size of the unit that a device writes atomically.
@@ -34,18 +35,21 @@ pub struct SimDisk {
 #[derive(Default, Clone)]
 struct State {
     segments: BTreeMap<SegmentId, Segment>,
-    /// Segments whose removal is not yet durable, in order. Directory changes become durable in order or not at all.
+    /// Removed segments whose removal is not yet durable, oldest first. Directory changes become durable only in the
+    /// order in which they were made.
     removed: Vec<(SegmentId, Segment)>,
     files: Vec<SmallFile>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
     /// Whether the disk reports plenty of free space.
     is_roomy: bool,
-    /// Capacity in segments. If set, usage is computed from the segments instead of being fixed.
+    /// Capacity of the disk in segments. If set, the reported usage follows the number of segments instead of being a
+    /// fixed value.
     capacity: Option<u64>,
     /// Whether creating a segment fails for lack of space.
     is_full: bool,
-    /// Whether even existing segments lack their preallocated space, so that writes fail after a few pages.
+    /// Whether the simulated file system fails to honour preallocation, so that writes to existing segments fail after
+    /// a few pages.
     is_overcommitted: bool,
     /// Number of page writes attempted while the disk is overcommitted.
     pages_asked: u64,
@@ -59,7 +63,7 @@ struct State {
 struct Segment {
     /// Current contents of the segment's pages.
     pages: BTreeMap<u64, Bytes>,
-    /// Contents at the last sync of the pages changed since then; `None` if the page was unwritten.
+    /// For each page changed since the last sync, its contents as of that sync; `None` if it had never been written.
     before: BTreeMap<u64, Option<Bytes>>,
 }
 
@@ -107,7 +111,7 @@ impl SimDisk {
         }
     }
 
-    /// Fails all pending reads, because the daemon that issued them has stopped.
+    /// Fails all pending reads; called when the simulated daemon that issued them stops.
     pub fn end_reads(&self) {
         while let Some(read) = self.with_deferred(DeferredReads::take_any) {
             (read.done)(Err(io::Error::other("nobody wants it any more")));
@@ -176,8 +180,9 @@ impl SimDisk {
         self.with(|state| (state.is_full, state.is_overcommitted) = (is_full, false));
     }
 
-    /// Limits the disk to `segments` segments and reports their size as its usage. Must first be called before any
-    /// segment is created, because it enlarges segments to a realistic ratio to the owner's write window.
+    /// Limits the disk's capacity to `segments` segments, and makes it report their size as its usage. The first call
+    /// must precede the creation of any segment, because it also enlarges segments to a realistic size relative to the
+    /// owner's write window.
     pub fn set_capacity(&self, segments: u64) {
         self.with(|state| state.capacity = Some(segments));
     }
@@ -312,8 +317,8 @@ impl Disk for SimDisk {
             if state.segments.contains_key(&segment) {
                 return Err(io::Error::from(io::ErrorKind::AlreadyExists));
             }
-            // Creating a segment makes all earlier removals durable. The new segment recycles a removed one, with its
-            // stale contents.
+            // Creating a segment makes all earlier segment removals durable. The new segment reuses the pages of a
+            // removed one, including their stale contents.
             let recycled = std::mem::take(&mut state.removed).pop().map(|(_, old)| old.pages);
             let pages = recycled.unwrap_or_default();
             state.segments.insert(segment, Segment { pages, before: BTreeMap::new() });
@@ -400,8 +405,8 @@ impl Disk for SimDisk {
         })
     }
 
-    /// Returns the simulated usage. Unless `is_roomy` or a capacity is set, it is high enough to trigger frequent
-    /// garbage collection.
+    /// Returns the disk's simulated space usage. By default it is high enough to trigger frequent garbage collection,
+    /// unless `is_roomy` or a capacity is set.
     fn usage(&self) -> io::Result<DiskUsage> {
         if let (used, Some(capacity)) = self.with(|state| (state.segments.len() as u64, state.capacity)) {
             let bytes = self.segment_bytes();

@@ -28,7 +28,7 @@ enum Kind {
     Trim,
     Flush,
     Snapshot,
-    /// A checkpoint, which is not a guest operation: the store may write one at any time.
+    /// A checkpoint of the store. Unlike the other kinds, it is not requested by the guest and can happen at any time.
     Checkpoint,
 }
 
@@ -107,7 +107,7 @@ impl Run {
                 return false;
             }
         }
-        // Commit the gathered operations, so that a write and its flush form one batch.
+        // Commit only after gathering all operations, so that a write and its flush end up in one log batch.
         let mut durable = self.durable;
         let done = self.engine.commit(&mut |(), completion| durable = durable.max(durable_of(&completion)));
         self.durable = durable;
@@ -155,7 +155,7 @@ fn check(disk: &SimDisk, states: &[State], durable: Sequence) -> Result<(), Stri
             return Err(format!("it holds {found:?} at {held}, not {expected:?}"));
         }
         if !again {
-            // Check that the store can continue: write a checkpoint, reopen and verify again.
+            // Check that the store remains usable after recovery: write a checkpoint, reopen it and verify again.
             engine.checkpoint().map_err(|error| error.to_string())?;
             engine = open(disk)?;
         }
@@ -163,7 +163,8 @@ fn check(disk: &SimDisk, states: &[State], durable: Sequence) -> Result<(), Stri
     Ok(())
 }
 
-/// Runs a sequence of operations repeatedly, cutting the power at each disk step in turn. Returns the number of steps.
+/// Runs the operations once per simulated disk step, cutting the power at that step and checking the recovered state.
+/// Returns the number of disk steps.
 fn run_all_crashes(kinds: &[Kind]) -> u64 {
     let mut steps = 0;
     loop {
@@ -172,7 +173,8 @@ fn run_all_crashes(kinds: &[Kind]) -> u64 {
         disk.set_fuse(Some(steps));
         let is_done = kinds.iter().all(|kind| run.step(*kind));
         let Run { states, durable, .. } = run;
-        // Keep none, all, or selected unsynced pages: devices don't order writes between syncs.
+        // Vary which unsynced pages survive the power cut (none, all or some), since devices may reorder writes between
+        // syncs.
         let masks: [&dyn Fn(usize) -> bool; 6] =
             [&|_| false, &|_| true, &|n| n != 0, &|n| n != 1, &|n| n == 1, &|n| n % 2 == 0];
         for (number, is_kept) in masks.iter().enumerate() {

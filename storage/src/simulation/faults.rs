@@ -70,7 +70,7 @@ impl World {
         StoreId(1 + self.random.below(self.stores.len() as u64))
     }
 
-    /// Periodically starts a new owner if there is no usable one.
+    /// Starts a new owner process for the volume if no usable one exists, and reschedules itself.
     fn supervise(&mut self) {
         let epoch = self.pool.epoch;
         let is_useful = |role: Role| matches!(role, Role::Running | Role::Leaving | Role::Starting);
@@ -225,14 +225,14 @@ impl World {
             process.paused_until = until;
         }
         self.after(pause, move |world| world.unpause(id));
-        // Sometimes start a new owner while the old one is paused, as the pool would.
+        // Sometimes start a new owner while the old one is paused, as the pool does when an owner stops responding.
         if self.random.percent(60) {
             self.new_owner();
         }
     }
 
-    /// Replaces a disk, but only while all replicas are in sync: the guarantee covers losing one replica, and another
-    /// only after the first is rebuilt.
+    /// Replaces a host's disk with an empty one, but only while all replicas are in sync. The store guarantees to
+    /// survive the loss of only one replica at a time.
     fn fault_of_disk(&mut self, store: StoreId) {
         let is_whole = |member: &IsrMember| {
             self.pool.is_current(member) && self.stores[&member.store].incarnation() == member.incarnation
@@ -255,7 +255,7 @@ impl World {
         }
     }
 
-    /// In half of the runs, damages some pages of one disk. Returns whether it did.
+    /// With 50% probability, corrupts a few pages of a random host's disk. Returns whether it did.
     fn damage(&mut self) -> bool {
         if !self.random.percent(50) {
             return false;
@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    /// Clears all faults and stops injecting new ones.
+    /// Repairs all injected network, disk and process faults in the simulation, and stops injecting new ones.
     fn clear_faults(&mut self) {
         self.is_calm = true;
         self.blocked.clear();
@@ -368,8 +368,8 @@ impl World {
     }
 }
 
-/// Checks one view of a replica. A block with data has exactly one valid version; a discarded block may have any
-/// version from the discard that removed its data to the latest one.
+/// Checks the contents and block versions of a replica's live data or snapshot. A block with data has exactly one valid
+/// version. A discarded block may have the version of any discard since it last held data.
 fn check_view<T>(
     id: StoreId,
     engine: &Engine<T>,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
-/// Error message of a history that exceeded its time limit.
+/// Error message for a simulation run that exceeded its time limit.
 pub const NO_END: &str = "it has no end";
 
 thread_local! {
@@ -22,7 +22,7 @@ pub fn env_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Runs a history with a time limit, after which it is aborted with [`NO_END`]. The history must be wrapped in
+/// Runs a simulation history and aborts it with [`NO_END`] if it exceeds `time`. The history must be wrapped in
 /// [`catch_panics`].
 ///
 /// # Errors
@@ -36,7 +36,8 @@ pub fn with_time_limit(time: Duration, play: impl FnOnce() -> Result<(), String>
 
 /// Aborts this thread's simulation run if its deadline has passed. Every loop of a run must reach this check.
 pub fn check_time() {
-    // Don't abort during unwinding: destructors may still use the simulated disk.
+    // Don't abort a run that is already unwinding: its destructors may still use the simulated disk and reach this
+    // check.
     if END.get().is_some_and(|end| Instant::now() >= end) && !std::thread::panicking() {
         // Unwind without the panic hook, because a backtrace would not help.
         resume_unwind(Box::new(NO_END));
@@ -80,7 +81,7 @@ pub fn shorten<S: Clone>(
     steps
 }
 
-/// Normalizes an error message for comparison by removing its step prefix and digits.
+/// Strips the `step N:` prefix and all digits from an error message, so that errors of the same kind compare equal.
 fn kind(error: &str) -> String {
     let text = error.split_once(": ").filter(|_| error.starts_with("step")).map_or(error, |(_, text)| text);
     text.chars().filter(|letter| !letter.is_ascii_digit()).take(60).collect()

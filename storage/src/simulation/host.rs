@@ -21,7 +21,8 @@ use types::{Epoch, Incarnation, StoreId};
 /// Maximum number of operations that the engine handles in one batch.
 const OPS_AT_A_TIME: u64 = 8;
 
-/// Percentage of engine batches before which a host under memory pressure drops its map cache.
+/// Probability, in percent, that a simulated host under memory pressure drops its cache of block map pages before a
+/// batch of operations.
 const DROP_CACHE_PERCENT: u64 = 2;
 
 /// Identifies the connection and kind of response to send when a store operation completes.
@@ -57,7 +58,7 @@ pub struct Host {
     pub stalled_until: Duration,
     /// Time until which the host's disk is slow.
     pub slow_until: Duration,
-    /// The highest epoch that the host has promised to any owner.
+    /// The highest epoch that this host's replica has accepted from an owner; it refuses older ones.
     promised: Epoch,
     /// Number of times the daemon has been started.
     run: u64,
@@ -98,7 +99,7 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// Fails pending reads to break the reference cycle between them and the disk.
+    /// Completes all pending reads with an error, to break their reference cycle with the disk.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.disk.end_reads();
@@ -115,8 +116,8 @@ impl World {
             Ok(engine) => {
                 let is_damaged = engine.reader().position(VOLUME).0.is_damaged();
                 store.engine = Some(engine);
-                // Check that a clean restart lost no data. Later, healthy replicas would hide such a loss until it hit
-                // all of them.
+                // Check right away that the restart lost no data. Otherwise the healthy replicas would mask such a loss
+                // until it hit all of them.
                 if std::mem::take(&mut store.was_whole) && is_damaged {
                     let what = format!("at {:?}: {id} has lost something by a restart", self.now);
                     self.violation = Some(what);
@@ -143,12 +144,13 @@ impl World {
         });
     }
 
-    /// Kills the daemon. Owners notice after a delay.
+    /// Kills a store's daemon. Connected volume owners notice after a delay.
     pub fn stop_host(&mut self, id: StoreId) {
         self.trace(|| format!("{id} stops"));
         let Some(store) = self.stores.get_mut(&id) else { return };
         if let Some(engine) = store.engine.take() {
-            // Skip the damage check at restart once the fault phase is over, because disks are then damaged on purpose.
+            // Record whether the replica is undamaged, for the check at restart. Disable that check after the fault
+            // phase, when disks are damaged on purpose.
             store.was_whole = !self.is_calm && !engine.reader().position(VOLUME).0.is_damaged();
         }
         store.jobs.clear();
@@ -259,7 +261,7 @@ impl World {
         let tell = &mut |waiter, completion| outcomes.borrow_mut().push(Outcome::Told(waiter, completion));
         let mut result = Ok(());
         if forgets {
-            // Checkpoint first, because only map pages that are on disk can be dropped.
+            // Empty the map cache. Checkpoint first, because only map pages that are on disk can be dropped.
             result = engine.checkpoint();
             engine.reader().forget_map_pages();
             self.stats.add("maps dropped from memory");
@@ -338,8 +340,8 @@ impl World {
         }
     }
 
-    /// Sends an operation's result to its owner, and checks that the replica accepted nothing from an epoch older than
-    /// its promise.
+    /// Sends an operation's result to the volume's owner. Also checks that the replica didn't accept the operation from
+    /// an epoch older than the one it has promised.
     fn tell(&mut self, store: StoreId, waiter: Waiter, completion: OpCompletion) {
         let promised = self.stores[&store].promised;
         let Some(conn) = self.conns.get_mut(&waiter.conn) else { return };

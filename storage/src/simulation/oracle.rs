@@ -18,7 +18,7 @@ pub type Version = (Epoch, Sequence);
 /// The content of a block: the id of a write, or 0 for zeros.
 pub type Content = u64;
 
-/// A write or operation that an owner has issued.
+/// A data write, snapshot or revert that a volume's owner has issued.
 #[derive(Debug, Clone)]
 pub struct IssuedWrite {
     pub first: BlockIndex,
@@ -26,7 +26,7 @@ pub struct IssuedWrite {
     pub content: Content,
     pub acknowledged: bool,
     pub flushed: bool,
-    /// The snapshot or revert operation, if this entry is not a data write.
+    /// The volume operation (such as a snapshot or revert) that was issued; `None` for a data write.
     pub op: Option<VolumeOp>,
 }
 
@@ -38,16 +38,17 @@ pub type Blocks = Vec<(Version, Content)>;
 pub struct Line {
     pub blocks: Blocks,
     pub snapshots: BTreeMap<SnapshotId, Blocks>,
-    /// Version of the last revert. Older block versions are valid only if the revert restored them.
+    /// Write version of the volume's last revert. A block may have an older version only if that revert restored it.
     reverted: Version,
 }
 
-/// Selects which discards update a block's version.
+/// Selects which discards the oracle counts as updating a block's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tombstones {
-    /// Every discard updates the version, as on a replica that is being resynced.
+    /// Every discard updates the block's version, as on a replica that is being resynced.
     All,
-    /// Only discards of blocks that held data count. Every replica must have recorded such a discard or a later one.
+    /// A discard updates a block's version only if the block held data. Every replica must have recorded such a discard
+    /// or a later one.
     Needed,
 }
 
@@ -64,7 +65,7 @@ pub type Violation = String;
 /// Records all issued writes and checks acknowledgements and reads against them.
 pub struct Oracle {
     issued: BTreeMap<Version, IssuedWrite>,
-    /// First sequence of each epoch.
+    /// The sequence number of the first write in each epoch.
     starts: BTreeMap<Epoch, Sequence>,
     /// For each block, the oldest version that a read may still return.
     floors: Vec<Version>,
@@ -91,7 +92,7 @@ impl Oracle {
         self.starts.range(later).all(|(_, start)| *start > version.1)
     }
 
-    /// Records a write to which an owner has assigned a sequence.
+    /// Records a write that a volume owner has issued, under its version (epoch and sequence number).
     pub fn issued(&mut self, version: Version, write: IssuedWrite) {
         self.issued.insert(version, write);
     }
@@ -107,10 +108,10 @@ impl Oracle {
         let write = self.issued.get_mut(&version).expect("it was issued");
         write.acknowledged = true;
         if write.op.is_some() {
-            // Snapshot and revert operations are durable once acknowledged.
+            // Treat a snapshot or revert as flushed, because these operations are durable once acknowledged.
             write.flushed = true;
-            // A superseded owner may acknowledge a snapshot or revert long after a newer owner acknowledged later
-            // writes.
+            // A superseded owner may acknowledge a snapshot or revert late. Ignore it if later writes are already
+            // acknowledged.
             let is_later =
                 |(other, write): (&Version, &IssuedWrite)| write.acknowledged && self.is_on_line(*other);
             let later = (std::ops::Bound::Excluded(version), std::ops::Bound::Unbounded);
@@ -138,7 +139,7 @@ impl Oracle {
         self.issued.iter().filter_map(unflushed).collect()
     }
 
-    /// Records a completed flush, and checks that none of the covered writes was lost.
+    /// Records a completed flush, and checks that none of the writes that it covers was lost.
     pub fn flushed(&mut self, covered: &[Version]) -> Result<(), Violation> {
         for version in covered {
             if !self.is_on_line(*version) {
@@ -151,7 +152,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records that all members have lost power, so unflushed writes may be gone.
+    /// Records that all in-sync replicas have lost power, so unflushed writes may be gone.
     pub fn power_lost(&mut self, new: Epoch) {
         self.power_lost = Some(Epoch(new.0 - 1));
         for write in self.issued.values_mut() {
@@ -173,7 +174,8 @@ impl Oracle {
         self.reset_floors(start)
     }
 
-    /// Resets the oldest version that a read of each block may return to the state just before sequence `below`.
+    /// Resets each block's floor (the oldest version that a read may return) to its version just before sequence
+    /// `below`.
     fn reset_floors(&mut self, below: Sequence) -> Result<(), Violation> {
         let line = self.line(below)?;
         self.floors = line.blocks.iter().map(|(version, _)| *version).collect();
@@ -219,15 +221,15 @@ impl Oracle {
         if next < below { Err(format!("nobody has issued write {next}")) } else { Ok(line) }
     }
 
-    /// Returns the expected blocks and snapshots after the last write on the timeline.
+    /// Returns the blocks and snapshots that the volume should have after all writes of its surviving history.
     pub fn whole_line(&self, tombstones: Tombstones) -> Result<Line, Violation> {
         let on_line = self.issued.keys().filter(|version| self.is_on_line(**version));
         let last = on_line.map(|version| version.1).max().unwrap_or_default();
         self.line_with(last.next(), tombstones)
     }
 
-    /// Checks the content that a read returned for a block. `floors` holds the minimum versions from when the read
-    /// began.
+    /// Checks that a read returned valid content for a block. `floors` holds, per block, the oldest version that was
+    /// still valid when the read began.
     pub fn read(&mut self, block: usize, found: Content, floors: &[Version]) -> Result<(), Violation> {
         let floor = floors[block];
         if found == 0 && floor == NEVER {

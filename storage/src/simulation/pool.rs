@@ -16,7 +16,8 @@ pub struct Pool {
     pub epoch: Epoch,
     pub isr_version: IsrVersion,
     pub isr: Vec<IsrMember>,
-    /// All epochs that were active. Unlike the real pool, the model never forgets old ones.
+    /// The start of every epoch in which the volume was active. Unlike the real pool, this model never forgets old
+    /// ones.
     pub history: Vec<EpochStart>,
     /// The last reported incarnation of each store.
     pub incarnations: BTreeMap<StoreId, Incarnation>,
@@ -68,13 +69,13 @@ impl Pool {
         !self.isr.iter().any(|member| self.is_current(member))
     }
 
-    /// Starts the next epoch for a new owner; `start` is its first sequence number in a handover. Returns whether all
-    /// in-sync replicas had lost power and were readmitted.
+    /// Starts the next epoch for a new owner; `start` is the epoch's starting sequence number in a handover. Returns
+    /// whether all in-sync replicas had lost power and were readmitted to the in-sync set.
     pub fn raise(&mut self, now: Duration, start: Option<Sequence>) -> bool {
         let readmitted = self.has_lost_all();
         if readmitted {
             let lives = &self.incarnations;
-            // Don't readmit a replaced disk: it holds none of the writes that its host acknowledged.
+            // Don't readmit a replica whose disk was replaced: it holds none of the writes that its host acknowledged.
             let is_same = |member: &IsrMember| log_of(&member.incarnation) == log_of(&lives[&member.store]);
             self.isr.retain(|member| is_same(member) || !Rule::MemberKeepsItsLog.holds());
             for member in &mut self.isr {
@@ -91,7 +92,7 @@ impl Pool {
         readmitted
     }
 
-    /// Decides whether an owner may attach to a replica whose host sees the pool state as of time `seen`.
+    /// Decides whether an owner may attach to a replica. The replica's host knows the pool state as of time `seen`.
     pub fn attachment(
         &self,
         store: StoreId,

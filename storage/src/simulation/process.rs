@@ -44,7 +44,7 @@ pub enum Pending {
         store: StoreId,
         view: View,
     },
-    /// A read of a block's intact data, with which its damaged copy on a replica is then repaired.
+    /// A read that fetches an intact copy of a block, in order to repair the damaged copy in `store`.
     ReadForRepair {
         store: StoreId,
         first: BlockIndex,
@@ -59,9 +59,9 @@ pub enum Pending {
 pub enum Role {
     /// The process has opened the volume for a handover, or is activating it.
     Starting,
-    /// The process's guest is running.
+    /// The process owns the volume, and its simulated guest is issuing I/O.
     Running,
-    /// The process's guest is paused for a handover.
+    /// The process has paused its guest in order to hand the volume over to another owner.
     Leaving,
     /// The process is fenced, closed, or failed to activate the volume.
     Over,
@@ -82,7 +82,7 @@ pub struct Process {
     pub pending: BTreeMap<CommandId, Pending>,
     pub commands: BTreeMap<CommandId, Version>,
     last_issued: Sequence,
-    /// Last write of the previous owner, if the volume was handed over to this process.
+    /// Sequence number of the previous owner's last write, if that owner handed the volume over to this process.
     handed: Option<Sequence>,
     /// Snapshots taken by the simulated guest of this owner process.
     pub snapshots: Vec<SnapshotId>,
@@ -228,7 +228,8 @@ impl World {
         self.inputs(id, waiting.into());
     }
 
-    /// Reports newly issued writes to the oracle, and checks the owner's limits on memory and pending requests.
+    /// Records the owner's newly issued writes in the simulation's oracle, and checks that the owner stays within its
+    /// limits on memory and pending requests.
     fn note_issued(&mut self, id: ProcessId) {
         let Some(process) = self.processes.get_mut(&id) else { return };
         let owner = &process.owner;
@@ -299,7 +300,8 @@ impl World {
                 self.check(result);
             }
             (Pending::Read { first, floors }, Reply::Read(Ok(data))) => {
-                // Skip reads of a superseded owner: they may be stale, and its guest no longer runs.
+                // Check only the current owner's reads. A superseded owner may read stale data, but its guest no longer
+                // runs.
                 if process.epoch == self.pool.epoch {
                     self.stats.add("read");
                     let result = self.check_read(first, &floors, &data);
@@ -352,8 +354,8 @@ impl World {
             return self.stats.add("activation failed");
         }
         self.stats.add("activated");
-        // After a handover, tell the oracle the epoch's start sequence only once the owner is active: if activation
-        // fails, that start is void and the previous owner's writes remain.
+        // After a handover, tell the oracle where the new epoch starts only now that its owner is active. If activation
+        // had failed, the previous owner's writes would have stayed valid.
         if let Some(last) = process.handed {
             let started = self.oracle.started(process.epoch, last.next());
             self.check(started);
@@ -382,7 +384,7 @@ impl World {
             return;
         };
         let is_paused = process.paused_until > self.now;
-        // The guest issues nothing while a revert is in progress.
+        // The simulated guest issues no I/O while its volume is being reverted to a snapshot.
         let is_reverting = |pending: &Pending| matches!(pending, Pending::Op(VolumeOp::Revert { .. }));
         let is_reverting = process.pending.values().any(is_reverting);
         if !is_paused && !is_reverting && process.pending.len() < QUEUE_DEPTH && !self.is_quiet {
@@ -427,7 +429,8 @@ impl World {
         );
     }
 
-    /// Starts a handover: pauses the guest and drains the volume.
+    /// Starts handing a volume over to a new owner, as in a live migration: pauses the guest and completes its pending
+    /// writes.
     pub fn begin_handover(&mut self, id: ProcessId) {
         let Some(process) = self.processes.get_mut(&id).filter(|process| process.role == Role::Running)
         else {
@@ -435,7 +438,7 @@ impl World {
         };
         process.role = Role::Leaving;
         self.command(id, Command::Drain, Some(Pending::Drain));
-        // Abort the handover and resume the guest after a timeout.
+        // If no successor process has appeared after a random timeout, abort the handover and resume the guest.
         let patience = self.random.millis(500, 3_000);
         self.after(patience, move |world| {
             let is_leaving = world.processes.get(&id).is_some_and(|process| process.role == Role::Leaving);

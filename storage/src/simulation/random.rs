@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A seeded, deterministic random number generator.
 pub struct Random(StdRng);
 
-/// Makes the other distributions of `rand` available.
+/// Lets the `rand` crate's distributions draw from this generator.
 impl RngCore for Random {
     fn next_u32(&mut self) -> u32 {
         self.0.next_u32()

@@ -1,4 +1,5 @@
-//! Responses of a simulated replica server: either the connection's watermark or an individual answer.
+//! How a simulated replica server reports completions: by advancing the connection's write watermark, or with a
+//! response per request.
 
 use crate::replica::{OpCompletion, Watermark};
 use crate::server::work::{of_mark, of_result};
@@ -9,13 +10,13 @@ use crate::wire::{RequestId, Response};
 pub enum ResponseKind {
     /// Report completion by advancing the connection's write watermark.
     Mark,
-    /// Report completion in the response to the request with this ID.
+    /// Report completion in a response of its own, addressed to the request with this ID.
     Answer(RequestId),
 }
 
 impl ResponseKind {
-    /// Builds the response for a completed operation, updating the connection's watermark `mark`. Returns `None` if the
-    /// replica gave an individual result for an operation that should only advance the watermark.
+    /// Builds the response to a completed replica operation and advances the connection's watermark `mark`. Returns
+    /// `None` if an operation that is acknowledged by watermark completed with an individual result instead.
     pub fn response(self, completion: OpCompletion, mark: &mut Watermark) -> Option<Response> {
         match (self, completion) {
             (Self::Mark, OpCompletion::Mark(reached)) => {

@@ -38,7 +38,8 @@ impl World {
             VolumeOp::Clone { .. } => {}
         }
         let version = process.commands.remove(&command);
-        // A repeated operation that was already applied has no sequence of its own.
+        // Skip the check for a repeat of an operation that was already applied, since it got no sequence number of its
+        // own.
         if let Some(version) = version {
             let result = if version == (tail.epoch, tail.sequence) {
                 self.oracle.acknowledged(version)

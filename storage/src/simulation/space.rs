@@ -30,10 +30,10 @@ const BLOCKS: u64 = 8192;
 
 const VOLUMES_MAX: usize = 4;
 
-/// Segments that the real disk holds in reserve when another program fills the file system.
+/// Number of segments that a real disk keeps in reserve in case another program fills its file system.
 const RESERVE_SEGMENTS: u64 = 2;
 
-/// Maximum number of idle commits before background work must have finished.
+/// Maximum number of commits without new writes that the store may take to finish its background work.
 const IDLE_COMMITS_MAX: usize = 5_000;
 
 const SEEDS: u64 = 8;
@@ -51,7 +51,7 @@ struct Volume {
 struct Run {
     random: Random,
     disk: SimDisk,
-    /// Disk capacity in segments when the other program uses no space.
+    /// Disk capacity in segments while no other simulated program uses space on the file system.
     capacity: u64,
     engine: Engine<()>,
     volumes: BTreeMap<VolumeId, Volume>,
@@ -101,7 +101,7 @@ impl Run {
         mark.refused.is_none()
     }
 
-    /// Submits the next operation of a volume, and returns its position if the store admitted it.
+    /// Submits an operation with the volume's next sequence number, and returns its position if the store admitted it.
     fn in_order(&mut self, id: VolumeId, kind: impl FnOnce(Tail) -> OpKind) -> Option<Tail> {
         let tail = Tail { epoch: EPOCH, sequence: Sequence(self.volume(id).last + 1) };
         self.submit(id, kind(tail)).then(|| {
@@ -233,8 +233,8 @@ impl Run {
             75..79 => self.delete(id),
             79..87 => self.restart(),
             87..90 => {
-                // Finish background work before shrinking the disk, because only an idle store has its full segment
-                // reserve.
+                // Finish background work before shrinking the disk, because only an idle store has all of its reserve
+                // segments free.
                 self.settle();
                 let left = (self.segments() + RESERVE_SEGMENTS).max(6);
                 self.disk.set_capacity(left.min(self.capacity));
@@ -274,7 +274,8 @@ impl Run {
         );
     }
 
-    /// Frees all volumes one by one while the other program keeps its files, and checks that the space is reclaimed.
+    /// Deletes or discards each volume in turn and checks that its space is reclaimed, while unrelated files still
+    /// occupy the disk.
     fn finish(&mut self) {
         self.check_content();
         let discards = self.random.percent(50);

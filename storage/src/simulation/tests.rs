@@ -69,14 +69,15 @@ fn a_volume_keeps_its_promises_under_faults() {
     }
 }
 
-/// Number of seeds for showing that a rule is needed; ten times what the hardest rule takes.
+/// Number of seeds to try when showing that the simulation fails without a safety rule. It is ten times what the
+/// hardest rule needs.
 const SEEDS_PER_RULE: u64 = 5_000;
 
-/// Safety rules whose necessity is shown by other tests. `CheckpointHasRoom` is covered by the simulation of small
-/// disks. `LostBatchesStayLost` needs a batch rewritten in place of a lost one, directly before another old batch.
-/// `PageIsTheLatest` needs an old map page misdirected onto its latest version, but only checkpoints write map pages,
-/// and a run has few. `MemberKeepsItsLog` and `LostIsNotEmpty` mask each other and are covered by the multi-volume
-/// simulation.
+/// Safety rules that this test doesn't disable, because other tests show that they are needed. The simulation of small
+/// disks covers `CheckpointHasRoom`. `LostBatchesStayLost` matters only if a new batch replaces a lost one directly
+/// before another old batch. `PageIsTheLatest` matters only if an old map page is misdirected onto its latest version,
+/// which is rare because only checkpoints write map pages and a run has few of them. `MemberKeepsItsLog` and
+/// `LostIsNotEmpty` mask each other, and the multi-volume simulation covers both.
 const SHOWN_ELSEWHERE: [Rule; 5] = [
     Rule::CheckpointHasRoom,
     Rule::LostBatchesStayLost,

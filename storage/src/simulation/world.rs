@@ -18,7 +18,7 @@ use types::{ByteCount, StoreId, VolumeId};
 pub const VOLUME: VolumeId = VolumeId(7);
 pub const BLOCKS: u64 = 24;
 
-/// Maximum number of events per run; ten times as many as the longest run needs.
+/// Maximum number of events in one simulation run. It is ten times what the longest run needs.
 const EVENTS_MAX: u64 = 500_000;
 
 /// One in this many runs simulates memory pressure on its hosts.
@@ -27,7 +27,7 @@ const SHORT_OF_MEMORY: u64 = 3;
 /// One in this many runs has a host whose disk is slow for the whole run.
 const WITH_A_SLOW_DISK: u64 = 2;
 
-/// Identifies an owner process.
+/// Identifies a simulated process that owns a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId(pub u64);
 
@@ -97,7 +97,7 @@ impl World {
         let mut random = Random::new(seed);
         let mut stores: BTreeMap<StoreId, Host> =
             (1..=3).map(|id| (StoreId(id), Host::new(StoreId(id), seed))).collect();
-        // Make one disk slow, so that replicas are far apart in their progress.
+        // In some runs, make one host's disk slow throughout, so that its replica lags far behind the others.
         if seed.is_multiple_of(WITH_A_SLOW_DISK) {
             let slow = StoreId(1 + random.below(stores.len() as u64));
             if let Some(store) = stores.get_mut(&slow) {
@@ -279,7 +279,7 @@ impl World {
                 self.random.millis(100, 2_000)
             }
         });
-        // Sometimes hold back the cut connection's in-flight frames until long after the owner has reconnected.
+        // Sometimes delay the frames in flight on the severed connection until long after the owner has reconnected.
         let held = if !self.is_calm && self.random.percent(40) {
             self.random.millis(200, 2_000)
         } else {
@@ -292,7 +292,7 @@ impl World {
         self.after(notices[1] + held, move |world| world.close_server(id));
     }
 
-    /// Notifies the owner that a connection is lost, and schedules a reconnect.
+    /// Closes the owner's end of a connection: notifies the owner of the loss and schedules a reconnect.
     pub fn close_client(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         conn.severed = true;
@@ -307,7 +307,7 @@ impl World {
         self.reconnect(process, store);
     }
 
-    /// Closes a connection from the owner's side.
+    /// Closes a simulated replica connection from the volume owner's side.
     pub fn drop_by_client(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         conn.client_open = false;

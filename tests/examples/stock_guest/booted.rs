@@ -12,7 +12,8 @@ use tests::guest::ssh::SshClient;
 use tests::wait::wait_for;
 use tests::{Pool, output};
 
-/// Timeout for the guest to react to a change, under two layers of emulation.
+/// Timeout for the guest to react to a change of its VM. It is long, because the guest runs under two layers of
+/// emulation.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Timeout for suspending a 512 MiB VM to a volume, or for resuming it.
@@ -22,14 +23,14 @@ const SUSPEND_DEADLINE: Duration = Duration::from_secs(900);
 const DATA: &str = "48MiB";
 const FIND_DATA: &str = "lsblk -bdno NAME,SIZE | awk '$2 == 48 * 1024 * 1024 { print $1 }'";
 
-/// VM memory at boot and after memory hot-plug, and the minimum increase that the guest must report after its own
-/// overhead.
+/// The VM's memory at boot and after memory hot-plug, and the minimum growth that the guest must report. The guest
+/// kernel keeps part of the added memory for itself.
 const MEMORY: &str = "512MiB";
 const MORE_MEMORY: &str = "768MiB";
 const MORE_KIB: u64 = 200 << 10;
 
-/// Command that fills a tmpfs file, and the minimum memory that the host must get back once the guest deletes it.
-/// Fragmented free memory is not returned.
+/// Command that fills a tmpfs file in the guest, and the minimum memory that the host must get back once the file is
+/// deleted. That is less than the file's size, because fragmented free memory is not returned.
 const FILL: &str = "sudo dd if=/dev/zero of=/dev/shm/filled bs=1M count=192 status=none";
 const FREED_BYTES: u64 = 96 << 20;
 
@@ -163,7 +164,8 @@ fn frozen_snapshot(pool: &Pool, name: &str) -> Result<()> {
 
 fn reverted(web: &System<'_>) -> Result<Value> {
     let pool = web.pool;
-    // The file is not synced, so only the guest agent's freeze writes it to disk.
+    // Write a file without syncing it, so that it reaches the snapshot only if the guest agent freezes the file
+    // systems.
     web.run("echo early > note")?;
     frozen_snapshot(pool, "early")?;
     web.run("echo late > note; sync")?;

@@ -97,8 +97,8 @@ impl<'a> Guest<'a> {
     pub fn try_run(&mut self, command: &str) -> Result<(String, String)> {
         self.commands += 1;
         let number = self.commands;
-        // The markers contain quotes that the guest's shell removes, so an echo of the command line does not match
-        // them.
+        // Put quotes inside the `BEGIN` and `END` markers. The shell removes them, so only the real output matches, not
+        // the terminal's echo of the command line.
         self.type_line(&format!("echo BEGIN\"{number}:\"; {command}; echo END\"{number}:\"$?."))?;
         self.expect(&format!("BEGIN{number}:"), PATIENCE)?;
         let output = self.expect(&format!("END{number}:"), PATIENCE)?;

@@ -7,7 +7,7 @@ use std::time::Instant;
 /// Names and scripts of the workloads. Each writes its iteration count to `/run/NAME` and its errors to `/run/wrong`.
 /// All sleep between iterations, because on one emulated CPU a busy guest would starve the migration's memory copy.
 const LOADS: [(&str, &str); 4] = [
-    // Sleeping exercises the timer interrupt of each vCPU.
+    // Run a sleep loop on each vCPU, to exercise its timer interrupt.
     ("timer0", "exec taskset 1 sh -c 'while :; do sleep 0.01; i=$((i+1)); echo $i > /run/timer0; done'"),
     ("timer1", "exec taskset 2 sh -c 'while :; do sleep 0.01; i=$((i+1)); echo $i > /run/timer1; done'"),
     // Neither the uptime nor the wall clock may go backwards.
@@ -54,7 +54,7 @@ pub fn check(guest: &mut Guest<'_>) -> Result<()> {
 /// Returns the iteration count of each workload.
 fn counts(guest: &mut Guest<'_>) -> Result<Vec<u64>> {
     let names: Vec<_> = LOADS.iter().map(|(name, _)| format!("/run/{name}")).collect();
-    // A counter file is briefly empty between its truncation and the next write.
+    // Count an empty counter file as 0: it is briefly empty between its truncation and the workload's next write.
     let text = guest.run(&format!("for f in {}; do read n < $f || n=0; echo $n; done", names.join(" ")))?;
     text.lines().map(|line| line.trim().parse().with_context(|| format!("{line:?} in {text:?}"))).collect()
 }

@@ -28,7 +28,8 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tests::{Network, Pool, output};
 
-/// Import timeouts on an emulated CPU: for 18 MiB of non-zero data to three replicas, and for 300 MiB to two.
+/// Timeouts for disk imports on an emulated CPU. The small import writes 18 MiB of non-zero data to three replicas, the
+/// large one 300 MiB to two.
 const SMALL_IMPORT_DEADLINE: Duration = Duration::from_secs(120);
 const LARGE_IMPORT_DEADLINE: Duration = Duration::from_secs(900);
 
@@ -43,7 +44,7 @@ const BUSYBOX: Login = Login { steps: &[("GUEST ready", "")] };
 
 const SYSTEMD: Login = Login { steps: &[("lab login:", "root"), ("root@lab:", "stty -echo; PS1= exec sh")] };
 
-/// Start time of the run, for printing each step with the elapsed time.
+/// Prints the test's progress messages, each with the time elapsed since this start time.
 struct Steps(Instant);
 
 impl Steps {
@@ -59,7 +60,7 @@ fn main() -> Result<()> {
     };
     let moves = || last.parse().context("the number of moves");
     let steps = Steps(Instant::now());
-    // These scenarios use two hosts, because a third daemon would compete for the only CPU.
+    // The `life` and `booted` scenarios use only two hosts, because a third daemon would compete for the only CPU.
     let hosts = if matches!(kind.as_str(), "life" | "booted") { 2 } else { 3 };
     let pool = Pool::builder().name("lab").hosts(hosts).network(Network::Namespaces).start()?;
     steps.say("a pool");

@@ -16,7 +16,6 @@ const STARVED: &str = "timed out";
 #[derive(Debug, Default)]
 pub struct MigrationStats {
     pub max_downtime_ms: f64,
-    /// Number of migrations that were retried.
     pub tried_again: u32,
 }
 

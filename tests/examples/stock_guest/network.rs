@@ -72,7 +72,7 @@ impl Stream {
         // would then close it completely.
         to.leave_running(&format!("sh -c 'sleep 100000 | nc -l -p {PORT} > /run/got'"))?;
         to.wait_for(&format!("netstat -ltn | grep -q :{PORT}"))?;
-        // The sender never reconnects, so a broken connection ends the stream.
+        // Send numbered lines without ever reconnecting, so that a broken TCP connection stops the stream for good.
         let numbers = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done";
         from.leave_running(&format!("sh -c '({numbers}) | nc {address} {PORT}'"))?;
         let mut stream = Self { received: 0 };
@@ -80,7 +80,7 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Checks that the stream between the guests makes progress and that its numbered lines have all arrived in order.
+    /// Checks that the receiving guest keeps getting numbered lines from the other guest, with none lost or reordered.
     pub fn check(&mut self, to: &mut Guest<'_>) -> Result<()> {
         let (before, name) = (self.received, to.name);
         let more = wait_until(PATIENCE, "the stream between the guests gets on", || {
@@ -88,7 +88,7 @@ impl Stream {
             Ok((lines > before + 4).then_some(lines))
         });
         self.received = more.with_context(|| to.tail())?;
-        // Compare all received lines but the last, which may be incomplete.
+        // Compare the received lines with the expected numbers, except for the last line, which may be incomplete.
         let whole = self.received - 1;
         to.run(&format!("seq 1 {whole} > /run/wanted; head -n {whole} /run/got | cmp - /run/wanted"))
             .with_context(|| format!("what came to {name} is not what was sent"))?;

@@ -12,7 +12,8 @@ const IMPORT_DEADLINE: Duration = Duration::from_secs(900);
 /// Timeout from boot to SSH login, for systemd and cloud-init under two layers of emulation and next to two daemons.
 const BOOT_PATIENCE: Duration = Duration::from_secs(1800);
 
-/// The identifiers that must be unique to each guest system.
+/// The identifiers that must differ between any two guests: host name, machine ID, cloud-init instance ID and SSH host
+/// key.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Identity {
     host_name: String,

@@ -1,4 +1,5 @@
-//! Final checks of a history: clears all faults, then verifies data, replicas, snapshots, space usage and tasks.
+//! Checks at the end of a simulation run: clears all faults, then verifies data, replicas, snapshots, space usage and
+//! tasks.
 
 use crate::parts::{Block, End};
 use crate::wear::make_space;
@@ -14,7 +15,7 @@ use storage::replica::Reader;
 use types::limits::BLOCK_BYTES;
 use types::{HostId, SnapshotId, StoreId, VolumeId};
 
-/// Age in milliseconds by which any task in a history has had enough time to finish.
+/// Simulated time in milliseconds within which every task should have finished.
 const TASK_AGE_MS_MAX: u64 = 300_000;
 
 fn stall(obstacle: ResyncObstacle) -> Stall {
@@ -72,7 +73,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether any disk, in use or put aside, holds data of a volume.
+    /// Returns whether any simulated disk, installed in a host or removed from one, holds data of the volume.
     pub(crate) fn is_stored(&self, id: VolumeId) -> bool {
         let slots = self.hosts.values().flat_map(|host| host.slots.values());
         let mut engines = slots.filter_map(|slot| slot.engine.as_ref());
@@ -85,8 +86,8 @@ impl World {
             if !self.check(id)? && !self.check_without_vm(id)? {
                 let volume = self.state.volume(id).map_err(|rejection| rejection.to_string())?;
                 let missing = self.state.why_unavailable(volume);
-                // A volume created or relocated on a temporary disk, or after the backup, may be unavailable as long as
-                // its data exists and the pool reports the reason.
+                // A volume may be unavailable if it was created on or moved to a temporary disk, or created or moved
+                // after the restored backup. Its data must still exist, and the pool must report why it is unavailable.
                 let is_there = self.is_stored(id) || self.guests[&id].is_blank();
                 if missing.is_some() && is_there || self.may_be_damaged(id) {
                     continue;
@@ -119,7 +120,7 @@ impl World {
         }
     }
 
-    /// Returns the volumes that can be opened and have no replica on the disk with random damage.
+    /// Returns the volumes that can be opened and have no replica on the disk that the simulation corrupts at random.
     fn sound_volumes(&self) -> impl Iterator<Item = &Volume> {
         let volumes = self.guests.keys().filter_map(|id| self.state.volumes.get(id));
         volumes
@@ -156,10 +157,12 @@ impl World {
         ))
     }
 
-    /// Finds a snapshot that the pool has lost, doesn't list, or lists although the stores lack it.
+    /// Describes the first inconsistent snapshot, if any: one that was taken but is no longer listed, or one on which
+    /// the pool state and a replica disagree.
     fn wrong_snapshots(&self) -> Option<String> {
         if self.damaged_store.is_some() {
-            // Skip the check: a damaged log may have lost a snapshot before its volume was moved to a healthy disk.
+            // Skip this check if a store was deliberately corrupted: it may have lost a snapshot before the volume
+            // moved to a healthy disk.
             return None;
         }
         self.sound_volumes().find_map(|volume| {
@@ -187,7 +190,8 @@ impl World {
                 return Some(format!("{store} does not free {id}"));
             }
         }
-        // Skip linked clones: they keep layers alive that are visible in neither the clone nor its origin.
+        // Check each volume's space usage, except for linked clones: they retain layers whose data neither the clone
+        // nor its origin can see.
         self.sound_volumes().filter(|volume| !self.stash.linked.contains(&volume.id)).find_map(|volume| {
             let (id, guest) = (volume.id, &self.guests[&volume.id]);
             let data = |blocks: &Vec<Block>| blocks.iter().filter(|block| block[..] != [0]).count();

@@ -42,8 +42,8 @@ impl World {
             .is_some_and(|it| it.service.as_ref().is_some_and(|it| it.nbd.is_some()))
             && self.serving_host_is_down(id)
         {
-            // The volume waits for its host, or for an operator to reassign it, which is possible only once the host is
-            // declared down.
+            // The host that serves the volume is down. Stop the NBD export as an operator would, which is possible only
+            // once the pool has declared the host down.
             let stop = VolumeCommand::StopServingVolume { volume: id };
             if !self.is_served_by_lost_host(id) || self.apply("user-ann", stop.into()).is_err() {
                 return Ok(false);
@@ -59,7 +59,8 @@ impl World {
         if self.state.volumes.get(&id).is_some_and(|it| it.service.as_ref().is_none_or(|it| it.nbd.is_none()))
         {
             let serve = VolumeCommand::ServeVolume { volume: id, host: *host, listen };
-            // Tolerate a rejection: its cause is removed at the end of the simulation run.
+            // The pool may refuse to export the volume. Tolerate that: the cause is removed at the end of the
+            // simulation run.
             if self.apply("user-ann", serve.into()).is_err() {
                 return Ok(false);
             }
@@ -67,8 +68,8 @@ impl World {
         if self.wait_for_volume(id, is_open) {
             return Ok(true);
         }
-        // The client may time out before the pool has declared an absent host down, so wait until the pool can name a
-        // cause.
+        // Opening may time out before the pool has declared an unreachable host down, so wait until the pool can say
+        // why the volume is unavailable.
         let has_cause = |world: &Self| {
             world.state.volumes.get(&id).is_none_or(|volume| world.state.why_unavailable(volume).is_some())
         };
@@ -88,7 +89,7 @@ impl World {
         Err(format!("{id} can't be opened, and nothing is missing: {}; {service:?}", self.describe(id)))
     }
 
-    /// Returns whether a volume has a replica on the damaged disk.
+    /// Returns whether a volume has a replica in the store that the simulation has damaged.
     pub(crate) fn may_be_damaged(&self, id: VolumeId) -> bool {
         let has_it = |store: &StoreId| {
             self.state.volumes.get(&id).is_some_and(|volume| volume.replicas.contains(store))
@@ -121,7 +122,8 @@ impl World {
         runs: impl Iterator<Item = Range<u64>>,
         zero: bool,
     ) -> Result<(), String> {
-        // Skip the write if a revert is pending: it waits for this unreachable process and will discard its writes.
+        // Skip the write while a revert of the volume is pending. The revert is waiting for the volume's unreachable
+        // process, and will discard whatever that process writes.
         let rewriting = self.state.volumes.get(&id).and_then(|volume| volume.rewriting.as_ref());
         let is_taken_back =
             rewriting.is_some_and(|rewriting| matches!(rewriting.work, VolumeWork::Revert { .. }));
@@ -130,7 +132,7 @@ impl World {
         }
         let is_done = |reply: Option<Reply>| match reply {
             Some(Reply::Done(Ok(()))) => true,
-            // Too few replicas are available, or the volume process has exited.
+            // A write fails or gets no reply if too few replicas are available or the volume process has exited.
             Some(Reply::Done(Err(_))) | None => false,
             reply => panic!("{id}: {reply:?}"),
         };
@@ -199,14 +201,15 @@ impl World {
                     let wrong = format!("holds {found} in block {at}, it was written with {wanted:?}");
                     return Err(format!("{id} {view:?} {wrong}; {}", self.describe(id)));
                 }
-                // Once a block has been read, the value found is the only one that later reads may return.
+                // The block may have had several valid contents, but all later reads must return the one just read.
                 *wanted = vec![found];
             }
         }
         self.check_replica_contents(id).map(|()| true)
     }
 
-    /// Reads a view block by block; only damaged blocks may fail. Returns whether the volume stayed open.
+    /// Reads a volume or snapshot block by block and compares it with the expected content. Only blocks that the
+    /// simulation has damaged may fail. Returns whether the volume stayed open.
     fn check_blocks(&mut self, id: VolumeId, view: View) -> Result<bool, String> {
         for block in 0..BLOCKS {
             let reply = self.ask(id, Command::Read { view, first: BlockIndex(block), count: 1 });
@@ -245,9 +248,9 @@ impl World {
         self.check_replica_contents_at(id, |_| true)
     }
 
-    /// Verifies the replicas of every volume, open or not, whose in-sync set has changed. Replicas on a deliberately
-    /// damaged store are skipped until their volume is next opened, because data loss shows only then. Clones created
-    /// on that store after the damage are verified.
+    /// Verifies the replicas of every volume, open or not, whose in-sync set has changed. A replica on a deliberately
+    /// damaged store is skipped until its volume is next opened, because only then is the data loss detected. This
+    /// exemption doesn't cover clones created after the damage.
     pub(crate) fn check_changed_isrs(&mut self) -> Result<(), String> {
         let has_changed =
             |volume: &&Volume| self.checked_isr_versions.get(&volume.id) != Some(&volume.isr_version);
@@ -279,7 +282,8 @@ impl World {
         let (Some(volume), Some(guest)) = (self.state.volumes.get(&id), self.guests.get(&id)) else {
             return Ok(());
         };
-        // The in-sync set comes from a backup and is not valid until the replica inventory completes.
+        // Skip the check until the replica inventory completes: before that, the in-sync set is only the one from the
+        // backup.
         if self.state.awaits_inventory(id) {
             return Ok(());
         }
@@ -319,12 +323,12 @@ impl World {
                     }
                     let block = block.map_err(|error| format!("{}: block {at}: {error}", what()))?;
                     let found = block.data.map_or(0, |data| content_of(&data));
-                    // Block versions must agree across replicas, because a resync relies on them whichever replica is
-                    // its source.
+                    // Check that all replicas have the same version of each block, because a resync compares versions
+                    // and may use any replica as its source.
                     let place = (tail.epoch, tail.sequence, number, at, found);
                     let (other, version) = *versions.entry(place).or_insert((store, block.version));
-                    // Tolerate differing versions of a clone's inherited blocks: a replica that shares its origin's
-                    // blocks may not know in which epoch the clone was made.
+                    // Let replicas disagree on the version of a block that a clone inherited from its origin. A replica
+                    // that shares the origin's blocks may not know in which epoch the clone was made.
                     let is_inherited = version.sequence.0 == 1 && block.version.sequence.0 == 1;
                     if found != 0 && version != block.version && !(is_inherited && volume.origin.is_some()) {
                         let (what, here) = (what(), block.version);

@@ -79,7 +79,7 @@ impl World {
             if !is_first {
                 return;
             }
-            // The disk is an outdated copy of the store: a new log id invalidates its replicas.
+            // The disk holds an outdated copy of the store, so give it a new log ID, which invalidates its replicas.
             slot.drive.log = fresh;
         }
         slot.drive.openings += 1;
@@ -91,7 +91,7 @@ impl World {
         self.connect_to(store);
     }
 
-    /// Connects all owners that have requested a connection to `store`.
+    /// Connects `store` to every volume owner that has requested a connection to it.
     fn connect_to(&mut self, store: StoreId) {
         let wants = self.processes.iter().filter(|(_, process)| process.routes.contains(&store));
         for volume in wants.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -174,7 +174,8 @@ impl World {
         }
     }
 
-    /// Detaches a disk that is no longer in the pool state. The disk is put aside if it still holds volumes.
+    /// Detaches a disk that is no longer in the pool state. If it still holds volumes, the simulation keeps it in its
+    /// stash of unplugged disks.
     fn detach_disk(&mut self, store: StoreId) {
         let freed = self.settle(store);
         freed.into_iter().for_each(|volume| self.free(store, volume));
@@ -188,8 +189,8 @@ impl World {
         }
     }
 
-    /// Records the volumes that a store keeps although the pool state doesn't list them, and returns the volumes to
-    /// free.
+    /// Updates a store's record of lost-found volumes, which it keeps although the pool state doesn't list them.
+    /// Returns the volumes that the store should free.
     fn settle(&mut self, store: StoreId) -> Vec<VolumeId> {
         let Some(slot) = self.slot(store) else { return Vec::new() };
         let Some(engine) = &slot.engine else { return Vec::new() };
@@ -221,7 +222,7 @@ impl World {
             let _ = self.apply(&principal, VolumeCommand::RemoveFromIsr(statement.change).into());
         }
         if !present.account(&self.state).iter().any(|statement| statement.is_due_first) {
-            // The simulation never resizes volumes, so no size is reported.
+            // Report each replica's volume size as 0 (unknown), since the simulation never resizes volumes.
             let describe = |volume| {
                 let engine = self.slot(store)?.engine.as_ref()?;
                 Some(reported(volume, engine.reader().progress(volume)?, ByteCount(0)))

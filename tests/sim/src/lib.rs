@@ -57,8 +57,8 @@ use std::time::{Duration, Instant};
 use storage::simulation::histories::{NO_END, catch_panics, shorten, with_time_limit};
 use storage::simulation::random::Random;
 
-/// Choices for the maximum number of steps in a history, beyond the first ten. Most bugs show within a few steps; some
-/// need hundreds.
+/// Each simulation run picks one of these bounds on its number of steps beyond the first ten. Most bugs show within a
+/// few steps; some need hundreds.
 const LENGTHS: [u64; 20] = [5, 5, 5, 5, 5, 15, 15, 15, 15, 15, 30, 30, 30, 30, 60, 60, 60, 120, 120, 500];
 
 /// Generates the steps of the history for `seed`.
@@ -89,11 +89,11 @@ pub fn run(seed: u64, steps: &[Step]) -> Result<(), String> {
 /// Timeout after which a history counts as non-terminating. Most histories take a fraction of a second.
 const ENDLESS: Duration = Duration::from_secs(10);
 
-/// If a simulation run times out with a safety rule disabled, it must finish within this time with the rule enabled;
-/// otherwise it counts as merely slow.
+/// Time limit for rerunning, with the safety rule enabled, a simulation that timed out with the rule disabled. If the
+/// rerun exceeds it, the simulation is just slow, and the timeout is not blamed on the rule.
 const SHORT: Duration = Duration::from_secs(2);
 
-/// Runs a history with `rule` disabled, and reports a failure only if the history passes with the rule enabled.
+/// Runs a simulation with `rule` disabled. A failure is reported only if the same run passes with the rule enabled.
 fn compare(rule: Rule, play: impl Fn() -> Result<(), String>) -> Result<(), String> {
     let result = rule.taken_out(|| with_time_limit(ENDLESS, &play));
     let Err(error) = &result else { return Ok(()) };
@@ -101,7 +101,7 @@ fn compare(rule: Rule, play: impl Fn() -> Result<(), String>) -> Result<(), Stri
     if with_time_limit(time, &play).is_ok() { result } else { Ok(()) }
 }
 
-/// State shared by the threads of a seed search.
+/// State shared by the threads that search for a seed whose simulation run fails.
 struct SearchState {
     next: AtomicU64,
     end: u64,
@@ -167,9 +167,9 @@ pub fn search(first: u64, seeds: u64, time: Duration, without: Option<Rule>) -> 
 /// Result of a seed search.
 #[derive(Debug)]
 pub struct Search {
-    /// Number of simulation runs (histories) that the search started.
+    /// Number of simulation runs that the seed search started.
     pub histories: u64,
-    /// Elapsed time of the seed search.
+    /// Time spent running simulations in search of a failing seed.
     pub took: Duration,
     /// Seed and error message of a failed history, if any.
     pub found: Option<(u64, String)>,
@@ -186,13 +186,13 @@ pub fn explain(seed: u64, error: &str) -> Finding {
     Finding { seed, error, steps }
 }
 
-/// A failing history, with the steps that reproduce it.
+/// A failed simulation run, with the steps that reproduce the failure.
 #[derive(Debug, Clone)]
 pub struct Finding {
     /// Random seed of the failing simulation run.
     pub seed: u64,
     pub error: String,
-    /// Steps that reproduce the failure.
+    /// The simulation steps that reproduce the failure.
     pub steps: Vec<Step>,
 }
 

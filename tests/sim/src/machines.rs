@@ -191,8 +191,8 @@ impl World {
                     self.snapshot_disks(host, key, snapshot);
                 }
             }
-            // Ignore these actions: the simulation never pauses a VM, and volumes without a VM have their own
-            // processes.
+            // The simulation doesn't run these actions here: it never pauses a VM, and it simulates the processes of
+            // volumes without a VM separately.
             HostAction::Pause { .. }
             | HostAction::Resume { .. }
             | HostAction::Work { .. }
@@ -304,7 +304,8 @@ impl World {
 
     /// Waits until the guest of a VM can write to `disk`. Returns `false` on timeout.
     pub(crate) fn guest_runs(&mut self, vm: VmId, disk: VolumeId) -> bool {
-        // A VM starts only when all its disks are available, so wait on a stuck disk if there is one.
+        // A VM starts only when all its disks are available, so if one of them is stuck, wait for that disk instead of
+        // `disk`.
         let stuck = self.disks_of(vm).into_iter().find(|other| self.is_stuck(*other));
         self.wait_for_volume(stuck.unwrap_or(disk), |world| {
             let known = world.state.vms.get(&vm);
@@ -313,7 +314,8 @@ impl World {
         })
     }
 
-    /// Verifies a disk of a VM that can't run because one of its disks is unavailable. Stops the VM first.
+    /// If volume `id` belongs to a VM that can't run because some disk is unavailable, stops that VM and verifies the
+    /// volume. Returns whether it was verified.
     pub(crate) fn check_without_vm(&mut self, id: VolumeId) -> Result<bool, String> {
         let is_missing = |disk: &VolumeId| {
             let volume = self.state.volumes.get(disk);

@@ -62,7 +62,7 @@ impl Memory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the pages that a guest touches during boot.
+    /// Simulates a guest's boot by writing to the first `BOOT_PAGES` pages.
     pub fn boot(&self, number: u64) {
         let mut content = self.content();
         (0..BOOT_PAGES).for_each(|page| content.write(page, number + page));
@@ -81,7 +81,7 @@ impl Memory {
         }
     }
 
-    /// Locks the memory for the migration engine, after applying one queued guest write.
+    /// Applies one queued guest write, then returns the locked guest memory for the migration engine to access.
     fn content_after_write(&self) -> MutexGuard<'_, Content> {
         let mut content = self.content();
         if let Some((page, number)) = content.pending_writes.pop() {
@@ -109,7 +109,8 @@ impl Memory {
         self.first_differing_page(other).map(|page| format!("page {page}"))
     }
 
-    /// Returns the first page that differs in `other`, ignoring pages that are missing or dirty in `other`.
+    /// Returns the first page whose content differs between `self` and `other`, ignoring pages that are missing or
+    /// dirty in `other`.
     pub fn first_differing_page(&self, other: &Self) -> Option<usize> {
         let (here, there) = (self.content(), other.content());
         let counts = |page: usize| {
@@ -206,7 +207,8 @@ impl TargetVm for Memory {
         Ok(())
     }
 
-    /// Ignores the fault sink: `World` reports the guest's page faults itself.
+    /// Marks the `missing` pages as not resident for post-copy. The fault sink is unused, because `World` reports the
+    /// guest's page faults itself.
     fn begin_on_demand(&self, missing: &PageBitmap, _: FaultSink) -> Result<(), VmError> {
         let mut content = self.content();
         for page in (0..PAGES).map(PageIndex).filter(|page| missing.contains(*page)) {

@@ -53,30 +53,31 @@ pub enum Mistake {
     StoreEmptied,
     /// A host starts with an outdated copy of its data directory, and is then replaced.
     OldDataFolder,
-    /// The disks of a host are copied to another machine, and both start.
+    /// A host's disks are copied to another machine, and both machines are started as that host.
     HostCloned,
     /// The pool is recovered from an old backup.
     OldBackup,
-    /// The pool is recovered although nothing was lost; the recovery is interrupted and then repeated twice.
+    /// An operator runs a needless pool recovery, which is interrupted and then repeated twice.
     RecoveredTwice,
     /// A pool recovery is started with the name of a host that never existed.
     RecoveryWithWrongName,
-    /// A recovery is started with only a removed host, or no host, as the survivor.
+    /// A pool recovery is started with a list of surviving hosts that is empty or names only a removed host.
     RecoveryFromWrongHost,
-    /// A host is given another host's address, then a new address, then its original one.
+    /// The operator changes a host's address three times: to another host's address, to a new address, and back to the
+    /// original one.
     HostReaddressed,
     /// A host joins, is never started, and is removed later.
     HostNeverStarted,
     /// The leader starts with a wrong clock, which is corrected later.
     WrongClock,
-    /// A command is given only a prefix of an object's name.
+    /// The operator refers to an object by only a prefix of its name.
     NamesArePrefixes,
     /// A client disconnects in the middle of an operation.
     ClientInterrupted,
 }
 
 impl Mistake {
-    /// Every kind of mistake.
+    /// Every kind of operator mistake that the simulation can inject.
     pub const ALL: [Self; 16] = [
         Self::DiskNotMounted,
         Self::DiskReplaced,
@@ -185,7 +186,7 @@ impl World {
                 let volume = self.state.volumes.get(&id).map(|it| (&it.replicas, &it.isr, &it.service));
                 return Err(format!("{id} has not all its copies: {volume:?}"));
             }
-            // Retry once: a client may have just asked to close the volume.
+            // Retry the read check once, because a client may just have asked to close the volume.
             if !self.check(id)? {
                 self.wait(MOMENT);
                 if !self.check(id)? {
@@ -295,8 +296,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs an action that destroys replicated data. Volumes that the pool no longer knows may lose their only replica,
-    /// so they stop being tracked.
+    /// Runs `act`, a simulated mistake that destroys replicas. Volumes that are missing from the recovered pool state
+    /// may lose their only replica by it; the simulation then stops checking that their data is kept.
     fn destroy(&mut self, act: impl FnOnce(&mut Self) -> Result<(), String>) -> Result<(), String> {
         let unknown = std::mem::take(&mut self.stash.unknown);
         if let Some(gone) = unknown.iter().find(|id| !self.is_stored(**id)) {
@@ -318,12 +319,12 @@ impl World {
         disk.map(|disk| disk.id).ok_or_else(|| format!("{host} has no further disk"))
     }
 
-    /// Discards the disk that was removed from a slot.
+    /// Permanently discards the simulated drive of `store` that was previously unplugged from its host.
     fn throw_away(&mut self, store: StoreId) {
         self.stash.drives.remove(&store);
     }
 
-    /// Records the next start of a host in the pool state, as its daemon would.
+    /// Increments a host's count of daemon starts in the pool state, as its daemon would.
     fn count_start(&mut self, host: HostId, attempt: u64) -> Result<u64, String> {
         let start = self.state.hosts.get(&host).map_or(0, |host| host.starts) + 1;
         self.must(HostCommand::CountStart { host, start, attempt })?;
@@ -334,8 +335,8 @@ impl World {
         self.state.hosts.get(&host).map(|host| host.counted(start, attempt))
     }
 
-    /// Starts a second machine from copies of a host's disks. Both record the same start number, so the duplicate must
-    /// be detected.
+    /// Simulates a second machine booted from copies of a host's disks. Both daemons record the same start counter
+    /// value, and the pool must tell them apart.
     fn clone_host(&mut self, host: HostId) -> Result<(), String> {
         self.with_power_off(host, |world| {
             let Some(host) = world.hosts.get_mut(&host) else { return };
@@ -395,8 +396,8 @@ impl World {
         }
     }
 
-    /// Checks that a host that joins but never serves blocks nothing, gets no replicas and can be removed. Returns the
-    /// id of the removed host.
+    /// Joins a host that never starts its block store, and checks that it does not hold up clients, gets no replicas
+    /// and can be removed. Returns the id of the removed host.
     fn join_idle(&mut self) -> Result<HostId, String> {
         let id = self.join()?;
         self.wait(MOMENT);
@@ -464,8 +465,7 @@ impl World {
             self.end_processes_at(host);
             let end = ServiceEnd::Died { problem: "its process died".to_owned() };
             let report = VolumeCommand::VolumeServiceEnded { volume, epoch, end };
-            // Ignore a rejection of the `VolumeServiceEnded` report: the volume process may already have been due to
-            // end.
+            // Ignore a rejection of this report, which can happen if the volume process was already due to end.
             let _ = self.apply_with_skew(offset_ms, &host.to_string(), report.into());
         }
         for command in plan(&self.state, &LeaderView::at(self.now_ms().saturating_add_signed(offset_ms))) {
@@ -473,7 +473,7 @@ impl World {
         }
     }
 
-    /// Commits an entry with a timestamp that is off by `offset_ms`.
+    /// Applies a command to the pool state as a log entry whose timestamp is skewed by `offset_ms`.
     fn apply_with_skew(
         &mut self,
         offset_ms: i64,
@@ -508,7 +508,8 @@ impl World {
         made.into_iter().try_for_each(|volume| self.must(VolumeCommand::DeleteVolume { volume }).map(drop))
     }
 
-    /// Starts an operation on a random volume and closes the volume shortly afterwards.
+    /// Simulates an interrupted client: starts an operation on a random volume and closes the volume shortly
+    /// afterwards.
     fn interrupt_client(&mut self) {
         let volumes: Vec<VolumeId> = self.guests.keys().copied().collect();
         if volumes.is_empty() {
@@ -542,7 +543,8 @@ impl World {
         for _ in 0..self.random.below(3) {
             self.tick();
         }
-        // Ignore a rejection: while a snapshot is in progress, the volume can't be closed and stays open.
+        // Ignore a rejection: the pool refuses to stop serving the volume while a snapshot is in progress, and the
+        // volume then stays open.
         let _ = self.apply("user-ann", VolumeCommand::StopServingVolume { volume }.into());
     }
 

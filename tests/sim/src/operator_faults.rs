@@ -43,9 +43,9 @@ impl World {
         });
     }
 
-    /// Allows stale contents for volumes whose operator-chosen replica is on a disk that is unplugged before it has
-    /// reported to a recovered pool. A recovered state that predates the choice is consistent with the remaining disks,
-    /// so the loss of later writes can't be detected.
+    /// Lets the checker accept stale data for volumes whose operator-chosen replica is on a disk that is unplugged
+    /// before it reports to the recovered pool. If the recovered state predates the operator's choice, it is consistent
+    /// with the remaining disks, so the pool can't detect that later writes were lost.
     fn take_choices_back(&mut self, store: StoreId) {
         let log = self.slot(store).map(|slot| slot.drive.log);
         let is_unheard = self.state.wants_report(store, &self.incarnation_of(store));
@@ -74,7 +74,8 @@ impl World {
         });
     }
 
-    /// Clones a store's disk. If a clone already exists, swaps that stale clone in and sets the original disk aside.
+    /// Saves a copy of a store's disk. If a saved copy already exists, installs that outdated copy in place of the disk
+    /// instead, and sets the real disk aside.
     pub(crate) fn copy_or_put_back(&mut self, store: StoreId) {
         let host = self.home(store);
         let Some(copy) = self.stash.copies.remove(&store) else {
@@ -124,7 +125,7 @@ impl World {
             Some(backup) if from != Source::Newest => backup.clone(),
             _ => newest.clone(),
         };
-        // Recoveries across a change of membership are not simulated.
+        // Skip the recovery if the pool's hosts have changed since the backup; that case is not simulated.
         let members = |state: &PoolState| state.members().map(|host| host.id).collect::<Vec<_>>();
         let survivors = members(&state);
         if survivors != members(&newest) {
@@ -147,7 +148,8 @@ impl World {
             self.end_processes_at(*host);
         }
         self.state = recovered;
-        // Forget the operations that were in progress, because the recovered state doesn't contain them.
+        // Drop the simulation's records of operations in progress, because the recovered pool state doesn't contain
+        // them.
         self.pending_reverts.clear();
         self.backup_in = None;
         self.clear_migrations();
@@ -159,7 +161,7 @@ impl World {
         }
         let gone: Vec<VolumeId> =
             self.guests.keys().copied().filter(|id| !self.state.volumes.contains(id)).collect();
-        // Accept stale data in the volumes for which the pool recovery has warned the operator about it.
+        // Let guests read stale data from the volumes that the pool recovery reported to the operator as stale.
         for volume in self.state.volumes.values().filter(|it| losses.stale_volumes.contains(&it.name)) {
             if let Some(guest) = self.guests.get_mut(&volume.id) {
                 guest.allow_stale();
@@ -167,15 +169,16 @@ impl World {
         }
         for id in gone {
             self.guests.remove(&id);
-            // A volume that was never opened has no stored data to preserve.
+            // Remember the stored data of each volume that the recovered state lacks. A volume that was never opened
+            // has none.
             self.stash.unknown.extend(stored.get(&id));
         }
         up.into_iter().for_each(|host| self.start(host));
         Ok(())
     }
 
-    /// Returns the replica inventories of a host's stores, as `poold recover` reads them. Sizes are omitted because the
-    /// simulation never resizes volumes.
+    /// Returns the replica inventories of a host's stores, as `poold recover` reads them. Volume sizes are omitted
+    /// because the simulation never resizes volumes.
     fn inventories(&self, host: HostId) -> Vec<StoreInventory> {
         let inventory = |(store, slot): (&StoreId, &Slot)| {
             let reader = slot.engine.as_ref()?.reader();
@@ -202,7 +205,7 @@ impl World {
         if !is_lost(self) {
             return;
         }
-        // Stop serving the volume first, because clients that wait for a lost volume can't make progress.
+        // Stop the volume's NBD export first, because its clients can't make progress while the volume is lost.
         self.ask_pool(VolumeCommand::StopServingVolume { volume: id });
         self.wait(Duration::from_secs(1));
         let Some(volume) = self.state.volumes.get(&id).filter(|_| is_lost(self)) else { return };
@@ -240,8 +243,9 @@ impl World {
         guest.snapshots.retain(|snapshot, _| self.state.snapshots.contains(snapshot));
     }
 
-    /// Relaxes the volumes' expected contents when a recovered pool stops waiting for a store's replica inventory. The
-    /// store may hold newer replicas than the recovered state knows, and those are lost even if it returns.
+    /// Lets the simulation accept stale volume contents once a recovered pool stops waiting for `store`'s replica
+    /// inventory. That store may hold newer data than the recovered state knows of, and the data is lost even if the
+    /// store returns.
     pub(crate) fn note_given_up(&mut self, store: StoreId) {
         let is_named =
             |volume: &Volume| volume.replicas.contains(&store) || volume.unclaimed_at.contains(&store);

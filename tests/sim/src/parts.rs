@@ -44,7 +44,7 @@ impl Guest {
         self.snapshots.clear();
     }
 
-    /// Returns whether the volume and its snapshots are expected to contain only zeros.
+    /// Returns whether the simulation expects the volume and all its snapshots to contain only zeros.
     pub fn is_blank(&self) -> bool {
         self.live.iter().chain(self.snapshots.values().flatten()).flatten().all(|content| *content == 0)
     }
@@ -73,8 +73,8 @@ pub struct Drive {
 }
 
 impl Drive {
-    /// Creates an empty disk. Every second disk has ample free space, because garbage collection dominates the run time
-    /// of long histories and need not be exercised equally on all replicas.
+    /// Creates an empty simulated disk. Every other disk gets ample free space, to save time: garbage collection
+    /// dominates long runs and needn't be exercised on all replicas.
     pub fn blank(log: u64, label: Option<StoreId>) -> Self {
         let disk = SimDisk::with_deferred_reads(log);
         let disk = if log.is_multiple_of(2) { disk } else { disk.roomy() };
@@ -100,9 +100,9 @@ pub struct Host {
     pub slots: BTreeMap<StoreId, Slot>,
     /// Open count of each block store on this host by log id, as recorded in the host's data directory.
     pub openings: BTreeMap<u64, u64>,
-    /// State revision and time of the host's last pass over its stores.
+    /// Pool state revision and simulated time at which the host last checked its stores against the pool state.
     pub last_poll: (u64, Duration),
-    /// Imports that the host's daemon has begun since its last start.
+    /// Transfer keys of the volume imports that this host's daemon has begun since it last started.
     pub imports: BTreeSet<TransferKey>,
 }
 
@@ -127,9 +127,9 @@ impl Host {
 /// Disks and backups that simulated operators have set aside, and per-volume facts for the invariant checks.
 #[derive(Default)]
 pub struct Stash {
-    /// Unplugged disks, keyed by the slot that they belong in.
+    /// Disks that have been unplugged from their hosts, by the store that they belong to.
     pub drives: BTreeMap<StoreId, Drive>,
-    /// Disks that belong in no host's disk slot, such as temporary replacements.
+    /// Set-aside disks that don't belong to any host's slot, such as ones that served as temporary replacements.
     pub aside: Vec<Drive>,
     /// Outdated copies of hosts' disks, by store.
     pub copies: BTreeMap<StoreId, Drive>,
@@ -139,17 +139,17 @@ pub struct Stash {
     pub unknown: Vec<VolumeId>,
     /// Volumes that an operator recovered from a chosen replica, each with the log id of that replica's disk.
     pub chosen: Vec<(VolumeId, u64)>,
-    /// The content with which each full clone is filled.
+    /// For each volume that is a full clone, the source content that is copied into it.
     pub sources: BTreeMap<VolumeId, Vec<u64>>,
-    /// Volumes that had a replica on a disk when it got random damage.
+    /// Volumes that had a replica on a disk at the time that the simulation corrupted that disk at random.
     pub exposed: BTreeSet<VolumeId>,
     /// Linked clones and their origins.
     pub linked: BTreeSet<VolumeId>,
 }
 
 impl Stash {
-    /// Stores an unplugged disk. The first disk removed from a slot is its original; later ones were temporary
-    /// replacements.
+    /// Keeps a disk that was unplugged from `store`. The first such disk is remembered as the store's original; later
+    /// ones were temporary replacements and are set aside.
     pub fn keep(&mut self, store: StoreId, drive: Drive) {
         match self.drives.entry(store) {
             Entry::Vacant(place) => _ = place.insert(drive),
@@ -157,7 +157,7 @@ impl Stash {
         }
     }
 
-    /// Sets aside a disk that will not be plugged in again.
+    /// Stores a removed disk that the simulation will never plug in again.
     pub fn put_aside(&mut self, drive: Drive) {
         self.aside.push(drive);
     }
@@ -185,19 +185,21 @@ pub struct Process {
     pub opening: CommandId,
     pub work: Option<(CommandId, VolumeWork)>,
     pub config: VolumeConfig,
-    /// Number of full-clone commands that the process has received, and the id of the last one.
+    /// Number of full-clone commands that this simulated process has received, and the id of the last one.
     pub copied: (usize, Option<CommandId>),
 }
 
-/// A VM revert that may or may not have completed.
+/// A revert of a VM to a snapshot, whose outcome the simulation has not yet observed on every disk.
 pub struct PendingRevert {
-    /// For each disk that has not been read since the revert: its contents before the revert and in the snapshot.
+    /// Maps each disk that has not been read since the revert to (its contents before the revert, its contents in the
+    /// snapshot).
     pub disks: BTreeMap<VolumeId, (Vec<Block>, Vec<Block>)>,
-    /// A disk that has been read since the revert, and whether it was reverted.
+    /// A disk that has been read since the VM revert, and whether it had the snapshot's contents. All other disks must
+    /// match.
     pub seen: Option<(VolumeId, bool)>,
 }
 
-/// The waiter for the completion of a store operation.
+/// Identifies the connection that awaits a store operation's completion, and the kind of response that it expects.
 #[derive(Debug, Clone, Copy)]
 pub struct Waiter {
     pub conn: Generation,
@@ -215,8 +217,8 @@ pub struct Conn {
 /// The state from which a pool is recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// Recover from the newest pool state.
+    /// The newest pool state, rather than a backup.
     Newest,
-    /// A backup of the pool state; the host that runs the recovery may also have the newest state.
+    /// Recover from a backup of the pool state. The host that runs the recovery may also still have the newest state.
     Backup,
 }

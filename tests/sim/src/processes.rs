@@ -104,7 +104,8 @@ impl World {
         self.run_machines();
     }
 
-    /// Returns whether any owner has a result that its host must report.
+    /// Returns whether any volume owner has finished opening its volume or performing an operation, and its host has
+    /// yet to report that to the pool.
     pub(crate) fn has_pending_reports(&self) -> bool {
         let is_reported = |process: &Process| {
             let of_work = process.work.is_some_and(|(number, _)| process.replies.contains_key(&number));
@@ -134,7 +135,7 @@ impl World {
         let WorkloadKind::Volume(volume, _) = workload.kind else { return };
         let (epoch, config) = (volume.epoch, config_of(self, volume));
         let is_due = workload.is_due(&self.state.settings.timing, self.now_ms());
-        // Only a running daemon can start processes or report on them.
+        // Do nothing while the host is down, since only its daemon can start processes or report their state.
         if self.hosts.get(&host).is_none_or(|it| it.down_since.is_some()) {
             return;
         }
@@ -153,7 +154,8 @@ impl World {
                     let end = ServiceEnd::Died { problem: "its process died".into() };
                     report(self, VolumeCommand::VolumeServiceEnded { volume: id, epoch, end });
                 }
-                // The daemon starts no process until the replica inventory has identified the newest replica.
+                // Like the daemon, start no volume process until the replica inventory has identified the newest
+                // replica.
                 _ if is_due && !self.state.awaits_inventory(id) => {
                     self.begin(id, host, config, ActivationStart::Recover);
                 }
@@ -185,8 +187,8 @@ impl World {
         self.continue_full_clone(id, host);
     }
 
-    /// Relaxes the expected contents of a volume that is opened without an undamaged in-sync replica. A damaged log
-    /// tail looks like a torn write, so the loss can be detected only by comparison with another replica.
+    /// Lets the guest's checker accept stale data if a volume is opened without an undamaged in-sync replica. A damaged
+    /// log tail looks like a torn write, so only a comparison with another replica could detect the lost writes.
     fn settle_doubts(&mut self, id: VolumeId, config: &VolumeConfig) {
         if !self.doubted.remove(&id) {
             return;
@@ -279,7 +281,7 @@ impl World {
             process.is_none_or(|process| process.replies.contains_key(&number))
         };
         if !self.wait_for_volume(id, is_over) {
-            // On timeout, kill the owner so that the command can't take effect later.
+            // The command timed out. Kill the volume's owner, so that the command can't take effect later.
             match self.user_of(id) {
                 Some(vm) => self.kill_vm(vm),
                 None => self.end(id),

@@ -50,7 +50,8 @@ impl World {
         else {
             return;
         };
-        // Record the contents only on timely success: a delayed snapshot would include later writes.
+        // Record the snapshot's expected contents only if its task succeeds in time. A delayed snapshot would include
+        // later writes.
         if self.succeeds(task, &disks) {
             self.record_vm_snapshot(VmSnapshotId(task.0));
         }
@@ -65,7 +66,7 @@ impl World {
         }
     }
 
-    /// Waits for a task that depends on these volumes, and returns whether it succeeded in time.
+    /// Waits for `task`, which operates on the volumes `disks`, and returns whether it succeeded in time.
     fn succeeds(&mut self, task: TaskId, disks: &[VolumeId]) -> bool {
         let is_over = |world: &Self| world.state.tasks.get(&task).is_none_or(|task| !task.is_running());
         disks.iter().all(|disk| self.wait_for_volume(*disk, is_over))
@@ -87,7 +88,7 @@ impl World {
             Some((disk, self.guests.get(&disk)?.snapshots.get(&part)?.clone()))
         };
         let contents: Option<BTreeMap<VolumeId, Vec<Block>>> = parts.map(content).collect();
-        // Skip the revert if the snapshot's contents were never recorded, since it couldn't be verified.
+        // Skip the revert if the test never recorded the snapshot's contents, since the result couldn't be verified.
         let Some(contents) = contents else { return };
         let revert = VmCommand::RevertVm { snapshot: to, only_common: true };
         let Some(Outcome::Task(task)) = self.ask_pool(revert) else { return };
@@ -107,8 +108,8 @@ impl World {
             || self.ask_pool(stop).is_some() && self.wait_for(|world| is_stopped(world.state.vms.get(&vm)))
     }
 
-    /// Sets the expected contents of reverted disks. If the revert has not completed, both the old and the new contents
-    /// are valid.
+    /// Sets the contents that the simulation expects on reverted disks. If the revert has not completed, it accepts
+    /// both the old and the new contents.
     fn record_revert(&mut self, contents: BTreeMap<VolumeId, Vec<Block>>, is_done: bool) {
         let mut turn = PendingRevert { disks: BTreeMap::new(), seen: None };
         for (disk, then) in contents {
@@ -133,7 +134,7 @@ impl World {
         }
     }
 
-    /// Removes a volume from the pending reverts because another operation changes it.
+    /// Stops tracking a volume in the pending snapshot reverts, because another operation is changing the volume.
     pub(crate) fn forget_pending_reverts(&mut self, id: VolumeId) {
         for turn in &mut self.pending_reverts {
             turn.disks.remove(&id);
@@ -153,7 +154,8 @@ impl World {
             for (bytes, ((before, then), live)) in data.chunks_exact(BLOCK_BYTES).zip(blocks) {
                 let found = content_of(bytes);
                 let has_gone_back = is_expected(then, found);
-                // Skip blocks that may hold any content or that are the same with and without the revert.
+                // Skip a block that can't show whether the disk was reverted: its expected content is unknown, or the
+                // data read fits both outcomes or neither.
                 if live.is_empty()
                     || self.damaged_store.is_some()
                     || has_gone_back == is_expected(before, found)
@@ -181,7 +183,8 @@ impl World {
         if self.ask_pool(VmCommand::DeleteVmSnapshot { snapshot }).is_none() {
             return;
         }
-        // Drop the expected contents now, because a recovery from an old backup may list these snapshots again.
+        // Drop the disk snapshots' expected contents right away, because a recovery from an old backup may list the
+        // deleted snapshots again.
         for (disk, part) in parts {
             if let Some(guest) = self.guests.get_mut(&disk) {
                 guest.snapshots.remove(&part);

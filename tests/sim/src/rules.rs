@@ -1,17 +1,18 @@
-//! Safety rules that can be disabled for a history.
+//! Safety rules that a simulation run can disable.
 
 /// A safety rule of the block store or of the pool state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// A safety rule of the block store, which protects volumes that share stores and layers or lets a resync finish.
+    /// A safety rule of the block store that protects volumes sharing stores and layers, or ensures that a resync
+    /// finishes.
     Store(storage::safety::Rule),
     /// A safety rule of the pool state machine.
     Pool(pool_state::safety::Rule),
 }
 
 impl Rule {
-    /// Returns all rules that this simulation can disable. Without any one of them, a search from any seed finds a
-    /// failure within a minute.
+    /// Returns all safety rules that this simulation can disable. With any one of them disabled, the simulation finds a
+    /// failure within a minute, whichever seed it starts from.
     pub fn all() -> impl Iterator<Item = Self> {
         use storage::safety::Rule::{FormerReplicasStopJoining, ResyncPassesDamage};
         let of_resyncs = [ResyncPassesDamage, FormerReplicasStopJoining];

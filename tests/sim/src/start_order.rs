@@ -1,8 +1,8 @@
-//! Start order of VM groups. Simulated guests have no agent, so each VM runs for a fixed delay before the next one
+//! Simulates start order groups. Simulated guests have no agent, so each VM runs for a fixed delay before the next one
 //! starts.
 //!
-//! Invariant, checked whenever a host starts or stops a VM: it never overtakes a VM that it must wait for, unless the
-//! wait has timed out.
+//! Invariant, checked whenever a host starts or stops a VM: the VM never starts or stops ahead of a VM that it must
+//! wait for, unless the wait has timed out.
 
 use crate::world::World;
 use pool_state::{
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Returns the VM that `vm` must currently wait for, if any.
+    /// Returns the VM that must start or stop before `vm` under its group's start order, if any.
     fn awaited_by(&self, vm: &Vm) -> Option<&Vm> {
         let now_ms = self.now_ms();
         let waited_ms = now_ms.checked_sub(vm.turn_since_ms).filter(|_| vm.turn_since_ms != 0)?;

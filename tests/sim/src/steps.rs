@@ -17,8 +17,8 @@ use types::{ByteCount, HostId, SnapshotId, StoreId, VmId, VolumeId};
 /// Maximum number of disks per host.
 const DISKS_MAX: usize = 3;
 
-/// Maximum number of snapshots per volume; enough for several merged maps. With hundreds, garbage collection and every
-/// check would need hundreds of lookups per block without covering anything new.
+/// Maximum number of snapshots per simulated volume; enough to need several merged maps. Hundreds would test nothing
+/// new, but would cost garbage collection and every check hundreds of lookups per block.
 const SNAPSHOTS_MAX: usize = 16;
 
 /// Choices for the number of pages damaged at once, from a single flipped bit to a worn area.
@@ -27,7 +27,8 @@ const DAMAGED_PAGES: [usize; 4] = [1, 1, 4, 16];
 /// Size of every simulated volume: the minimum volume size.
 const SIZE: ByteCount = ByteCount(1 << 20);
 
-/// One step of a history. Numeric fields that refer to objects are selectors among the existing objects.
+/// One step of a simulation run. Its numbers for volumes, snapshots and other objects are not ids; they select among
+/// the objects that exist when the step runs.
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
     /// Creates a volume.
@@ -42,7 +43,7 @@ pub enum Step {
     Discard { volume: usize },
     /// Corrupts one block in the given number of replicas.
     BadBlock { volume: usize, block: u64, replicas: usize },
-    /// Keeps the daemon that serves a volume down until its replicas have been replaced.
+    /// Stops the daemon that serves a volume, and keeps it down until the pool has replaced the volume's replicas.
     Outlast { volume: usize },
     /// Drains a host for maintenance.
     Drain { host: u64 },
@@ -50,7 +51,8 @@ pub enum Step {
     Restore,
     /// Fills a disk with unrelated data, or removes that data again.
     FillDisk { disk: usize },
-    /// Backs up the pool state after the given number of further Raft entries, in the middle of the next operation.
+    /// Schedules a pool state backup after `entries` more Raft entries, so that it lands in the middle of the next
+    /// operation.
     BackupSoon { entries: u64 },
     /// Creates a linked clone of a snapshot.
     Clone { volume: usize, snapshot: usize },
@@ -94,7 +96,7 @@ pub enum Step {
     KillVm { vm: usize },
     /// Puts all VMs into a start-order group and starts them.
     StartInOrder,
-    /// Stops the VMs of the start-order group in reverse order.
+    /// Stops the VMs of the group that `StartInOrder` created, in reverse start order.
     StopInOrder,
     /// Stops a daemon cleanly and restarts it after the given number of steps.
     Stop { host: u64, steps: u64 },
@@ -102,7 +104,7 @@ pub enum Step {
     Start { host: u64 },
     /// Kills a daemon and restarts it immediately.
     Kill { host: u64 },
-    /// Restarts a daemon and kills it again after the given number of messages.
+    /// Restarts a host's daemon, and kills it again after `messages` simulated messages.
     Interrupt { host: u64, messages: u64 },
     /// Cuts the power of a host, which may lose unsynced data, and restarts it.
     PowerCut { host: u64 },
@@ -122,11 +124,11 @@ pub enum Step {
     Rot { disk: usize },
     /// Unplugs a disk and puts an empty one in its slot.
     Unplug { disk: usize },
-    /// Plugs the original disk back into its slot.
+    /// Plugs a disk that was unplugged earlier back into its slot.
     Replug { disk: usize },
     /// Temporarily swaps two disks of different hosts.
     Exchange { disk: usize, other: usize },
-    /// Copies a disk, or plugs in the outdated copy made by an earlier step.
+    /// Makes a copy of a disk. If an earlier step already made one, plugs in that outdated copy instead.
     Copy { disk: usize },
     /// Recovers a volume from a replica chosen by the operator, if it has no valid in-sync replica.
     Choose { volume: usize, copy: usize },
@@ -139,7 +141,7 @@ pub enum Step {
 }
 
 impl World {
-    /// Resolves a volume selector. Even selectors pick the most recently used volume.
+    /// Maps a step's random index to a volume. An even index picks the most recently used volume.
     fn volume_at(&self, at: usize) -> Option<VolumeId> {
         let same = self.last_used.filter(|id| at.is_multiple_of(2) && self.guests.contains_key(id));
         same.or_else(|| self.guests.keys().nth(at / 2 % self.guests.len().max(1)).copied())
@@ -153,8 +155,8 @@ impl World {
         self.hosts.keys().nth(at as usize % self.hosts.len()).copied().unwrap_or(HostId(1))
     }
 
-    /// Resolves a store selector. Even selectors pick a store with a replica of the most recently used volume, so that
-    /// disk faults hit active data.
+    /// Maps a step's random index to a store. An even index picks a store with a replica of the most recently used
+    /// volume, so that disk faults hit active data.
     fn store_at(&self, at: usize) -> StoreId {
         let in_hand =
             self.last_used.filter(|_| at.is_multiple_of(2)).and_then(|id| self.state.volumes.get(&id));
@@ -165,8 +167,8 @@ impl World {
         stores[at / 2 % stores.len()]
     }
 
-    /// Resolves a snapshot selector to the latest, the oldest or an arbitrary snapshot, depending on its value modulo
-    /// 3.
+    /// Picks one of the volume's ready snapshots. `at % 3` selects the latest (0), the oldest (1) or an arbitrary one
+    /// (2).
     fn snapshot_at(&self, volume: VolumeId, at: usize) -> Option<SnapshotId> {
         let ready =
             self.state.snapshots_of(volume).filter(|it| matches!(it.state, SnapshotState::Ready { .. }));
@@ -181,7 +183,7 @@ impl World {
 
     /// Submits an operator command. Returns `None` if it is rejected, which changes nothing.
     pub(crate) fn ask_pool(&mut self, command: impl Into<Command>) -> Option<Outcome> {
-        // Like the daemon, wait briefly for stores that their hosts have not reported yet.
+        // Like the daemon, wait briefly until all hosts have reported their block stores before applying the command.
         let end = self.now + MOMENT;
         while self.state.awaits_stores() && self.now < end {
             self.tick();
@@ -260,7 +262,7 @@ impl World {
             Step::Exchange { disk, other } => {
                 let (one, other) = (self.store_at(disk), self.store_at(other));
                 if self.home(one) != self.home(other) {
-                    // The operators soon notice the mistake and swap the disks back.
+                    // Simulate an operator who swaps two disks by mistake, soon notices, and swaps them back.
                     self.exchange(one, other);
                     self.wait(MOMENT);
                     self.exchange(one, other);
@@ -353,7 +355,7 @@ impl World {
         }
     }
 
-    /// Restarts a daemon, kills it after `messages` messages, and restarts it again.
+    /// Interrupts a daemon's startup: restarts it, kills it once `messages` messages have passed, and starts it again.
     fn interrupt(&mut self, id: HostId, messages: u64) {
         self.stop(id, End::Killed);
         self.messages_left = Some(messages);
@@ -376,8 +378,8 @@ impl World {
             return;
         }
         self.stop(home, End::Killed);
-        // Allow stale reads of volumes with no current in-sync replica on another disk: replicas that have lost power
-        // or are still resyncing may have less data than the damaged one had.
+        // Allow stale reads of each volume that has no current in-sync replica outside the damaged disk. Its other
+        // replicas have lost power or are still resyncing, so they may lack data that the damaged replica had.
         let is_elsewhere = |volume: &Volume| {
             volume.isr.iter().any(|member| {
                 member.store != store && self.incarnation_of(member.store) == member.incarnation
@@ -400,7 +402,7 @@ impl World {
 
     fn break_or_mend(&mut self, disk: usize) {
         let store = self.store_at(disk);
-        // The first disk of a host only fails together with the host.
+        // Skip a host's first disk, which fails only together with its host.
         if !self.state.disks.contains(&store) {
             return;
         }
@@ -436,13 +438,13 @@ impl World {
                     self.ask_pool(VolumeCommand::TakeSnapshot { volume: id, name })
                 {
                     let snapshot = SnapshotId(task.0);
-                    // Record the snapshot's expected contents only if it completes in time: a delayed one would include
-                    // later writes.
+                    // Record the snapshot's expected contents only if the snapshot completes within this step. If it is
+                    // delayed, it may include later writes.
                     if self.wait_for_work(id)
                         && let Some(guest) = self.guests.get_mut(&id)
                     {
-                        // Opening the volume for the snapshot may have marked blocks as unknown in the model; do so in
-                        // the snapshot too.
+                        // Taking the snapshot opens the volume, which may make some blocks' expected content unknown.
+                        // Mark those blocks as unknown in the snapshot too.
                         let known =
                             |(then, now): (Block, &Block)| if now.is_empty() { Block::new() } else { then };
                         guest
@@ -468,8 +470,8 @@ impl World {
                     let is_done = self.wait_for_work(id);
                     if let Some(guest) = self.guests.get_mut(&id) {
                         for (live, old) in guest.live.iter_mut().zip(content) {
-                            // An unfinished revert may complete at any time, so accept both the current and the
-                            // snapshot's content.
+                            // If the revert has not finished, it may complete at any time, so accept both the block's
+                            // current content and the snapshot's.
                             if is_done || old.is_empty() {
                                 *live = old;
                             } else if !live.is_empty() {
@@ -519,8 +521,8 @@ impl World {
         Ok(())
     }
 
-    /// Deletes the newest volume if the volume limit is reached, so that older volumes live long. Returns whether
-    /// another volume can be created.
+    /// Deletes a volume if the simulation's volume limit is reached, choosing the newest so that the others get long
+    /// histories. Returns whether another volume can be created.
     fn free_volume_slot(&mut self, beside: Option<VolumeId>) -> bool {
         if self.guests.len() >= self.volumes_max
             && let Some(last) = self.guests.keys().copied().rfind(|other| Some(*other) != beside)
@@ -552,7 +554,7 @@ impl World {
         }
     }
 
-    /// Waits for the pending operations of a volume's owner, and returns whether they finished in time.
+    /// Waits until the pool has no pending operation for a volume's owner. Returns `false` on timeout.
     fn wait_for_work(&mut self, id: VolumeId) -> bool {
         self.wait_for_volume(id, |world| {
             world.state.volumes.get(&id).is_none_or(|it| world.state.work_for(it).is_none())

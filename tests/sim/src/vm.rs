@@ -36,9 +36,9 @@ pub struct MigrationPause {
     pub since: Duration,
     /// Id of the drain command sent to each of the guest's disks.
     pub drain: CommandId,
-    /// Disks that have not finished draining.
+    /// The guest's disks that have not yet completed their in-flight writes.
     pub draining: BTreeSet<VolumeId>,
-    /// Last write sequence of each drained disk.
+    /// Sequence number of the last write to each disk that has finished draining.
     pub last: Vec<LastSequence>,
 }
 
@@ -48,17 +48,17 @@ pub struct Outgoing {
     pub source: Source,
     /// Dirty pages to send in the next round.
     pub dirty: PageBitmap,
-    /// The source's record of the pages that the target already has.
+    /// The migration source's record of the pages that the target already has.
     pub sent: TargetContents,
     /// Post-copy pages that have not been sent yet.
     pub unsent: PageBitmap,
-    /// The final migration round, to which post-copy pages belong.
+    /// Number of the last pre-copy round. Pages sent during post-copy carry this round number too.
     pub last_round: Round,
     /// Minimum number of pages that the guest dirties in each round.
     pub writes_min: u64,
-    /// Last write sequence of each of the guest's disks.
+    /// Sequence number of the last write to each of the guest's disks.
     pub last: Vec<LastSequence>,
-    /// Whether the pool has returned the guest to the source.
+    /// Whether the pool has handed the VM back to the migration source after the commit.
     pub takes_back: bool,
 }
 
@@ -149,17 +149,17 @@ impl MigrationRole {
 pub struct Machine {
     pub host: HostId,
     pub disks: Vec<VolumeId>,
-    /// Disks that are still being opened.
+    /// The VM's disks whose volumes the process has not finished opening.
     pub closed: BTreeSet<VolumeId>,
     /// State of the process; `None` if it has exited and only its directory is left.
     pub state: Option<ProcessState>,
-    /// Error message if the process has failed.
+    /// Error message of the simulated VM process, if it has failed.
     pub error: String,
     pub memory: Arc<Memory>,
     pub part: Option<MigrationRole>,
     pub volumes: Option<VolumesDigest>,
     pub held: Option<MigrationPause>,
-    /// Disk snapshots that the process is taking at one instant, with their command ids.
+    /// Snapshots that the VM process is taking of all its disks at one instant, each with the id of its volume command.
     pub snapshot_commands: BTreeMap<SnapshotId, CommandId>,
     /// Time at which the VM's lease expires, in nanoseconds.
     pub deadline_ns: u64,
@@ -210,7 +210,7 @@ impl Machine {
         self.closed = self.disks.iter().copied().collect();
     }
 
-    /// Returns the source state if this process is the source of migration `id`.
+    /// Returns the state of the outgoing migration `id`, or `None` if this process is not its source.
     pub fn outgoing(&mut self, id: MigrationId) -> Option<&mut Outgoing> {
         match &mut self.part {
             Some(MigrationRole::Source(part)) if part.migration == id => Some(part.as_mut()),
@@ -218,7 +218,7 @@ impl Machine {
         }
     }
 
-    /// Returns the target state if this process is the target of migration `id`.
+    /// Returns the state of incoming migration `id`, if this process is that migration's target.
     pub fn incoming(&mut self, id: MigrationId) -> Option<&mut Incoming> {
         match &mut self.part {
             Some(MigrationRole::Target(part)) if part.migration == id => Some(part.as_mut()),
@@ -286,7 +286,7 @@ pub struct Link {
     pub arrivals: BTreeMap<Stream, Duration>,
     /// The guest's memory on the migration source.
     pub memory: Arc<Memory>,
-    /// The scheduled event that notifies the target of the lost connection.
+    /// The scheduled simulation event that will tell the migration target that its connection to the source is lost.
     pub notice: Option<Ticket>,
 }
 
@@ -318,7 +318,7 @@ pub enum Victim {
     Target,
     /// The target process dies after the commit, before the guest resumes.
     Arrival,
-    /// The source host loses power after the commit, before the guest resumes.
+    /// The source host loses power after the migration's commit, before the guest resumes on the target.
     Departure,
     /// The source host loses power during post-copy, while the guest runs on the target.
     Pages,

@@ -16,10 +16,10 @@ use types::{ByteCount, HostId, StoreId, VolumeId};
 /// Outage long enough for the replicas of a down host to be rebuilt elsewhere.
 pub const LONG_OUTAGE: Duration = Duration::from_secs(700);
 
-/// Free segments of a disk that is nearly full: fewer than a store needs to accept data.
+/// Number of free segments left on a simulated nearly full disk. It is too few for a store to accept data.
 const SEGMENTS_LEFT: u64 = 3;
 
-/// Disk capacity in segments that no history can exhaust.
+/// Capacity of a simulated disk, in segments; large enough that no simulation run fills it.
 const SEGMENTS_AMPLE: u64 = 4_096;
 
 /// Frees a disk that was filled with unrelated data.
@@ -51,9 +51,9 @@ impl World {
         }
     }
 
-    /// Serves a volume on the host of its first replica, and keeps that host's daemon down until the replica has been
-    /// replaced. The volume process survives and attaches to the local store before the restarted daemon has caught up
-    /// with the Raft log.
+    /// Serves a volume on the host of its first replica, kills that host's daemon, and restarts it only after the
+    /// replica has been replaced. The surviving volume process then attaches to the local store while the daemon's pool
+    /// state is still stale.
     pub(crate) fn outlast(&mut self, id: VolumeId) {
         self.close_volume(id);
         let first = self.state.volumes.get(&id).and_then(|volume| volume.replicas.first());
@@ -79,8 +79,8 @@ impl World {
             return make_space(&disk);
         }
         if let Some(disk) = self.slot(store).map(|slot| slot.drive.disk.clone()) {
-            // Simulate two kinds of full disk: one that can reuse the segments that the store frees, and one that can't
-            // create any segment.
+            // Choose at random between two kinds of full disk: one that can reuse the segments that the store frees,
+            // and one that can't create any segment.
             match disk.list().ok().filter(|_| self.random.percent(50)) {
                 Some(segments) => disk.set_capacity(segments.len() as u64 + SEGMENTS_LEFT),
                 None => disk.set_full(true),
@@ -89,7 +89,8 @@ impl World {
         }
     }
 
-    /// Reports the space usage of a store if that changes whether the store accepts new replicas.
+    /// Reports a store's space usage to the pool, but only if the new value changes whether the store accepts new
+    /// replicas.
     pub(crate) fn report_space(&mut self, host: HostId, store: StoreId) {
         let usage = self.slot(store).and_then(|slot| slot.drive.disk.usage().ok());
         let (Some(usage), Some(known)) = (usage, self.state.store(store)) else { return };
@@ -111,7 +112,8 @@ impl World {
         self.bad_blocks.insert((block, content));
         let stores = self.state.volumes.get(&id).map(|volume| volume.replicas.clone()).unwrap_or_default();
         for store in stores.into_iter().take(replicas) {
-            // Checkpoint first: log replay would mistake damage after the checkpoint for a torn log tail.
+            // Checkpoint before corrupting the block: log replay would mistake damage past the last checkpoint for a
+            // torn log tail.
             if self.checkpoint(store)
                 && let Some(slot) = self.slot(store)
             {
@@ -121,8 +123,8 @@ impl World {
         }
     }
 
-    /// Returns whether a volume or its origin was on a disk when the disk got random damage. A resync propagates such
-    /// damage if no replica is intact.
+    /// Returns whether a volume or its origin was on a disk into which random corruption was injected. A resync spreads
+    /// such corruption if no replica is intact.
     pub(crate) fn is_exposed(&self, id: VolumeId) -> bool {
         let (exposed, linked) = (&self.stash.exposed, &self.stash.linked);
         exposed.contains(&id) || linked.contains(&id) && !exposed.is_disjoint(linked)

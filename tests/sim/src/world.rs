@@ -24,7 +24,7 @@ pub const HOSTS: u64 = 4;
 /// Choices for the maximum number of volumes. With few volumes, each gets more operations.
 const VOLUMES_MAX: [usize; 3] = [2, 3, 5];
 
-/// Timeout that exceeds the duration of any operation that can succeed.
+/// Timeout for the simulation's waits; longer than any operation that can succeed.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A short wait, long enough for unreachable replicas to leave the in-sync set and for returning ones to rejoin.
@@ -36,19 +36,20 @@ const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval at which the leader and the processes poll an unchanged pool state.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between planner runs on an unchanged state. Purely time-based actions are only due after minutes.
+/// Interval between planner runs while the pool state is unchanged. It can be long, because time-triggered actions
+/// become due only after minutes.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time without a state change after which the pool counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
 
-/// Time step while the pool is idle.
+/// Amount by which simulated time advances per tick while the pool is idle.
 const IDLE_TICK: Duration = Duration::from_secs(2);
 
 /// Number of steps for which a host stays down after losing power during a migration.
 const POWER_CUT_STEPS: u64 = 2;
 
-/// Unix time at which a history begins: 2026-12-01.
+/// Unix time in milliseconds at which every simulation run begins: 2026-12-01.
 const BEGIN_MS: u64 = 1_796_083_200_000;
 
 /// The complete state of one simulated pool.
@@ -67,7 +68,7 @@ pub struct World {
     pub(crate) queue: VecDeque<(VolumeId, Input)>,
     /// Number of messages still to deliver before a host fault is injected; `None` means unlimited.
     pub(crate) messages_left: Option<u64>,
-    /// Dropped owner connections, which are re-established on the next tick.
+    /// Connections from a volume's owner to a store that were dropped; they are re-established on the next tick.
     pub(crate) dropped: Vec<(VolumeId, StoreId)>,
     pub(crate) stash: Stash,
     /// Maximum number of volumes that exist at the same time.
@@ -76,15 +77,17 @@ pub struct World {
     pub(crate) last_used: Option<VolumeId>,
     /// Stopped hosts, each with the number of steps until it restarts.
     pub(crate) pending_restarts: Vec<(HostId, u64)>,
-    /// The disk with random damage. Data without another replica may be lost, but must never be returned as valid.
+    /// The store whose disk has been randomly corrupted. Data that has no other replica may be lost, but corrupt data
+    /// must never be returned as valid.
     pub(crate) damaged_store: Option<StoreId>,
-    /// Blocks whose data was damaged in some stores, each with the content that it had.
+    /// Blocks that the simulation has corrupted in some stores, each with its content before the corruption.
     pub(crate) bad_blocks: BTreeSet<(u64, u64)>,
-    /// Disks that are filled with unrelated data.
+    /// Disks that the simulation has filled up with data from outside the pool.
     pub(crate) full: BTreeMap<StoreId, SimDisk>,
-    /// A starting daemon, and the stale pool state that it uses to authorize attachments.
+    /// A host whose daemon is starting, with the stale pool state by which it authorizes owners to attach to its
+    /// replicas.
     pub(crate) lagging: Option<(HostId, PoolState)>,
-    /// Number of further Raft entries after which a backup is taken.
+    /// Countdown of Raft entries until the simulation takes a backup; `None` if none is scheduled.
     pub(crate) backup_in: Option<u64>,
     /// Version of each volume's in-sync set when its replicas were last verified.
     pub(crate) checked_isr_versions: BTreeMap<VolumeId, IsrVersion>,
@@ -97,19 +100,21 @@ pub struct World {
     pub(crate) links: BTreeMap<MigrationId, Link>,
     /// Scheduled migration events, including messages in flight.
     pub(crate) agenda: Agenda<(MigrationId, Event)>,
-    /// Whether a migration source or target has changed phase, which its daemon must observe.
+    /// Whether a migration's source or target process has changed phase, so that its host's daemon must observe it
+    /// again.
     pub(crate) migration_progressed: bool,
-    /// The planned migration fault: the number of messages before it, and the component that fails.
+    /// The fault to inject into a migration: how many migration messages pass first, and which component then fails.
     pub(crate) planned_fault: Option<(u64, Victim)>,
     /// A host that loses power in the current tick.
     pub(crate) pending_power_cut: Option<HostId>,
-    /// Number of VMs that resumed on the migration source after the commit.
+    /// Number of migrations that were rolled back after their commit, so that the VM resumed on the source.
     pub(crate) taken_back: usize,
     /// Number of migrations that completed in post-copy, with the guest already running.
     pub(crate) completed: usize,
     /// Total number of guest boots.
     pub(crate) boots: usize,
-    /// State revision that the processes were last reconciled with, and the time of the leader's last poll.
+    /// The pool state revision that the processes were last reconciled with, and the time of the leader's last polling
+    /// tick.
     last_poll: (u64, Duration),
     /// State revision and time of the last planner run.
     planned: (u64, Duration),
@@ -311,7 +316,7 @@ impl World {
         holds(self)
     }
 
-    /// Like [`Self::wait_for`], for a condition that depends on a volume; gives up early if too few of its replicas are
+    /// Waits like [`Self::wait_for`] until `holds` is true, but gives up early if too few replicas of volume `id` stay
     /// available.
     pub(crate) fn wait_for_volume(&mut self, id: VolumeId, holds: impl Fn(&Self) -> bool) -> bool {
         let (end, mut hopeful_at) = (self.now + WAIT_TIMEOUT, self.now);
@@ -330,8 +335,8 @@ impl World {
     /// Returns whether a volume currently can't be opened or written.
     pub(crate) fn is_stuck(&self, id: VolumeId) -> bool {
         self.state.volumes.get(&id).is_some_and(|volume| {
-            // Too few replicas block only writes. `why_unavailable` covers opening, once the absent hosts are declared
-            // down.
+            // Writes are blocked once the epoch has started with too few serving replicas. `why_unavailable` covers
+            // volumes that can't be opened, once the absent hosts are declared down.
             let is_begun = volume.epoch_history.last().is_some_and(|epoch| epoch.start_seq.is_some());
             let there = self.state.serving_members(volume).count();
             is_begun && there < volume.min_isr() || self.state.why_unavailable(volume).is_some()

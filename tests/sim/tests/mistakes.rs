@@ -8,13 +8,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use storage::simulation::histories::env_number;
 
-/// Number of histories in a normal test run.
+/// Number of simulation runs in a normal (not `--long`) test run.
 const HISTORIES: u64 = 2;
 
-/// Number of histories in the long test run. Each makes every operator mistake once, over a thousand in total.
+/// Number of simulation runs in the long test. Each run makes every kind of operator mistake once, which gives over a
+/// thousand mistakes in total.
 const ALL_HISTORIES: u64 = 64;
 
-/// Runs histories on all CPUs and returns how often the pool recovered from each kind of mistake.
+/// Runs `histories` simulations in parallel and returns how often the pool recovered from each kind of operator error.
 fn play(histories: u64) -> BTreeMap<Mistake, u64> {
     let (first, count) = (env_number("SIM_SEED").unwrap_or(0), env_number("SIM_SEEDS").unwrap_or(histories));
     let (next, made, failed) = (AtomicU64::new(first), Mutex::new(BTreeMap::new()), Mutex::new(Vec::new()));
@@ -59,7 +60,7 @@ fn a_pool_gets_over_a_thousand_mistakes() {
     assert!(sum >= 1_000, "{sum}");
 }
 
-/// Checks that the histories detect a disabled safety rule; otherwise passing them would prove nothing.
+/// Checks that the simulation fails if a safety rule is disabled; otherwise its passing would prove nothing.
 #[test]
 #[ignore = "long: `cargo xtask test --long` runs it"]
 fn a_pool_without_a_rule_does_not_get_over_them() {

@@ -7,13 +7,13 @@ use std::time::Duration;
 use storage::safety::Rule as StoreRule;
 use storage::simulation::histories::env_number;
 
-/// Number of histories in a normal test run.
+/// Number of random simulation histories that a normal test run executes.
 const HISTORIES: u64 = 50;
 
-/// Time limit for a search to find the failure that a disabled rule prevents.
+/// Time within which the simulation must find a failure when a safety rule is disabled.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starting seeds of the searches for the failure that a disabled safety rule prevents.
+/// Seeds from which the simulation starts its searches for a failure while one safety rule is disabled.
 const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 fn without() -> Option<Rule> {
@@ -48,8 +48,8 @@ fn nothing_that_was_acknowledged_is_lost_whatever_hosts_disks_and_people_do() {
     }
 }
 
-/// The absent host's replica may be the only one with the last writes. The pool reports this once it declares the host
-/// down, which takes a while.
+/// After a pool-wide power loss, a volume must wait for a host that stays off, whose replica may be the only one with
+/// the last writes. The pool reports this wait only after it has declared the host down.
 #[test]
 fn a_volume_waits_for_a_host_that_is_not_back_after_a_blackout_and_says_so() {
     let volume = 0;
@@ -61,8 +61,8 @@ fn a_volume_waits_for_a_host_that_is_not_back_after_a_blackout_and_says_so() {
     }
 }
 
-/// Covers a client that stops waiting for its volume after a few seconds, before the pool has declared an absent host
-/// down.
+/// Replays a history in which a client gives up on its volume after a few seconds, before the pool has declared an
+/// absent host down.
 #[test]
 fn a_volume_that_is_reopened_after_two_power_cuts_names_the_absent_host() {
     assert_eq!(search(2620, 1, Duration::MAX, None).found, None);
@@ -123,7 +123,8 @@ fn an_idle_volume_gets_a_replica_back_that_it_gave_up() {
     assert_eq!(run(7, &[Step::Create { replicas: 3 }, FILL, fewer, WAIT, more]), Ok(()));
 }
 
-/// A pool recovered from a backup knows neither the epoch in which a clone was created nor that of its first writes.
+/// A new replica of a clone must get all its writes, although a pool recovered from a backup knows neither the epoch in
+/// which the clone was created nor that of its first writes.
 #[test]
 fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     let (snapshot, close) = (Step::Snapshot { volume: 0 }, Step::Close { volume: 0 });
@@ -132,7 +133,8 @@ fn a_new_replica_of_a_clone_gets_the_writes_from_before_a_recovery() {
     let work = [Step::Backup, FILL, close, write, Step::Recover { from: Source::Backup }, WAIT];
     let [fewer, more] = [1, 3].map(|replicas| Step::SetReplicas { volume: 0, replicas });
     let steps = [&origin[..], &work, &[fewer, WAIT, WAIT, more, WAIT]].concat();
-    // Try several seeds, because half of the recoveries know the newest pool state and so forget no epoch.
+    // Try several seeds. In half of the runs the recovery knows the newest pool state and forgets no epoch, so those
+    // runs don't exercise this case.
     for seed in 0..6 {
         assert_eq!(run(seed, &steps), Ok(()), "seed {seed}");
     }

@@ -100,13 +100,14 @@ fn a_vm_boots_anew_when_the_host_dies_that_still_has_some_of_its_memory() {
     world.finish().expect("everything is there");
 }
 
-/// If the source dies after the VM has reached the target, the rest of its memory is lost, so the pool must reboot it
-/// without waiting for the migration phase to time out.
+/// If the source dies during post-copy, the VM's remaining memory is lost. The pool must then reboot the VM without
+/// waiting for the migration phase to time out.
 #[test]
 fn a_vm_is_back_in_seconds_when_its_source_dies_before_the_pool_knows_that_it_came() {
     let mut world = play(&BEGINNING);
     let broken = Step::PostCopy { vm: 0, trouble: Some((0, Victim::Departure)) };
-    // Wait for the migration, the host's restart and the VM's boot, but less than the one-minute phase timeout.
+    // Wait long enough for the migration, the host's restart and the VM's boot, but for less than the migration's
+    // one-minute phase timeout.
     for step in [broken].into_iter().chain([WAIT; 8]) {
         world.take(step).unwrap_or_else(|error| panic!("{step:?}: {error}"));
     }
@@ -114,7 +115,8 @@ fn a_vm_is_back_in_seconds_when_its_source_dies_before_the_pool_knows_that_it_ca
     world.finish().expect("everything is there");
 }
 
-/// Injects a connection, source or target failure after each possible number of messages.
+/// Tests that a VM runs on only one host when its migration's link, source or target fails after any number of
+/// messages.
 #[test]
 #[ignore = "long: `cargo xtask test --long` runs it"]
 fn a_vm_runs_at_one_place_whatever_breaks_while_it_moves() {

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 
 /// Guest-physical address of the progress record; must match the probe guest.
 const PROGRESS: u64 = 15 << 20;
-/// Magic number at the start of the progress record.
+/// Magic number at the start of the record in which the probe guest stores its progress.
 const PROGRESS_MARK: u64 = 0x7072_6f62_6520_7761;
 
 /// Memory of a running probe guest.
@@ -48,7 +48,8 @@ impl GuestMemory {
     }
 }
 
-/// Returns the possible address of the progress record in each writable mapping that is large enough.
+/// Returns candidate addresses of the guest's progress record: one for each writable mapping in `maps` that is large
+/// enough to be guest memory.
 fn candidates(maps: &str) -> impl Iterator<Item = u64> {
     maps.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace();

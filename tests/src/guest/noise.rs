@@ -51,16 +51,16 @@ impl Noise {
         Ok(Self { memory: memory.context("open the guest's memory")?, parts })
     }
 
-    /// Returns the number of pages to fill, which is the size of the largest possible working set.
+    /// Returns the number of guest pages to fill with noise, which covers the guest's largest possible working set.
     #[must_use]
     pub fn pages(&self) -> u64 {
         self.parts.iter().map(|part| part.pages.end - part.pages.start).sum()
     }
 
-    /// Writes the pseudo-random data to all pages.
+    /// Fills all covered guest pages with pseudo-random data.
     ///
     /// # Errors
-    /// Fails if the process has exited.
+    /// Fails if the VM process has exited.
     pub fn write(&self) -> Result<()> {
         let mut noise = [0; NOISE_BYTES];
         for (page, at) in self.places() {
@@ -107,7 +107,8 @@ fn fill(page: u64, noise: &mut [u8]) {
     }
 }
 
-/// Returns the ranges that the guest walks in the memory file mapped at `start`.
+/// Returns the parts of guest memory that the probe guest's workload walks. `maps` is the VM process's
+/// `/proc/PID/maps`, and `start` an address in its mapping of the memory file.
 fn parts(maps: &str, start: u64) -> Vec<Part> {
     let mappings = maps.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();

@@ -8,41 +8,41 @@
 pub enum Line {
     /// The guest has booted and verified its disk.
     Boot {
-        /// Newest write counter found on the disk.
+        /// Highest write counter that the guest found in its disk blocks at boot.
         disk_counter: u64,
         /// Number of disk blocks that passed verification at boot.
         verified: u64,
         /// Number of blocks that failed verification.
         errors: u64,
     },
-    /// The disk has acknowledged the guest's writes up to a counter value.
+    /// The guest reports how many of its numbered disk writes have been acknowledged.
     Disk {
         /// Counter value of the guest's newest acknowledged disk write.
         acked: u64,
     },
-    /// The guest has obtained this address by DHCP.
+    /// The IP address that the guest has obtained by DHCP.
     Address(String),
     /// Datagram counters of the guest's NIC since boot.
     Net {
-        /// Datagrams sent to the peer.
+        /// Number of datagrams that the guest has sent to its echo peer.
         sent: u64,
         /// Echo replies received from the peer.
         echoed: u64,
-        /// Echo requests that the guest has answered.
+        /// Echo requests from its network peer that the guest has answered.
         answered: u64,
     },
-    /// A heartbeat of the guest.
+    /// The guest's periodic heartbeat, with its progress counters.
     Beat {
         /// Sequence number of the heartbeat since boot.
         beat: u64,
         /// Number of completed passes over the working set.
         pass: u64,
-        /// Newest acknowledged disk counter.
+        /// Counter value of the probe guest's newest disk write that is known to be flushed.
         acked: u64,
         /// Number of inconsistencies that the guest has detected since boot.
         errors: u64,
     },
-    /// An error that the guest has detected.
+    /// A console line in which the probe guest reports an error that it has detected.
     Error(String),
 }
 
@@ -93,11 +93,11 @@ pub fn parse_line(line: &str) -> Option<Line> {
 pub struct Summary {
     /// Number of times the guest has booted.
     pub boots: u64,
-    /// Write counter found on the disk at the last boot.
+    /// The value of its write counter that the guest read back from its disk at the last boot.
     pub disk_counter: u64,
     /// Number of disk blocks verified at the last boot.
     pub verified: u64,
-    /// Sequence number of the last heartbeat.
+    /// Sequence number of the guest's last heartbeat.
     pub beat: u64,
     /// Number of passes over the working set at the last heartbeat.
     pub pass: u64,
@@ -114,7 +114,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarizes parsed probe lines.
+    /// Summarizes the parsed console lines of the probe guest.
     #[must_use]
     pub fn of(lines: &[Line]) -> Self {
         let mut summary = Self::default();

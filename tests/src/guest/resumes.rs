@@ -33,9 +33,10 @@ pub struct Resume {
     pub walk: f64,
     /// Duration of the guest's second pass over its memory, with all pages resident, as a baseline.
     pub walk_again: f64,
-    /// Time to write as much data as the guest's incompressible memory to a volume, for reference.
+    /// Baseline: time to write to a volume as many bytes as the guest has of incompressible memory.
     pub write: f64,
-    /// Baseline: time to read the guest's amount of data from a volume, extrapolated from a sample.
+    /// Time to read as much data as the guest's incompressible memory from a volume, for reference. It is extrapolated
+    /// from a sample.
     pub read: f64,
 }
 
@@ -59,7 +60,7 @@ impl Pool {
     pub fn measure_resume(&self, noise_mib: u64) -> Result<Resume> {
         let (write, read) = self.measure_volume(noise_mib)?;
         let mib = noise_mib + REST_MIB;
-        // The guest limits its working set to the memory that is available.
+        // Ask for a working set as large as the VM's memory; the guest reduces it to the memory that is available.
         let guest = format!("wss={mib}M sweep=1 disk=1");
         self.start_probe("web", &format!("{mib}MiB"), &guest, Some("h1"))?;
         let before = self.vm_process("web")?;
@@ -71,7 +72,8 @@ impl Pool {
 
         let begun = Instant::now();
         self.poolctl(&["vm", "resume", "web", "--to", "h2", "--async"])?.ok()?;
-        // The page with the progress counter may be loaded before the guest runs, so wait for the counter to increase.
+        // Wait until the guest's progress counter increases. Seeing it is not enough, because its page may be loaded
+        // before the guest runs.
         let mut then = None;
         let (process, memory, walked) = wait_until(PATIENCE, "the guest's first page", || {
             let processes = self.hosts().iter().flat_map(|host| host.vm_processes());
@@ -99,7 +101,7 @@ impl Pool {
         Ok(Resume { suspend, first, walk, walk_again, write, read })
     }
 
-    /// Returns the seconds needed to write and to read `mib` MiB of a volume, extrapolated from a sample.
+    /// Returns the seconds needed to write and to read `mib` MiB of a volume, extrapolated from a run of limited size.
     fn measure_volume(&self, mib: u64) -> Result<(f64, f64)> {
         let part = mib.min(REFERENCE_MIB_MAX);
         let file = self.dir().join("noise.raw");

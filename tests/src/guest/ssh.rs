@@ -78,8 +78,8 @@ impl<'a> SshClient<'a> {
         })
     }
 
-    /// Returns a login for a machine outside the pool, such as `ssh://debian@127.0.0.1:2222`. `name` selects the
-    /// `known_hosts` file, so it must differ for each system at that address.
+    /// Returns an SSH login for a machine outside the pool, such as `ssh://debian@127.0.0.1:2222`. `name` selects the
+    /// `known_hosts` file, so use a different one for each guest system that appears at the same address.
     #[must_use]
     pub fn login_at(&self, to: &str, name: &str) -> Login {
         Login { to: to.to_owned(), known_hosts: self.pool.dir().join(format!("{name}.known_hosts")) }

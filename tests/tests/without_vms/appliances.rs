@@ -47,7 +47,7 @@ fn an_exported_vm_comes_back_with_its_disks_and_a_damaged_one_leaves_nothing() -
     fs::write(&file, damaged)?;
     let refused = pool.poolctl(&["vm", "import", &path, "--name", "third"])?.expect_code(1)?;
     ensure!(refused.stderr.contains("manifest"), "{}", refused.stderr);
-    // Without a manifest, the corruption is detected when the disk is read.
+    // Check that an appliance without a manifest is refused too; the corruption is then detected when its disk is read.
     fs::remove_file(folder.join("web.mf"))?;
     fs::write(folder.join("web-disk2.vmdk"), "nothing")?;
     let descriptor = folder.join("web.ovf").to_string_lossy().into_owned();
@@ -160,7 +160,8 @@ fn an_import_whose_client_goes_leaves_nothing_and_can_be_repeated() -> Result<()
     fs::write(file("large.raw"), vec![7; 512 << 20])?;
     let path = file("web.ovf").to_string_lossy().into_owned();
     let import = ["vm", "import", &path];
-    // After SIGKILL the client can't roll back, so the pool has to clean up.
+    // Interrupt the import twice. After SIGTERM the client rolls it back; after SIGKILL it can't, so the pool must
+    // clean up.
     for (signal, code) in [(Signal::SIGTERM, Some(143)), (Signal::SIGKILL, None)] {
         let mut client = pool.poolctl_command(&import).stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
         // Throttle the import, so that it is still running when the signal arrives.

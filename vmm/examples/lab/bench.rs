@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Timeout of one boot.
+/// Timeout for one guest boot in the benchmark.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Number of boots per guest and VMM. The VMMs alternate, so that both see the same background load.
@@ -25,7 +25,7 @@ struct Qemu(Child);
 
 impl Drop for Qemu {
     fn drop(&mut self) {
-        // QEMU may have exited already.
+        // Ignore errors: QEMU may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -26,11 +26,12 @@ const MIB: u64 = 1 << 20;
 const MEMORY_MIB: u64 = 256;
 const MEMORY_MAX_MIB: u64 = 512;
 
-/// Minimum share of the hot-plugged memory that must become usable, in MiB. Linux keeps some for its page metadata.
+/// Minimum amount of the hot-plugged memory that must become usable in the guest, in MiB. Linux keeps some for its page
+/// metadata.
 const USABLE_MIB: u64 = 200;
 
-/// Memory that a guest program allocates and frees, and the minimum that must return to the host. Linux reports only
-/// large free blocks.
+/// Amount of memory that a guest program allocates and frees, and how much of it must be returned to the host. The
+/// second is smaller because Linux's free page reporting covers only large blocks.
 const FREED_MIB: u64 = 64;
 const REPORTED_MIB: u64 = 48;
 
@@ -97,7 +98,7 @@ pub fn run() -> Result<Value> {
     Ok(json!({"plug_seconds": plug_seconds, "report_seconds": report_seconds}))
 }
 
-/// Polls until `has_come` holds for the machine, or fails after a timeout.
+/// Polls the VM until the predicate `has_come` returns true, or fails after a timeout.
 fn wait(guest: &Guest, what: &str, has_come: impl Fn(&Machine) -> bool) -> Result<()> {
     let deadline = Instant::now() + GUEST_TIMEOUT;
     while !has_come(&guest.machine) {
@@ -141,7 +142,7 @@ fn more_memory(guest: &mut Guest) -> Result<()> {
     let before = total_mib(guest)?;
     guest.machine.set_memory_target(ByteCount(MEMORY_MAX_MIB * MIB));
     wait(guest, "more memory", |machine| machine.memory_in_use().0 == MEMORY_MAX_MIB * MIB)?;
-    // The guest onlines the plugged memory shortly afterwards.
+    // Wait until `MemTotal` has grown, since the guest brings the hot-plugged memory online only after a short delay.
     let wanted = (before + USABLE_MIB) * 1024;
     guest.command(&format!(
         "until [ $(grep MemTotal /proc/meminfo | tr -dc 0-9) -ge {wanted} ]; do usleep 10000; done"
@@ -197,8 +198,8 @@ fn tap() -> Result<OwnedFd> {
     Ok(tap.into())
 }
 
-/// Surprise-removes a disk while a guest program waits for a read. The guest must keep running and accept another disk
-/// in the slot.
+/// Removes a disk without warning while a guest program waits for a read from it. The guest must keep running and
+/// accept a new disk in the same PCI slot.
 fn pulled_disk(guest: &mut Guest) -> Result<()> {
     let slow = Arc::new(SlowDisk::new(FileDisk::scratch(8)?));
     guest.machine.plug_disk(1, "slow", slow.clone())?;

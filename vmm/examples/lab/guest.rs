@@ -57,7 +57,7 @@ pub struct GuestSpec {
     pub seed: Option<vmm::Seed>,
 }
 
-/// A running or stopped machine, with its serial console.
+/// A test VM with its serial console.
 pub struct Guest {
     pub machine: Machine,
     pub console: ConsoleRing,
@@ -150,7 +150,8 @@ impl Guest {
                 }
                 self.machine.clear_dirty(PageIndex(start), words)?;
                 let end = PageIndex((start + CHUNK_PAGES as u64).min(from.page_count()));
-                // Zero the pages that the guest has freed since they were copied: they are resident only on the target.
+                // Zero the target's copy of pages that the guest has freed since they were copied, i.e. that are no
+                // longer resident on the source.
                 for range in to.resident(PageIndex(start)..end)? {
                     for run in runs_of(words, range.start.0 - start..range.end.0 - start) {
                         zero_holes(from, to, start + run.start..start + run.end)?;
@@ -179,7 +180,7 @@ impl Guest {
         if found.is_empty() {
             return Ok(found);
         }
-        // Return the matches with their surrounding lines.
+        // Return each matching kernel log line with 25 lines of context on either side.
         self.command(&format!("dmesg -r | grep -E -B 25 -A 25 '{signs}'"))
     }
 
@@ -239,7 +240,7 @@ impl Guest {
         self.wait_end_within(wanted, GUEST_TIMEOUT)
     }
 
-    /// Like `wait_end`, with a custom timeout.
+    /// Waits up to `patience` for the guest to exit, and checks the exit reason.
     pub fn wait_end_within(&self, wanted: &GuestExit, patience: Duration) -> Result<()> {
         let Ok(exit) = self.exits.recv_timeout(patience) else {
             self.machine.pause()?;
@@ -299,13 +300,13 @@ fn zero_holes(from: &Memory, to: &Memory, run: Range<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Compares all memory and fails with the mismatched pages, which indicate lost dirty bits or changes made by loading
-/// the state.
+/// Compares the guest memory of a migration's source and target, and fails with a list of the pages that differ. Such
+/// pages indicate a lost dirty bit, or a write made while the VM state was loaded.
 fn verify_equal(from: &Memory, to: &Memory) -> Result<()> {
     let all = PageIndex(0)..PageIndex(from.page_count());
     let mut differing = BTreeMap::new();
     let (mut here, mut there) = (vec![0; COPY_PAGES * BLOCK_BYTES], vec![0; COPY_PAGES * BLOCK_BYTES]);
-    // Pages that are resident on neither side are zero on both.
+    // Compare only pages that are resident in at least one of the two memories; all others are zero in both.
     for range in union_of(from.resident(all.clone())?, to.resident(all)?) {
         for first in range.clone().step_by(COPY_PAGES) {
             let bytes = usize::try_from(range.end - first)?.min(COPY_PAGES) * BLOCK_BYTES;

@@ -66,7 +66,7 @@ struct Qemu {
 
 impl Drop for Qemu {
     fn drop(&mut self) {
-        // QEMU may have exited already.
+        // Ignore errors, since QEMU may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

@@ -107,7 +107,7 @@ fn requests(guest: &mut Guest) -> Result<()> {
     let limits = guest.command("cd /sys/block/vdc/queue; cat max_segments max_segment_size; cd /")?;
     let product = limits.lines().map(str::parse::<u64>).product::<Result<u64, _>>();
     ensure!(product.as_ref().is_ok_and(|bytes| *bytes == 1 << 20), "segments and their size: {limits:?}");
-    // Use direct I/O to issue requests of the maximum size.
+    // Write and read back 4 MiB with direct I/O, so that the guest's driver issues block requests of the maximum size.
     guest.command(&random_file("/tmp/long", 4))?;
     guest.command("dd if=/tmp/long of=/dev/vdc bs=4M seek=1 oflag=direct 2>&1")?;
     guest.command("dd if=/dev/vdc bs=4M skip=1 count=1 iflag=direct 2> /tmp/dd | cmp - /tmp/long")?;
@@ -169,9 +169,10 @@ fn clock(guest: &mut Guest) -> Result<()> {
 /// Checks that a power button press reaches the guest as a 24-byte input event.
 fn power_button(guest: &mut Guest) -> Result<()> {
     guest.command("test -c /dev/input/event0")?;
-    // Start the reader in a subshell: the exit of a shell job would interrupt the shell's read of the next line.
+    // Start the process that reads the button event in a subshell. As a job of the main shell, its exit would interrupt
+    // that shell's read of the next command.
     guest.command("(head -c 24 /dev/input/event0 | wc -c | sed 's/^/PRESSED /' &)")?;
-    // Wait until the reader has opened the device before pressing the button.
+    // Wait until the background `head` has opened the input device, so that it doesn't miss the button press.
     guest.command("until ls -l /proc/[0-9]*/fd 2>/dev/null | grep -q event0; do usleep 10000; done")?;
     guest.machine.press_power_button()?;
     guest.expect("PRESSED 24")?;

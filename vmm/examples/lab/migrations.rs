@@ -14,7 +14,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Guest workloads. Each counts its iterations in `/tmp/NAME` and logs errors to `/tmp/wrong`. All sleep between
 /// iterations, because one host CPU emulates everything and a busy guest would starve the memory copy.
 const LOADS: [(&str, &str); 5] = [
-    // Sleeping exercises the timer interrupt of each vCPU.
+    // One sleep loop pinned to each vCPU, to exercise that vCPU's timer interrupt.
     ("timer0", "taskset 1 sh -c 'while :; do usleep 20000; i=$((i+1)); echo $i > /tmp/timer0; done'"),
     ("timer1", "taskset 2 sh -c 'while :; do usleep 20000; i=$((i+1)); echo $i > /tmp/timer1; done'"),
     // Checks that the guest's clock never goes backwards.
@@ -32,7 +32,8 @@ const LOADS: [(&str, &str); 5] = [
          head -c 262144 /dev/vda | cmp - /tmp/block || echo read >> /tmp/wrong; \
          i=$((i+1)); echo $i > /tmp/disk; usleep 50000; done",
     ),
-    // Reads the seed disk on every iteration, because the disk workload drops the page cache.
+    // This workload reads the cloud-init seed disk. Its reads keep reaching the device, because the `disk` workload
+    // drops the page cache.
     (
         "seed",
         "while :; do usleep 200000; grep -q source /tmp/seed-files/meta-data || echo seed >> /tmp/wrong; \
@@ -51,7 +52,7 @@ pub fn run(hops: u32) -> Result<Value> {
     let mut guest = Guest::small(&shape)?;
     guest.command("dmesg -n 1; seq 1 200000 > /tmp/pattern; touch /tmp/wrong")?;
     guest.command("mkdir /tmp/seed-files; mount -t iso9660 -o ro /dev/vdb /tmp/seed-files")?;
-    // The target gets a different seed, but the guest must keep the seed disk that it booted with.
+    // Give the migration target a different seed disk, to check that the guest keeps the one that it booted with.
     shape.seed = Some(seed::disk("target"));
     for (name, script) in LOADS {
         guest.command(&format!("cat > /tmp/{name}.sh <<'EOF'\n{script}\nEOF\ntrue"))?;
@@ -99,8 +100,8 @@ fn check(guest: &mut Guest) -> Result<()> {
 /// Returns the iteration count of each workload.
 fn counts(guest: &mut Guest) -> Result<Vec<u64>> {
     let names: Vec<_> = LOADS.iter().map(|(name, _)| format!("/tmp/{name}")).collect();
-    // A counter file is briefly empty between truncation and write. Use one command and only shell built-ins, because
-    // starting programs is slow under load.
+    // Read all counter files in one command of shell built-ins, because starting programs is slow under load. A file is
+    // briefly empty while it is rewritten; count that as 0.
     let text = guest.command(&format!(
         "for f in {}; do {{ read n < $f; }} 2> /dev/null || n=0; echo $n; done",
         names.join(" ")

@@ -20,7 +20,8 @@ pub fn with_user_data(name: &str, user_data: &str) -> vmm::Seed {
     vmm::Seed { disk, uuid: seed.machine_uuid() }
 }
 
-/// Probes and reads the seed disk as a booting system does, and checks the count of settings reads.
+/// Reads the cloud-init seed disk in the guest as a booting system would, and checks how often the VMM counted the
+/// settings on it as read.
 pub fn check(guest: &mut Guest, device: &str, name: &str) -> Result<()> {
     let serial = guest.command("cat /sys/class/dmi/id/product_serial")?;
     ensure!(serial == vmm::boot::SMBIOS_SERIAL, "the firmware's serial number is {serial:?}");

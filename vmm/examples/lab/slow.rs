@@ -5,7 +5,7 @@ use bytes::Bytes;
 use guest_io::{BlockBackend, BlockCompletion, BlockError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Completions of stalled reads. `None` means that reads complete immediately.
+/// Completions of the reads that the disk is holding back. `None` means that reads complete immediately.
 type Held = Option<Vec<BlockCompletion<Bytes>>>;
 
 /// A disk that completes reads immediately until `hold` is called.
@@ -23,12 +23,12 @@ impl SlowDisk {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stalls all reads from now on.
+    /// Makes all later reads of this disk hang instead of completing.
     pub fn hold(&self) {
         self.held().get_or_insert_default();
     }
 
-    /// Returns whether any read is stalled.
+    /// Returns whether this disk is currently holding back a read.
     pub fn has_requests(&self) -> bool {
         self.held().as_ref().is_some_and(|held| !held.is_empty())
     }

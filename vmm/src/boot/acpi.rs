@@ -151,7 +151,7 @@ fn madt(hardware: Hardware) -> Vec<u8> {
     bytes_of(&madt)
 }
 
-/// Describes an exclusive, edge-triggered interrupt.
+/// Builds the ACPI resource descriptor of an exclusive, edge-triggered interrupt.
 fn edge(irq: u32) -> Interrupt {
     Interrupt::new(true, true, false, false, irq)
 }
@@ -248,7 +248,7 @@ mod tests {
         let count = |id: &[u8]| dsdt.windows(id.len()).filter(|window| *window == id).count();
         assert_eq!((count(b"LNRO0005"), count(b"PCI0\x08_HID"), count(b"POOLVGEN")), (19, 1, 1));
         assert_eq!(count(b"ADDR\x12\x08\x02\x0c\x00\xf0\x0e\x00\x00"), 1, "where the generation is");
-        // Device names must be unique, or the guest rejects the table.
+        // Each of the three Generic Event Devices needs its own name, or the guest rejects the DSDT.
         assert_eq!(count(b"ACPI0013"), 3);
         assert_eq!([b"GED_", b"GED1", b"GED2"].map(|name| count(name)), [1, 1, 1]);
     }

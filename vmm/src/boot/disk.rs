@@ -34,7 +34,7 @@ pub fn write_back(disks: &[Arc<dyn BlockBackend>], writes: Vec<DiskWrite>) -> Re
 
 fn wait_for(start: impl FnOnce(BlockCompletion<()>)) -> Result<(), String> {
     let (sender, answer) = mpsc::sync_channel(1);
-    // The send fails harmlessly if the receiver has already timed out.
+    // Ignore a send error in the completion callback: it only means that the wait below has timed out.
     start(Box::new(move |result| drop(sender.send(result))));
     match answer.recv_timeout(WRITE_LIMIT) {
         Ok(result) => result.map_err(|error| error.to_string()),

@@ -7,8 +7,8 @@ use crate::boot_error::BootError;
 use crate::memory::Memory;
 use vm_memory::{Bytes, GuestAddress};
 
-/// Guest address of the generation ID, in the reserved range after the ACPI tables. It is unused in guests booted by a
-/// release without this device.
+/// Guest address of the VM generation ID, in the reserved range after the ACPI tables. Guests that were booted by a
+/// release without the generation ID device don't use this address.
 pub(crate) const ADDRESS: GuestAddress = GuestAddress(0xe_f000);
 
 /// Writes the generation ID to guest memory, and returns whether it changed.

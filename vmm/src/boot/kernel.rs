@@ -110,7 +110,7 @@ fn load_opened(
     let kind = kernel_kind(&mut file).map_err(read)?;
     let kind = kind.ok_or_else(|| BootError::NotAKernel { path: path.to_owned() })?;
     match Processor::of_file(&file).map_err(read)? {
-        // An unknown architecture means a corrupt kernel, which the loader reports below.
+        // An unknown architecture means that the kernel is corrupt. Continue, so that the loader reports the error.
         Processor::X86_64 | Processor::Unknown => {}
         Processor::X86 | Processor::Other(_) => return Err(BootError::Processor { path: path.to_owned() }),
     }

@@ -31,7 +31,7 @@ pub(crate) const GDT: GuestAddress = GuestAddress(0x500);
 pub(crate) const START_INFO: GuestAddress = GuestAddress(0x6000);
 /// Linux' `boot_params`, the "zero page".
 pub(crate) const BOOT_PARAMS: GuestAddress = GuestAddress(0x7000);
-/// Guest address of the first page table for the 64-bit entry.
+/// Guest address of the first page table that the kernel's 64-bit entry point uses.
 pub(crate) const PAGE_TABLES: GuestAddress = GuestAddress(0x9000);
 /// Initial stack pointer for the kernel's first instructions.
 pub(crate) const STACK: u64 = 0x8ff0;
@@ -57,7 +57,7 @@ pub(crate) const HIMEM_START: u64 = 0x10_0000;
 /// The kernel entry point and its boot protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry {
-    /// 32-bit protected mode without paging, start information in `ebx`.
+    /// PVH entry: 32-bit protected mode without paging, with the address of the start info structure in `ebx`.
     Pvh { address: u64 },
     /// 64-bit long mode with identity paging, `boot_params` in `rsi`.
     Linux64 { address: u64 },

@@ -50,7 +50,7 @@ fn bit(slot: u8) -> u32 {
 /// Builds the AML device of a slot, with its PCI address and eject method.
 fn slot(slot: u8) -> Encoded {
     let address = Name::new("_ADR".into(), &(u32::from(slot) << 16));
-    // Guests derive NIC names from the slot number (`_SUN`).
+    // Expose the slot number as `_SUN`, from which guests derive their NIC names.
     let number = Name::new("_SUN".into(), &slot);
     let (register, own_bit) = (Path::new("EJCT"), bit(slot));
     let release = Store::new(&register, &own_bit);
@@ -100,7 +100,7 @@ pub(super) fn tables() -> Vec<u8> {
     let interrupt = Interrupt::new(true, true, false, false, PLUG_IRQ);
     let resources = Name::new("_CRS".into(), &ResourceTemplate::new(vec![&interrupt]));
     let (changed, asked) = (notify_slots("CHNG", DEVICE_CHECK), notify_slots("ASKD", EJECT));
-    // In `_EVT`, the AML in `changed` runs first and leaves the mask of changed slots in `Local0`.
+    // The `_EVT` method runs the AML in `changed` first, which leaves the mask of changed PCI slots in `Local0`.
     let (any, root) = (Local(0), Path::new("\\_SB_.PCI0"));
     let look = Notify::new(&root, &BUS_CHECK);
     let look = If::new(&any, vec![&look]);
@@ -121,7 +121,8 @@ mod tests {
     fn each_slot_can_be_told_and_released() {
         let tables = tables();
         for slot in 1..SLOTS {
-            // Each slot name appears in its device definition and in two notifications.
+            // Each PCI slot's name must appear three times in the ACPI tables: in its device definition and in two
+            // `Notify` statements.
             assert_eq!(count(&tables, slot_name(slot).as_bytes()), 3, "slot {slot}");
         }
         assert_eq!(count(&tables, b"_EJ0"), usize::from(SLOTS) - 1);

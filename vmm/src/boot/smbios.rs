@@ -13,7 +13,7 @@ use vm_memory::GuestAddress;
 /// Guest address of the SMBIOS entry point, at the start of the range that guests scan.
 pub(crate) const ENTRY_POINT: GuestAddress = GuestAddress(0xf_0000);
 
-/// Guest address of the structure table, after the 24-byte entry point.
+/// Guest address of the SMBIOS structure table, which follows the 24-byte entry point.
 const TABLE: GuestAddress = GuestAddress(0xf_0020);
 
 /// The system's serial number. cloud-init's `ds-identify` selects NoCloud for any serial that starts with `ds=nocloud`.
@@ -35,7 +35,7 @@ const NONE: u8 = 0;
 const NO_CHARACTERISTICS: u64 = 1 << 3;
 const VIRTUAL_MACHINE: u8 = 1 << 4;
 
-/// Wake-up type "power switch" (7.2.2).
+/// SMBIOS wake-up type "power switch" (section 7.2.2).
 const WOKEN_BY_SWITCH: u8 = 6;
 
 /// Writes the SMBIOS tables for a machine with this UUID.
@@ -49,7 +49,7 @@ pub(crate) fn write_tables(memory: &Memory, uuid: [u8; 16]) -> Result<(), BootEr
 fn entry_point(table_bytes: usize) -> Vec<u8> {
     const CHECKSUM_AT: usize = 5;
     let mut bytes = b"_SM3_".to_vec();
-    // Entry point fields: checksum, length, version 3.7.0, entry point revision, reserved.
+    // SMBIOS entry point fields: checksum (set below), length, version 3.7.0, entry point revision, reserved.
     bytes.extend([0, 24, 3, 7, 0, 1, 0]);
     bytes.extend(u32::try_from(table_bytes).expect("three structures").to_le_bytes());
     bytes.extend(TABLE.0.to_le_bytes());
@@ -60,7 +60,8 @@ fn entry_point(table_bytes: usize) -> Vec<u8> {
 fn table(uuid: [u8; 16]) -> Vec<u8> {
     let mut bios = vec![1, 2, 0, 0, 3, 0];
     bios.extend(NO_CHARACTERISTICS.to_le_bytes());
-    // Characteristics extension bytes; BIOS and embedded controller releases unspecified; no extended ROM size.
+    // Remaining BIOS fields: the characteristics extension bytes, the BIOS and embedded controller releases
+    // (unspecified), and the extended ROM size (none).
     bios.extend([0, VIRTUAL_MACHINE, 0xff, 0xff, 0xff, 0xff, 0, 0]);
     let mut system = vec![1, 2, NONE, 3];
     system.extend(mixed_order(uuid));

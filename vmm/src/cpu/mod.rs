@@ -45,7 +45,8 @@ const LEAF_AMD_SVM: u32 = 0x8000_000a;
 /// Returns whether a CPUID leaf is exposed to guests: identity, features, caches, topology and KVM's own leaves.
 fn is_exposed(entry: &kvm_cpuid_entry2) -> bool {
     match entry.function {
-        // Expose only subleaves 0 and 1, because only newer host kernels report higher ones.
+        // Expose only subleaves 0 and 1 of the extended features leaf, because only newer host kernels report higher
+        // ones.
         LEAF_MORE_FEATURES => entry.index <= 1,
         LEAF_VENDOR..=0x2 | LEAF_INTEL_CACHES | LEAF_POWER | LEAF_STATE => true,
         0x4000_0000..=0x4000_0001 | LEAF_EXTENDED..=LEAF_AMD_SIZES => true,
@@ -66,7 +67,7 @@ const ECX_VMX: u32 = 1 << 5;
 const ECX_TSC_DEADLINE: u32 = 1 << 24;
 const ECX_HYPERVISOR: u32 = 1 << 31;
 const EDX_HTT: u32 = 1 << 28;
-/// Leaf 7 bits: `ARCH_CAPABILITIES` MSR present, and indirect branch tracking.
+/// CPUID leaf 7 bits: `ARCH_CAPABILITIES` MSR present, and indirect branch tracking.
 const EDX_ARCH_CAPABILITIES: u32 = 1 << 29;
 const EDX_IBT: u32 = 1 << 20;
 /// Leaf 0x8000_0001 bits: legacy multi-core flag, nested virtualisation, and AMD's topology leaves, which would expose
@@ -84,8 +85,8 @@ const EDX_INVARIANT_TSC: u32 = 1 << 8;
 /// Index of the feature word that holds the `ARCH_CAPABILITIES` flag. The MSR's value is stored separately.
 const MORE_EDX_WORD: usize = 5;
 
-/// Index of the feature word with the XSAVE user components, index of the later word with the supervisor components,
-/// and size of the legacy XSAVE area with its header.
+/// XSAVE constants: the index of the user state components in `words`, the index of the supervisor state components in
+/// `later.words`, and the size of the legacy XSAVE area including its header.
 const STATE_WORD: usize = 7;
 const KERNEL_STATE_WORD: usize = 1;
 const LEGACY_STATE_BYTES: u32 = 576;
@@ -153,7 +154,8 @@ pub(crate) fn host_arch_capabilities(kvm: &Kvm, host: &CpuId) -> u64 {
     let Ok(mut msrs) = Msrs::from_entries(&[wanted]) else { return 0 };
     match kvm.get_msrs(&mut msrs) {
         Ok(1) => msrs.as_slice()[0].data & ARCH_CAPABILITIES_KNOWN,
-        // Report no capabilities: kernels before 4.17 can't read the `ARCH_CAPABILITIES` MSR without a vCPU.
+        // Report no capabilities if the read fails. Kernels before 4.17 can't read the `ARCH_CAPABILITIES` MSR without
+        // a vCPU.
         Ok(_) | Err(_) => 0,
     }
 }
@@ -186,15 +188,15 @@ pub(crate) fn features_of(entries: &[kvm_cpuid_entry2]) -> CpuFeatures {
     words[MORE_EDX_WORD] &= !EDX_ARCH_CAPABILITIES;
     CpuFeatures {
         words,
-        // CPUs without this leaf have 36 physical address bits.
+        // A CPU without the address size leaf (`LEAF_AMD_SIZES`) has 36 physical address bits.
         address_bits: sizes.map_or(36, |entry| entry.eax.to_le_bytes()[0]),
         later: LaterFeatures { words: LATER_WORDS.map(of), arch_capabilities: 0 },
         mitigations: mitigations_of(entries),
     }
 }
 
-/// Returns the features in a guest's CPUID that a host lacks. Later features are not compared if the host runs 0.1,
-/// which doesn't report them.
+/// Returns the features in a guest's CPUID that a host lacks. The features in `later` are not compared if the host runs
+/// release 0.1, which doesn't report them.
 pub(crate) fn missing_features(seen: &[kvm_cpuid_entry2], host: &CpuFeatures) -> Vec<String> {
     let mut seen = features_of(seen);
     for (word, place) in seen.words.iter_mut().zip(WORDS) {
@@ -261,7 +263,8 @@ pub(crate) fn cpuid_of(host: &CpuId, topology: Topology, index: u32, shown: &Cpu
     CpuId::from_entries(&entries).expect("as many entries as the host has, and at most four more")
 }
 
-/// Returns the bits that the VMM sets from vendor and topology. They need no host support.
+/// Returns the bits of a CPUID register that the VMM itself sets, based on the CPU vendor and the guest's topology.
+/// They need no host support.
 fn set_by_machine(Word { leaf, index, register }: Word) -> u32 {
     let of_version_3 = match (leaf, index, register) {
         (LEAF_MORE_FEATURES, 0, Register::Ebx) => EBX_REMOVED_X87,
@@ -272,7 +275,8 @@ fn set_by_machine(Word { leaf, index, register }: Word) -> u32 {
     of_version_3 | topology_bits(leaf, register)
 }
 
-/// Returns the bits that depend on the topology and are kept regardless of the feature set.
+/// Returns the bits of a CPUID register that describe the vCPU topology. They are kept regardless of the guest's CPU
+/// feature set.
 fn topology_bits(leaf: u32, register: Register) -> u32 {
     match (leaf, register) {
         (LEAF_FEATURES, Register::Edx) => EDX_HTT,
@@ -317,7 +321,8 @@ fn adapt(entry: &mut kvm_cpuid_entry2, topology: Topology, index: u32, is_amd: b
             }
             entry.edx = if several { entry.edx | EDX_HTT } else { entry.edx & !EDX_HTT };
         }
-        // Report the package's core count minus one, and no cache sharing.
+        // In Intel's cache leaf, report the cores per package (encoded as count minus one) and no caches shared between
+        // them.
         LEAF_INTEL_CACHES if entry.eax & 0x1f != 0 => {
             entry.eax = entry.eax & 0x3fff | (topology.vcpus.min(64) - 1) << 26;
         }
@@ -329,7 +334,7 @@ fn adapt(entry: &mut kvm_cpuid_entry2, topology: Topology, index: u32, is_amd: b
         }
         LEAF_POWER => (entry.ebx, entry.ecx, entry.edx) = (0, 0, 0),
         LEAF_MORE_FEATURES if entry.index == 0 => entry.edx &= !EDX_ARCH_CAPABILITIES,
-        // CPU profiles don't cover the other registers of this subleaf, so clear them.
+        // Clear EBX and ECX of this CPUID subleaf, because CPU profiles don't cover them.
         LEAF_MORE_FEATURES => (entry.ebx, entry.ecx) = (0, 0),
         LEAF_STATE if entry.index == 1 => entry.edx = 0,
         LEAF_AMD_POWER => {
@@ -448,7 +453,8 @@ mod tests {
         let (more, further) = (found(&guest, 7, 0).unwrap(), found(&guest, 7, 1).unwrap());
         assert_eq!((more.ecx & SHADOW_STACKS, more.edx & (EDX_IBT | EDX_ARCH_CAPABILITIES)), (0, 0));
         assert_eq!(further.edx, 0);
-        // For a guest booted by release 0.1, the later-added CPU feature words are checked too, once hosts report them.
+        // A guest booted by release 0.1 is also checked against the CPU features added after 0.1, but only if the host
+        // reports those features.
         let mut old = cpuid_of(&host, Topology { vcpus: 2, ..one }, 0, &all).as_slice().to_vec();
         assert_eq!(missing_features(&old, &released), Vec::<String>::new(), "such a host does not say");
         let mut less = all;

@@ -59,7 +59,8 @@ const EAX_XSAVEC: u32 = 1 << 1;
 const COMPONENT_SUPERVISOR: u32 = 1;
 const COMPONENT_XFD: u32 = 1 << 2;
 
-/// Fields of a cache leaf: the cache type (0 ends the list), and the number of sharing vCPUs minus one.
+/// Bit masks in a CPUID cache leaf: the cache type (0 ends the list of caches), and the number of vCPUs that share the
+/// cache, minus one.
 const CACHE_TYPE: u32 = 0x1f;
 const CACHE_SHARING: u32 = 0xfff << 14;
 
@@ -102,8 +103,8 @@ impl CpuModel {
     ) -> Result<Self, MachineError> {
         let here = host_features(&host, topology.has_deadline_timer, arch_capabilities);
         if wanted.is_unknown() {
-            // Default to this host's features without the later-added feature words, which the caller may not know and
-            // other hosts may lack.
+            // If no CPU features are given, use this host's. Omit the feature words added in later releases, which the
+            // caller may not know and other hosts may lack.
             wanted =
                 CpuFeatures { later: LaterFeatures::default(), mitigations: Mitigations::default(), ..here };
         }
@@ -165,7 +166,7 @@ impl CpuModel {
         leaves
     }
 
-    /// Makes a CPUID entry consistent with `all` entries of its vCPU.
+    /// Adjusts a CPUID entry so that it is consistent with the vCPU's topology and with its other entries, `all`.
     fn correct(&self, entry: &mut kvm_cpuid_entry2, all: &[kvm_cpuid_entry2]) {
         match (entry.function, entry.index) {
             (LEAF_FEATURES, _) => entry.ebx = entry.ebx & !0xff00 | 8 << 8,
@@ -218,7 +219,8 @@ fn leaf(entries: &[kvm_cpuid_entry2], function: u32, index: u32) -> kvm_cpuid_en
         .unwrap_or_default()
 }
 
-/// Sets the sizes in leaf 0xd. EBX is the size at reset, when only x87 state is enabled; KVM updates it as the guest enables more.
+/// Sets the XSAVE area sizes in CPUID leaf 0xd. EBX gets the size at reset, when only x87 state is enabled; KVM updates
+/// it as the guest enables more state components.
 fn correct_xsave(entry: &mut kvm_cpuid_entry2, all: &[kvm_cpuid_entry2]) {
     if leaf(all, LEAF_FEATURES, 0).ecx & ECX_XSAVE == 0 {
         (entry.eax, entry.ebx, entry.ecx, entry.edx) = (0, 0, 0, 0);
@@ -237,7 +239,7 @@ fn correct_xsave(entry: &mut kvm_cpuid_entry2, all: &[kvm_cpuid_entry2]) {
     }
 }
 
-/// Copies the brand string and the cache sizes from this processor where KVM lists their leaves as empty.
+/// Fills the CPUID leaves for the brand string and the cache sizes from the host's processor, if KVM left them empty.
 fn fill_brand_and_caches(entries: &mut [kvm_cpuid_entry2]) {
     let last = __cpuid(LEAF_EXTENDED).eax;
     for entry in entries {

@@ -64,7 +64,7 @@ pub(crate) fn enable_notify_exits(vm: &VmFd) -> Result<(), MachineError> {
     if vm.check_extension_raw(KVM_CAP_X86_NOTIFY_VMEXIT.into()) <= 0 {
         return Ok(());
     }
-    // The upper 32 bits of the argument are the notify window in cycles, to which the CPU adds a safe minimum.
+    // Leave the notify window (the argument's upper 32 bits, in cycles) at 0; the CPU adds a safe minimum to it.
     let args = [KVM_X86_NOTIFY_VMEXIT_ENABLED.into(), 0, 0, 0];
     let cap = kvm_enable_cap { cap: KVM_CAP_X86_NOTIFY_VMEXIT, args, ..Default::default() };
     vm.enable_cap(&cap).map_err(kvm("enable notify exits"))
@@ -83,12 +83,13 @@ pub(crate) fn set_arch_capabilities(fd: &VcpuFd, value: u64) -> Result<(), Machi
 /// # Errors
 /// KVM fails to read or write an MSR.
 pub(crate) fn set_boot_msrs(fd: &VcpuFd, version: MachineVersion) -> Result<(), MachineError> {
-    // Without fast strings, Linux on Intel drops ERMS but keeps FSRM, and Linux 6.1 then hangs. Every release migrates
-    // this MSR, so all machine versions get the bit. KVM's other bits report that branch and event sampling are
-    // unavailable.
+    // Enable fast strings in IA32_MISC_ENABLE: without them, Linux on Intel drops ERMS but keeps FSRM, and Linux 6.1
+    // then hangs. Every release migrates this MSR, so the bit is set for all machine versions. Keep the bits that KVM
+    // has set, which report that branch and event sampling are unavailable.
     let present = read_msrs(fd, &[MSR_MISC_ENABLE])?.first().map_or(0, |msr| msr.data);
     write_msr(fd, MSR_MISC_ENABLE, present | MISC_ENABLE_FAST_STRINGS)?;
-    // With MTRRs disabled, Linux before 6.2 does not use PAT. Older releases would lose this register in a migration.
+    // Enable MTRRs, because without them Linux before 6.2 does not use PAT. Skip this for older machine versions, since
+    // older releases would lose the MSR in a migration.
     if version >= MachineVersion::CONSISTENT_CPU {
         write_msr(fd, MSR_MTRR_DEFAULT_TYPE, MTRR_ENABLED_WRITE_BACK)?;
     }

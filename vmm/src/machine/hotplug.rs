@@ -39,8 +39,8 @@ impl Machine {
         self.bus.pci_bus().ok_or(MachineError::NoPciBus)
     }
 
-    /// Fails if a guest that handles hot-plug events hasn't yet seen the slot's last change. Its driver would otherwise
-    /// treat the new device as the old one.
+    /// Fails if the guest handles hot-plug events but hasn't yet seen the last change to this PCI slot. Its driver
+    /// would otherwise mistake a new device for the removed one.
     fn check_acknowledged(&self, place: DevicePosition) -> Result<(), MachineError> {
         match (self.pci_bus()?, slot_of(place)) {
             (bus, Some(slot)) if bus.has_unseen_change(slot) && self.is_irq_unmasked(PLUG_IRQ) => {
@@ -128,7 +128,7 @@ impl Machine {
             else {
                 return Err(refused("it is not a disk".to_owned()).into());
             };
-            // A force-removed disk never calls its backend, so use an empty placeholder.
+            // A force-removed disk never accesses its backend, so give it an empty one as a placeholder.
             let nothing = SeedDisk::new(SeedState::new(disk.capacity_bytes, 0, []));
             let (_, disk) = self.connector.disk(place, "pulled", &[], Arc::new(nothing))?;
             bus.restore_pulled(pulled, disk).map_err(refused)?;

@@ -67,7 +67,7 @@ pub struct Machine {
     /// Names of the machine's disks by position, including hot-plugged disks.
     disk_names: Mutex<BTreeMap<u8, String>>,
     version: MachineVersion,
-    /// The seed disk and the machine's SMBIOS UUID.
+    /// The cloud-init seed disk and the VM's SMBIOS UUID, if the VM has a seed.
     seed: Option<(Arc<SeedDisk>, [u8; 16])>,
     agent: Option<Arc<PortLink>>,
     power_button: EventFd,
@@ -471,8 +471,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts dirty logging with all bits clear, for a machine that hasn't run yet. Any bit seen later is a write since
-    /// this call.
+    /// Starts dirty logging with all bits clear, for a VM that hasn't run yet. Every bit that is set later marks a
+    /// write made after this call.
     ///
     /// # Errors
     /// KVM fails to update the memory slots or to clear the log.
@@ -507,7 +507,8 @@ impl Machine {
         for (slot, (region, first)) in self.memory.regions().enumerate() {
             let len = usize::try_from(region.len()).expect("the region is mapped");
             let number = u32::try_from(slot).expect("a few slots");
-            // A region that isn't mapped into the guest has no KVM log; only devices can write to it.
+            // A memory region that isn't mapped into the guest has no KVM dirty log. Only devices can write to it, and
+            // their writes are added below.
             let mut words = if self.slots.is_mapped(slot) {
                 self.vm.get_dirty_log(number, len).map_err(kvm("return the dirty log"))?
             } else {
@@ -522,7 +523,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Fault injection: drops one dirty bit from each word that is partly set.
+    /// Fault injection: clears one bit in each dirty bitmap word that is neither all zeros nor all ones.
     fn lose_bits(&self, slot: usize, words: &mut [u64]) -> Result<(), MachineError> {
         let number = u32::try_from(slot).expect("a few slots");
         for (index, word) in words.iter_mut().enumerate().filter(|(_, word)| ![0, u64::MAX].contains(*word)) {

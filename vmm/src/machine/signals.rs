@@ -57,8 +57,9 @@ impl Machine {
         Ok(())
     }
 
-    /// Updates the generation ID of a paused guest that resumes from saved memory. If the ID differs, because the
-    /// memory is from an earlier time or another VM, notifies a guest that listens. Returns whether the ID changed.
+    /// Writes the VM generation ID of a paused guest that is about to resume from saved memory, and returns whether it
+    /// changed. It changes if the memory comes from an earlier time or from another VM; a guest that has unmasked the
+    /// generation IRQ is then notified.
     ///
     /// # Errors
     /// KVM fails to raise the interrupt.

@@ -9,8 +9,8 @@ use types::ByteCount;
 const VERSIONS: [MachineVersion; 3] =
     [MachineVersion::FIRST, MachineVersion::AGENT, MachineVersion::CONSISTENT_CPU];
 
-/// Creates a machine whose vCPUs start without fast strings, as on hardware KVM. Some other KVM implementations set the
-/// bit themselves.
+/// Creates a machine whose vCPUs start with the fast-strings bit of IA32_MISC_ENABLE clear, as under hardware-assisted
+/// KVM. Some other KVM implementations set that bit themselves.
 fn machine(version: MachineVersion) -> Machine {
     let bare = MachineConfig::bare(ByteCount(8 << 20), mpsc::channel().0);
     let machine = Machine::new(MachineConfig { version, vcpus: 3, ..bare }).unwrap();
@@ -63,7 +63,7 @@ fn version_3_boots_with_write_back_memory_and_keeps_its_mtrrs_over_two_migration
 #[test]
 fn a_restored_guest_keeps_a_processor_that_a_new_boot_would_correct() {
     let first = machine(MachineVersion::AGENT);
-    // Simulate the CPUID that an older release booted with: FSRM without ERMS.
+    // Simulate a guest booted by an older release, whose CPUID had the FSRM flag set but ERMS clear.
     for entry in first.cpuids().iter_mut().flatten().filter(|entry| (entry.function, entry.index) == (7, 0)) {
         (entry.ebx, entry.edx) = (entry.ebx & !(1 << 9), entry.edx | 1 << 4);
     }

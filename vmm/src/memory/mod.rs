@@ -39,7 +39,7 @@ pub type GuestRam = GuestMemoryMmap<AtomicBitmap>;
 /// End of low memory. The range from here to 4 GiB is reserved for devices.
 pub const LOW_MEMORY_END: u64 = 3 << 30;
 
-/// Start of the guest memory above the device range.
+/// Guest-physical address at which RAM continues above the address range reserved for devices.
 pub const HIGH_MEMORY_START: u64 = 4 << 30;
 
 const PAGE: u64 = BLOCK_BYTES as u64;
@@ -47,13 +47,14 @@ const PAGE: u64 = BLOCK_BYTES as u64;
 /// Alignment of the hot-plug region, because Linux adds memory in blocks of up to this size.
 const HOTPLUG_ALIGNMENT: u64 = 2 << 30;
 
-/// Maximum number of parts of the hot-plug region. Each needs a KVM memory slot and a dirty log.
+/// Maximum number of parts into which the memory hot-plug region is split. Each part needs a KVM memory slot and a
+/// dirty log.
 const PARTS_MAX: u64 = 64;
 
 /// Unit of `st_blocks` in bytes, regardless of the file's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Number of pages returned to the host per step. The kernel needs about a millisecond for 16 MiB.
+/// Number of guest pages released to the host kernel at a time. Releasing 16 MiB takes about a millisecond.
 const STEP_PAGES: u64 = (16 << 20) / PAGE;
 
 /// Maximum number of buffers in one vectored write (Linux's `IOV_MAX`).
@@ -68,8 +69,8 @@ pub struct Memory {
     pages: MemoryPages,
     /// Whether the file comes from [`memory_file`] and therefore uses transparent huge pages.
     uses_transparent_huge_pages: bool,
-    /// Cached byte range of the file that is known to hold data. `SEEK_HOLE` scans page by page, so repeating it for
-    /// every chunk of a large range would dominate the time of a migration.
+    /// Cached byte range of the memory file that is known to hold data. `SEEK_HOLE` scans page by page, so repeating
+    /// that call for every chunk of a large range would dominate the time of a migration.
     known_data: Mutex<Range<u64>>,
     /// While any clone of this `Arc` exists, no unused guest pages are returned to the host.
     holds: Arc<()>,
@@ -92,8 +93,8 @@ impl Memory {
         }
     }
 
-    /// Allocates guest memory with a hot-plug region that extends it to at least `max`, in whole parts. Only memory in
-    /// small pages gets such a region.
+    /// Allocates `boot` bytes of guest memory plus a hot-plug region, rounded up so that the total is at least `max`.
+    /// Memory backed by huge pages gets no hot-plug region.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::with_pages`].
@@ -181,7 +182,7 @@ impl Memory {
         })
     }
 
-    /// Returns the guest-addressed mapping that devices and kernel loaders use.
+    /// Returns the memory as a mapping by guest physical address, which devices and kernel loaders use.
     #[must_use]
     pub fn ram(&self) -> &GuestRam {
         &self.ram
@@ -266,7 +267,8 @@ impl Memory {
 
     /// Returns the first data extent of the file within a byte range.
     fn data_within(&self, range: Range<u64>) -> Result<Option<Range<u64>>, MemoryError> {
-        // A cached data extent stays valid until `zero_pages` resets the cache. Holes are never cached.
+        // `known_data` caches the last data extent found, and stays valid until `zero_pages` resets it. Holes are never
+        // cached.
         let mut known = self.known_data.lock().unwrap_or_else(PoisonError::into_inner);
         let mut data = range.start;
         if !known.contains(&data) {
@@ -317,9 +319,9 @@ impl Memory {
         })
     }
 
-    /// Fills pages of memory that is not in use yet, bypassing all dirty logs. Writes through the file, so that the
-    /// kernel neither faults nor zeroes the pages first. Huge pages are already allocated and are written through the
-    /// mapping.
+    /// Writes pages of guest memory before the guest uses them, without marking them dirty. The data goes through the
+    /// memory's backing file, which spares the kernel faulting in and zeroing each page. Huge pages are already
+    /// allocated, so they are written through the mapping instead.
     ///
     /// # Errors
     /// The range is outside guest memory, or the write fails.
@@ -415,7 +417,7 @@ impl Memory {
         Ok(ByteCount(metadata.blocks() * STAT_BLOCK_BYTES))
     }
 
-    /// Returns whether returning pages to the host is currently suspended.
+    /// Returns whether a hold currently prevents guest pages from being released to the host.
     pub(crate) fn is_held(&self) -> bool {
         Arc::strong_count(&self.holds) > 1
     }
@@ -479,7 +481,8 @@ impl Memory {
         }
     }
 
-    /// Splits a run of pages at region boundaries, and calls `act` for each part.
+    /// Splits `len` bytes of guest memory, starting at page `first`, at memory region boundaries and calls `act` for
+    /// each part.
     fn each_part(
         &self,
         first: PageIndex,

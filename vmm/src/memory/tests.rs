@@ -35,7 +35,8 @@ fn untouched_pages_are_not_resident_and_read_as_zero() {
     memory.read_pages(PageIndex(9), &mut filled).unwrap();
     assert_eq!(filled, [4; 2 * BLOCK_BYTES]);
     let around = || memory.resident(PageIndex(9)..PageIndex(20)).unwrap();
-    // The kernel may allocate a huge page for a write through the file; the rest of that page is zero.
+    // Check only the start of the resident range: the kernel may back a write to the memory file with a whole huge
+    // page.
     assert_eq!(around().first().unwrap().start, PageIndex(9));
     let odd: Vec<u8> = (0..3 * BLOCK_BYTES).map(|at| (at % 253) as u8).collect();
     let pieces: Vec<_> = odd.chunks(7).map(bytes::Bytes::copy_from_slice).collect();

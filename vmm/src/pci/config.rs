@@ -3,7 +3,7 @@
 /// Size of a configuration space in bytes.
 pub const CONFIG_BYTES: usize = 256;
 
-/// Offsets of the writable header registers.
+/// Offsets of the guest-writable registers in the PCI configuration header.
 pub const COMMAND: usize = 0x04;
 pub const BAR0: usize = 0x10;
 /// Command register bits: BAR decoding enabled; bus master, which allows DMA and MSI-X messages; legacy interrupt
@@ -31,7 +31,8 @@ pub struct ConfigSpace {
     bytes: [u8; CONFIG_BYTES],
     /// Mask of the configuration space bits that the guest may write.
     writable: [u8; CONFIG_BYTES],
-    /// Config space offset for the next capability; `link` is the offset of the pointer that will refer to it.
+    /// Config space offset at which the next capability will be placed. The field `link` holds the offset of the list
+    /// pointer that will point to it.
     next: u8,
     link: usize,
 }
@@ -102,12 +103,12 @@ impl ConfigSpace {
         }
     }
 
-    /// Reads a 16-bit register.
+    /// Reads the 16-bit register at offset `at` of the PCI configuration space.
     pub fn u16_at(&self, at: usize) -> u16 {
         u16::from_le_bytes([self.bytes[at], self.bytes[at + 1]])
     }
 
-    /// Reads a 32-bit register.
+    /// Reads the 32-bit register at offset `at` of the PCI configuration space.
     pub fn u32_at(&self, at: usize) -> u32 {
         u32::from(self.u16_at(at)) | u32::from(self.u16_at(at + 2)) << 16
     }

@@ -124,7 +124,8 @@ impl Msix {
         }
     }
 
-    /// Assigns a vector to an interrupt cause. An invalid vector is stored, and read back, as `NO_VECTOR`.
+    /// Assigns an MSI-X vector to a virtqueue or to configuration changes. An invalid vector is stored as `NO_VECTOR`,
+    /// which the driver then reads back.
     pub fn set_vector(&self, cause: Cause, vector: u16) {
         let mut table = self.table();
         let vector = table.known(vector);
@@ -178,7 +179,7 @@ impl Msix {
         table.flush(&*self.sink);
     }
 
-    /// Returns the pending bit array, with one bit per vector.
+    /// Returns the MSI-X pending bit array, with one bit per interrupt vector.
     pub fn pending(&self) -> u64 {
         self.table().pending
     }

@@ -18,7 +18,7 @@ pub struct PciState {
     pub(crate) address: u32,
     /// Bitmask of the slots with an insertion or removal that the guest hasn't read yet.
     pub(crate) changed: u32,
-    /// Bitmask of the slots with an eject request that the guest hasn't read yet.
+    /// Bitmask of the PCI slots with an eject request that the guest hasn't read yet.
     pub(crate) asked: u32,
     /// Bitmask of the slots that the guest was asked to eject and hasn't yet.
     pub(crate) leaving: u32,

@@ -56,7 +56,7 @@ impl ClockState {
     }
 }
 
-/// The host's knowledge of vCPU MSRs, for saving and restoring them.
+/// The MSRs that this host's KVM can save and restore, and their initial values.
 pub(crate) struct HostMsrs {
     /// Indices of the MSRs that this host's KVM can save.
     pub(crate) indices: Vec<u32>,
@@ -117,8 +117,8 @@ pub(crate) fn restore_vcpu(fd: &VcpuFd, host: &HostMsrs, state: &VcpuState) -> R
     put("pending events", fd.set_vcpu_events(&state.events))
 }
 
-/// Repairs a lost TSC deadline: if the timer is enabled, has no deadline and its interrupt isn't pending, sets the
-/// deadline to `tsc`.
+/// Repairs a TSC deadline that was lost from a vCPU's saved state. If the APIC timer is enabled but has neither a
+/// deadline nor a pending interrupt, sets the deadline to `tsc`.
 fn repair_deadline(deadline: kvm_msr_entry, tsc: u64, lapic: &kvm_lapic_state) -> kvm_msr_entry {
     let word = |at: usize| {
         let bytes = [0, 1, 2, 3].map(|byte| lapic.regs[at + byte].cast_unsigned());
@@ -126,14 +126,15 @@ fn repair_deadline(deadline: kvm_msr_entry, tsc: u64, lapic: &kvm_lapic_state) -
     };
     let timer = word(LAPIC_TIMER);
     let waits = timer & (TIMER_MODE | TIMER_MASKED) == TIMER_MODE_DEADLINE;
-    // Each interrupt set is eight 32-bit registers, 16 bytes apart.
+    // Locate the timer vector's bit in the local APIC's IRR and ISR. Each consists of eight 32-bit registers, 16 bytes
+    // apart.
     let (register, bit) = ((timer as usize & 0xff) / 32 * 16, timer & 31);
     let has_come = [LAPIC_REQUESTED, LAPIC_IN_SERVICE].iter().any(|set| word(set + register) >> bit & 1 == 1);
     if deadline.data == 0 && waits && !has_come { kvm_msr_entry { data: tsc, ..deadline } } else { deadline }
 }
 
-/// Writes MSRs. An MSR that this KVM rejects is skipped if it is zero and not required, because the source may have
-/// sent every MSR that its KVM has.
+/// Writes saved MSRs to a vCPU. An MSR that this host's KVM rejects is skipped if its value is zero and it is not
+/// required, because a migration's source may have sent every MSR that its own KVM supports.
 fn write_msrs(fd: &VcpuFd, msrs: &[kvm_msr_entry], cpuid: &[kvm_cpuid_entry2]) -> Result<(), StateError> {
     let mut rest = msrs;
     while !rest.is_empty() {
@@ -161,7 +162,7 @@ pub(crate) fn save_chips(vm: &VmFd) -> Result<ChipState, StateError> {
 /// Restores the timer, clock and interrupt controllers into a new machine, after its vCPUs.
 pub(crate) fn restore_chips(vm: &VmFd, state: &ChipState) -> Result<(), StateError> {
     put("timer", vm.set_pit2(&state.pit))?;
-    // The capability lists the clock flags that KVM can both report and accept. Older kernels list none.
+    // `KVM_CAP_ADJUST_CLOCK` returns the clock flags that KVM can both report and accept. Older kernels return none.
     let flags = u32::try_from(vm.check_extension_int(Cap::AdjustClock)).unwrap_or(0);
     put("clock", vm.set_clock(&state.clock.to_set(realtime_ns(), flags)))?;
     for chip in &state.irqchips {
@@ -211,7 +212,7 @@ mod tests {
         let plain = kvm_clock_data { clock: 7, ..Default::default() };
         assert_eq!(state.to_set(1_050, 0), plain);
         assert_eq!(state.to_set(1_001 + CLOCK_LEAP_NS_MAX, KVM_CLOCK_REALTIME), plain);
-        // A saved wall-clock time that is in the future is passed on unchanged, because KVM itself ignores it.
+        // A saved wall-clock time that lies in the future is passed to KVM unchanged, because KVM ignores such a time.
         assert_eq!(state.to_set(10, KVM_CLOCK_REALTIME).realtime, 1_000);
         let old = ClockState::of(&kvm_clock_data { flags: 0, ..read });
         assert_eq!(old.to_set(1_050, KVM_CLOCK_REALTIME), plain);

@@ -21,7 +21,7 @@ pub const VCPUS_MAX: usize = 255;
 /// Number of in-kernel interrupt controllers: two PICs and the IOAPIC.
 pub const IRQCHIPS: usize = 3;
 
-/// Maximum number of NICs with learned addresses in a saved state.
+/// Maximum number of NICs for which a saved VM state may list guest IP addresses learned from traffic.
 const NICS_MAX: usize = 64;
 
 /// The complete state of a machine, except its memory.
@@ -40,7 +40,7 @@ pub struct MachineState {
     /// Guest IP addresses learned from traffic, for NICs whose addresses the pool doesn't assign.
     #[serde(default, skip_serializing_if = "is_default", deserialize_with = "at_most::<NICS_MAX, _, _>")]
     pub(crate) heard: Vec<GuestAddresses>,
-    /// Shadow stack pointer of each vCPU. Empty if the guest doesn't have the feature.
+    /// Shadow stack pointer of each vCPU. Empty if the guest's CPU has no shadow stack support.
     #[serde(default, skip_serializing_if = "is_default", deserialize_with = "at_most::<VCPUS_MAX, _, _>")]
     pub(crate) shadow_stacks: Vec<u64>,
     /// State of the PCI bus and its devices. `None` for virtio-mmio, whose devices are in `devices`.

@@ -19,7 +19,7 @@ use types::limits::{BLOCK_BYTES, STORED_STATE_BYTES};
 
 const MAGIC: &[u8; 8] = b"poolmem1";
 
-/// Size of the header that precedes the state.
+/// Size in bytes of the header that precedes the machine state in a suspended VM's memory volume.
 pub const HEAD_BYTES: usize = 24;
 
 const _: () =
@@ -37,7 +37,7 @@ pub fn write(state: &[u8], pages: u64) -> Vec<u8> {
     bytes
 }
 
-/// Parses the header at the start of `head`, and returns the size of the stored state in bytes.
+/// Parses the header of a suspended VM's saved state at the start of `head`, and returns the state's size in bytes.
 ///
 /// # Errors
 /// The header is missing or invalid, or belongs to a machine with a different memory size.
@@ -53,7 +53,7 @@ pub fn state_bytes(head: &[u8], pages: u64) -> Result<usize, StateError> {
     bytes.ok_or_else(|| StateError::decode("its length makes no sense"))
 }
 
-/// Decodes the output of [`write`].
+/// Decodes the machine state of a suspended VM, as encoded by [`write`].
 ///
 /// # Errors
 /// The data is truncated, belongs to another machine, or contains something that this release doesn't know.

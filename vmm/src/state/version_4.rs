@@ -36,7 +36,8 @@ struct Read {
 
 /// Appends the state to `bytes` in the version 4 format.
 pub fn write(state: &MachineState, bytes: Vec<u8>) -> Result<Vec<u8>, StateError> {
-    // Version 4 omits the learned guest addresses (`heard`): an older release relearns them from the next packets.
+    // The version 4 format has no field for the learned guest addresses (`heard`). An older release relearns them from
+    // the guest's next packets.
     let MachineState {
         machine_version,
         vcpus,

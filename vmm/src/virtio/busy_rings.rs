@@ -14,12 +14,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use virtio_queue::{Queue, QueueState};
 use vmm_sys_util::eventfd::EventFd;
 
-/// Virtqueues whose worker yields the lock to other threads on request.
+/// A device's virtqueues, behind a lock that the worker thread releases whenever another thread is waiting for it.
 pub struct BusyRings {
     rings: Mutex<Rings>,
-    /// Number of threads waiting for the queue lock.
+    /// Number of threads waiting to lock `rings`.
     waiting: AtomicU32,
-    /// Copy of the queues' broken flag, readable without the lock.
+    /// Mirrors the flag that marks the virtqueues as broken, so that it can be read without locking `rings`.
     is_broken: AtomicBool,
     /// Eventfd that wakes the device's worker thread.
     wake: EventFd,
@@ -45,8 +45,8 @@ impl BusyRings {
         rings
     }
 
-    /// Returns whether another thread is waiting for the queues. The worker must then abort its request and retry it
-    /// later.
+    /// Returns whether another thread is waiting to lock the virtqueues. If so, the worker must abandon the guest
+    /// request that it is processing and retry it later.
     pub fn is_contended(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
@@ -101,12 +101,13 @@ impl BusyRings {
         self.is_broken.store(true, Ordering::SeqCst);
     }
 
-    /// Returns whether the guest must reset the device.
+    /// Returns whether the device is marked as broken and needs a reset by the guest.
     pub fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::SeqCst)
     }
 
-    /// Stops or resumes request processing. On return, no earlier request is still being processed.
+    /// Stops or resumes the processing of the device's virtqueues. Returns only once no other thread is processing
+    /// them.
     pub fn set_quiesced(&self, is_quiesced: bool) {
         self.lock_preempting().quiesced = is_quiesced;
     }

@@ -27,7 +27,8 @@ const ADDRESSES_MAX: usize = 2;
 pub struct GuestAddresses {
     /// MAC address of the NIC.
     pub mac: MacAddress,
-    /// Addresses seen in packets since the guest's driver started. Empty if the pool assigns the addresses.
+    /// IP addresses learned from the NIC's traffic since the guest's driver started. Empty if the pool assigns the
+    /// guest's addresses.
     #[serde(deserialize_with = "at_most::<ADDRESSES_MAX, _, _>")]
     pub addresses: Vec<IpAddr>,
 }
@@ -42,7 +43,8 @@ pub trait VirtioDevice: Send + Sync + 'static {
     fn kind(&self) -> u32;
     /// Returns the number of virtqueues.
     fn queue_count(&self) -> u16;
-    /// Returns how many of the first queues a driver must set up before the device can be activated.
+    /// Returns the number of virtqueues, counted from queue 0, that a driver must set up before the device can be
+    /// activated.
     fn queues_needed(&self) -> u16 {
         self.queue_count()
     }
@@ -77,15 +79,16 @@ pub trait VirtioDevice: Send + Sync + 'static {
     fn kick(&self) {
         self.process();
     }
-    /// Returns an external descriptor that the worker should poll for input, while the device can accept it.
+    /// Returns a file descriptor that the device's worker thread should poll for input, or `None` while the device
+    /// can't accept input.
     fn poll_fd(&self) -> Option<RawFd> {
         None
     }
-    /// Returns the interval at which the worker polls for work that raises no event.
+    /// Returns the interval at which the device's worker thread must poll for work that raises no event, if any.
     fn poll_interval(&self) -> Option<Duration> {
         None
     }
-    /// Stops taking requests from the queues.
+    /// Stops taking new requests from the device's virtqueues.
     fn quiesce(&self);
     /// Waits until no request is in flight. Returns `false` if the deadline passes first.
     fn drain(&self, deadline: Instant) -> bool;
@@ -101,8 +104,8 @@ pub trait VirtioDevice: Send + Sync + 'static {
     }
     /// Retries the writes that are stalled for lack of space.
     fn retry(&self) {}
-    /// Detaches the backend, so that all further requests fail. Returns `false` if the device's driver doesn't wait for
-    /// completions.
+    /// Detaches the device's backend, so that all further requests fail. Returns `false` for device types whose guest
+    /// driver doesn't wait for requests to complete.
     fn fail(&self) -> bool {
         false
     }
@@ -134,14 +137,14 @@ pub trait VirtioDevice: Send + Sync + 'static {
 /// The cause of a device interrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// The used ring of this queue has new entries.
+    /// The virtqueue with this index has new entries in its used ring.
     Queue(u16),
-    /// The configuration space has changed, or the device needs a reset.
+    /// The device's configuration space has changed, or the device needs a reset.
     Config,
 }
 
 impl Cause {
-    /// Returns the cause's bit in the interrupt status register.
+    /// Returns the bit for this interrupt cause in the virtio interrupt status register.
     fn bit(self) -> u32 {
         match self {
             Self::Queue(_) => INTERRUPT_USED_RING,
@@ -195,8 +198,9 @@ impl Interrupt {
         }
     }
 
-    /// Raises a pending line interrupt again. KVM injects irqfd interrupts asynchronously, so one in flight during a
-    /// save is in no saved controller. A guest ignores a duplicate. MSI-X delivery is synchronous and needs no repeat.
+    /// Raises a pending line interrupt again. KVM injects irqfd interrupts asynchronously, so one that is in flight
+    /// during a save is missing from the saved interrupt controller state. A guest ignores a duplicate. MSI-X delivery
+    /// is synchronous and needs no repeat.
     pub fn raise_pending(&self) {
         if let Wire::Line(fd) = &self.wire
             && self.status.load(Ordering::SeqCst) != 0

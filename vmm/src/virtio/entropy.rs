@@ -22,7 +22,7 @@ pub struct EntropyDevice {
 }
 
 impl EntropyDevice {
-    /// Creates a device that is not activated yet.
+    /// Creates a virtio entropy device that the guest's driver has not activated yet.
     pub fn new(ram: Arc<GuestRam>, interrupt: Interrupt) -> Self {
         Self { rings: Mutex::default(), ram, interrupt }
     }
@@ -120,7 +120,7 @@ impl VirtioDevice for EntropyDevice {
     }
 
     fn drain(&self, _: Instant) -> bool {
-        // Requests are served under the lock, so none is in flight once it is acquired.
+        // Requests are served while the rings are locked, so taking that lock once waits for any request in flight.
         drop(self.rings());
         true
     }

@@ -33,7 +33,7 @@ use virtio_queue::{Queue, QueueState, QueueT as _};
 use vm_memory::GuestAddress;
 use vmm_sys_util::eventfd::EventFd;
 
-/// Size of a hot-plug block, which Linux on x86 accepts in every configuration.
+/// Size of a virtio-mem hot-plug block in bytes. Linux on x86 accepts this size in every configuration.
 pub const BLOCK_BYTES: u64 = 2 << 20;
 
 const PAGE: u64 = types::limits::BLOCK_BYTES as u64;
@@ -41,7 +41,8 @@ const PAGE: u64 = types::limits::BLOCK_BYTES as u64;
 /// Interval between checks for guest use of unplugged memory.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of blocks checked per lock acquisition, which bounds the delay of a pause.
+/// Number of hot-plug memory blocks checked for guest use each time the lock is taken. This bounds how long the check
+/// can delay pausing the VM.
 const RECLAIM_BATCH_BLOCKS: u64 = 16;
 
 /// `VIRTIO_MEM_F_UNPLUGGED_INACCESSIBLE` from linux/virtio_mem.h: the guest must not even read unplugged memory.
@@ -59,14 +60,14 @@ const ERROR: u16 = 3;
 const REQUEST_BYTES: usize = 24;
 const ANSWER_BYTES: usize = 10;
 
-/// Maps parts of the hot-plug region into the guest.
+/// Maps parts of the memory hot-plug region into the guest's physical address space, and unmaps them.
 pub trait PartMapper: Send + Sync {
     /// Maps or unmaps one part of the memory hot-plug region. Idempotent.
     ///
     /// # Errors
     /// KVM fails to update the memory slot.
     fn set_mapped(&self, part: usize, is_shown: bool) -> Result<(), String>;
-    /// Returns whether the machine is being migrated, so that its memory layout must not change.
+    /// Returns whether the VM is being migrated, in which case its memory layout must not change.
     fn is_migrating(&self) -> bool;
 }
 
@@ -75,8 +76,8 @@ struct Blocks {
     plugged: Vec<u8>,
 }
 
-/// Requested and plugged sizes in bytes. They are outside the `blocks` lock, which a guest that plugs and unplugs
-/// continuously would monopolise.
+/// Requested and currently plugged size of the hot-plug memory, in bytes. They are kept outside the `blocks` lock,
+/// which a guest could monopolise by plugging and unplugging continuously.
 #[derive(Default)]
 struct Sizes {
     wanted: AtomicU64,
@@ -109,8 +110,8 @@ pub struct MemoryHotplugDevice {
     memory: Arc<Memory>,
     slots: Arc<dyn PartMapper>,
     interrupt: Interrupt,
-    /// Whether the device is running. Before it is, a migration may deliver memory for blocks whose plug state isn't
-    /// restored yet. Reliable only under the `blocks` lock.
+    /// Whether the device has started running. Until then, an incoming migration may write memory blocks whose plugged
+    /// state isn't restored yet. The value is reliable only under the `blocks` lock.
     is_running: AtomicBool,
 }
 
@@ -136,7 +137,8 @@ impl MemoryHotplugDevice {
         self.sizes.wanted.load(Ordering::SeqCst)
     }
 
-    /// Marks a block as plugged or unplugged. It must currently be in the opposite state.
+    /// Marks a memory block as plugged or unplugged, and updates the plugged size. The block must currently be in the
+    /// opposite state.
     fn change(&self, blocks: &mut Blocks, block: u64, is_plugged: bool) {
         blocks.set(block, is_plugged);
         let plugged = &self.sizes.plugged;
@@ -189,8 +191,9 @@ impl MemoryHotplugDevice {
         self.release_blocks(&mut blocks, range)
     }
 
-    /// Returns the plugged blocks in a range to the host, and unmaps parts that become empty. Blocks are marked
-    /// unplugged only after all are discarded, so an aborted request is still valid when it is retried.
+    /// Releases the memory of the plugged blocks in `range` to the host, and unmaps each part of the hot-plug region
+    /// that becomes empty. Blocks are marked unplugged only after all are discarded, so an aborted request can be
+    /// retried.
     fn release_blocks(&self, blocks: &mut Blocks, range: Range<u64>) -> Result<Option<u16>, String> {
         let there: Vec<u64> = range.filter(|block| blocks.has(*block)).collect();
         for block in &there {
@@ -226,7 +229,8 @@ impl MemoryHotplugDevice {
         let count = (self.memory.size().0 - boot) / BLOCK_BYTES;
         let page = |block: u64| PageIndex((boot + block * BLOCK_BYTES) / PAGE);
         for first in (0..count).step_by(RECLAIM_BATCH_BLOCKS as usize) {
-            // Hold the block lock for the whole batch. `drain` takes it too, and so waits until the batch is done.
+            // Keep the plugged-block state locked for the whole batch, so that `drain`, which takes the same lock,
+            // waits for the batch.
             let blocks = self.blocks();
             if !self.is_running.load(Ordering::SeqCst) || self.slots.is_migrating() || self.memory.is_held() {
                 return Ok(());
@@ -367,7 +371,8 @@ impl VirtioDevice for MemoryHotplugDevice {
     }
 
     fn drain(&self, _: Instant) -> bool {
-        // `quiesce` already waited for the current request. Taking the `blocks` lock waits for a running reclaim.
+        // `quiesce` has already waited for the request in progress. Lock `blocks` to wait for any memory reclaim as
+        // well.
         drop(self.blocks());
         true
     }
@@ -376,8 +381,8 @@ impl VirtioDevice for MemoryHotplugDevice {
         self.is_running.store(true, Ordering::SeqCst);
         self.interrupt.raise_pending();
         if self.plugged().0 != self.wanted() {
-            // Notify the driver now; after a busy response during a migration, it would wait up to five minutes to
-            // retry.
+            // Notify the guest's driver that the memory size still differs from the target. If it got a busy response
+            // during a migration, it would otherwise wait up to five minutes to retry.
             self.interrupt.raise(Cause::Config);
         }
         self.rings.set_quiesced(false);
@@ -421,7 +426,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A fake mapper that records which parts are mapped.
+    /// A fake `PartMapper` that records which parts of the memory hot-plug region are mapped.
     #[derive(Default)]
     struct Shown(Mutex<(BTreeSet<usize>, bool)>);
 
@@ -497,7 +502,8 @@ mod tests {
         device.set_requested_size(ByteCount(2 * MIB));
         assert_eq!(ask(&device, PLUG, 1, 1), (ACK, 0));
         let memory = &device.memory;
-        // Write all boot memory, the unplugged block 0, the plugged block 1, and one page of block 2.
+        // Touch all boot memory and these hot-plug blocks: block 0 (unplugged), block 1 (plugged) and one page of block
+        // 2 (unplugged).
         memory.write_pages(PageIndex(0), &vec![7; (5 * MIB + PAGE) as usize]).unwrap();
         let room = || memory.resident(PageIndex(MIB / PAGE)..PageIndex(memory.page_count())).unwrap();
         let all = room();

@@ -54,7 +54,7 @@ fn writable(offset: u64) -> Option<Register> {
 }
 
 impl MmioTransport {
-    /// A transport for `device`, which raises `interrupt`.
+    /// Creates a virtio-mmio transport for `device`, which signals the guest through `interrupt`.
     pub fn new(device: Arc<dyn VirtioDevice>, interrupt: Interrupt) -> Self {
         Self { registers: DeviceRegisters::new(device, interrupt) }
     }
@@ -88,7 +88,8 @@ impl MmioTransport {
         }
     }
 
-    /// Handles a guest write. Writes to unknown registers, or in the wrong device state, are ignored.
+    /// Handles a guest write to the virtio-mmio registers. A write to an unknown register, or in the wrong device
+    /// state, is ignored.
     pub fn write(&self, offset: u64, data: &[u8]) {
         let Ok(bytes) = <[u8; 4]>::try_from(data) else { return };
         let value = u32::from_le_bytes(bytes);

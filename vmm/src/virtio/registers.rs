@@ -24,10 +24,10 @@ pub const QUEUE_SIZE: u16 = 128;
 /// The reason why a virtio device's state can't be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// A queue's saved registers are inconsistent.
+    /// The saved state of a virtqueue is inconsistent.
     #[error("the queue's state is invalid: {cause}")]
     BadQueue { cause: String },
-    /// The saved state has a different number of queues.
+    /// The saved device state has a different number of virtqueues than this device.
     #[error("the device has {here} queues here and {there} at the source")]
     OtherQueues { here: usize, there: usize },
     /// The saved state belongs to a different virtio device.
@@ -49,11 +49,11 @@ pub enum Register {
     FeaturesSelect,
     /// The 32 device feature bits that `FeaturesSelect` selects (read-only).
     Features,
-    /// Selects which half of the driver features is written.
+    /// Selects which 32-bit half of the driver's feature bits the guest writes.
     DriverSelect,
     DriverFeatures,
     Status,
-    /// The configuration generation counter (read-only).
+    /// The generation counter of the virtio device's configuration space (read-only).
     Generation,
     /// Selects the virtqueue that the other queue registers refer to.
     QueueSelect,
@@ -162,12 +162,12 @@ impl DeviceRegisters {
         Self { device, interrupt, registers, has_driver: AtomicBool::new(false) }
     }
 
-    /// Returns the virtio device.
+    /// Returns the virtio device that these registers control.
     pub fn device(&self) -> &Arc<dyn VirtioDevice> {
         &self.device
     }
 
-    /// Returns the device's interrupt.
+    /// Returns the interrupt through which the device notifies the guest.
     pub fn interrupt(&self) -> &Interrupt {
         &self.interrupt
     }
@@ -187,7 +187,7 @@ impl DeviceRegisters {
         self.has_driver.store(has_driver, Ordering::SeqCst);
     }
 
-    /// Handles a guest read of a register.
+    /// Handles a guest read of one of the virtio device's transport registers.
     pub fn read(&self, register: Register) -> u32 {
         let registers = self.registers();
         let of_queue = |value: fn(&Queue) -> u64, half| {
@@ -228,8 +228,8 @@ impl DeviceRegisters {
         }
     }
 
-    /// Returns the `NEEDS_RESET` status bit if the device is broken or still resetting. An unfinished reset must not
-    /// read as 0, and a driver that doesn't wait for it keeps at most this bit.
+    /// Returns the `NEEDS_RESET` status bit if the device is broken or still resetting. The status register must not
+    /// read as 0 until the reset has finished. A driver that doesn't wait for 0 carries over at most this bit.
     fn needs_reset(&self, registers: &Registers) -> u32 {
         let is_resetting = registers.status == 0 && self.device.is_resetting();
         if is_resetting || self.device.is_broken() { VIRTIO_CONFIG_S_NEEDS_RESET } else { 0 }

@@ -22,16 +22,16 @@ use vmm_sys_util::eventfd::EventFd;
 /// `VIRTIO_BALLOON_F_REPORTING` of linux/virtio_balloon.h.
 const FEATURE_REPORTING: u32 = 5;
 
-/// Number of queues of a balloon with all features; the last is the reporting queue. Drivers that count only the queues
-/// of features that they know use the third or fourth instead.
+/// Number of virtqueues of a balloon device with all features; the last one carries free page reports. A driver that
+/// numbers only the queues of the features it knows uses the third or fourth for reports instead.
 const QUEUES: usize = 5;
 const FIRST_FOR_REPORTS: usize = 2;
 
 /// Number of queues that every balloon driver sets up.
 const QUEUES_NEEDED: u16 = 2;
 
-/// Size of the configuration space: requested size, actual size, hint command and poison value. All are zero, because
-/// the balloon is unused.
+/// Size of the balloon device's configuration space, whose fields are requested size, actual size, hint command and
+/// poison value. All fields are zero, because the balloon is never inflated.
 const CONFIG_BYTES: usize = 16;
 
 /// A virtio balloon device that supports only free page reporting.
@@ -170,7 +170,7 @@ mod tests {
         Queue::try_from(device.queue_states()[queue as usize]).unwrap()
     }
 
-    /// Simulates a guest that reports pages 64 to 127 on the queue with this index.
+    /// Simulates a guest that reports pages 64 to 127 as free on the virtqueue with index `queue`.
     fn report_by(queue: u32) -> Arc<Memory> {
         let memory = Arc::new(Memory::new(ByteCount(1 << 20)).unwrap());
         let interrupt = Interrupt::new(EventFd::new(EFD_NONBLOCK).unwrap());
@@ -198,8 +198,8 @@ mod tests {
         let descriptor = [bytes.to_le_bytes(), (bytes | 2 << 32).to_le_bytes()].concat();
         ram.write_slice(&descriptor, GuestAddress(DESCRIPTORS)).unwrap();
         ram.write_obj(1_u16, GuestAddress(AVAILABLE + 2)).unwrap();
-        // While its queues are contended, the device starts no free page report, and leaves an aborted one on the
-        // queue.
+        // While another thread waits for the queue lock, the device must not start a free page report, and must leave
+        // an aborted report on the queue.
         device.rings.while_contended(|| device.process());
         let mut queue = queue_of(&device, queue);
         assert_eq!(device.rings.while_contended(|| device.take_one(0, &mut queue)), Ok(true));

@@ -18,7 +18,7 @@ pub const SECTOR: u64 = 512;
 /// Size of a request header, which holds the type and the start sector.
 pub const HEADER_BYTES: usize = 16;
 
-/// Size of the serial number that `GET_ID` returns.
+/// Size in bytes of the disk serial number that a virtio-blk `GET_ID` request returns.
 pub const ID_BYTES: usize = 20;
 
 /// Size of a discard or write-zeroes segment.
@@ -39,7 +39,7 @@ pub enum Operation {
 pub enum TransferKind {
     Read,
     Write,
-    /// Discard: the guest no longer needs the range.
+    /// Discard the byte range, whose data the guest no longer needs.
     Discard,
     /// Write zeroes, and allow the range's space to be freed.
     Free,
@@ -58,9 +58,10 @@ pub enum RequestError {
     Invalid(#[from] BlockError),
 }
 
-/// A parsed block request. Its data and, in the last byte, its status go into the writable part of its chain.
+/// A parsed virtio-blk request. Read data goes into the writable part of its descriptor chain, whose last byte takes
+/// the status.
 pub struct Request {
-    /// The requested operation, or the error to report if it is invalid.
+    /// The block operation that the guest requested, or the error to return to the guest if the request is invalid.
     pub operation: Result<Operation, BlockError>,
     /// The virtqueue descriptor chain that holds the request's buffers.
     pub chain: Chain,
@@ -118,7 +119,8 @@ fn operation<S: BitmapSlice>(
         VIRTIO_BLK_T_GET_ID => Operation::GetId,
         VIRTIO_BLK_T_DISCARD | VIRTIO_BLK_T_WRITE_ZEROES => {
             let segment = segment(reader).map_err(malformed)?;
-            // Reject extra segments, because executing only the first would look like success for all.
+            // Reject a discard or write-zeroes request with several segments: executing only the first would report
+            // success for all of them.
             if reader.available_bytes() > 0 {
                 let cause = "it has several segments, but only one is supported".to_owned();
                 return Err(BlockError::Io { cause }.into());

@@ -1,4 +1,4 @@
-//! Virtqueues of a device that serves its requests under a single lock.
+//! Virtqueue handling for virtio devices that process all their requests under one lock.
 
 use super::device::{Cause, Interrupt};
 use crate::memory::GuestRam;
@@ -24,7 +24,7 @@ impl Rings {
         self.broken = false;
     }
 
-    /// Drops the queues, on a device reset by the guest.
+    /// Drops the virtqueues when the guest resets the device.
     pub fn reset(&mut self) {
         self.queues.clear();
         self.broken = false;
@@ -46,7 +46,8 @@ impl Rings {
         self.set_broken(interrupt);
     }
 
-    /// Stops processing the queues until the guest resets the device, and notifies the guest.
+    /// Marks the virtio device as broken and notifies the guest. Its queues are not processed until the guest resets
+    /// it.
     pub fn set_broken(&mut self, interrupt: &Interrupt) {
         self.broken = true;
         interrupt.raise(Cause::Config);
@@ -75,6 +76,6 @@ pub fn next_chain(
     if let Some(chain) = queue.iter(ram.clone())?.next() {
         return Ok(Some(chain));
     }
-    // Check again, because the guest may have added a chain before it saw notifications enabled.
+    // Poll the queue again: the guest may have added a descriptor chain just before notifications were re-enabled.
     if queue.enable_notification(&**ram)? { Ok(queue.iter(ram.clone())?.next()) } else { Ok(None) }
 }

@@ -16,9 +16,10 @@ pub struct SeedState {
     pub capacity_bytes: u64,
     /// The non-zero extents of the disk.
     pub extents: Vec<SeedExtent>,
-    /// Byte offset of the cloud-init settings on the seed disk. Only a program that reads them accesses this offset.
+    /// Byte offset of the cloud-init settings on the seed disk. An access at this offset shows that the guest is
+    /// reading its settings.
     pub settings_offset: u64,
-    /// Number of times that the guest has read the settings since boot.
+    /// Number of times that the guest has read the cloud-init settings since boot.
     pub reads: u64,
 }
 
@@ -27,7 +28,6 @@ pub struct SeedState {
 pub struct SeedExtent {
     /// Byte offset of the extent on the disk.
     pub offset: u64,
-    /// Content of the extent.
     pub data: Bytes,
 }
 
@@ -83,7 +83,8 @@ impl SeedDisk {
         self.state().clone()
     }
 
-    /// Replaces the seed disk's locally generated content with that from the migration source.
+    /// Replaces the cloud-init seed disk's content, which was generated on this host, with the content saved on the
+    /// migration source.
     pub fn restore(&self, state: &SeedState) {
         self.state().clone_from(state);
     }

@@ -102,7 +102,7 @@ pub struct PortState {
 pub enum PortMessage {
     /// Tells the guest that the virtio-console port exists.
     Add,
-    /// Tells the guest the port's name.
+    /// Tells the guest the name of the virtio-console port.
     Name,
     /// Reports to the guest that the host end of the port is open.
     Open,

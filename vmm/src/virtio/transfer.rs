@@ -20,14 +20,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Maximum size of one discard or unmapping write-zeroes chunk, so that none occupies the store for long.
 pub const CLEAR_BYTES_MAX: u64 = 128 << 20;
 
-/// The virtio device on whose behalf a block request is transferred in chunks.
+/// The interface that a chunked block transfer needs from the virtio device whose request it executes.
 pub trait Requester: Clone + Send + Sync + 'static {
     /// Handle of a request that was taken from a queue and awaits completion.
     type Ticket: Send + Sync;
-    /// Permit to have one more chunk of a request in flight besides its first; released on drop.
+    /// Permit for one additional in-flight chunk of a request; the first chunk needs none. Released on drop.
     type Spare: Send;
 
-    /// Returns the backend that receives the chunks.
+    /// Returns the block backend that executes the chunks of a request.
     fn backend(&self) -> &dyn BlockBackend;
     /// Returns the maximum chunk size, a positive multiple of the sector size.
     fn transfer_bytes_max(&self) -> u64;
@@ -39,7 +39,7 @@ pub trait Requester: Clone + Send + Sync + 'static {
     fn get(&self, ticket: &Self::Ticket, at: usize, len: usize) -> Result<Bytes, BlockError>;
     /// Writes data at offset `at` of a request's buffers. Does nothing if the guest has reset the device.
     fn put(&self, ticket: &Self::Ticket, at: usize, data: Option<&[u8]>) -> Result<(), BlockError>;
-    /// Completes a request with the number of bytes written to guest memory, or with an error.
+    /// Completes a guest's block request with the number of bytes written to guest memory, or with an error.
     fn complete(&self, ticket: &Self::Ticket, result: Result<usize, BlockError>);
 }
 
@@ -84,7 +84,8 @@ impl<D: Requester> Transfer<D> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Submits as many chunks as permitted, or completes the request once all have finished.
+    /// Submits the block request's next chunks to the backend, as far as the in-flight limit allows. Completes the
+    /// request once all chunks have finished.
     fn drive(self: Arc<Self>) {
         loop {
             let mut progress = self.progress();
@@ -121,7 +122,8 @@ impl<D: Requester> Transfer<D> {
             drop(spare);
             transfer.ended(result);
         };
-        // Abort a stale request early, because the device reset waits for it.
+        // If the guest has reset the device since this request began, skip its remaining chunks, because the reset
+        // waits for it to end.
         if piece.start > self.range.start && !self.device.awaits(&self.ticket) {
             return ended(Err(BlockError::Io { cause: "the guest has reset the disk".to_owned() }));
         }
@@ -163,7 +165,7 @@ impl<D: Requester> Transfer<D> {
     }
 }
 
-/// Returns the length of a range that fits in memory.
+/// Returns the length of a byte range within a descriptor chain, as a `usize`.
 fn len_of(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).expect("a chain has less than 4 GiB")
 }

@@ -37,7 +37,7 @@ impl Worker {
         Ok(Self { kick, end, thread: Some(thread) })
     }
 
-    /// Wakes the worker, for changes that no descriptor signals.
+    /// Wakes the device's worker thread, for state changes that none of the file descriptors it polls would signal.
     pub fn wake(&self) {
         if let Err(error) = self.kick.write(1) {
             // The write fails only if the eventfd counter is saturated, in which case the thread is already awake.

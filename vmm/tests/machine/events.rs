@@ -12,8 +12,8 @@ const FLUSH: u32 = 4;
 const HEADER: u64 = 0x1_0000;
 const STATUS: u64 = 0x1_1000;
 
-/// Addresses of the event indices. Each follows its ring, and holds the position in the other ring at which its owner
-/// wants a notification.
+/// Addresses of the virtqueue's `used_event` and `avail_event` fields, which follow the available and the used ring.
+/// Each holds the position in the other ring at which its writer wants a notification.
 const USED_EVENT: u64 = AVAILABLE + 4 + 2 * ENTRIES as u64;
 const AVAILABLE_EVENT: u64 = USED + 4 + 8 * ENTRIES as u64;
 

@@ -38,7 +38,7 @@ fn a_cable_comes_out_while_a_frame_waits_for_memory() {
     let device = transport.device().clone();
     let kick = EventFd::new(EFD_NONBLOCK).unwrap();
     let _worker = Worker::spawn("card".to_owned(), device.clone(), kick).unwrap();
-    // Sending to the guest's address makes the host emit an ARP request once it sees the carrier.
+    // Send datagrams to the guest's address, so that the host emits an ARP request once the tap has carrier.
     let (neighbour, begun) = (UdpSocket::bind("10.0.0.1:0").unwrap(), Instant::now());
     while touched.recv_timeout(Duration::from_millis(20)).is_err() {
         assert!(begun.elapsed() < PATIENCE, "no frame has come");

@@ -108,7 +108,7 @@ fn a_vcpu_that_rests_uses_little_time_and_stops_at_once() {
     let long = Duration::from_secs(3600);
     rig.machine.throttle_vcpu(0, Instant::now() + long);
     rig.machine.throttle_vcpu(7, Instant::now() + long);
-    // Wait until the throttled vCPU has executed its last instructions.
+    // Wait until the throttled vCPU has stopped running, which shows in its CPU time no longer increasing.
     wait("the rest", || cpu() == cpu(), || "it runs on".to_owned());
     let (used, begun) = (cpu(), Instant::now());
     wait("a tenth of a second", || begun.elapsed() > Duration::from_millis(100), String::new);
@@ -125,7 +125,7 @@ fn no_vcpu_runs_past_the_lease() {
     let rig = Rig::with_probe(64 * MIB, "wss=1M", vec![]);
     rig.lease.store(0, Ordering::SeqCst);
     rig.machine.resume();
-    // Detect guest execution by hashing memory: the boot code would first write its page tables.
+    // Hash guest memory to detect whether the guest ran: its boot code starts by writing its page tables.
     let before = hashes(&rig);
     std::thread::park_timeout(Duration::from_millis(200));
     assert!(before == hashes(&rig), "the guest ran without a lease");
@@ -190,7 +190,7 @@ fn a_hop_does_no_access_to_a_device_twice() {
     rig.machine.pause().unwrap();
     let text = rig.text();
     let (_, beats) = text.split_once("verified=0 errors=0\r\n").expect("it has booted");
-    // The last console line may be incomplete.
+    // Check only the first 30 heartbeat lines, because the last line of console output may be incomplete.
     let beats: Vec<_> = beats.lines().take(30).collect();
     for (number, line) in (1..).zip(&beats) {
         let start = format!("PROBE beat={number} pass=");
@@ -236,7 +236,7 @@ fn a_dirty_bit_stays_until_it_is_cleared_whoever_wrote() {
     assert!(fetch(page));
 }
 
-/// A clean dirty log lists only pages written since its start, which are all that a return migration sends.
+/// A dirty log that is started clean lists only the pages written afterwards; a return migration sends just those.
 #[test]
 fn a_clean_log_has_only_what_was_written_since() {
     let rig = Rig::with_probe(64 * MIB, "wss=8M disk=0", vec![]);
@@ -255,7 +255,8 @@ fn a_clean_log_has_only_what_was_written_since() {
     rig.machine.pause().unwrap();
     let all = u32::try_from(rig.machine.memory().page_count()).unwrap();
     assert!((1..all / 2).contains(&dirty()), "{} of {all}", dirty());
-    // Restarting the dirty log must mark all pages dirty, so that a full memory copy misses no earlier content.
+    // Restarting the dirty log with `start_dirty_log` must mark all pages dirty, so that a full memory copy also
+    // includes pages written earlier.
     rig.machine.start_dirty_log().unwrap();
     assert_eq!(dirty(), all);
     rig.machine.stop_dirty_log().unwrap();
@@ -372,6 +373,6 @@ fn dropping_a_running_machine_ends_its_threads() {
         let names = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok());
         names.filter(|name| name.starts_with("vcpu")).count()
     };
-    // Other tests in this process have vCPU threads too, but those end eventually.
+    // Poll until no vCPU thread is left. Other tests in this process have vCPU threads too, but those end eventually.
     wait("the vCPU threads to end", || vcpus() == 0, || format!("{} left", vcpus()));
 }

@@ -28,7 +28,7 @@ pub const AVAILABLE: u64 = 0x2000;
 pub const USED: u64 = 0x3000;
 pub const ENTRIES: u16 = 16;
 
-/// Distance between the rings of a device's consecutive queues.
+/// Offset in guest memory from one virtqueue's rings to those of the device's next virtqueue, in bytes.
 pub const NEXT_QUEUE: u64 = 0x4000;
 
 /// Feature bit for event indices, with which each side chooses when it is notified.
@@ -82,12 +82,12 @@ pub fn write_register(device: &MmioTransport, offset: u64, value: u64) {
     device.write(offset, &u32::try_from(value).unwrap().to_le_bytes());
 }
 
-/// Initialises a device as a driver does, with these low 32 feature bits.
+/// Initialises a virtio device with one queue as a guest driver would. `features` holds the low 32 feature bits.
 pub fn set_up(device: &MmioTransport, features: u32) {
     set_up_queues(device, features, 1);
 }
 
-/// Initialises a device with several queues, spaced [`NEXT_QUEUE`] apart.
+/// Initialises a virtio device with `queues` virtqueues, whose rings are [`NEXT_QUEUE`] bytes apart in guest memory.
 pub fn set_up_queues(device: &MmioTransport, features: u32, queues: u64) {
     write_register(device, 0x70, 3);
     write_register(device, 0x24, 1);
@@ -141,7 +141,8 @@ proptest! {
                 ram.write_obj(kind, GuestAddress(page << 12)).unwrap();
                 ram.write_obj(sector, GuestAddress((page << 12) + 8)).unwrap();
             }
-            // Submit each chain alone, because a device stops at the first invalid chain.
+            // Submit the descriptor chains one at a time, because a device stops processing its queue at the first
+            // invalid chain.
             for head in 0..ENTRIES {
                 ram.write_obj(1_u16, GuestAddress(AVAILABLE + 2)).unwrap();
                 ram.write_obj(head, GuestAddress(AVAILABLE + 4)).unwrap();
@@ -159,7 +160,7 @@ proptest! {
             write_register(&device, 0x50, 0);
             prop_assert!(device.device().drain(began + GUEST_TIMEOUT), "requests stay in flight");
             prop_assert!(began.elapsed() < GUEST_TIMEOUT, "one kick keeps the device for {:?}", began.elapsed());
-            // The device must work again after a reset.
+            // Reset the device, and check that it is no longer marked as broken.
             write_register(&device, 0x70, 0);
             prop_assert!(!device.device().is_broken());
         }
@@ -187,7 +188,7 @@ pub fn nic(memory: &Memory) -> Option<MmioTransport> {
     nic_with_mtu(memory, 1500)
 }
 
-/// Like [`nic`], with this MTU, or none for 0.
+/// Creates a NIC like [`nic`], but one that advertises `mtu` to the guest. With 0, it advertises no MTU.
 pub fn nic_with_mtu(memory: &Memory, mtu: u16) -> Option<MmioTransport> {
     if !nix::unistd::Uid::effective().is_root() {
         return None;
@@ -273,7 +274,7 @@ fn corrupted(bytes: &[u8], seed: u64) -> Vec<u8> {
         usize::try_from(u64::from_le_bytes(word)).unwrap()
     };
     let mut bytes = bytes.to_vec();
-    // Put half of the mutations in the first KiB, because the headers there matter most to the parser.
+    // Put half of the mutations in the first KiB, which holds the headers that the parser depends on most.
     for _ in 0..next() % 4 + 1 {
         let range = if next().is_multiple_of(2) { bytes.len() } else { bytes.len().min(1024) };
         let at = next() % range;

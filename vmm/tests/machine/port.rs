@@ -10,7 +10,7 @@ use vmm::virtio::{Interrupt, MmioTransport, PortDevice};
 use vmm::{Machine, MachineConfig, Memory};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
-/// Number of queues of the port: a data pair and a control pair.
+/// Number of virtqueues of the guest agent's port: receive and transmit, for data and for control messages.
 const QUEUES: u64 = 4;
 
 /// Upper bound on the bytes that the guest agent port buffers in either direction.
@@ -32,7 +32,8 @@ proptest! {
         let interrupt = Interrupt::new(fd());
         let device = PortDevice::new(Arc::new(ram.clone()), interrupt.clone(), link.clone(), fd());
         let device = MmioTransport::new(Arc::new(device), interrupt);
-        // Fill the buffer area with control messages, so that any descriptor points to one.
+        // Fill guest memory with virtio-console control messages, so that the random descriptors point to such
+        // messages.
         let message = [0, 0, 0, 0, filling, 0, 1, 0];
         ram.write_slice(&message.repeat(0x2_0000), GuestAddress(0x1_2000)).unwrap();
         for (queue, ring) in (0_u64..).zip(rings.chunks(usize::from(ENTRIES))) {

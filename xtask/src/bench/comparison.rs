@@ -11,7 +11,8 @@ pub struct ComparisonRow {
 }
 
 impl ComparisonRow {
-    /// Creates a row from two durations in seconds. `whose` names the reference.
+    /// Creates a benchmark table row that compares our time with a reference time, both in seconds. `whose` names the
+    /// reference system.
     pub fn of_times(what: &str, ours: f64, theirs: f64, whose: &str) -> Self {
         let show = |seconds: f64| {
             if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.2} s") }

@@ -30,7 +30,7 @@ enum Job {
 }
 
 impl Job {
-    /// Returns the probe guest's command-line parameter for this job.
+    /// Returns the kernel command-line parameter that makes the probe guest run this benchmark job.
     fn parameter(self) -> &'static str {
         match self {
             Self::Write => "load=2",

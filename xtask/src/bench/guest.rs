@@ -28,7 +28,7 @@ pub struct GuestSpec<'a> {
 pub struct MigrationMetrics {
     pub total_ms: f64,
     pub downtime_ms: f64,
-    /// Bytes transferred over the network.
+    /// Bytes that the migration transferred over the network.
     pub bytes: f64,
     /// CPU seconds used by source and target together, excluding the vCPUs.
     pub cpu_s: f64,
@@ -49,7 +49,7 @@ impl WalkProgress {
         Ok(Self { pages: GuestMemory::of(pid)?.pages_walked()?, at: Instant::now() })
     }
 
-    /// Waits until the guest has walked `more` additional pages.
+    /// Waits until the benchmark guest has visited `more` further pages of its working set.
     pub fn wait(pid: i32, more: u64) -> Result<()> {
         let memory =
             wait_until(PATIENCE, "the guest starts its memory walk", || GuestMemory::of(pid).map(Some))?;
@@ -68,8 +68,8 @@ impl WalkProgress {
         Ok((last.pages - first.pages) as f64 / (last.at - first.at).as_secs_f64())
     }
 
-    /// Returns the working time that the guest lost between this sample and `now`, as a fraction of the migration's
-    /// duration. `speed` is the guest's baseline speed.
+    /// Returns the run time that the guest lost between this sample and `now`, as a fraction of the migration's
+    /// duration `total_ms`. `speed` is the guest's undisturbed speed in pages per second.
     pub fn lost_share(self, now: Self, speed: f64, total_ms: f64) -> f64 {
         let worked_s = now.pages.saturating_sub(self.pages) as f64 / speed.max(f64::MIN_POSITIVE);
         ((now.at - self.at).as_secs_f64() - worked_s) / (total_ms / 1e3)

@@ -18,7 +18,7 @@ pub enum FreeMemory {
 }
 
 impl FreeMemory {
-    /// Prepares `bytes` of free memory according to this mode.
+    /// Prefaults `bytes` of the machine's free memory if the mode is `AtHand`; otherwise does nothing.
     pub fn prepare(self, bytes: usize) -> Result<()> {
         match self {
             Self::AsItIs => Ok(()),
@@ -34,8 +34,8 @@ const PAGE_BYTES: usize = 4096;
 /// memory again within seconds.
 fn prefault(bytes: usize) -> Result<()> {
     let mut memory = MmapMut::map_anon(bytes).context("allocate the memory to prefault")?;
-    // Guest memory uses huge pages, which the kernel keeps on separate free lists. Failure is harmless: without huge
-    // pages, guests use small pages too.
+    // Prefault huge pages, because guest memory uses them and the kernel keeps them on separate free lists. If the
+    // advice fails, guests get small pages too.
     let _ = memory.advise(Advice::HugePage);
     memory.chunks_mut(PAGE_BYTES).for_each(|page| page[0] = 1);
     Ok(())

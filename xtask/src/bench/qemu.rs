@@ -70,7 +70,8 @@ impl Qemu {
         command.arg("-serial").arg(format!("file:{}", console.display()));
         command.arg("-qmp").arg(format!("unix:{},server=on,wait=off", socket.display()));
         if mode == Mode::Tls {
-            // With TLS-PSK, only the client sends a user name.
+            // With qemu's TLS-PSK credentials, the migration target is the server, and only the client (the source)
+            // needs a user name.
             let endpoint = if name == "target" { "server" } else { "client,username=bench" };
             let object = format!("tls-creds-psk,id=tls0,dir={},endpoint={endpoint}", dir.display());
             command.arg("-object").arg(object);

@@ -31,7 +31,7 @@ impl Line {
 }
 
 impl Report {
-    /// Adds a result that must not exceed `limit`.
+    /// Adds a benchmark measurement to the report; it passes if `value` does not exceed `limit`.
     pub fn figure(&mut self, what: impl Into<String>, value: f64, unit: &'static str, limit: f64) {
         self.lines.push(Line { what: what.into(), value, unit, limit });
     }

@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use tests::guest::ssh::{Login, SshClient};
 use tests::{Binaries, Network, Pool};
 
-/// Estimated durations on two CPUs: the demo itself with KVM and in the lab, excluding the build, and the creation of
-/// the image.
+/// Estimated durations on two CPUs. `WITH_KVM` and `IN_LAB` cover the demo without the build; `IMAGE` covers creating
+/// the guest image.
 const WITH_KVM: &str = "two minutes";
 const IN_LAB: &str = "a quarter of an hour";
 const IMAGE: &str = "two minutes";
 
-/// Disk size of the VM; the image has 2 GiB. The lab uses less, because replication and zeroing blocks during the file
-/// system resize take minutes there.
+/// Disk size of the demo VM, grown from the image's 2 GiB. The lab uses a smaller disk, because there it takes minutes
+/// to zero and replicate the blocks of the resized file system.
 const DISK_SIZE: &str = "20GiB";
 const DISK_SIZE_IN_LAB: &str = "6GiB";
 

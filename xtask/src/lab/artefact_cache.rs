@@ -12,20 +12,20 @@ pub struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Returns the cache entry for `kind` and `recipe`.
+    /// Returns the cache entry for the artefact of type `kind` that is built from `recipe`.
     pub fn of(kind: &'static str, recipe: &impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
         recipe.hash(&mut hasher);
         Self { kind, recipe: hasher.finish() }
     }
 
-    /// Returns the entry's path in `cache`, whether or not it exists.
+    /// Returns the path of this cached build artefact in the directory `cache`, whether or not it exists.
     pub fn path(&self, cache: &Path) -> PathBuf {
         cache.join(format!("{}-{:016x}", self.kind, self.recipe))
     }
 
-    /// Returns the entry's path. If the entry is missing, builds it with `fill` and removes entries of the same kind
-    /// from older recipes.
+    /// Returns the cache entry's path. If the entry is missing, builds it with `fill` and removes the entries of the
+    /// same kind that were built from other inputs.
     pub fn make(&self, cache: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
         let made = self.path(cache);
         if !made.is_dir() {
@@ -34,7 +34,7 @@ impl CacheEntry {
             fs::create_dir_all(&unfinished)?;
             fill(&unfinished)?;
             self.remove_others(cache)?;
-            // Rename the directory last, so that an interrupted build leaves no incomplete cache entry.
+            // Give the directory its final name last, so that an interrupted build leaves no incomplete cache entry.
             fs::rename(&unfinished, &made)?;
         }
         Ok(made)

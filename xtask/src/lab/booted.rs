@@ -14,18 +14,18 @@ use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Names of the scenario that performs the first boot, and of the disk that it boots.
+/// Name of the lab scenario that boots the cloud image for the first time, and name of the lab disk with that image.
 const FIRST_BOOT: &str = "first-boot";
 const DISK: &str = "cloud";
 
-/// Source of the first-boot scenario. It is part of the cache key, so changing it rebuilds the image.
+/// Source code of the first-boot scenario. It is part of the cache key, so changing it rebuilds the booted image.
 const RECIPE: &str = include_str!("../../../vmm/examples/lab/first_boot.rs");
 
 /// Maximum number of starts of the lab machine, which crashes occasionally.
 const STARTS_MAX: u32 = 2;
 
-/// Returns the path of the booted image in `cache`, creating it if necessary. `lab` must contain all programs; its
-/// disks are replaced.
+/// Returns the path of a cloud image that has completed its first boot, creating it in `cache` if necessary. That boot
+/// runs in `lab`, which must contain all programs; the disks configured in `lab` are ignored.
 pub fn make(cache: &Path, cloud: &Cloud, scratch: &Path, lab: &LabMachine<'_>) -> Result<PathBuf> {
     let image = cloud.ext4();
     let made = CacheEntry::of("booted", &(&image, RECIPE)).make(cache, |folder| {

@@ -22,7 +22,7 @@ const PACKAGES: &str = "systemd-sysv,systemd-resolved,udev,dbus,kmod,login,sudo,
      linux-image-cloud-amd64,initramfs-tools,zstd,cloud-init,cloud-guest-utils,netplan.io,openssh-server,\
      qemu-guest-agent";
 
-/// Size of the image; the same as Debian's official cloud image.
+/// Size of the lab's cloud disk image in bytes, equal to that of Debian's official cloud image.
 const DISK_BYTES: u64 = 2 << 30;
 
 /// UUID of the root file system, which the boot menu refers to.

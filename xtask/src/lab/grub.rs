@@ -31,7 +31,8 @@ const CODE_BYTES: usize = 440;
 /// Offset in the boot sector of the core image's sector number (GRUB_BOOT_MACHINE_KERNEL_SECTOR).
 const NEXT_AT: usize = 0x5c;
 
-/// Offset in the core image's first sector of the sector number of its remainder (struct grub_pc_bios_boot_blocklist).
+/// Offset, within the first sector of GRUB's core image, of the field that holds the start sector of the rest of that
+/// image (struct grub_pc_bios_boot_blocklist).
 const REST_AT: usize = 500;
 
 /// Installs GRUB on a disk whose only file system has the UUID `uuid`. `work` is a directory for temporary files.
@@ -52,7 +53,7 @@ pub fn install(disk: &Path, uuid: &str, work: &Path) -> Result<()> {
     fs::remove_file(made).context("remove GRUB's core")
 }
 
-/// Patches the sector numbers in the boot sector and the core image, for a core image that starts at `sector`.
+/// Patches the sector numbers in GRUB's boot sector and core image, so that they load a core image stored at `sector`.
 fn link(first: &mut [u8], core: &mut [u8], sector: u64) -> Result<()> {
     ensure!(first.len() >= CODE_BYTES && core.len() as u64 > SECTOR, "GRUB's images are too short");
     ensure!(

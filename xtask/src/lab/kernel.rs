@@ -34,7 +34,8 @@ impl Kernel {
             drop(fs::remove_dir_all(&unpacked));
             build::run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&unpacked))?;
             fs::remove_dir_all(&downloads)?;
-            // Rename last, so that an interrupted run leaves no incomplete kernel.
+            // Move the unpacked kernel into place only now, so that an interrupted run leaves no incomplete kernel in
+            // the cache.
             fs::rename(&unpacked, &root)?;
         }
         let image = only_entry(&root.join("boot"), "vmlinuz-")?;

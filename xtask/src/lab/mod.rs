@@ -133,7 +133,7 @@ pub fn details(name: &str) -> Result<Value> {
 
 /// Runs the lab scenarios that replace the tests that a machine without KVM cannot run.
 pub fn stand_in() -> Result<()> {
-    // Under emulation, three unoptimised daemons would leave no CPU time for their guests.
+    // Use release builds: under emulation, three unoptimised daemons would leave no CPU time for their guests.
     run(&STAND_IN, Profile::Release)
 }
 

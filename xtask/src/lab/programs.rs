@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Cargo flags that select the integration tests of the VMM and the VM process, and flags that select all integration
-/// tests.
+/// Cargo flags that select integration tests: only those of the VMM and the VM process, or all of them.
 const OWN_TESTS: [&str; 4] = ["--test", "machine", "--test", "process"];
 const ALL_TESTS: [&str; 2] = ["--test", "*"];
 
@@ -28,7 +27,6 @@ pub struct Program {
 pub enum Kind {
     Program,
     Example,
-    /// An integration test.
     Test,
 }
 
@@ -130,7 +128,7 @@ pub fn libraries(programs: &[PathBuf]) -> Result<BTreeSet<PathBuf>> {
 /// Returns the path of a program installed on the host.
 pub fn find(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    // The sbin directories are not on every user's `PATH`.
+    // Also search the sbin directories, which are not on every user's `PATH`.
     let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     let found = folders.map(|folder| folder.join(name)).find(|path| path.is_file());
     found.with_context(|| format!("`{name}` is not installed"))

@@ -53,14 +53,14 @@ pub enum Console {
 /// The timeout policy of a lab run.
 #[derive(Debug, Clone, Copy)]
 pub enum TimeLimit {
-    /// The run is aborted when a scenario exceeds its own timeout.
+    /// The lab run has no overall deadline; it is aborted only when a scenario exceeds its own timeout.
     PerScenario,
-    /// The run is aborted when a scenario exceeds its own timeout, or at this deadline at the latest.
+    /// The lab run is aborted at the given instant, or earlier if a scenario exceeds its own timeout.
     At(Instant),
 }
 
 impl TimeLimit {
-    /// Returns the deadline for a step that may take up to `most` from now.
+    /// Returns the instant `most` from now, or the lab run's overall deadline if that is earlier.
     fn after(self, most: Duration) -> Instant {
         let own = Instant::now() + most;
         match self {
@@ -70,14 +70,14 @@ impl TimeLimit {
     }
 }
 
-/// Configuration of the lab machine.
+/// Configuration of the QEMU machine in which the lab scenarios run.
 pub struct LabMachine<'a> {
     pub kernel: &'a Path,
     pub initrd: &'a Path,
     /// Disks that appear in the lab machine as /dev/lab/NAME. They include `scratch`, an empty file system for large
     /// files.
     pub disks: &'a [(&'static str, PathBuf)],
-    /// Name of the one disk whose writes persist; writes to all other disks are discarded.
+    /// Name of the lab machine's only disk that keeps its writes after a run; writes to all other disks are discarded.
     pub persistent_disk: Option<&'static str>,
     /// Directory for the lab machine's console log and reports.
     pub dir: &'a Path,
@@ -137,7 +137,8 @@ impl LabMachine<'_> {
             if Instant::now() >= deadline {
                 return Ok(Ending::Hung { scenario: now.map(|scenario| scenario.name) });
             }
-            // Unstall the lab machine with a `KICK`. A failed write is harmless, because the next poll sends another.
+            // Send `KICK` to QEMU's input to wake the lab VM if it has stalled. A failed write is harmless, because the
+            // next poll sends it again.
             drop(keyboard.write(KICK));
             std::thread::park_timeout(POLL);
         }

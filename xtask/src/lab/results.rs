@@ -65,7 +65,7 @@ impl Results {
         Self { entries: scenarios.iter().map(entry).collect(), starts: 0, deaths: Vec::new() }
     }
 
-    /// Records a scenario's report from the lab machine and ignores other reports.
+    /// Records the outcome of a scenario from a report that the lab machine sent. Reports of other events are ignored.
     pub fn note(&mut self, report: &Value) {
         if report["event"] != "scenario" {
             return;

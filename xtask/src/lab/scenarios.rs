@@ -15,7 +15,7 @@ pub enum Need {
     CloudOnXfs,
     /// The small bootable disk image with busybox.
     Small,
-    /// The pool's programs, and the tools that set up hosts in network namespaces.
+    /// The scenario needs the pool's programs, and the tools that set up hosts in network namespaces.
     Pool,
     /// The integration tests of a standalone VM process.
     Process,
@@ -46,7 +46,7 @@ impl Scenario {
     }
 }
 
-/// Default field values for entries of the scenario table.
+/// Default field values for the lab's scenario definitions.
 const SCENARIO: Scenario =
     Scenario { name: "", about: "", seconds: 300, usual: true, needs: &[], script: "" };
 

@@ -13,11 +13,12 @@ pub struct Package {
     pub name: &'static str,
     /// Programs installed in `usr/bin`. The first one generates its own manual pages.
     pub programs: &'static [&'static str],
-    /// Section number of the package's manual pages.
+    /// Manual section, such as 1 or 8, in which the package's man pages are installed.
     manual: &'static str,
     /// Repository files to include, with their destinations. A directory includes all its contents.
     copies: &'static [(&'static str, &'static str)],
-    /// Shell names, each with the destination of the first program's completion script.
+    /// Pairs of a shell name and the path at which that shell's completion script for the package's first program is
+    /// installed.
     completions: &'static [(&'static str, &'static str)],
     /// Repository directory that holds the maintainer scripts and lintian overrides.
     pub debian: &'static str,

@@ -66,7 +66,7 @@ fn pack(form: Form, profile: Profile, programs: &Path) -> Result<Vec<PathBuf>> {
     }
 }
 
-/// Settings shared by all packages of one run.
+/// Settings shared by all release packages that one `xtask` invocation builds.
 struct Packer<'a> {
     /// Directory of the built programs.
     programs: &'a Path,

@@ -108,7 +108,7 @@ mod tests {
     fn linked_libraries_are_listed_with_their_notices_and_tools_are_not() {
         let text = of(&["poolctl"]).unwrap();
         assert!(text.contains("\nclap 4.") && text.contains("Permission is hereby granted"), "{text}");
-        // The list must omit workspace crates, dev dependencies and code generators.
+        // The licence notices must omit workspace crates, dev dependencies and code generators.
         for other in ["\nproto ", "\nproptest ", "\nprotox "] {
             assert!(!text.contains(other), "{other}");
         }

@@ -27,8 +27,8 @@ pub fn check_release(programs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the part of the safety switch check that needs no release build. The daemon under test must contain the switch
-/// that disables safety rules, which shows that `MARKERS` is up to date.
+/// Runs the checks against shipping the switch that disables safety rules, as far as they need no release build. The
+/// test build of the daemon must contain that switch, which shows that `MARKERS` is up to date.
 pub fn check_without_release(programs_under_test: &Path) -> Result<()> {
     check_features()?;
     let daemon = programs_under_test.join("poold");

@@ -39,7 +39,7 @@ const PROGRAMS: &[&str] = &["build"];
 /// The steps that build all test executables.
 const TESTS: &[&str] = &["build", "lints"];
 
-/// All steps, in the order in which they start.
+/// All build, lint and test steps of a test run, in the order in which they start.
 static STEPS: &[Step] = &[
     Step::new("format", "cargo fmt", || build::run(&mut cargo(&["fmt", "--all", "--check"]))),
     Step::new("tidy", "rules that no compiler checks", tidy::run),
@@ -65,8 +65,8 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS),
     Step::new("unit", "unit and integration tests of all crates", || suites::unit(&END_TO_END, has_kvm()))
         .needs(TESTS),
-    // A guest reports a stall if the lab machine gets no CPU for 20 seconds, so only idle-priority work may run beside
-    // it.
+    // Only idle-priority steps may run beside the lab step: its guests report a stall if the lab machine gets no CPU
+    // for 20 seconds.
     Step::new("lab", "unmodified Linux guests", || if has_kvm() { lab::quick() } else { lab::stand_in() })
         .needs(TESTS),
     Step::new("chaos", "a campaign of three minutes", || chaos(&CAMPAIGN))
@@ -120,7 +120,8 @@ fn end_to_end() -> Result<()> {
     suites::end_to_end(&[lab::WITHOUT_KVM])
 }
 
-/// Checks that each file and folder of end-to-end tests is declared as a module, since the compiler ignores the others.
+/// Checks that every file and directory of the end-to-end tests is declared as a module. The compiler silently ignores
+/// undeclared ones.
 fn all_files_are_built(tests: &Path) -> Result<()> {
     let list = |dir: &Path| fs::read_dir(dir).with_context(|| format!("read {}", dir.display()));
     for entry in list(tests)? {

@@ -1,4 +1,4 @@
-//! Decides from the command line which steps run.
+//! Selects the steps that `cargo xtask test` runs, based on its command line.
 
 use super::step::Step;
 use anyhow::{Context, Result};
@@ -45,8 +45,8 @@ pub fn choose<'a>(steps: &'a [Step], options: &Options) -> Result<Vec<&'a Step>>
     Ok(rest.filter(|step| !step.is_long || first.is_long || options.long).collect())
 }
 
-/// Returns the steps to run: the chosen ones that this machine can run and that are not done yet, plus the builds that
-/// they need.
+/// Returns the test steps to run: those in `chosen` that this machine can run and that aren't done yet, plus the build
+/// steps that they need.
 pub fn plan<'a>(
     steps: &'a [Step],
     chosen: &[&Step],

@@ -1,7 +1,7 @@
-//! The last result of each step, in `target/check/STEP.json`.
+//! Stores the last result of each step of the project's checks in `target/check/STEP.json`.
 //!
-//! A result counts for a later run only if both runs have the same commit, a clean working tree, and KVM or no KVM
-//! alike.
+//! A later run reuses a result only if both runs have the same commit, a clean working tree, and the same KVM
+//! availability.
 
 use ::tests::binaries::{target_root, workspace_dir};
 use anyhow::{Context, Result};
@@ -24,7 +24,7 @@ pub struct Outcome {
     pub cpu_seconds: f64,
 }
 
-/// The commit and machine configuration that a step has tested.
+/// The git commit and machine configuration with which a test step ran.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Subject {
     /// Hash of the tested commit; `None` outside a git repository.
@@ -43,7 +43,7 @@ impl Subject {
 fn git(arguments: &[&str]) -> Option<String> {
     let root = workspace_dir();
     let mut git = Command::new("git");
-    // The check runs as root, and the repository may belong to another user.
+    // Set `safe.directory`, because the tests may run as root in a repository that belongs to another user.
     git.args(["--no-optional-locks", "-c", &format!("safe.directory={}", root.display())]);
     let output = git.args(arguments).current_dir(root).output().ok().filter(|it| it.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -57,7 +57,7 @@ struct Record {
     outcome: Outcome,
 }
 
-/// The store of recorded test results, read relative to the working tree as it was at the start of this run.
+/// The recorded results of test steps, looked up for the state of the work tree at the start of this run.
 #[derive(Debug)]
 pub struct Records {
     directory: PathBuf,
@@ -90,7 +90,8 @@ impl Records {
     }
 
     fn put_at(&self, step: &str, outcome: Outcome, now: &Subject) -> Result<()> {
-        // If the tree has changed during the run, it is unknown which version the step has tested.
+        // If the git work tree changed while the step ran, mark the record as not clean: it is unknown which version
+        // was tested.
         let subject = Subject { is_clean: now.is_clean && *now == self.subject, ..self.subject.clone() };
         let (path, text) = (self.path(step), serde_json::to_string_pretty(&Record { subject, outcome })?);
         fs::write(&path, text + "\n").with_context(|| format!("write {}", path.display()))

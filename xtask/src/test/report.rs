@@ -7,15 +7,15 @@ use super::step::Step;
 /// How many of the slowest tests are listed.
 const SLOWEST_TESTS: usize = 15;
 
-/// Lists steps with their recorded results.
+/// Prints each test step with its last recorded result and its description.
 pub fn list(steps: &[&Step], records: &Records) {
     for step in steps {
         println!("{:<17} {:<7} {}", step.name, records.get(step.name).map_or("-", verdict), step.about);
     }
 }
 
-/// Returns the test steps that the summary lists. If any long step is chosen, all long steps are listed, so that a run
-/// split into several invocations ends with a complete table.
+/// Returns the test steps to list in the summary. If any long-running step is chosen, all of them are listed, so that a
+/// run split into several invocations ends with a complete table.
 pub fn shown<'a>(steps: &'a [Step], chosen: &[&Step], planned: &[&Step]) -> Vec<&'a Step> {
     let is_long = chosen.iter().any(|step| step.is_long);
     steps.iter().filter(|step| step.is_in(chosen) || step.is_in(planned) || is_long && step.is_long).collect()

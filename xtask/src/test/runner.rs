@@ -27,7 +27,7 @@ pub const STEP_COMMAND: &str = "test-step";
 /// The build settings, as lines of `NAME=VALUE`.
 const SETTINGS: &str = include_str!("../../../.ci/env");
 
-/// Nice values for the session of a background step.
+/// Nice values, idle and normal, for the process session of a test step that runs in the background.
 const NICE_IDLE: i8 = 19;
 const NICE_NORMAL: i8 = 0;
 
@@ -41,9 +41,9 @@ pub struct Run {
     pub test_times: String,
 }
 
-/// Runs the steps and records their results.
+/// Runs the given test steps, each in a child process, and stores their outcomes in `records`.
 pub fn run(steps: &[&'static Step], records: &Records) -> Result<Run> {
-    // Look up this executable's path only once, because a build step may replace the file.
+    // Look up this executable's path before running any step, because a build step may replace the file.
     let program = std::env::current_exe().context("find the running program")?;
     let times = tempfile::NamedTempFile::new().context("create a file for the times of tests")?;
     let command = |step: &Step| {
@@ -78,8 +78,8 @@ struct Background {
 }
 
 impl Background {
-    /// With autogroup scheduling the kernel shares CPU time between sessions, whatever the priority of their threads.
-    /// Without it the file does not exist, and the threads' idle policy is enough.
+    /// Sets the nice value of the process's autogroup, because autogroup scheduling shares CPU time between sessions
+    /// regardless of thread priority. Without autogroups the write fails, but the threads' idle policy is then enough.
     fn set_session_nice(&self, nice: i8) {
         drop(fs::write(format!("/proc/{}/autogroup", self.pid), nice.to_string()));
     }
@@ -95,7 +95,7 @@ struct Runner<'a> {
     background: Option<Background>,
     /// Background test steps that wait for the running background step to end.
     queued: VecDeque<&'static Step>,
-    /// Background steps whose output is printed when no foreground step is printing.
+    /// Finished background test steps whose logs are still to be printed, once no foreground step is running.
     unprinted: Vec<&'static Step>,
     ended: (Sender<Ended>, Receiver<Ended>),
 }
@@ -131,8 +131,8 @@ impl<'a> Runner<'a> {
             record(step.name, outcome)?;
             outcomes.push((step.name, outcome));
             if !outcome.passed && !step.is_long {
-                // After a failure, cancel all other steps, but let a running foreground step finish so that it cleans
-                // up.
+                // If a step that is not a long one fails, cancel all other steps. A running foreground step is left to
+                // finish, so that it can clean up.
                 waiting.clear();
                 self.queued.clear();
                 self.background = None;
@@ -166,7 +166,7 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Whether a foreground step has to wait for a background step.
+    /// Returns whether the foreground test step `step` must wait for an unfinished background step.
     fn is_blocked(&self, step: &Step) -> bool {
         let mut unfinished = self.background.iter().map(|it| it.step).chain(self.queued.iter().copied());
         unfinished.any(|other| step.is_exclusive || step.needs.contains(&other.name))
@@ -180,14 +180,14 @@ impl<'a> Runner<'a> {
         }
         let mut command = (self.command)(step);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        // SAFETY: two system calls and no allocation between fork and exec.
+        // SAFETY: between fork and exec, `enter_idle_session` only makes two system calls and does not allocate.
         unsafe { command.pre_exec(enter_idle_session) };
         let (pid, stdin) = self.spawn(step, &mut command)?;
         self.background = Some(Background { step, pid, _stdin: stdin });
         Ok(())
     }
 
-    /// Starts a step, and a thread that reports its end.
+    /// Starts a test step's process, and a thread that reports when the process exits.
     fn spawn(&self, step: &'static Step, command: &mut Command) -> Result<(u32, Option<ChildStdin>)> {
         let start = Instant::now();
         let mut child = command.spawn().with_context(|| format!("start the step {}", step.name))?;
@@ -213,7 +213,7 @@ impl<'a> Runner<'a> {
 fn enter_idle_session() -> io::Result<()> {
     setsid()?;
     let parameters = libc::sched_param { sched_priority: 0 };
-    // SAFETY: the parameters outlive the call.
+    // SAFETY: `parameters` is a valid `sched_param` that outlives the call.
     nix::Error::result(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const parameters) })?;
     Ok(())
 }

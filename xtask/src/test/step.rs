@@ -5,18 +5,19 @@ use anyhow::Result;
 /// One step of the repository's `cargo xtask` test run.
 #[derive(Debug)]
 pub struct Step {
-    /// The step's name on the command line.
+    /// The name that selects this test step on the `cargo xtask` command line.
     pub name: &'static str,
     pub about: &'static str,
     pub run: fn() -> Result<()>,
     /// The steps that build the programs that this step runs, including indirect ones. They always run first, so that a
     /// stale program is never tested.
     pub needs: &'static [&'static str],
-    /// Whether the step belongs to `--long`. The run continues if such a step fails.
+    /// Whether the test step is one of those that `--long` adds. A failure of such a step doesn't stop the run.
     pub is_long: bool,
-    /// Whether the step runs at idle priority beside the following steps; if so, it must have no real-time deadline.
+    /// Whether this test step runs in the background, at idle priority, while later steps run. Such a step must have no
+    /// real-time deadline.
     pub is_background: bool,
-    /// Whether the step starts only after all background steps have ended.
+    /// Whether this test step starts only after all test steps running in the background have ended.
     pub is_exclusive: bool,
     /// Whether the test step is skipped on a machine without KVM.
     pub needs_kvm: bool,
@@ -48,7 +49,7 @@ impl Step {
         Self { needs_kvm: true, ..self }
     }
 
-    /// Returns whether `steps` contains a step with this step's name.
+    /// Returns whether this test step is one of `steps`, comparing by name.
     pub fn is_in(&self, steps: &[&Self]) -> bool {
         steps.iter().any(|step| step.name == self.name)
     }

@@ -32,11 +32,11 @@ const SIMULATIONS: [(&str, &str); 4] = [
     ("storage", "simulation::"),
 ];
 
-/// Threads for end-to-end tests. Tests that need the machine alone wait for all others, and each occupies a thread
-/// meanwhile.
+/// Number of test threads for end-to-end tests. It is high because a test that needs the machine to itself occupies a
+/// thread while it waits for the other tests.
 const END_TO_END_THREADS: &str = "32";
 
-/// A test executable.
+/// A built test executable and how to run it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Suite {
     package: String,

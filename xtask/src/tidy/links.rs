@@ -86,7 +86,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
 fn pages_named(line: &str) -> impl Iterator<Item = &str> {
     line.match_indices("docs/").filter_map(|(at, _)| {
         let is_path = |letter: char| letter.is_ascii_alphanumeric() || "/._-#".contains(letter);
-        // Skip matches inside a longer path, which may belong to another project.
+        // Skip a `docs/` in the middle of a longer path, which may belong to another project.
         if line[..at].ends_with(is_path) {
             return None;
         }
@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn code_names_pages_that_exist() {
-        // Assemble the documentation path from pieces, because the link checker scans this source file too.
+        // Build the documentation paths from pieces, or the link checker would report these fake links when it scans
+        // this file.
         let docs = |rest: &str| ["do", "cs/", rest].concat();
         let named = |line: &str| pages_named(line).map(ToOwned::to_owned).collect::<Vec<_>>();
         let line =

@@ -38,7 +38,7 @@ const BANNED: [(&str, &str, &str); 6] = [
 /// executes.
 const RUNS_AT_LENGTH: &str = "`cargo xtask test --long`";
 
-/// Sources of the VM process, and the only part of them that may name the crate `vmm`.
+/// Source directory of the VM process, and its only subdirectory that may refer to the crate `vmm`.
 const VM_PROCESS_DIR: &str = "poold/vm/src";
 const BUILTIN_ENGINE_DIR: &str = "poold/vm/src/engine/builtin";
 

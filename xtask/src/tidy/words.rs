@@ -12,7 +12,7 @@ use super::links::prose;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Rejected words and phrases, each with its replacement.
+/// Words and phrases that the terminology lint rejects, each with its suggested replacement.
 const TERMS: [(&[&str], &str); 15] = [
     (&["blackout", "blackouts"], "downtime"),
     (&["wish", "wishes"], "requested operation"),
@@ -68,7 +68,7 @@ pub fn check(crates: &[Crate], pages: &Texts, mut allowed: Allowlist<'_>, wrong:
     allowed.end(wrong);
 }
 
-/// Returns the rejected phrases in a text, each with its replacement.
+/// Returns the phrases in `text` that the `TERMS` list forbids, each with the term to use instead.
 fn refused(text: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let words = words(text);
     let has = move |phrase: &str| {

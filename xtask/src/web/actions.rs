@@ -47,7 +47,7 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     let mut spec = spec.spawn().context("start npm")?;
     let waiter = thread::spawn(move || {
         let status = spec.wait();
-        // Connect without sending a request, which makes `serve` return.
+        // Once npm has exited, connect to the control socket without sending a request, which makes `serve` return.
         drop(UnixStream::connect(socket));
         status
     });
@@ -82,7 +82,8 @@ fn execute(pool: &mut Pool, words: &[&str], number: usize) -> Result<()> {
         }
         ["kill", names @ ..] => {
             let hosts = names.iter().map(|name| pool.host_named(name)).collect::<Result<Vec<_>>>()?;
-            // Kill all daemons first, so that the pool sees the failures as simultaneous.
+            // Kill the daemons of all named hosts before any of their other processes, so that the pool sees the hosts
+            // fail together.
             hosts.iter().copied().try_for_each(Host::kill9_daemon)?;
             hosts.into_iter().try_for_each(Host::kill9_host)
         }

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 /// Proto files of internal APIs, for which no TypeScript is generated.
 const INTERNAL: [&str; 2] = ["pool/v1/internal.proto", "pool/v1/machine.proto"];
 
-/// Regenerates `src/api/gen`.
+/// Regenerates the web console's TypeScript API bindings in `src/api/gen`.
 pub fn run(web: &Path) -> Result<()> {
     let folder = web.join("src/api/gen");
     if folder.exists() {
@@ -42,7 +42,7 @@ fn messages(web: &Path) -> Result<Vec<(String, String)>> {
         .stdout(Stdio::piped())
         .spawn()
         .context("start protoc-gen-es")?;
-    // The plugin responds only after the end of its input; dropping the pipe closes it.
+    // Write the request and drop the pipe, because the plugin responds only once its input is closed.
     plugin.stdin.take().context("protoc-gen-es has no stdin")?.write_all(&request.encode_to_vec())?;
     let output = plugin.wait_with_output()?;
     ensure!(output.status.success(), "protoc-gen-es failed ({})", output.status);

@@ -25,7 +25,8 @@ pub fn of(web: &Path) -> Result<String> {
         let (folder, licence) = (web.join(&path), field("license").to_owned());
         let mut texts = notices(&folder)?;
         if texts.is_empty() && licence.contains("Apache-2.0") {
-            // The Apache licence text names no copyright holder, so the project's own copy can be used.
+            // If an Apache-licensed package ships no licence file, use this project's copy: the licence text names no
+            // copyright holder.
             texts.push(apache.trim().to_owned());
         }
         let others = extra_copyright_notices(&folder, &texts)?;

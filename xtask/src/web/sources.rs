@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const INPUTS: [&str; 6] =
     ["index.html", "package-lock.json", "public", "src", "tsconfig.json", "vite.config.ts"];
 
-/// Sources that are excluded from the build, like the tests: the in-memory fake pool.
+/// Web console sources that, like the tests, are not part of the build: the in-memory fake pool.
 const NOT_BUILT: [&str; 1] = ["src/fake"];
 
 /// Returns a hash of the names and contents of all build inputs.

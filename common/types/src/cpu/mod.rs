@@ -69,22 +69,24 @@ pub const LATER_WORDS: [Word; LATER_WORDS_COUNT] = [word(0x7, 1, Register::Edx),
 /// Number of feature words added with feature level 6.
 pub const MITIGATION_WORDS_COUNT: usize = 3;
 
-/// Location of each word of [`Mitigations`]: Intel's further speculation controls, then AMD's.
+/// CPUID leaf, subleaf and register of each word of [`Mitigations`]: first Intel's additional speculation controls,
+/// then AMD's.
 pub const MITIGATION_WORDS: [Word; MITIGATION_WORDS_COUNT] =
     [word(0x7, 2, Register::Edx), word(0x8000_0021, 0, Register::Eax), word(0x8000_0021, 0, Register::Ecx)];
 
-/// The bits of [`MITIGATION_WORDS`] that hosts report and guests may be shown. None of them needs state that does not migrate.
+/// The bits of [`MITIGATION_WORDS`] that hosts report and that may be exposed to guests. None of them depends on CPU
+/// state that a live migration would lose.
 pub const MITIGATIONS_KNOWN: [u32; MITIGATION_WORDS_COUNT] =
     [bits([0, 1, 2, 3, 4, 5]), bits([0, 1, 2, 5, 6, 8, 9, 27, 28, 29, 30]), bits([1, 2, 7])];
 
 /// The user and supervisor CET (control-flow enforcement) state bits in the second word of [`LATER_WORDS`].
 pub const CET_STATES: u32 = bits([11, 12]);
 
-/// The shadow stack bit in the fifth word of [`WORDS`]. A guest can use shadow stacks only if their state is saved with
-/// it.
+/// The shadow stack feature bit in the fifth word of [`WORDS`]. A guest may use shadow stacks only if its saved VM
+/// state includes their registers.
 pub const SHADOW_STACKS: u32 = bits([7]);
 
-/// The bits of [`LaterFeatures`] that a baseline profile does not define.
+/// The CPU feature bits in [`LaterFeatures`] that the baseline CPU profiles do not define.
 const NON_BASELINE_LATER: [u32; LATER_WORDS_COUNT] = [0, CET_STATES];
 
 /// The `ARCH_CAPABILITIES` bits that guests may see: which vulnerabilities the CPU lacks, and how to mitigate the
@@ -95,12 +97,12 @@ pub const ARCH_CAPABILITIES_KNOWN: u64 =
 /// The RSBA bit: return instructions may use alternate branch predictors. Hosts report it from feature level 6.
 const ARCH_CAPABILITIES_RSBA: u64 = 1 << 2;
 
-/// The bits that indicate a vulnerability instead of a protection (`RSBA`, `RRSBA`). A guest must see them if any of
-/// its hosts has them.
+/// The `ARCH_CAPABILITIES` bits that indicate a vulnerability rather than a protection (`RSBA`, `RRSBA`). A guest must
+/// see them if any host that it may run on has them.
 const ARCH_CAPABILITIES_WEAK: u64 = ARCH_CAPABILITIES_RSBA | 1 << 19;
 
-/// The bits that a baseline profile does not define, in the order of [`WORDS`]: kernel protections, page sizes, timers
-/// and KVM features. A guest sees those that all hosts have.
+/// The CPUID bits that baseline CPU profiles don't define, in the order of [`WORDS`]: kernel protections, page sizes,
+/// timers and KVM features. A guest sees such a bit if all hosts have it.
 const NON_BASELINE: [u32; CPU_WORDS] =
     [0, 0, u32::MAX, bits([7, 20]), bits([2]), u32::MAX, 0, 0, 0, 0, bits([26]), u32::MAX, u32::MAX];
 
@@ -162,7 +164,7 @@ const NAMES: [(usize, u32, &str); 54] = [
     (17, 2, "tsa_l1_no"),
 ];
 
-/// A set of CPU features: the words in the order of [`WORDS`], and the physical address width.
+/// A set of CPU features: the feature bit words in the order of [`WORDS`], and the physical address width.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct CpuFeatures {
     /// The CPU feature words, in the order of [`WORDS`].
@@ -177,7 +179,8 @@ pub struct CpuFeatures {
     pub mitigations: Mitigations,
 }
 
-/// Additional speculation controls, and bits for vulnerabilities that a CPU lacks. All zero means none or unknown.
+/// CPU feature bits for additional speculation controls, and bits that declare a CPU unaffected by a vulnerability. All
+/// zero means none or unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Mitigations {
     /// The CPU feature bits of the mitigations, as 32-bit words in the order of [`MITIGATION_WORDS`].
@@ -185,8 +188,8 @@ pub struct Mitigations {
 }
 
 impl Mitigations {
-    /// Decodes the words of an API message, where an empty list means no mitigations. Returns `None` for a wrong number
-    /// of words.
+    /// Decodes the mitigation feature words of an API message; an empty list means no mitigations. Returns `None` if
+    /// the number of words is wrong.
     #[must_use]
     pub fn from_words(words: &[u32]) -> Option<Self> {
         if words.is_empty() { Some(Self::default()) } else { Some(Self { words: words.try_into().ok()? }) }
@@ -208,7 +211,7 @@ impl Mitigations {
 /// CPU features added after release 0.1. All zero means none or unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct LaterFeatures {
-    /// The feature words, in the order of [`LATER_WORDS`].
+    /// The CPUID feature words, in the order of [`LATER_WORDS`].
     pub words: [u32; LATER_WORDS_COUNT],
     /// The CPU's `ARCH_CAPABILITIES` register; 0 hides it from guests.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -235,8 +238,8 @@ impl LaterFeatures {
         *self == Self::default()
     }
 
-    /// Returns the intersection of two feature sets. A vulnerability bit of either is kept, and `ARCH_CAPABILITIES` is
-    /// hidden if either lacks it.
+    /// Returns the CPU features that both sets have. Bits that indicate a vulnerability are kept if either set has
+    /// them. `ARCH_CAPABILITIES` is hidden if either set lacks it.
     fn common(&self, other: &Self) -> Self {
         let mut words = self.words;
         words.iter_mut().zip(other.words).for_each(|(word, other)| *word &= other);
@@ -252,7 +255,8 @@ fn set_bits(word: u64) -> impl Iterator<Item = u32> {
 }
 
 impl CpuFeatures {
-    /// Decodes the words of an API message. Returns `None` for a wrong number of words or an invalid address width.
+    /// Decodes CPU features from the feature words of an API message. Returns `None` if the number of words is wrong or
+    /// `address_bits` is invalid.
     #[must_use]
     pub fn from_words(words: &[u32], address_bits: u32) -> Option<Self> {
         let (words, address_bits) = (words.try_into().ok()?, u8::try_from(address_bits).ok()?);
@@ -271,7 +275,7 @@ impl CpuFeatures {
         self.words.into_iter().chain(self.later.words).chain(self.mitigations.words)
     }
 
-    /// Returns whether no features have been reported.
+    /// Returns whether this CPU feature set is empty, which means that the features have not been reported.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         *self == Self::default()
@@ -324,7 +328,7 @@ pub struct HostCpu {
     pub features: CpuFeatures,
     /// The host's TSC frequency in kHz; 0 if unknown.
     pub tsc_khz: u32,
-    /// Whether the host supports TSC scaling, so that guests may have another frequency.
+    /// Whether the host supports TSC scaling, which lets a guest's TSC frequency differ from the host's.
     pub scales_tsc: bool,
     /// Legacy version number that release 0.1 compares before a migration; later releases all report the same value.
     /// Not a [`MachineVersion`](crate::MachineVersion).
@@ -366,7 +370,7 @@ impl CpuProfile {
     /// All CPU profiles.
     pub const ALL: [Self; 5] = [Self::HostCommon, Self::Level2, Self::Level2Aes, Self::Level3, Self::Host];
 
-    /// Returns whether hosts of release 0.1 know the profile.
+    /// Returns whether hosts that run release 0.1 support this CPU profile.
     #[must_use]
     pub fn is_released(self) -> bool {
         self != Self::Level2Aes
@@ -394,9 +398,9 @@ impl CpuProfile {
         }
     }
 
-    /// Returns the features of a guest that boots on `host` below feature level 6, in a cluster whose hosts have
-    /// `common`. Hosts replay old entries with this function, so it must not change; see
-    /// [`resolve_consistent`](Self::resolve_consistent).
+    /// Returns the CPU features of a guest that boots on `host` while the pool is below feature level 6. `common` is
+    /// the set that all hosts of the cluster have. Replaying old Raft entries calls this function, so it must not
+    /// change; see [`resolve_consistent`](Self::resolve_consistent).
     #[must_use]
     pub fn resolve(self, host: &CpuFeatures, common: &CpuFeatures) -> CpuFeatures {
         match self {
@@ -424,7 +428,7 @@ impl FromStr for CpuProfile {
     type Err = ParseCpuProfileError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // Ignore case, because other products write some of these names with capitals.
+        // Ignore case, because other products capitalise some of these CPU profile names.
         let found = Self::ALL.into_iter().find(|profile| profile.as_str().eq_ignore_ascii_case(text));
         found.ok_or_else(|| ParseCpuProfileError(text.to_owned()))
     }
@@ -442,7 +446,7 @@ pub enum CpuLevel {
 }
 
 impl CpuLevel {
-    /// Returns the CPU profile of the same name.
+    /// Returns the CPU profile that corresponds to this x86-64 level.
     #[must_use]
     pub fn profile(self) -> CpuProfile {
         match self {
@@ -473,8 +477,8 @@ impl FromStr for CpuLevel {
     }
 }
 
-/// Returns a baseline profile's features: exactly the level's instruction set, plus the non-baseline features common to
-/// all hosts.
+/// Returns the features of an x86-64 level's CPU profile: exactly that level's instruction set, plus the features that
+/// are not defined by any level and that all hosts have.
 fn baseline(level: &[u32; CPU_WORDS], common: &CpuFeatures) -> CpuFeatures {
     let mut words = common.words;
     for (at, word) in words.iter_mut().enumerate() {

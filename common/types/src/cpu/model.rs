@@ -11,7 +11,7 @@ use super::{
     MITIGATION_WORDS_COUNT, MITIGATIONS_KNOWN, SHADOW_STACKS, bits,
 };
 
-/// Total number of CPU feature words: [`WORDS`](super::WORDS), the words added later, and the mitigation words.
+/// Total number of CPU feature words: those in [`WORDS`](super::WORDS), the additional words, and the mitigation words.
 const COUNT: usize = CPU_WORDS + LATER_WORDS_COUNT + MITIGATION_WORDS_COUNT;
 
 const ECX_1: usize = 0;
@@ -74,7 +74,7 @@ const EDX_7_PROTECTIONS: u32 = bits([10, 20, 26, 27, 28, 31]);
 /// The bits of leaf 0x8000_0008 EBX that protect a kernel: saved x87 pointers, and AMD's speculation controls.
 const EBX_SIZES_PROTECTIONS: u32 = bits([2, 12, 14, 15, 17, 19, 24, 25, 26, 28, 29, 30]);
 
-/// A set of bits within one feature word.
+/// A set of CPU feature flags, given as a bit mask within one CPUID feature word.
 #[derive(Clone, Copy)]
 struct Flags {
     word: usize,
@@ -174,14 +174,15 @@ const DEPENDENCIES: &[(Flags, &[Flags])] = &[
     (flags(EAX_7_1, [10, 11, 12]), &[ERMS]),
     // The CPU feature TSXLDTRK (TSX load address tracking) requires RTM.
     (flags(EDX_7, [16]), &[flags(EBX_7, [11])]),
-    // The additional control bits of IA32_SPEC_CTRL require the feature that provides this MSR.
+    // The additional control bits of the IA32_SPEC_CTRL MSR require the SPEC_CTRL feature, which provides that MSR.
     (flags(EDX_7_2, [0, 1, 2, 3, 4]), &[SPEC_CTRL]),
     // Automatic IBRS needs IBRS; SBPB, IBPB_BRTYPE and IBPB_RET need IBPB; "always on" needs STIBP.
     (flags(EAX_AMD_2, [8]), &[flags(EBX_SIZES, [14])]),
     (flags(EAX_AMD_2, [27, 28]), &[flags(EBX_SIZES, [12])]),
     (flags(EBX_SIZES, [30]), &[flags(EBX_SIZES, [12])]),
     (flags(EBX_SIZES, [17]), &[flags(EBX_SIZES, [15])]),
-    // KVM's variants of asynchronous page faults need the base feature; its TLB flush needs the steal time record.
+    // The extensions of KVM's asynchronous page faults require that feature itself, and its paravirtual TLB flush
+    // requires steal time.
     (flags(KVM, [10, 14]), &[flags(KVM, [4])]),
     (flags(KVM, [9]), &[flags(KVM, [5])]),
 ];
@@ -209,16 +210,18 @@ impl CpuFeatures {
         self
     }
 
-    /// Removes AMX and every feature whose dependencies are missing.
+    /// Removes AMX and every CPU feature whose dependencies are missing.
     ///
-    /// The result is a subset, so it suits every machine version: hosts of older releases restore the CPUID that a guest booted with.
+    /// Removing features is safe for every machine version, because hosts of older releases restore the CPUID that a
+    /// guest booted with.
     #[must_use]
     pub fn usable(&self) -> Self {
         let mut words = self.flat();
         for flags in AMX {
             words[flags.word] &= !flags.mask;
         }
-        // Remove features until nothing changes. This terminates because every pass but the last clears a bit.
+        // Repeatedly remove CPU features whose dependencies are missing, until none is left to remove. This terminates
+        // because every pass but the last clears a bit.
         loop {
             let before = words;
             for (flags, alternatives) in DEPENDENCIES {
@@ -249,10 +252,11 @@ impl CpuFeatures {
 }
 
 impl CpuProfile {
-    /// Returns the features of a guest that boots with machine version 3 on `host`, in a cluster whose hosts have
-    /// `common`.
+    /// Returns the CPU features of a guest that boots with machine version 3. `host` holds its host's features, and
+    /// `common` those that all hosts of the cluster share.
     ///
-    /// The result includes all of `level`, the minimum that the guest needs, even if the profile or the host has less.
+    /// The result includes all features of `level`, the guest's minimum CPU level, even if the profile or the host
+    /// lacks some.
     #[must_use]
     pub fn resolve_consistent(
         self,

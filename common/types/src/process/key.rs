@@ -83,7 +83,7 @@ impl FromStr for ProcessKey {
         let vm = subject.parse().map(Subject::Vm).ok();
         let subject = vm.or_else(|| subject.parse().map(Subject::Volume).ok()).ok_or_else(error)?;
         let key = Self { subject, epoch: Epoch(epoch.parse().map_err(|_| error())?) };
-        // Accept only the canonical spelling: leading zeros and signs would give one process two names.
+        // Accept only the canonical spelling: with leading zeros or a plus sign, one process could have several names.
         if key.to_string() == text { Ok(key) } else { Err(error()) }
     }
 }

@@ -5,13 +5,14 @@ words! {
     MemoryPhase {
         /// Guest memory is being saved to the volume while the guest runs.
         Saving = "saving",
-        /// The memory and the disks are durable. The guest stays paused until the pool commits or abandons the save.
+        /// The guest's saved memory and its disks are durable. It stays paused until the pool commits or abandons the
+        /// save.
         Saved = "saved",
-        /// The save was abandoned, and the guest keeps running.
+        /// Saving the guest's memory was abandoned, and the guest keeps running.
         Abandoned = "abandoned",
-        /// The memory is being loaded and the machine restored.
+        /// The VM's saved memory is being loaded from its volume, and its machine state restored.
         Loading = "loading",
-        /// The machine is restored, and stays paused until the pool marks the saved memory as used.
+        /// The VM is restored from its saved memory, and stays paused until the pool marks that memory as used.
         Loaded = "loaded",
         /// The guest runs, and pages that it has not touched yet are still in the saved memory volume.
         Filling = "filling",

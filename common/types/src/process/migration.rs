@@ -1,4 +1,4 @@
-//! A process's report on its last migration, as in `MigrationState.role` and `phase`.
+//! The role and phase that a VM process reports for its last migration, in `MigrationState.role` and `phase`.
 
 words! {
     /// The phase of a migration's source.
@@ -7,7 +7,8 @@ words! {
         Copying = "copying",
         /// The source has paused the guest and sent the remaining state.
         Paused = "paused",
-        /// The commit is being proposed, so the source may no longer resume the guest on its own.
+        /// The migration's commit is being proposed to the pool, so the source may no longer resume the guest on its
+        /// own.
         CommitProposed = "commit-proposed",
         /// The pool has committed the migration, so the VM belongs to the target.
         Committed = "committed",
@@ -15,7 +16,7 @@ words! {
         Done = "done",
         /// The source aborted the migration, and the guest keeps running there.
         Aborted = "aborted",
-        /// The source aborted the migration but does not resume the guest.
+        /// The migration was aborted, but the source does not resume the guest.
         Lost = "lost",
     }
 }
@@ -29,7 +30,7 @@ words! {
         Receiving = "receiving",
         /// The migration target has received all the state that it needs to run the guest.
         Ready = "ready",
-        /// The target is activating the volumes.
+        /// The migration target is activating the VM's volumes.
         Activating = "activating",
         /// Post-copy: the guest runs while some of its memory is still on the source.
         Filling = "filling",
@@ -42,8 +43,8 @@ words! {
     }
 }
 
-/// Text in the error of a target whose memory failed verification. The pool matches on it to raise its alert, also in
-/// stored errors.
+/// Part of the error message that a migration's target reports when memory verification fails. The pool raises an alert
+/// when it finds this text, and also looks for it in errors that are already stored.
 pub const MEMORY_DIFFERS: &str = "memory differs from the source's";
 
 /// A process's role in a migration, with its phase.
@@ -75,8 +76,7 @@ impl MigrationPart {
         }
     }
 
-    /// Returns a rank that never decreases during a migration, so that of two reports the one with the lower rank is
-    /// older.
+    /// Returns the phase's position in the migration's progress, so that status reports can be ordered: lower is older.
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {

@@ -20,15 +20,15 @@
 //! may be of different releases. A string from a newer release is read as `Unknown`, and the daemon then leaves the
 //! process alone.
 
-/// Declares an enum with a released string for each variant, plus the aliases that older releases use. Any other string
-/// is read as `Unknown`.
+/// Declares an enum in which each variant has a stable wire string, and optionally aliases used by older releases. Any
+/// other string is parsed as `Unknown`.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $variant:ident = $word:literal $(| $old:literal)*),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum $name {
             $($(#[$about])* $variant,)+
-            /// A value that this release does not know.
+            /// A value whose API string this release does not recognise.
             Unknown,
         }
 
@@ -36,7 +36,7 @@ macro_rules! words {
             /// All variants except `Unknown`.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
-            /// Returns the value's string in `pool.v1`.
+            /// Returns the string that represents this variant in the `pool.v1` API.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self {
@@ -45,7 +45,7 @@ macro_rules! words {
                 }
             }
 
-            /// Parses a string of `pool.v1`, mapping unknown strings to `Unknown`.
+            /// Parses the string that represents a variant in the `pool.v1` API. Unknown strings become `Unknown`.
             #[must_use]
             pub fn of_word(word: &str) -> Self {
                 match word {
@@ -68,11 +68,11 @@ pub use migration::{MEMORY_DIFFERS, MigrationPart, SourcePhase, TargetPhase};
 /// The lifecycle phase of a process. Only the process itself knows it; others see its [`ProcessState`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProcessPhase {
-    /// The process has not been configured yet.
+    /// The process has started but has not received its configuration yet.
     Empty,
     /// The process is configured but has not opened its volumes yet.
     Configured,
-    /// The process is activating its volumes, and then boots the VM or starts serving the volume.
+    /// The process is activating its volumes, after which it boots its VM or starts serving its volume.
     Starting,
     /// The process is receiving a migration.
     Incoming,
@@ -84,7 +84,7 @@ pub enum ProcessPhase {
     Failed,
     /// The process is stopping and flushing its volumes.
     Ending,
-    /// The process has nothing left to flush and is about to exit.
+    /// The process has flushed its volumes and is about to exit.
     Ended,
 }
 
@@ -102,7 +102,7 @@ impl ProcessPhase {
         Self::Ended,
     ];
 
-    /// Returns whether the transition to `next` is legal, according to this module's table.
+    /// Returns whether a process may go from this phase to `next`, according to this module's transition table.
     #[must_use]
     pub const fn may_become(self, next: Self) -> bool {
         match self {
@@ -125,7 +125,7 @@ impl ProcessPhase {
         matches!(self, Self::Ending | Self::Ended)
     }
 
-    /// Returns the phase's name for error messages.
+    /// Returns the name of this process lifecycle phase, as used in error messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -195,7 +195,7 @@ impl GuestExit {
         }
     }
 
-    /// Parses a string of `pool.v1`, mapping unknown strings to `None`.
+    /// Parses a guest exit reason as it is spelled in the `pool.v1` API. Unknown strings become `Self::None`.
     #[must_use]
     pub fn of_word(word: &str) -> Self {
         match word {
@@ -208,7 +208,7 @@ impl GuestExit {
     }
 }
 
-/// How a process is stopped.
+/// How a VM's process is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StopMode {
     /// Presses the guest's power button, and powers it off after a timeout. Volumes are flushed and closed.

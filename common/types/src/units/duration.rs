@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct ParseDurationError {
     /// The text that failed to parse as a duration.
     pub text: String,
-    /// The duration that the operator probably meant, as a suggested spelling, if any.
+    /// A valid spelling of the duration that the operator probably meant, to suggest in the error message.
     pub meant: Option<String>,
 }
 
@@ -65,7 +65,7 @@ fn suggestion(text: &str) -> Option<String> {
 #[must_use]
 pub fn show_ms(ms: u64) -> String {
     let fits = |(_, scale): &&(&[&str], u64)| ms >= *scale && ms.is_multiple_of(*scale);
-    // Weeks are parsed but not printed, since periods are usually given in days.
+    // Skip the first unit, weeks: it is accepted as input, but periods are easier to read in days.
     let (names, scale) = UNITS[1..].iter().find(fits).unwrap_or(&UNITS[5]);
     format!("{}{}", ms / scale, names[0])
 }

@@ -26,7 +26,7 @@ pub struct ByteCount(pub u64);
 pub struct ParseByteCountError {
     /// The input that could not be parsed as a size.
     pub text: String,
-    /// The suggested correction, if any.
+    /// A valid size that the user probably meant, to suggest in the error message.
     pub meant: Option<String>,
 }
 

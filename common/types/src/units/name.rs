@@ -22,7 +22,7 @@ pub enum NameError {
     /// The name starts or ends with a dot, dash or underscore.
     #[error("a name begins and ends with a letter or a digit")]
     Ends,
-    /// The name has the form of an id.
+    /// The name could be mistaken for an object id.
     #[error("it looks like an id")]
     LooksLikeId,
 }
@@ -30,12 +30,12 @@ pub enum NameError {
 fn shown(character: char) -> String {
     match character {
         ' ' => "blanks".to_owned(),
-        // Escape invisible characters.
+        // Escape the character, so that an invisible one can be seen in the error message.
         other => format!("`{}`", other.escape_debug()),
     }
 }
 
-/// The naming rule, as shown in error messages.
+/// The rule for valid object names, as shown in error messages.
 pub const RULE: &str = "use 1 to 63 of a-z A-Z 0-9 . _ - and no form of an id such as vm-17";
 
 /// Checks that a name is valid for a new object.
@@ -75,7 +75,7 @@ pub fn suggest_valid(name: &str) -> Option<String> {
     is_valid_name(&like).then_some(like)
 }
 
-/// Strips the white space and invisible marks that pasted text and Windows scripts leave around a reference.
+/// Strips the white space and invisible characters that pasting or Windows scripts leave around an object's name or ID.
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}'))

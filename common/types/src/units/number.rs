@@ -9,13 +9,13 @@ pub struct ParseNumberError {
     pub text: String,
     /// The range that the number must be in.
     pub range: RangeInclusive<u64>,
-    /// The number that the user probably meant, if one can be suggested.
+    /// The number that the user probably meant, to suggest in the error message.
     pub meant: Option<String>,
 }
 
 fn wanted(range: &RangeInclusive<u64>) -> String {
     let (least, most) = (range.start(), range.end());
-    // Omit an upper bound that is only the limit of the integer type.
+    // Leave the upper bound out of the message if it is merely the maximum of the integer type.
     if *most >= u64::from(u32::MAX) {
         format!("a whole number of at least {least}")
     } else {
@@ -35,7 +35,8 @@ pub fn parse(text: &str, range: RangeInclusive<u64>) -> Result<u64, ParseNumberE
     })
 }
 
-/// Returns the number that an unambiguous spelling such as `5k`, `2.0`, `1 000` or `vlan21` stands for.
+/// Returns the number that the user probably meant by a malformed value such as `5k`, `2.0`, `1 000` or `vlan21`, if
+/// that is unambiguous.
 fn suggestion(text: &str) -> Option<u64> {
     let text = text.trim().trim_start_matches(|c: char| c.is_ascii_alphabetic());
     let (number, scale) = match text.char_indices().last()? {
@@ -50,14 +51,15 @@ fn suggestion(text: &str) -> Option<u64> {
     whole?.parse::<u64>().ok()?.checked_mul(scale)
 }
 
-/// Suggests valid spellings of a number with its unit, provided that `reads` accepts all of them.
+/// Suggests corrected spellings of a malformed number with its unit. Returns `None` unless the parser `reads` accepts
+/// them all.
 pub(super) fn alternatives(number: &str, unit: &str, reads: impl Fn(&str) -> bool) -> Option<String> {
     let forms: Vec<String> = spellings(number)?.into_iter().map(|number| number + unit).collect();
     forms.iter().all(|form| reads(form)).then(|| forms.join(" or "))
 }
 
-/// Returns the possible readings of a number, without separators and with a decimal point. A comma before three digits
-/// has two readings. Returns `None` if the text is not a number.
+/// Rewrites a number without digit separators and with a decimal point. A comma before three digits can be a thousands
+/// separator or a decimal comma, so it yields both forms. Returns `None` if the text is not a number.
 fn spellings(number: &str) -> Option<Vec<String>> {
     let is_mark = |c: char| c.is_whitespace() || matches!(c, '_' | '\'');
     let plain: String = number.chars().filter(|c| !is_mark(*c)).collect();

@@ -6,15 +6,15 @@ use super::{ByteCount, ParseByteCountError, number};
 /// The error for a text that is not a rate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseRateError {
-    /// The text is not a size.
+    /// The rate's byte amount is not a valid size.
     #[error(transparent)]
     Size(#[from] ParseByteCountError),
     /// The rate is given in bits per second instead of bytes per second.
     #[error("`{text}` counts bits; write bytes per second: {meant}")]
     Bits {
-        /// The text that gives the rate in bits.
+        /// The rejected rate, as the user wrote it.
         text: String,
-        /// The same rate in bytes per second, suggested in the error message.
+        /// The equivalent rate in bytes per second, suggested in the error message.
         meant: String,
     },
 }
@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Result<ByteCount, ParseRateError> {
 fn in_bytes(text: &str) -> Option<String> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
     let lower = unit.to_ascii_lowercase();
-    // A one-letter suffix means bits only in lower case: `b` is bits, `B` is bytes.
+    // Match the short suffixes case-sensitively, because `b` means bits and `B` means bytes.
     let short = unit.strip_suffix("bps").or_else(|| unit.strip_suffix('b')).map(str::to_ascii_lowercase);
     let long = || ["bits", "bit"].iter().find_map(|end| lower.strip_suffix(end)).map(ToOwned::to_owned);
     let power = match short.or_else(long)?.as_str() {

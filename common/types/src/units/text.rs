@@ -13,7 +13,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, NoTextError> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
-        // Without a byte order mark, UTF-16 that starts with a Latin letter has a zero byte next to it.
+        // Recognize UTF-16 without a byte order mark by its first character: a Latin letter has a zero in one of its
+        // two bytes.
         [first, 0, ..] if *first != 0 => u16::from_le_bytes,
         [0, second, ..] if *second != 0 => u16::from_be_bytes,
         _ => return String::from_utf8(bytes).map_err(|_| NoTextError),

@@ -12,7 +12,7 @@ pub enum Contents {
     Fat,
     /// An unsupported file system, or swap space.
     Known(&'static str),
-    /// The start of the volume contains only zeros.
+    /// The partition or logical volume appears empty: it starts with only zeros.
     Empty,
     Unknown,
 }

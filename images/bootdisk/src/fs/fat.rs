@@ -14,11 +14,11 @@ const NO_LABEL: &str = "NO NAME";
 /// Size of the read-ahead buffer for small reads, such as consecutive table entries.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Reads of at least this size are file content, which is read only once and bypasses the buffer.
+/// Minimum size of a read that bypasses the read-ahead buffer. Such reads fetch file content, which is read only once.
 const CONTENT_BYTES: usize = 512;
 
-/// Maximum number of reads per search, because a cyclic directory may stay within the buffer. A 500 MiB file takes some
-/// tens of millions.
+/// Maximum number of reads per search of a FAT file system. It ends a directory cycle that stays within the read
+/// buffer. Reading a 500 MiB file takes some tens of millions.
 const READS_MAX: u32 = 200_000_000;
 
 /// A FAT file system.
@@ -38,7 +38,7 @@ impl FatReader {
 impl Reader for FatReader {
     const KIND: &'static str = "FAT";
     const IS_WRITTEN_IN_PLACE: bool = true;
-    /// The file's path and the current read offset.
+    /// An open file, represented by its path and current read offset.
     type File = (String, u64);
 
     fn open(window: VolumeReader) -> Result<Self, OpenError> {
@@ -87,7 +87,8 @@ impl Reader for FatReader {
         Err(Fault::Missing)
     }
 
-    /// Fills `out` completely if possible, because each call must walk the cluster chain from the start of the file.
+    /// Reads the next bytes of the file. Fills all of `out` if possible, because each call has to walk the FAT cluster
+    /// chain from the start of the file.
     fn read(&mut self, (path, at): &mut Self::File, out: &mut [u8]) -> Result<usize, Fault> {
         let mut file = self.system.root_dir().open_file(path).map_err(fault)?;
         file.seek(SeekFrom::Start(*at)).map_err(fault)?;
@@ -123,7 +124,7 @@ fn fault(error: io::Error) -> Fault {
 struct Stream {
     window: VolumeReader,
     at: u64,
-    /// Read-ahead data, starting at volume offset `buffered`.
+    /// Data read ahead from the volume; its first byte is at the volume offset stored in `buffered`.
     buffer: Vec<u8>,
     buffered: u64,
     reads_left: u32,

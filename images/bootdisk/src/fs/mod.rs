@@ -31,7 +31,7 @@ use system::OpenFileSystem;
 /// The reason why a volume can't be opened as a file system.
 #[derive(Debug)]
 pub enum OpenError {
-    /// The underlying disk failed, so the search for a bootable file system can't continue.
+    /// Reading the underlying disk failed, which ends the search for a bootable file system.
     Disk(DiskBootError),
     /// The volume doesn't hold this type of file system.
     WrongType,
@@ -48,7 +48,7 @@ impl OpenError {
 impl From<DiskBootError> for OpenError {
     fn from(error: DiskBootError) -> Self {
         match error {
-            // An out-of-bounds read means that only this file system is damaged, not the disk.
+            // Report an out-of-bounds read as damage to this file system only, not as an error of the whole disk.
             DiskBootError::OutOfBounds { .. } => Self::other(&format!("damaged: {error}")),
             error => Self::Disk(error),
         }
@@ -61,7 +61,7 @@ impl From<VolumeReadError> for OpenError {
     }
 }
 
-/// The object at a path, without following symbolic links.
+/// The file, directory or other entry found at a path. A symbolic link is returned as such, not followed.
 pub enum Node<F> {
     File {
         bytes: u64,
@@ -78,7 +78,7 @@ pub enum Node<F> {
 /// The reason why a file system library failed a lookup or read.
 #[derive(Debug)]
 pub enum Fault {
-    /// The path doesn't exist.
+    /// The file system has no file or directory at the requested path.
     Missing,
     Damaged(String),
 }

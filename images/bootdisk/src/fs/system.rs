@@ -25,7 +25,7 @@ const COPY_BYTES: usize = 1 << 20;
 /// Maximum size of a file that can be overwritten in place: it must fit in the smallest file system block.
 const OVERWRITE_BYTES_MAX: u64 = 1024;
 
-/// A resolved path without symbolic links, and the object at that path.
+/// A path with all symbolic links resolved, and the file or directory that it names.
 type ResolvedPath<F> = (String, Node<F>);
 
 /// Maximum number of candidate disk offsets tested for a file, so that common content such as zeros stays cheap.
@@ -215,9 +215,9 @@ impl<R: Reader> FileSystem for OpenFileSystem<R> {
         }
     }
 
-    /// Finds a file's disk offset, which the file system libraries don't expose. Records every offset at which the
-    /// file's content was read, then simulates a write at each: only the right offset changes the file, while a stale
-    /// copy of the content doesn't.
+    /// Finds a file's offset on the disk, which the file system libraries don't expose. It records every offset at
+    /// which the file's content is read and simulates a write at each. Only a write at the right offset changes the
+    /// file; the other offsets hold stale copies.
     fn overwrite_offset(&self, path: &str) -> Result<Option<u64>, DiskBootError> {
         if !R::IS_WRITTEN_IN_PLACE {
             return Ok(None);

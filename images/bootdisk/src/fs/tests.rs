@@ -18,7 +18,8 @@ fn open_file(image: &Path) -> Rc<dyn FileSystem> {
     open_image(PatchedImage::new(image, Vec::new()))
 }
 
-/// Script that fills a file system. Its `sync` flushes the page cache but doesn't checkpoint the log.
+/// Shell script that fills a file system with test files. Its `sync` flushes the page cache but doesn't checkpoint the
+/// file system's journal.
 const FILL: &str = "mkdir -p boot/grub2 many; head -c 3000000 /dev/urandom > boot/vmlinuz-1\n\
                     yes 'compressible text' | head -c 5000000 > boot/initramfs-1\n\
                     for i in $(seq 1500); do echo $i > many/file-with-a-long-name-$i; done\n\
@@ -74,7 +75,8 @@ fn fat_is_read_whatever_the_case_of_names() {
     assert_eq!(image[usize::try_from(place).unwrap()], b'x');
 }
 
-/// Current Linux no longer mounts XFS without checksums, but old guests still use it.
+/// Tests reading an XFS file system that has no checksums. Current Linux can't mount one, but old guests still have
+/// them.
 #[test]
 fn an_xfs_without_checksums_is_read() {
     let root = Root::new().file("boot/vmlinuz-1", &"kernel".repeat(100_000)).file("etc/hostname", "old");
@@ -131,7 +133,8 @@ fn btrfs_checksum(block: &mut [u8]) {
     block[..4].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Reads the directories and files that booting reads, and some others. Returns whether all reads succeeded.
+/// Reads a few directories of a test file system, including those needed for booting, and the files in them. Returns
+/// whether all reads succeeded.
 fn visit(system: &dyn FileSystem) -> bool {
     let mut is_right = true;
     let root = system.default_subvolume().unwrap_or_default();

@@ -12,7 +12,8 @@ use super::syntax::{Statement, Word, is_hex_escape, literal, one_per_line};
 use crate::loader::{self, LoaderEntry};
 use crate::versions::compare_entries;
 
-/// Directories of loader entries, on a separate `/boot` file system and on a root file system.
+/// Paths of the Boot Loader Specification entries: the first on a separate `/boot` file system, the second on a root
+/// file system.
 const ENTRY_DIRS: [&str; 2] = ["/loader/entries", "/boot/loader/entries"];
 
 /// Characters that are special in a GRUB script but literal in a loader entry.

@@ -6,13 +6,14 @@ use super::outcome::Halt;
 /// less than 1 MiB.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Fixed cost of a command in addition to its text. About 100,000 commands exhaust the budget.
+/// Cost of each GRUB command against the menu's work budget, in addition to the length of its text. About 100,000
+/// commands exhaust the budget.
 const COMMAND_COST: usize = 160;
 
 /// Cost of a disk lookup against a GRUB menu's work budget. About 4,000 lookups exhaust the budget.
 const LOOKUP_COST: usize = 4096;
 
-/// The remaining work budget of a GRUB menu, in bytes.
+/// The work that evaluating a GRUB menu may still do, counted in bytes of text processed.
 pub struct Budget(usize);
 
 impl Budget {

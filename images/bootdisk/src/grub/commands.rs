@@ -187,7 +187,8 @@ impl Shell<'_> {
         Status::TRUE
     }
 
-    /// Implements `return`. For its effect in a menu entry, which is not a function, see [`super::jumps`].
+    /// Implements GRUB's `return` command. For its effect in a menu entry, which is not a function, see
+    /// [`super::jumps`].
     fn return_from(&mut self, arguments: &[String]) -> Status {
         let status = match (&self.parameters, arguments) {
             (Some(_), []) => Ok(self.status),
@@ -198,12 +199,12 @@ impl Shell<'_> {
         status.unwrap_or_else(|error| error)
     }
 
-    /// Implements `shift`. Outside functions and menu entries it does nothing and succeeds.
+    /// Implements GRUB's `shift` command. Outside functions and menu entries, it does nothing and succeeds.
     fn shift(&mut self, arguments: &[String]) -> Status {
         let Some(parameters) = &mut self.parameters else { return Status::TRUE };
         let count = match arguments {
             [] => Ok(1),
-            // An empty count, e.g. from `shift "$count"` with the variable unset, shifts nothing.
+            // Treat an empty argument as 0, e.g. in `shift "$count"` with the variable unset.
             [count] if count.trim_ascii().is_empty() => Ok(0),
             [count] => decimal(count),
             _ => Err(Status::ERROR),

@@ -32,8 +32,8 @@ struct Condition<'a, F> {
 }
 
 impl<E, F: FnMut(FileTest, &str) -> Result<bool, E>> Condition<'_, F> {
-    /// Evaluates terms up to the closing parenthesis or the end. Comparisons are matched first: if an unset variable
-    /// turns `-a $name = x` into `-a = x`, then `-a` is an operand.
+    /// Evaluates the terms of a GRUB `test` expression up to a closing parenthesis or the end. Comparisons are matched
+    /// before operators: if an unset variable turns `-a $name = x` into `-a = x`, then `-a` is an operand.
     fn any(&mut self) -> Result<bool, E> {
         let (mut any, mut all, mut is_negated) = (false, true, false);
         while let Some(first) = self.rest.first() {
@@ -122,7 +122,8 @@ fn compare(left: &str, operator: &str, right: &str) -> Option<bool> {
         "-ge" => numbers().0 >= numbers().1,
         "-pgt" => behind_prefix().0 > behind_prefix().1,
         "-plt" => behind_prefix().0 < behind_prefix().1,
-        // File time comparisons, with an optional bias in seconds, are always false: no Linux menu depends on them.
+        // Treat the file time comparisons `-nt` and `-ot` (with an optional bias in seconds) as false. No Linux boot
+        // menu depends on them.
         operator if operator.starts_with("-nt") || operator.starts_with("-ot") => false,
         _ => return None,
     })

@@ -11,7 +11,7 @@ pub struct Entry {
     pub title: String,
     /// The value of the menu entry's `--id` option, or else its title.
     pub id: String,
-    /// Positional parameters (`$1`, …) of the entry's commands. The first is the title.
+    /// Positional parameters (`$1`, …) passed to the menu entry's commands. The first is the entry's title.
     pub arguments: Vec<String>,
     pub body: Lines,
     pub is_submenu: bool,
@@ -25,6 +25,7 @@ pub struct LoadedKernel {
     pub initrds: Vec<FileLocation>,
     /// The kernel command line, quoted as GRUB passes it.
     pub arguments: String,
-    /// An initrd that the entry names but that doesn't exist. GRUB would start the kernel without any initrd.
+    /// An initrd that the menu entry names but that doesn't exist. In that case GRUB would start the kernel without any
+    /// initrd.
     pub missing_initrd: Option<FileLocation>,
 }

@@ -49,8 +49,8 @@ impl Environment {
         })
     }
 
-    /// Sets a variable, or removes it if `value` is `None`. Returns `false` and changes nothing if the result doesn't
-    /// fit in the block.
+    /// Sets a variable, or removes it if `value` is `None`. Returns `false` and changes nothing if the result would
+    /// overflow GRUB's fixed-size environment block.
     pub fn set(&mut self, name: &str, value: Option<&str>) -> bool {
         let mut changed = self.clone();
         let is_it = |line: &Line| matches!(line, Line::Variable { name: other, .. } if other == name);
@@ -82,7 +82,7 @@ impl Environment {
         self.has_changed
     }
 
-    /// Serialises the block, padded with `#` to its original size.
+    /// Serialises the GRUB environment block, padded with `#` to its original size.
     pub fn block(&self) -> Vec<u8> {
         let mut block = self.text().into_bytes();
         block.resize(self.bytes, b'#');

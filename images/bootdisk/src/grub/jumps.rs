@@ -16,9 +16,10 @@ pub struct Jumps {
     loops: u32,
     /// Number of enclosing loops that a pending `break` or `continue` still has to exit.
     left: u32,
-    /// Whether the pending jump is a `continue`, so that the outermost exited loop proceeds with its next iteration.
+    /// Whether the pending jump is a `continue`: the last loop that it reaches then starts its next iteration instead
+    /// of ending.
     continues: bool,
-    /// Whether a `return` is pending, i.e. no function has ended since it ran.
+    /// Whether the GRUB script has executed `return` and has not left the function yet.
     pub returns: bool,
 }
 
@@ -49,8 +50,8 @@ impl Jumps {
         self.loops += 1;
     }
 
-    /// Returns whether the loop may iterate again, consuming a `continue` that targets it. Called before and after the
-    /// loop body.
+    /// Returns whether the current GRUB script loop may iterate again, and clears a pending `continue` that targets it.
+    /// Called before and after the loop body.
     pub fn has_next_iteration(&mut self) -> bool {
         if self.left == 1 && self.continues {
             self.left = 0;
@@ -74,7 +75,7 @@ impl Jumps {
     }
 }
 
-/// Parses a command's decimal argument, or returns the status with which the command fails.
+/// Parses the decimal argument of a GRUB command. On failure, returns the exit status for that command.
 pub fn decimal(text: &str) -> Result<u32, Status> {
     let text = text.trim_start_matches([' ', '\t', '\r', '\n']);
     let len = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());

@@ -37,7 +37,8 @@ impl Shell<'_> {
             tried.push(next);
             self.start(&entries[next])?;
         }
-        // GRUB would now wait for the user to choose. There is no user, so boot the first entry that works.
+        // The default and fallback entries have all failed, so GRUB would wait for the user. There is no user here, so
+        // boot the first remaining entry that works.
         for (index, entry) in entries.iter().enumerate() {
             if !tried.contains(&index) {
                 tracing::debug!(
@@ -50,7 +51,7 @@ impl Shell<'_> {
         Ok(())
     }
 
-    /// Runs a menu entry or submenu. Returns `Ok` if it doesn't boot.
+    /// Runs a GRUB menu entry or submenu. Returns `Ok` if it finishes without booting a kernel.
     fn start(&mut self, entry: &Entry) -> Result<(), Halt> {
         self.budget.command(&entry.arguments)?;
         self.loaded = None;
@@ -77,7 +78,7 @@ impl Shell<'_> {
         }
     }
 
-    /// Runs an entry's commands. `default` selects the default entry of a submenu that the entry may open.
+    /// Runs the commands of a GRUB menu entry. If they open a submenu, `default` selects its default entry.
     fn run_entry(&mut self, entry: &Entry, chosen: &str, default: Option<String>) -> Result<(), Halt> {
         self.set("chosen", chosen);
         self.export("chosen");
@@ -115,8 +116,9 @@ impl Shell<'_> {
         let number = || unsigned(&wanted).and_then(|number| usize::try_from(number).ok());
         let named = || entries.iter().position(|entry| is_named(entry, &wanted));
         let at = if self.has_loader_entries {
-            // Loader entries have IDs such as `6f12-5.14`. Fedora's GRUB never parses these as a position, even if the
-            // entry no longer exists.
+            // Match by name first, and accept a position only if it is all digits. Boot loader entry IDs such as
+            // `6f12-5.14` start with a digit, but Fedora's GRUB never reads them as positions, even if the entry no
+            // longer exists.
             let is_number = wanted.trim().bytes().all(|letter| letter.is_ascii_digit());
             named().or_else(|| number().filter(|_| is_number))
         } else {
@@ -130,7 +132,8 @@ impl Shell<'_> {
         self.boot_if_loaded()
     }
 
-    /// Returns the loaded kernel and the environment blocks that differ from those on disk.
+    /// Returns the result of running the menu: the kernel that it loaded, and the GRUB environment blocks that it
+    /// changed. Returns `None` if no kernel was loaded.
     pub fn into_outcome(mut self) -> Option<MenuOutcome> {
         self.clear_next_entry();
         let loaded = self.loaded.take()?;

@@ -49,7 +49,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct MenuOutcome {
     pub loaded: LoadedKernel,
-    /// New contents of the environment blocks that the menu changed.
+    /// New contents of the GRUB environment blocks that the menu script changed, by file.
     pub environments: BTreeMap<FileLocation, Vec<u8>>,
 }
 

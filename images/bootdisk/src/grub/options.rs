@@ -1,12 +1,12 @@
 //! Option parser for GRUB commands. Accepts `--set=root`, `--set root`, `-s` and `-ns` anywhere among the positional
 //! arguments.
 
-/// Whether an option takes a value.
+/// Whether an option of a GRUB command takes a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OptionArity {
     Nothing,
     Value,
-    /// The value is optional: the next word is used unless it is an option itself.
+    /// The option may have a value: it takes the next word, unless that word is itself an option.
     OptionalValue,
 }
 
@@ -27,7 +27,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses arguments. Returns `None` for an unknown option, a missing value or an unexpected value.
+    /// Parses a GRUB command's arguments. Returns `None` for an unknown option, or an option with a missing or
+    /// unexpected value.
     pub fn parse(arguments: &[String], known: &[OptionSpec]) -> Option<Self> {
         Self::parse_with(arguments, known, |_| false)
     }

@@ -5,11 +5,11 @@ use crate::DiskBootError;
 /// The reason why the GRUB interpreter stops.
 #[derive(Debug)]
 pub enum Halt {
-    /// The script has loaded a kernel and boots it.
+    /// The GRUB script has loaded a kernel and asked to boot it.
     Boot,
     /// The script ran `exit`, `halt` or `reboot`.
     Exit,
-    /// The script exceeded its work budget or another limit.
+    /// The GRUB script exceeded the interpreter's work budget or another of its limits.
     LimitExceeded,
     Disk(DiskBootError),
 }
@@ -26,15 +26,16 @@ pub struct Status(pub u32);
 
 impl Status {
     pub const TRUE: Self = Self(0);
-    /// Status of `false` and of a failed `test`.
+    /// Exit status of GRUB's `false` command, and of a `test` whose condition is false.
     pub const FALSE: Self = Self(1);
     /// An argument that must be a number is not numeric.
     pub const NO_NUMBER: Self = Self(10);
     /// GRUB's exit status for a numeric argument that is too large.
     pub const OUT_OF_RANGE: Self = Self(11);
-    /// The GRUB command is not valid at this place in the script.
+    /// Exit status of a GRUB command that is not valid at its position in the script.
     pub const MISPLACED: Self = Self(17);
-    /// Invalid arguments, and any other failure. GRUB has more error codes, but no menu tests for them.
+    /// GRUB's exit status for invalid arguments, used here for all other failures too. GRUB has more error codes, but
+    /// no boot menu checks for them.
     pub const ERROR: Self = Self(18);
 
     pub fn of(is_true: bool) -> Self {

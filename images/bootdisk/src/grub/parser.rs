@@ -13,7 +13,7 @@ pub struct SyntaxError;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-/// The terminator of a command list.
+/// The token that ends the GRUB command list being parsed.
 #[derive(Clone, Copy)]
 enum Until<'a> {
     Keywords(&'a [&'a str]),
@@ -28,8 +28,8 @@ pub struct Parser<'a> {
     next: Option<Token>,
     depth: u32,
     is_over: bool,
-    /// Parsed function definitions and their names. They take effect before the other commands of their line, even if a
-    /// syntax error follows.
+    /// Names and bodies of the functions parsed so far. A definition takes effect before the other commands on its
+    /// line, even if a syntax error follows.
     pub functions: Vec<(String, Block)>,
 }
 
@@ -244,12 +244,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses commands up to the terminator. A closing brace is consumed; a keyword is not.
+    /// Parses commands up to the terminator `until`. Consumes the terminator if it is a closing brace, but not if it is
+    /// a keyword.
     fn block(&mut self, until: Until) -> Parsed<Block> {
         Ok(self.lines(until)?.into_iter().flatten().collect())
     }
 
-    /// Like `block`, but groups the commands by line.
+    /// Parses GRUB commands up to the terminator like `block`, but groups them by line.
     fn lines(&mut self, until: Until) -> Parsed<Vec<Vec<Statement>>> {
         self.skip_newlines();
         let mut lines: Vec<Vec<Statement>> = Vec::new();
@@ -283,8 +284,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Returns whether the next token terminates the list. `is_open` means that the last command lacks a `;` or
-    /// newline.
+    /// Returns whether the next token ends the list of commands being parsed. `is_open` means that the last command has
+    /// no terminating `;` or newline yet.
     fn ends(&mut self, until: Until, is_open: bool) -> bool {
         match until {
             Until::Keywords(keywords) => {

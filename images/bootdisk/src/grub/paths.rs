@@ -17,7 +17,7 @@ pub struct FileLocation {
 pub struct Subvolume {
     /// openSUSE's `btrfs_relative_path`: paths are relative to the default subvolume instead of the file system's root.
     pub is_relative: bool,
-    /// openSUSE's `btrfs_subvol`: an explicit base subvolume for paths.
+    /// Value of openSUSE's `btrfs_subvol` GRUB variable, which names the subvolume that paths are relative to.
     pub named: String,
 }
 
@@ -45,8 +45,8 @@ impl<'a> FileSystems<'a> {
         let (device, path) = split_device(path, root);
         let Some(system) = self.device(device).filter(|_| path.starts_with('/')) else { return Ok(None) };
         let default = &self.subvolumes[system];
-        // GRUB resolves paths from either the default subvolume or the file system's root. The choice is built into its
-        // binary and is in no file, so try both.
+        // On btrfs, GRUB resolves paths from either the default subvolume or the file system's root. Which one is
+        // compiled into its binary and recorded in no configuration file, so try both.
         let bases = match (subvolume.named.as_str(), subvolume.is_relative) {
             ("", true) => [default.as_str(), ""],
             ("", false) => ["", default.as_str()],
@@ -83,8 +83,8 @@ pub fn split_device<'a>(path: &'a str, root: &'a str) -> (&'a str, &'a str) {
     path.strip_prefix('(').and_then(|rest| rest.split_once(')')).unwrap_or((root, path))
 }
 
-/// Logs a damaged or oversized file and treats it as missing, so that only one command fails. Disk errors are
-/// propagated.
+/// Turns the error for a damaged or oversized file into `None` and logs it, so that only the GRUB command that needs
+/// the file fails. Disk errors are propagated.
 pub fn or_none<T>(found: Result<Option<T>, DiskBootError>) -> Result<Option<T>, DiskBootError> {
     match found {
         Err(DiskBootError::File { place, path, cause }) => {

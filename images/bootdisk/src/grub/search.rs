@@ -23,7 +23,8 @@ const SEARCH: [OptionSpec; 14] = [
     ("hint-arc", NO_LETTER, OptionArity::Value),
 ];
 
-/// Hint options that apply to a BIOS machine. The hinted devices are searched first.
+/// The `--hint` options of GRUB's `search` command that apply to a BIOS machine. The devices that they name are
+/// searched first.
 const HINTS: [&str; 3] = ["hint", "hint-bios", "hint-baremetal"];
 
 const PROBE: [OptionSpec; 6] = [
@@ -44,7 +45,8 @@ impl Shell<'_> {
         };
         // Ignore unknown `--hint-*` options, which newer GRUB versions may add for other platforms.
         let other = arguments.positional.iter().find(|other| !other.starts_with("--hint-"));
-        // Old menus put a bare `--set` before the search key, so the key is parsed as the option's value.
+        // Old GRUB menus write `--set KEY` with no variable name, so the key to search for gets parsed as the value of
+        // `--set`.
         let (name, variable) = match (other, arguments.value("set")) {
             (Some(name), variable) => (name.as_str(), variable.unwrap_or("root")),
             (None, Some(name)) => (name, "root"),

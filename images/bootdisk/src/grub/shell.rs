@@ -35,12 +35,12 @@ pub struct Shell<'a> {
     pub parameters: Option<Vec<String>>,
     pub jumps: Jumps,
     pub status: Status,
-    /// Entries defined so far by the menu that is being read.
+    /// The boot entries that the running GRUB script has defined so far.
     pub entries: Vec<Entry>,
     /// Whether `blscfg` has run, which means that the menu was written for Fedora's GRUB.
     pub has_loader_entries: bool,
     pub loaded: Option<LoadedKernel>,
-    /// Environment blocks that the menu has loaded or saved, with their current contents.
+    /// Current contents of the GRUB environment blocks that the menu script has loaded or saved, by file.
     pub environments: BTreeMap<FileLocation, Environment>,
     depth: u32,
 }
@@ -141,14 +141,14 @@ impl<'a> Shell<'a> {
         self.scopes.last_mut().expect("there is always one").entry(name.to_owned()).or_default()
     }
 
-    /// Calls `run` in a new scope that inherits only exported variables and is discarded afterwards.
+    /// Calls `run` in a temporary GRUB variable scope that inherits only the exported variables.
     pub fn in_scope<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Halt>) -> Result<T, Halt> {
         let mut scope = self.scopes.last().expect("there is always one").clone();
         scope.retain(|_, variable| variable.is_exported);
         self.budget.text(scope.iter().map(|(name, variable)| name.len() + variable.value.len()).sum())?;
         self.scopes.push(scope);
-        // Count the scope towards the nesting limit. A submenu opens only after the commands that defined it have
-        // returned, so it would not be counted otherwise.
+        // Count the new scope towards the nesting limit. Nested submenus would otherwise escape the limit, because a
+        // submenu opens only after the commands that defined it have returned.
         let result = self.nested(run);
         self.scopes.pop();
         result
@@ -215,7 +215,8 @@ impl<'a> Shell<'a> {
         Ok(status)
     }
 
-    /// Registers the functions that the parser has read. A running function can't be redefined.
+    /// Registers the GRUB script functions that the parser has read, ignoring redefinitions of a function that is
+    /// running.
     fn define(&mut self, parser: &mut Parser<'_>) {
         let functions = parser.functions.drain(..).filter(|(name, _)| !self.calls.contains(name));
         self.functions.extend(functions);
@@ -226,7 +227,7 @@ impl<'a> Shell<'a> {
     }
 
     fn nested<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Halt>) -> Result<T, Halt> {
-        // Bound the recursion, so that a guest can't overflow this process's stack.
+        // Limit the nesting depth, so that a guest's GRUB script can't overflow this process's stack.
         if self.depth == DEPTH_MAX {
             return Err(Halt::LimitExceeded);
         }

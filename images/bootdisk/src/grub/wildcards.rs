@@ -69,8 +69,8 @@ impl Shell<'_> {
         Ok(found)
     }
 
-    /// Appends the literal component `part` to each directory. With `is_checked`, which is set after a wildcard, keeps
-    /// only paths that exist.
+    /// Appends the literal path component `part` to each of `folders`. If `is_checked`, as after a wildcard component,
+    /// only paths that exist are kept.
     fn append_component(
         &mut self,
         folders: &[String],

@@ -32,7 +32,8 @@ pub fn expand(words: &[Word], values: &dyn Values) -> Option<Vec<Argument>> {
             match piece {
                 Piece::Text { text, is_quoted } => arguments.push(text, *is_quoted),
                 Piece::Variable { name, is_quoted: true } if name == "@" => {
-                    // Without positional parameters, `"$@"` yields one empty argument.
+                    // Start an argument first, so that `"$@"` expands to one empty argument if there are no positional
+                    // parameters.
                     arguments.push("", true);
                     for (index, parameter) in values.parameters().iter().enumerate() {
                         if index > 0 {

@@ -9,14 +9,14 @@ use crate::numbers::{u32_at, u64_at};
 
 const SECTOR: u64 = 512;
 
-/// The LVM label is in one of the first four sectors.
+/// Number of sectors at the start of a physical volume in which the LVM label may be.
 const LABEL_SECTORS: u64 = 4;
 const LABEL: &[u8; 8] = b"LABELONE";
 const LABEL_TYPE: &[u8; 8] = b"LVM2 001";
 
 const AREA_MAGIC: &[u8; 16] = b" LVM2 x[5A%r0N*>";
 const AREA_HEADER_BYTES: u64 = 512;
-/// Initial CRC value for the metadata text.
+/// Initial value of the CRC that LVM computes over its metadata text.
 const CHECKSUM_START: u32 = 0xf597_a6cf;
 
 /// Flag of a metadata area that LVM no longer updates, because the copies on other disks suffice.
@@ -65,8 +65,8 @@ pub fn physical(window: VolumeReader) -> Result<LabelProbe, DiskBootError> {
     Ok(LabelProbe::Nothing)
 }
 
-/// Returns the metadata with the highest sequence number. `lists` holds two zero-terminated lists: data areas, then
-/// metadata areas.
+/// Returns the copy of the LVM metadata with the highest sequence number. `lists` holds the physical volume's two
+/// zero-terminated lists of areas: data areas, then metadata areas.
 fn newest_metadata(window: &VolumeReader, lists: &[u8]) -> Result<Option<Section>, DiskBootError> {
     let mut areas = lists.chunks_exact(16).take(AREAS_MAX).map(|area| (u64_at(area, 0), u64_at(area, 8)));
     areas.by_ref().take_while(|area| *area != (0, 0)).for_each(drop);
@@ -107,7 +107,7 @@ fn metadata(window: &VolumeReader, start: u64, bytes: u64) -> Result<Option<Sect
     if IEEE.update(CHECKSUM_START, &text) != checksum {
         return Ok(None);
     }
-    // The metadata text is NUL-terminated.
+    // Strip the metadata text's terminating NUL before parsing.
     Ok(Section::parse(String::from_utf8_lossy(&text).trim_end_matches('\0')))
 }
 
@@ -116,7 +116,7 @@ pub fn logical(physical: &[PhysicalVolume], all: &mut Volumes) {
     let mut groups: Vec<(&str, &Section)> = Vec::new();
     for volume in physical {
         let Some((name, group)) = volume.metadata.as_ref().and_then(|text| text.sections().next()) else {
-            // A physical volume may have no metadata of its own; another member of the group then describes it.
+            // Skip a physical volume without LVM metadata; another member of its volume group may describe it.
             continue;
         };
         match groups.iter_mut().find(|(_, known)| known.text("id") == group.text("id")) {
@@ -170,7 +170,7 @@ fn has(values: &[Value], wanted: &str) -> bool {
     values.iter().any(|value| matches!(value, Value::Text(text) if text == wanted))
 }
 
-/// Returns a physical volume's UUID from the metadata, without dashes as in its label.
+/// Returns a physical volume's UUID from the LVM metadata, with the dashes removed to match the form in its disk label.
 fn uuid_of(section: &Section) -> String {
     section.text("id").unwrap_or_default().replace('-', "")
 }

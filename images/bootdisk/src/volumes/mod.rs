@@ -49,7 +49,7 @@ struct Segment {
 }
 
 impl Volume {
-    /// Creates the volume for a partition of the disk with zero-based index `disk`.
+    /// Creates the `Volume` that describes `partition`. `disk` is the zero-based index of the VM disk that contains it.
     fn of(partition: Partition, disk: usize) -> Self {
         let Partition { number, start, bytes, scheme, .. } = partition;
         // A single letter in `/dev/vdX` suffices, because a VM has only a few disks.
@@ -77,8 +77,8 @@ impl Volume {
         }
     }
 
-    /// Returns a sub-range of the volume under the same names, or `None` if the range is out of bounds or not
-    /// contiguous on disk.
+    /// Returns a volume that covers a byte range of this one and keeps its names, or `None` if the range is out of
+    /// bounds or not contiguous on disk.
     fn part(&self, offset: u64, bytes: u64) -> Option<Self> {
         let end = offset.checked_add(bytes).filter(|end| *end <= self.bytes && bytes > 0)?;
         let (start, run) = self.locate(offset)?;
@@ -111,20 +111,21 @@ impl Volume {
 pub struct VolumeReader {
     disk: Rc<RefCell<DiskReader>>,
     pub volume: Rc<Volume>,
-    /// Disk error that occurred during a read for a file system library.
+    /// The disk error, if any, that a read made on behalf of a file system library ran into.
     failure: Rc<RefCell<Option<DiskBootError>>>,
     watch: Option<Rc<ContentWatch>>,
 }
 
-/// File content to search for in all data read, to find its disk offset.
+/// Finds the disk offset of a file by searching all data read from the disk for the file's content.
 struct ContentWatch {
     wanted: Vec<u8>,
-    /// If set, reads return the matching content at this disk offset with its first byte altered, to simulate a write.
+    /// If set, simulates a write at this disk offset: reads that find the wanted content there return it with its first
+    /// byte altered.
     changed: Option<u64>,
     seen: RefCell<Vec<u64>>,
 }
 
-/// The read error passed to a file system library. A disk error's details stay in the `VolumeReader`.
+/// The error that a file system library gets for a failed read. The `VolumeReader` keeps the details of a disk error.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeReadError {
     #[error("{0}")]
@@ -139,13 +140,14 @@ impl VolumeReader {
         Self { disk: disk.clone(), volume: Rc::new(volume), failure: Rc::default(), watch: None }
     }
 
-    /// Returns a reader for the same volume that records where it reads `wanted`, and alters the match at `changed`.
+    /// Returns a reader for the same volume that records the offsets at which it finds the bytes `wanted`. If `changed`
+    /// is set, the occurrence at that offset is returned with altered content.
     pub fn watching(&self, wanted: &[u8], changed: Option<u64>) -> Self {
         let watch = ContentWatch { wanted: wanted.to_owned(), changed, seen: RefCell::default() };
         Self { watch: Some(Rc::new(watch)), ..self.clone() }
     }
 
-    /// Returns and clears the list of disk offsets at which the watched content was read.
+    /// Returns and clears the disk offsets at which reads found the content that was passed to `watching`.
     pub fn seen(&self) -> Vec<u64> {
         self.watch.as_ref().map_or_else(Vec::new, |watch| watch.seen.take())
     }
@@ -155,7 +157,8 @@ impl VolumeReader {
         self.failure.take()
     }
 
-    /// Reads on behalf of a file system library, and applies the content watch.
+    /// Reads from the volume on behalf of a file system library. If a content watch is set, records the disk offset of
+    /// each sector that starts with the watched bytes, and flips a bit in the one that the watch selects.
     ///
     /// # Errors
     /// The range is out of bounds, or the disk can't be read. A disk error is recorded for `take_failure`.
@@ -218,12 +221,12 @@ impl VolumeReader {
 /// A partition or logical volume that can't be read, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnreadableVolume {
-    /// Name of the volume for messages.
+    /// Name of the partition or logical volume, as shown in error messages.
     pub name: String,
     pub cause: String,
 }
 
-/// The readable and unreadable volumes of a disk.
+/// The volumes found on a guest's disk, split into readable and unreadable ones.
 #[derive(Default)]
 pub struct Volumes {
     pub found: Vec<Volume>,

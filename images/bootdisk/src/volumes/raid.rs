@@ -11,14 +11,15 @@ const SECTOR: u64 = 512;
 
 /// A version 0.90 superblock starts 64 KiB before the end of the device, rounded down to a multiple of 64 KiB.
 const OLD_RESERVED: u64 = 64 * KIB;
-/// Distance of a version 1.0 superblock from the end of the device, and its alignment.
+/// An md version 1.0 superblock starts `END_RESERVED` bytes before the end of the device, rounded down to a multiple of
+/// `END_ALIGNMENT`.
 const END_RESERVED: u64 = 8 * KIB;
 const END_ALIGNMENT: u64 = 4 * KIB;
 
-/// Version 1 `feature_map` flags: the member is rebuilt only up to an offset; the array is being reshaped.
+/// `feature_map` flags of a version 1 md superblock: this member is only partly rebuilt; the array is being reshaped.
 const RECOVERING: u32 = 2;
 const RESHAPING: u32 = 4;
-/// Lowest role number of members that hold no usable data: journal, faulty and spare.
+/// md role number of a journal device. Members with this role or a higher one (faulty, spare) hold no usable data.
 const ROLE_JOURNAL: u16 = 0xfffd;
 
 const MIRROR: i32 = 1;
@@ -27,7 +28,7 @@ const MIRROR: i32 = 1;
 pub enum Member {
     /// The volume has no md superblock.
     None,
-    /// The volume is a RAID 1 member that holds this complete array.
+    /// The probed volume is a RAID 1 member. The value is the array's content, of which each member holds a full copy.
     Mirror(Volume),
     Refused {
         cause: String,
@@ -39,7 +40,7 @@ pub fn content(window: &VolumeReader) -> Result<Member, DiskBootError> {
     let bytes = window.volume.bytes;
     let end = bytes.checked_sub(END_RESERVED).map(|at| at / END_ALIGNMENT * END_ALIGNMENT);
     for at in [Some(4 * KIB), Some(0), end].into_iter().flatten() {
-        // 1,024 bytes cover the superblock and the roles of up to 384 members.
+        // Read 1,024 bytes, which cover a version 1 md superblock including the roles of up to 384 members.
         if let Some(found) = window.peek::<1024>(at)?
             && u32_at(&found, 0) == MAGIC
             && u32_at(&found, 4) == 1

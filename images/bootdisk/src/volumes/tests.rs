@@ -63,7 +63,7 @@ struct Group {
 }
 
 impl Group {
-    /// Size of each physical volume in bytes. The first starts at 1 MiB.
+    /// Size of each LVM physical volume in bytes. The first one starts 1 MiB into the disk image.
     const PHYSICAL: u64 = 64 * MIB;
 
     fn new() -> Self {
@@ -120,7 +120,8 @@ fn linear_and_striped_logical_volumes_are_read() {
     let first = group.loops[0].clone();
     create(&["-L", "16M", "-n", "striped", "-i", "2", "-I", "64k", "my-vg"]);
     create(&["-L", "16M", "-n", "li-near", "my-vg", &first]);
-    // The striped volume takes 8 MiB of each physical volume; the linear volume takes the next 16 MiB of the first.
+    // Write each file system where LVM has placed its logical volume. The striped one takes the first 8 MiB of each
+    // physical volume; the linear one takes the next 16 MiB of the first.
     group.write(&ext4("striped", 16), |at| {
         let turn = at / (64 << 10);
         (turn % 2, turn / 2 * (64 << 10))
@@ -202,14 +203,15 @@ fn metadata_of_lvm_may_be_old_renamed_or_elsewhere() {
     let (found, others) = systems(disk(&[physical('a', Some(&old), &content)]).path());
     assert_eq!((read(&found[0]).as_str(), found[0].place().as_str()), ("old", "logical volume old/root"));
     assert_eq!(others, Vec::<String>::new());
-    // The newest metadata wins, including the group name. A physical volume that it doesn't describe is reported.
+    // With two versions of the LVM metadata, the newer one applies, including its volume group name. A physical volume
+    // that it doesn't list is reported as unreadable.
     let image = disk(&[physical('a', Some(&old), &content), physical('b', Some(&new), &[])]);
     let (found, others) = systems(image.path());
     assert_eq!(found[0].place(), "logical volume new/root");
     assert!(others.len() == 1 && others[0].contains("partition 2: it is for LVM"), "{others:?}");
     let (found, others) = systems(disk(&[physical('a', None, &content)]).path());
     assert!(found.is_empty() && others[0].contains("other disks"), "{others:?}");
-    // A physical volume flagged `MISSING` lacks the writes made during its absence.
+    // An LVM physical volume flagged `MISSING` must not be used, because it lacks the writes made while it was absent.
     let missing = group("old", 7, "\"MISSING\"");
     let (found, others) = systems(disk(&[physical('a', Some(&missing), &content)]).path());
     assert!(found.is_empty() && others[0].contains("was missing"), "{others:?}");
@@ -263,7 +265,7 @@ fn a_mirror_is_read_from_one_member() {
         let (found, others) = systems(disk_with(&[(data, &content), (at, &striped)]).path());
         assert!(found.is_empty() && others[0].contains("level 0"), "{others:?}");
     }
-    // A version 0.90 superblock consists of 32-bit words.
+    // Repeat the test with a version 0.90 md superblock, whose fields are addressed as 32-bit words.
     let at = 20 * MIB - 64 * 1024;
     let mut old = vec![0; 4096];
     let mut put = |word: usize, value: u32| old[word * 4..][..4].copy_from_slice(&value.to_le_bytes());

@@ -11,12 +11,12 @@ pub struct Memory {
     /// One-based partition number, as the guest counts.
     pub number: usize,
     pub label: Option<String>,
-    /// If set, the file system acts as btrfs with this default subvolume.
+    /// If set, this fake file system behaves like btrfs with this default subvolume.
     pub subvolume: Option<String>,
     pub files: BTreeMap<String, Vec<u8>>,
 }
 
-/// Returns the UUID of the file system with this partition number.
+/// Returns the fixed UUID that the tests give to the file system on partition `number`.
 pub fn uuid(number: usize) -> String {
     format!("aaaaaaaa-0000-4000-8000-{number:012}")
 }

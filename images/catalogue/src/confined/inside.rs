@@ -18,14 +18,14 @@ use url::Url;
 #[derive(Clone)]
 pub struct Inside(Arc<Mutex<UnixStream>>);
 
-/// The job of a download process: the source from which it produces disks.
+/// The job of a download process: download an OS image, or read a local image or appliance file.
 #[derive(Debug)]
 pub enum Order {
     /// Download an operating system's image, unless its published checksum equals the given one.
     Fetch(Box<System>, Option<Checksum>),
-    /// Read the named image file in the process's directory.
+    /// Read the image file with this name in the download process's directory.
     Read(String),
-    /// Read all disks of the named appliance file in the process's directory.
+    /// Read all disks of the appliance file with this name, which is in the sandboxed process's directory.
     ReadAppliance(String),
 }
 
@@ -81,7 +81,7 @@ impl Inside {
         self.tell(&ProcessRequest::Reached { have, of })
     }
 
-    /// Reports that the published checksum equals the known one, so nothing is downloaded.
+    /// Tells the daemon that the image's published checksum has not changed, so the download is skipped.
     ///
     /// # Errors
     /// Fails if the daemon has closed the socket.
@@ -106,7 +106,8 @@ impl Inside {
         self.tell(&ProcessRequest::Whole { bytes, proof: Proof::Unproved, checksum: String::new() })
     }
 
-    /// Reports that the uploaded appliance is complete and that disks of the given sizes follow.
+    /// Tells the daemon that the uploaded appliance has been opened, and that disks with the sizes in `disk_bytes`
+    /// follow.
     ///
     /// # Errors
     /// Fails if the daemon has closed the socket.

@@ -18,9 +18,9 @@ pub enum Event {
     Reached { have: u64, of: Option<u64> },
     /// The image download is complete; the process sends the disk's contents next.
     Whole { bytes: u64, proof: Proof, checksum: String },
-    /// The image's published checksum equals the known one.
+    /// The image has not changed: its published checksum equals that of the image the pool already has.
     Unchanged,
-    /// The job has failed and produces no disk.
+    /// The download job has failed, so no disk contents follow.
     Failed { problem: String },
     /// The appliance has been downloaded completely; its disks follow, with the sizes in `disk_bytes`.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
@@ -28,7 +28,7 @@ pub enum Event {
 
 /// The job that the daemon gives to a download process.
 pub enum Work<'a> {
-    /// Download the image of a system, unless its published checksum is `known`.
+    /// Download the image of the operating system `system`, unless its published checksum equals `known`.
     Fetch { system: &'a System, known: Option<&'a str>, dial: &'a dyn Dial },
     /// Read an image file from the download process's directory. The process gets no network connection.
     Read { file: &'a str },

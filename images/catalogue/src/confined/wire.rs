@@ -22,19 +22,21 @@ pub enum ProcessRequest {
     /// Asks the daemon for this process's job: an operating system image to download, with its known checksum, or a
     /// file to read.
     System,
-    /// Requests an open connection for downloading `url` from byte `from`.
+    /// Asks the daemon to open a connection over which this process can download `url`, starting at byte `from`.
     Dial { url: Url, from: u64 },
-    /// Requests a signature check. The reply contains the signed part of the text.
+    /// Asks the daemon to verify the signature of `text`. The reply contains the part of `text` that is signed.
     Prove { text: Vec<u8>, detached: Option<Vec<u8>>, key: Vec<u8>, fingerprint: String },
     /// Reports download progress: `have` bytes out of `of`.
     Reached { have: u64, of: Option<u64> },
-    /// Reports that the image is complete, with its checksum and the size of its disk.
+    /// Reports that the image has been downloaded completely, with its checksum and the size of the disk that it
+    /// contains.
     Whole { bytes: u64, proof: Proof, checksum: String },
-    /// Reports that the published checksum equals the known one, so nothing is downloaded.
+    /// Reports that the distributor's published checksum matches the image that the pool already has, so nothing is
+    /// downloaded.
     Unchanged,
     /// Reports that the download or image processing has failed.
     Failed { problem: String },
-    /// Reports that the appliance is complete, and announces the sizes of the disks that follow.
+    /// Reports that the OVF appliance has all its files, and gives the size of each disk whose data is sent next.
     Appliance { disk_bytes: Vec<u64>, warnings: Vec<String> },
 }
 
@@ -74,7 +76,7 @@ pub fn send(socket: &UnixStream, message: &impl Serialize, file: Option<Borrowed
     let files: Vec<RawFd> = file.iter().map(|file| file.as_raw_fd()).collect();
     let rights = [ControlMessage::ScmRights(&files)];
     let rights = if files.is_empty() { &[][..] } else { &rights[..] };
-    // Send the descriptor with the length prefix, whose four bytes are never sent partially.
+    // Attach the file descriptor to the four-byte length prefix, which `sendmsg` never sends partially.
     sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&len)], rights, MsgFlags::MSG_NOSIGNAL, None)?;
     (&*socket).write_all(&bytes)
 }

@@ -24,7 +24,7 @@ const DATA_FILE: u64 = 1 << 2;
 const COMPRESSION: u64 = 1 << 3;
 const EXTENDED_L2: u64 = 1 << 4;
 
-/// Types of header extensions.
+/// Type codes of qcow2 header extensions.
 const BACKING_FORMAT: u64 = 0xe279_2aca;
 const DATA_FILE_NAME: u64 = 0x4441_5441;
 

@@ -1,9 +1,10 @@
-//! The mark: a qcow2 header extension written by `volume export`, which ties an increment to its base image.
+//! The export mark: a qcow2 header extension, written by `volume export`, that ties an incremental image to its base
+//! image.
 //!
 //! An untrusted image can name any file as its backing file, and an import would copy that file into the pool. A
-//! backing file is therefore read only if the mark identifies it: by the base's own mark or, for a raw or converted
-//! base, by a sample of its content and a hash of all of it. The same check detects a base that was replaced by another
-//! export.
+//! backing file is therefore read only if it is the base that the image's mark describes. An exported base is
+//! recognised by its own mark; a raw or converted base by a sample of its content and a hash of all of it. This check
+//! also detects a base that was replaced by another export.
 //!
 //! ```text
 //!  extension "pool":  this file 16 │ its base 16 │ sample of the base's content 16 │ the snapshot that it shows 16 │ hash of the base 16
@@ -19,7 +20,7 @@ pub(super) const MARK_TYPE: u64 = 0x706f_6f6c;
 /// 128-bit identifier of an export, a snapshot or disk content. All zeros means unknown.
 pub type Identity = [u8; 16];
 
-/// Derives an identity from a globally unique name that is never reused.
+/// Derives an `Identity` by hashing `name`, which must be globally unique and never reused.
 #[must_use]
 pub fn identity(name: &str) -> Identity {
     let mut identity = Identity::default();
@@ -30,20 +31,21 @@ pub fn identity(name: &str) -> Identity {
 /// Header extension that identifies an export, its snapshot and its base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Mark {
-    /// Identity of this export.
+    /// Identity of the exported qcow2 file that contains this header extension.
     pub own: Identity,
-    /// Identity of the base export.
+    /// Identity of the export that this incremental export is based on.
     pub base: Identity,
     /// Hash of a sample of the base export's content.
     pub base_sample: Identity,
     /// Identity of the exported snapshot. Older exports record none.
     pub snapshot: Identity,
-    /// Hash of the whole base image, if the export compared that image with its snapshot. Release 0.2 writes none.
+    /// Hash of the whole content of the base image; set only if the export compared that image with the snapshot it
+    /// came from. Release 0.2 writes none.
     pub base_digest: Identity,
 }
 
 impl Mark {
-    /// Parses a mark from the extension's data. Extra bytes belong to a later version and are ignored.
+    /// Parses the data of the `pool` qcow2 header extension. Trailing bytes belong to a later version and are ignored.
     pub(super) fn parse(data: &[u8]) -> Option<Self> {
         let field = |at: usize| data.get(at..at + 16)?.try_into().ok();
         let (snapshot, base_digest) = (field(48).unwrap_or_default(), field(64).unwrap_or_default());
@@ -63,7 +65,7 @@ impl Mark {
         }
     }
 
-    /// Inserts this header extension before the end-of-extensions marker of a qcow2 file that doesn't have it yet.
+    /// Writes this mark as a header extension into an unmarked qcow2 file, before the end-of-extensions marker.
     ///
     /// # Errors
     /// Fails on an I/O error or if the header cluster is full, which can't happen for files written by this crate.

@@ -136,7 +136,8 @@ impl Qcow2 {
         if place == 0 {
             return Err(damaged("an allocated cluster has no offset"));
         }
-        // The last cluster may be only partly written, so check just its start.
+        // Check only that the cluster starts within the file, because the file's last cluster may be only partly
+        // written.
         if place >= self.file_bytes {
             return Err(cut_off());
         }

@@ -21,19 +21,20 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 /// Size of a log sector. Entries consist of whole sectors.
 const SECTOR: usize = 4096;
 
-/// Limit on the total length of all entries, as a multiple of the log size. It bounds the work for a corrupt log with
-/// overlapping entries.
+/// Limit on the total length of all VHDX log entries, as a multiple of the log's size. It bounds the work for a corrupt
+/// log with overlapping entries.
 const LAPS_MAX: usize = 4;
 
-/// Sizes of a log entry's header and of a descriptor.
+/// Sizes of a VHDX log entry's header and of each of its descriptors.
 const HEADER_BYTES: usize = 64;
 const DESCRIPTOR_BYTES: usize = 32;
 
 struct Entry {
     sequence: u64,
-    /// Log offset of the oldest entry in the sequence that ends with this entry.
+    /// Offset in the vhdx log of the first entry of the entry sequence that this one ends.
     tail: usize,
-    /// File size that was durable when the entry was written, and file size after the entry is applied.
+    /// Size of the VHDX file that was durable when this log entry was written; `last` is the size after the entry is
+    /// applied.
     flushed: u64,
     last: u64,
     bytes: Vec<u8>,
@@ -98,7 +99,7 @@ fn entries(log: &[u8], id: &[u8]) -> Result<BTreeMap<usize, Entry>, ImageError> 
     Ok(entries)
 }
 
-/// Returns the sequence of entries from the tail up to `head`, or `None` if it has a gap.
+/// Returns the VHDX log entries from the tail that `head` records up to `head` itself, or `None` if one is missing.
 fn sequence(entries: &BTreeMap<usize, Entry>, head: usize, log_bytes: usize) -> Option<Vec<&Entry>> {
     let newest = entries.get(&head)?;
     let mut at = newest.tail;
@@ -124,8 +125,8 @@ fn add(entry: &Entry, writes: &mut Vec<Write>) -> Result<(), ImageError> {
     let count = index(little(&entry.bytes, 24, 4));
     let end = count.checked_mul(DESCRIPTOR_BYTES).and_then(|len| len.checked_add(HEADER_BYTES));
     let end = end.filter(|end| *end <= entry.bytes.len()).ok_or_else(wrong)?;
-    // The first 8 and last 4 bytes of a sector's payload are in its descriptor, because the data sector holds a
-    // signature and the sequence number there.
+    // In a VHDX log, a data sector's first 8 and last 4 bytes hold a signature and the sequence number. The payload
+    // bytes that they displace are stored in the sector's descriptor.
     let mut sectors = entry.bytes[end.next_multiple_of(SECTOR)..].chunks_exact(SECTOR);
     for descriptor in entry.bytes[HEADER_BYTES..end].chunks_exact(DESCRIPTOR_BYTES) {
         let at = little(descriptor, 16, 8);

@@ -45,7 +45,7 @@ const PRESENT: u64 = 6;
 const STATE: u64 = 7;
 const OFFSET_MASK: u64 = !0xf_ffff;
 
-/// Finds the 32-byte table entry with the given GUID.
+/// Finds the 32-byte entry with GUID `id` among the entries of a VHDX table.
 fn entry_of(entries: &[u8], id: u128) -> Option<&[u8]> {
     entries.chunks_exact(32).find(|entry| entry.starts_with(&id.to_be_bytes()))
 }
@@ -96,7 +96,8 @@ pub fn open(file: File, start: u64, len: u64) -> Result<Disk, ImageError> {
     if !matches!(sector_bytes, 512 | 4096) {
         return Err(damaged("its sector size is invalid"));
     }
-    // Number of block entries before each bitmap entry. A bitmap covers 2^23 sectors.
+    // The block allocation table has one sector bitmap entry after every `chunk` block entries. Each bitmap covers 2^23
+    // sectors.
     let chunk = ((sector_bytes << 23) / shape.block_bytes).max(1);
     let entries = blocks + (blocks - 1) / chunk;
     let mut table = vec![0; index(entries) * 8];

@@ -15,7 +15,7 @@ fn sign(structure: &mut [u8]) {
     structure[4..8].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Builds a log entry with at most one data sector.
+/// Builds a VHDX log entry with at most one data sector.
 fn entry(sequence: u64, tail: usize, sector: Option<(usize, &[u8])>, file_bytes: usize) -> Vec<u8> {
     let mut entry = vec![0; if sector.is_some() { 2 * SECTOR } else { SECTOR }];
     let len = entry.len();
@@ -53,7 +53,8 @@ pub fn move_table_to_log(file: &mut [u8]) {
     file[table..table + SECTOR].fill(0);
 
     let (len, last) = (file.len(), log_bytes - SECTOR);
-    // Three log entries: a stale one with different data, an active one, and the newest, which wraps around.
+    // Write three VHDX log entries: a stale one with wrong table data, an empty one that begins the active sequence,
+    // and the newest, which holds the table sector and wraps around the end of the log.
     let old = entry(SEQUENCE - 2, 4 * SECTOR, Some((table, &[0xff; SECTOR][..])), len);
     let first = entry(SEQUENCE - 1, last - SECTOR, None, len);
     let newest = entry(SEQUENCE, last - SECTOR, Some((table, &sector[..])), len);

@@ -24,7 +24,7 @@ use std::{
 /// Size of the read buffer for computing checksums.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// An open appliance whose disk files are all present.
+/// An opened OVF appliance package whose disk files are all present.
 pub struct Package {
     path: PathBuf,
     file: File,
@@ -68,7 +68,7 @@ impl Package {
         Ok(Self { path: path.to_owned(), file, contents })
     }
 
-    /// Returns the parsed descriptor.
+    /// Returns the appliance that the package's OVF descriptor defines.
     #[must_use]
     pub fn appliance(&self) -> &Appliance {
         &self.contents.appliance
@@ -91,7 +91,7 @@ impl Package {
         Ok((disks, warnings))
     }
 
-    /// Opens the file that contains a member: the archive, or the member's own file.
+    /// Opens the file that stores a member of the OVF package: the archive, or a file in the package's directory.
     fn containing_file(&self, member: &Member) -> io::Result<File> {
         match &self.contents.place {
             FileLocation::Archive { .. } => self.file.try_clone(),
@@ -123,8 +123,8 @@ impl Package {
         let mut verified = BTreeSet::new();
         for (algorithm, name, expected) in manifest.lines().filter_map(checksum) {
             let parts = self.listed(name)?;
-            // Skip manifest lines for absent files, which belong to no disk, and duplicate lines, which would hash a
-            // disk again.
+            // Skip a manifest line if its file is absent (no disk needs it), or if it repeats an earlier line (the disk
+            // would be hashed twice).
             let names: Vec<String> = parts.iter().map(|part| part.name.clone()).collect();
             if parts.is_empty() || !verified.insert((names, expected.clone())) {
                 continue;
@@ -146,8 +146,8 @@ impl Package {
         for name in FileLocation::spellings(name) {
             match place.find(&name) {
                 Ok(Some(member)) => return Ok(vec![member]),
-                // Ignore a name outside the package, which may be a path on the exporting machine. Its disk counts as
-                // unchecked.
+                // Ignore a manifest entry that points outside the package: it may be a path on the machine that
+                // exported the appliance. The disk that it stands for then counts as having no checksum.
                 Ok(None) | Err(PackageError::Outside(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -227,8 +227,8 @@ impl Package {
         let parent = file.parent.as_deref().map(|parent| self.image(parent, capacity)).transpose()?;
         let source = self.source(parts, parent);
         let source = source.map_err(|source| PackageError::Disk { name: name.to_owned(), source })?;
-        // A damaged file of any format looks like a raw image. Accept a raw image despite its declared format only if
-        // its size equals the disk's capacity.
+        // Reject a file that is declared in another format but detected as raw, since a damaged file of any format
+        // looks raw. Accept it only if its size equals the disk's capacity.
         let declared = match source.layout() {
             _ if source.size() == capacity => None,
             Layout::Raw => file.format.or(file.is_compressed.then_some("compressed")),

@@ -20,7 +20,7 @@ const DESCRIPTOR: &str = r#"<Envelope xmlns:ovf="a"><References><File ovf:id="f"
     <Item><ResourceType>4</ResourceType><VirtualQuantity>64</VirtualQuantity></Item>
     <Item><ResourceType>17</ResourceType><HostResource>/disk/d</HostResource></Item></VirtualHardwareSection></VirtualSystem></Envelope>"#;
 
-/// Writes the files into a directory and into an archive that starts with the descriptor.
+/// Packages `files` as an appliance in two forms, a directory and an archive that starts with the OVF descriptor.
 fn packed(root: &Path, files: &[(&str, &[u8])]) -> [PathBuf; 2] {
     packed_with(root, DESCRIPTOR, files)
 }
@@ -105,8 +105,8 @@ fn a_descriptor_beside_its_disks_names_nothing_elsewhere() {
     }
 }
 
-/// Returns the test descriptor with its file named `d`, extra attributes for that file, and the given attributes
-/// instead of the disk's capacity.
+/// Returns the test OVF descriptor with its file renamed to `d` and given the extra attributes `file`. The attributes
+/// `disk` replace the disk's capacity.
 fn declaring(file: &str, disk: &str) -> String {
     DESCRIPTOR.replace("\"my%20disk.vmdk\"", &format!("\"d\" {file}")).replace("ovf:capacity=\"1\"", disk)
 }
@@ -144,7 +144,8 @@ fn a_missing_or_short_chunk_is_named() {
         assert_refused(descriptor, &[one, two], "\"d.000000000\" is missing");
         assert_refused(descriptor, &[zero, (one.0, &BLOCK[1..]), two], "\"d.000000001\" is cut off");
     }
-    // A missing last chunk is detected from the file size, the capacity or the manifest.
+    // Check that a missing last chunk is detected by any of the declared file size, the disk's capacity or the
+    // manifest.
     let last = "\"d.000000002\" is missing";
     assert_refused(&whole, &[zero, one], last);
     assert_refused(&declaring("chunkSize='4096'", "capacity='12288'"), &[zero, one], last);

@@ -13,7 +13,7 @@ fn disk(id: &str, fields: &str) -> String {
     item("", 17, &format!("HostResource=ovf:/disk/{id} {fields}"))
 }
 
-/// Declares a `Disk` and its `File` for each letter in `ids`.
+/// Returns OVF XML that declares a `Disk` element and its `File` for each letter in `ids`.
 fn declared(ids: &str) -> String {
     ids.chars()
         .map(|id| format!("<File id='f{id}' href='{id}'/><Disk diskId='{id}' fileRef='f{id}'/>"))

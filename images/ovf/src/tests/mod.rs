@@ -1,4 +1,4 @@
-//! Tests of descriptors in the dialect of each exporter.
+//! Tests of parsing OVF descriptors as the various virtualization products export them.
 
 mod disks;
 

@@ -49,7 +49,8 @@ const OPTIONS: [&str; 22] = [
     "x11-forwarding",
 ];
 
-/// Files that are often mistaken for an OpenSSH public key: identifying text, description and remedy.
+/// File types that users often supply instead of an OpenSSH public key, as (text that identifies the type, description,
+/// remedy).
 const OTHERS: [(&str, &str, &str); 8] = [
     (
         "PuTTY-User-Key-File-",
@@ -85,7 +86,7 @@ pub enum KeyError {
     /// The input is a known other kind of file, such as a private key.
     #[error("this is {what}: {remedy}")]
     Other { what: &'static str, remedy: &'static str },
-    /// The input is not text.
+    /// The input that should contain SSH public keys is not text.
     #[error("this is not text: {GIVE_PUBLIC}")]
     NotText,
     /// The input contains no key.
@@ -120,7 +121,7 @@ pub fn ssh_keys(file: &[u8]) -> Result<Vec<String>, KeyError> {
         return Err(KeyError::Other { what, remedy });
     }
     let mut keys: Vec<String> = Vec::new();
-    // Some old editors end lines with a carriage return only.
+    // Also split at a lone carriage return, with which some old editors end lines.
     for (line, text) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let text = text.trim();
         if text.is_empty() || text.starts_with('#') {

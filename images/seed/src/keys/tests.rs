@@ -63,7 +63,8 @@ fn what_is_no_public_key_is_named_with_what_helps() {
     assert_eq!(ssh_keys(&[0x30, 0x82, 0xff, 0]), Err(KeyError::NotText));
 }
 
-/// Email clients and terminals wrap long lines, which truncates a pasted key.
+/// Checks that a truncated or altered SSH key is refused. Email clients and terminals wrap long lines, which truncates
+/// a pasted key.
 #[test]
 fn a_key_that_was_cut_or_changed_is_refused() {
     let (start, end) = RSA.split_at(100);

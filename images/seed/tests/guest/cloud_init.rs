@@ -14,7 +14,7 @@ const RELEASE: &str = "bookworm";
 /// Packages as in Debian's cloud images, which use netplan with systemd-networkd.
 const PACKAGES: &str = "cloud-init,netplan.io,openssh-server,sudo";
 
-/// State of a guest after a boot, as named sections of output.
+/// The state of a test guest after a boot: the output of its inspection commands, by section name.
 struct Guest(BTreeMap<String, String>);
 
 impl Guest {
@@ -77,7 +77,7 @@ fn a_guest_gets_all_that_its_seed_says() {
     guest.expect("shadow", &format!("\nalice:{PASSWORD_HASH}:"));
     guest.expect("sudoers", "alice ALL=(ALL) NOPASSWD:ALL");
     assert_eq!(guest.get("keys of alice"), KEY);
-    // Both NICs are matched by MAC address, regardless of their interface names.
+    // The network configuration must match both NICs by MAC address, regardless of their interface names.
     for mac in ["0a:00:00:00:00:01", "12:34:56:12:34:56"] {
         guest.expect("network", &format!("PermanentMACAddress={mac}\n"));
     }
@@ -126,7 +126,7 @@ fn user_data_can_include_a_url_and_the_user_can_have_the_name_of_a_group() {
     guest.expect("result", "\"errors\": []");
 }
 
-/// A key whose comment must not be interpreted by the shell.
+/// An SSH key whose comment has shell metacharacters, which the guest must not interpret.
 const NEW_KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ3+9WzGEkCBBBmk2FhKBbRTVGBRDFGBzGmbtKzx1kD7 it's $(false) \\n ü";
 
@@ -141,7 +141,8 @@ fn with_new_key(seed: Seed) -> Seed {
 fn the_next_boot_configures_a_replaced_nic_and_drops_a_removed_key() {
     let nics = vec![MacAddress([0x0a, 0, 0, 0, 0, 9])];
     let changed = with_new_key(Seed { nics, network_changed: true, ..seed() });
-    // Recreate the disk as release 0.2 leaves it, plus a symbolic link that root must not write through.
+    // Before the second boot, make the guest's disk look as release 0.2 leaves it. Also make `authorized_keys` a
+    // symbolic link, which root must not write through.
     let before = "rm -r /etc/systemd/network/* /var/lib/cloud/instance/boothooks/* /var/lib/cloud/instance/scripts/vendor/*
         runuser -u alice -- ln -sf /etc/shadow /home/alice/.ssh/authorized_keys";
     let [_, guest] = Guest::boot([("", &seed()), (before, &changed)]);

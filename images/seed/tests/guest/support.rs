@@ -68,7 +68,7 @@ pub fn cached_directory(name: &str, recipe: &str, make: impl FnOnce(&Path)) -> P
         }
         make(&unfinished);
         fs::rename(&unfinished, &made).unwrap();
-        // Write the recipe last, so that an interrupted build is not mistaken for a complete one.
+        // Write the recipe file last, because it marks the cached directory as completely built.
         fs::write(&label, recipe).unwrap();
     }
     made

@@ -162,7 +162,7 @@ async fn ca(command: CaCommand, session: &mut Session) -> Result<(), Failure> {
         CaCommand::Finish => {
             let request = FinishCaRequest { meta: new_meta() };
             let pool = match call!(session.client, PoolServiceClient, finish_ca, request).await {
-                // No rotation is in progress, so the pool already trusts only one authority.
+                // No CA rotation is in progress, so the pool already trusts only one CA; treat that as success.
                 Err(refusal) if refusal.reason == "NO_CA_ROTATION" => {
                     call!(session.client, PoolServiceClient, show, PoolShowRequest {}).await?
                 }

@@ -157,7 +157,7 @@ fn report_value(report: HostReport) -> Value {
 async fn events(session: &Session, revision: u64) -> Result<Vec<Event>, Failure> {
     let client = &session.client;
     let mut events: Vec<Event> = Vec::new();
-    // A busy pool may have discarded the older events; the span is then halved and the request repeated.
+    // A busy pool may have discarded its older events. If the request fails, halve the range of revisions and retry.
     let mut span = EVENT_REVISIONS;
     loop {
         let request = WatchEventsRequest { from_revision: revision.saturating_sub(span) };
@@ -168,7 +168,8 @@ async fn events(session: &Session, revision: u64) -> Result<Vec<Event>, Failure>
             events.push(event);
             Ok(if last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
-        // The latest revisions may have no events, so stop reading after one second.
+        // Stop reading after one second: if the latest revisions have no events, the event that ends the stream never
+        // arrives.
         match tokio::time::timeout(std::time::Duration::from_secs(1), read).await {
             Ok(Err(failure)) if span > 0 && events.is_empty() => {
                 span /= 2;

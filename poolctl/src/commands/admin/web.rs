@@ -57,7 +57,8 @@ const HOP_BY_HOP_HEADERS: [HeaderName; 6] = [
     header::CONTENT_LENGTH,
 ];
 
-/// The injected script that stores and sends the secret, its URL path, and the header that it sets.
+/// The script that the proxy injects into the console's page to store and send the proxy's secret, the script's URL
+/// path, and the HTTP header that carries the secret.
 const SCRIPT: &str = include_str!("../../../../web/proxy/secret.js");
 const SCRIPT_PATH: &str = "/poolctl-web.js";
 const SECRET_HEADER: &str = "poolctl-web-secret";
@@ -172,12 +173,12 @@ async fn pass_on(request: Request<Incoming>, client: &Client) -> Response<Body> 
     for name in HOP_BY_HOP_HEADERS {
         head.headers.remove(name);
     }
-    // Remove the cookie, which the host would interpret as one of its own login sessions.
+    // Remove the proxy's cookie, which the pool host would mistake for one of its own login session cookies.
     head.headers.remove(header::COOKIE);
     head.headers.remove(SECRET_HEADER);
     if !head.uri.path().starts_with("/assets/") {
-        // The response may be the HTML page, which must arrive complete and uncompressed so that the script can be
-        // injected.
+        // This request may be for the web console's HTML page, into which `with_script` injects a script. Disable
+        // compression and 304 responses, so that the page arrives as plain text.
         head.headers.remove(header::ACCEPT_ENCODING);
         head.headers.remove(header::IF_NONE_MATCH);
     }
@@ -191,7 +192,8 @@ async fn pass_on(request: Request<Incoming>, client: &Client) -> Response<Body> 
     }
 }
 
-/// Injects the script into an HTML page, ahead of the page's own scripts. Other responses pass through unchanged.
+/// Injects a script tag for `SCRIPT_PATH` into an HTML response, ahead of the page's own scripts. Other responses pass
+/// through unchanged.
 async fn with_script(answer: Response<Body>) -> Response<Body> {
     if !answer
         .headers()
@@ -215,7 +217,7 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }
 
-/// Access control of the local proxy: its key, cookie and secret.
+/// The credentials with which the local web console proxy authenticates its browser.
 struct ProxyAuth {
     port: u16,
     /// Single-use key in the printed URL, or `None` once it has been used.
@@ -230,7 +232,7 @@ struct ProxyAuth {
 #[derive(Debug, PartialEq, Eq)]
 enum Admission {
     Allow,
-    /// The request has the valid single-use key from the URL, so the browser receives its cookie and secret.
+    /// The request's URL carries the valid single-use login key, so the browser is given a cookie and a secret.
     Welcome {
         cookie: String,
         secret: String,
@@ -348,7 +350,8 @@ mod tests {
         };
         assert_eq!(asked(Method::GET, "localhost:8000", None), Admission::Allow);
         for (method, host, origin) in [
-            // Rejected: DNS rebinding, another port, forms on other origins, and a POST without an origin.
+            // These must be rejected: DNS rebinding, a wrong port, form posts from other origins, and a POST without an
+            // `Origin`.
             (Method::GET, "rebound.example:8000", None),
             (Method::GET, "127.0.0.1:8001", None),
             (Method::POST, "127.0.0.1:8000", Some("https://pages.example")),

@@ -124,14 +124,15 @@ fn read_kernel(path: &Path) -> Result<Kernel, Failure> {
     Ok(Kernel::KernelFile(data))
 }
 
-/// Starts a check on any host that can coordinate it.
+/// Starts a host check on any host that supports coordinating one, and returns the stream of results.
 async fn begin(client: &Client, request: CheckHostRequest) -> Result<Streaming<HostCheck>, Failure> {
     let met_old_host = &AtomicBool::new(false);
     let opened = client.call_within(BEGIN_LIMIT, |channel| {
         let request = request.clone();
         async move {
             CheckServiceClient::new(channel).run(request).await.map_err(|status| match status.code() {
-                // This host is too old for the call. During an upgrade another host may support it, so fail over.
+                // The contacted host is too old to support host checks. Report it as unavailable so that the client
+                // tries another host, which may already be upgraded.
                 Code::Unimplemented => {
                     met_old_host.store(true, Ordering::Relaxed);
                     Status::unavailable(status.message())

@@ -20,8 +20,9 @@ use proto::{
 };
 use std::time::Duration;
 
-/// Timeout for adding or replacing a disk. The host polls for the disk every few seconds, and the pool responds once it
-/// is in service. An earlier retry would find the disk in use, as if there had been nothing to replace.
+/// Request timeout for adding or replacing a disk. The pool responds once the disk is in service, and its host polls
+/// for it only every few seconds. With a shorter timeout, a retry would find the disk in use, as if there had been
+/// nothing to replace.
 const SERVES_LIMIT: Duration = Duration::from_secs(30);
 
 /// `poolctl disk …`
@@ -174,8 +175,8 @@ fn host_and_path(host: String, path: Option<String>) -> Result<(String, String),
     }
 }
 
-/// Finds the host's disk at exactly this path, if it accepts replicas. The pool also reports a conflict for paths that
-/// merely overlap.
+/// Returns the host's disk at exactly `path`, if it accepts replicas. The pool's path conflict error is not enough to
+/// tell, because overlapping paths cause it too.
 async fn disk_at(session: &mut Session, host: String, path: &str) -> Result<Option<Disk>, Failure> {
     let request = ListDisksRequest { host, ..ListDisksRequest::default() };
     let list = call!(session.client, DiskServiceClient, list, request).await?;
@@ -195,7 +196,7 @@ fn change(disk: String) -> DiskChangeRequest {
     DiskChangeRequest { meta: new_meta(), disk, allow_volatile: false }
 }
 
-/// Reports a changed disk, or fails if the change was accepted but the disk is unusable.
+/// Prints the result of a change to a host's disk. Fails if the pool accepted the change but the disk is unusable.
 fn changed(session: &mut Session, disk: &Disk, what: &str) -> Result<(), Failure> {
     if !disk.problem.is_empty() {
         let cause = format!("it was {what}, but can't be used: {}", disk.problem);

@@ -209,7 +209,8 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
             };
             let end = async |session: &mut Session, (task, host): (Task, String)| {
                 end_of_pool_task(session, task, &format!("host {host}"), "restoring", detach).await?;
-                // The restore has succeeded, so a failed lookup must not fail the command.
+                // Warn if the host still accepts no VMs. It has already left maintenance, so a failed lookup must not
+                // fail the command.
                 let shown = call!(session.client, HostServiceClient, show, HostRef { r#ref: host }).await;
                 shown.ok().as_ref().and_then(takes_no_vms).inspect(|text| warning(text));
                 Ok(())
@@ -284,7 +285,7 @@ fn warn_stranded(vms: &[String]) {
 /// Warns about volumes that still depend on a drained host, because a drain migrates VMs but no replicas.
 async fn warn_unavailable(session: &Session, host: String) {
     let plan = call!(session.client, HostServiceClient, plan_drain, HostRef { r#ref: host }).await;
-    // Ignore errors: the drain has succeeded, and the oldest hosts don't support drain plans.
+    // Ignore errors: the drain itself has succeeded, and hosts on the oldest releases don't implement `plan_drain`.
     if let Ok(plan) = plan
         && !plan.volumes_unavailable.is_empty()
     {
@@ -324,7 +325,8 @@ async fn label(host: String, labels: Vec<Label>, session: &mut Session) -> Resul
     Ok(())
 }
 
-/// Returns a warning if a remaining label resembles the removed one. For example, `Zone-` does not remove `zone`.
+/// Returns a warning if the host still has a label whose key resembles `removed`. For example, removing `Zone` leaves
+/// `zone` in place.
 fn kept_label(host: &Host, removed: &str) -> Option<String> {
     let kept = host
         .labels
@@ -336,15 +338,15 @@ fn kept_label(host: &Host, removed: &str) -> Option<String> {
     ))
 }
 
-/// Returns a warning if another zone's name looks like this host's. Two replicas of a volume could then end up in the
-/// same physical rack.
+/// Returns a warning if another host's zone name looks like a misspelling of this host's. The pool treats them as
+/// different zones, so two replicas of a volume could end up in the same rack.
 fn lookalike_zone_warning(host: &Host, hosts: &[Host]) -> Option<String> {
     let own = host.labels.get(ZONE)?;
     let (other, zone) = hosts
         .iter()
         .filter_map(|other| Some((other, other.labels.get(ZONE)?)))
         .find(|(_, zone)| *zone != own && name::normalised(zone) == name::normalised(own))?;
-    // Assume that the zone name without quotes or non-ASCII letters is the intended one.
+    // Of the two similar zone names, assume that the one without quotes or non-ASCII letters is the intended one.
     let (wrong, right) = if name::check(own).is_ok() { (other, own) } else { (host, zone) };
     Some(format!(
         "warning: zone `{own}` of host {} looks like zone `{zone}` of host {}, but is a different zone, so the pool may place replicas \
@@ -415,7 +417,7 @@ impl Object for v1::Host {
             self.cpus.to_string(),
             self.vcpus_reserved.to_string(),
             words(&labels),
-            // Only the leader knows the lease age.
+            // Leave the lease age blank if it is 0: only the leader knows it, and other hosts report 0.
             if self.lease_age_ms == 0 { String::new() } else { format!("{} ms", self.lease_age_ms) },
             self.version.clone(),
             format!("{}/{}", bytes(self.store_used_bytes), bytes(self.store_capacity_bytes)),

@@ -102,8 +102,8 @@ impl Object for v1::JoinToken {
     const COLUMNS: &'static [&'static str] = &["ID", "STATE", "EXPIRES"];
     const WIDE: &'static [&'static str] = &["CREATED"];
 
-    /// Returns the secret token if known, which is only at creation, and otherwise its id. Scripts need the secret and
-    /// can get the id from the list.
+    /// Returns the secret token if it is known, which is only right after creation, and otherwise the token's id.
+    /// Scripts need the secret; they can get the id from the token list.
     fn name(&self) -> String {
         if self.token.is_empty() { TokenId(self.id).to_string() } else { self.token.clone() }
     }

@@ -103,7 +103,7 @@ async fn audit(from_revision: u64, session: &mut Session) -> Result<(), Failure>
 /// must be filtered out.
 struct Cursor {
     revision: Cell<u64>,
-    /// Ordinal of the first event of `revision` that has not been seen yet.
+    /// Position, among the events of `revision`, of the first event that the watch has not received yet.
     ordinal: Cell<u32>,
 }
 

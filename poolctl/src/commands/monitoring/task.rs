@@ -137,7 +137,7 @@ async fn cancel(session: &mut Session, TaskId(id): TaskId) -> Result<(), Failure
     let task = match call!(session.client, TaskServiceClient, cancel, request).await {
         Err(refusal) if refusal.reason == "TASK_ENDED" => {
             let task = call!(session.client, TaskServiceClient, show, TaskRef { id }).await?;
-            // Cancelling is idempotent only for a task that was cancelled, not for one that completed or failed.
+            // Treat an already cancelled task as success, but keep the error for one that completed or failed.
             if task.state == "cancelled" { task } else { return Err(refusal) }
         }
         answer => answer?,

@@ -195,7 +195,8 @@ fn public_subnet_warning(subnet: Ipv4Subnet) -> Option<String> {
     let first = subnet.hosts().next()?;
     let last = Ipv4Addr::from_bits(first.to_bits() | !subnet.mask().to_bits());
     let is_own = |address: Ipv4Addr| {
-        // The ranges for carrier-grade NAT, benchmarking and documentation don't count as public either.
+        // Like private addresses, the ranges for carrier-grade NAT, benchmarking and documentation don't count as
+        // public.
         let is_shared = matches!(address.octets(), [100, 64..=127, ..] | [198, 18 | 19, ..]);
         address.is_private() || address.is_documentation() || is_shared
     };

@@ -63,7 +63,7 @@ pub struct SetArguments {
     pub open: Vec<Setting>,
 }
 
-/// A validated setting in the API's text form. An empty string clears the setting.
+/// The validated value of a network setting, as the text that the API expects. An empty string clears the setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting(String);
 

@@ -105,7 +105,7 @@ pub async fn run(command: ClusterCommand, session: &mut Session) -> Result<(), F
     }
 }
 
-/// Checks that a host or VM exists, so that a typo is rejected before any member is moved.
+/// Checks that the named host or VM exists, so that a typo is rejected before any cluster membership changes.
 async fn check_member(member: &Member, session: &Session) -> Result<(), Failure> {
     let (kind, reason, text, id, name) = match member {
         Member::Host(text) => {
@@ -128,7 +128,8 @@ async fn check_member(member: &Member, session: &Session) -> Result<(), Failure>
         .with_remedy(format!("did you mean `{name}`? Use the full name")))
 }
 
-/// Moves members to a cluster with one request each. If the pool rejects one, the earlier ones remain in the cluster.
+/// Moves hosts and VMs into a cluster, with one request each. If the pool rejects a request, those already moved stay
+/// in the cluster.
 async fn add(cluster: String, members: Members, session: &mut Session) -> Result<(), Failure> {
     let hosts = members.hosts.into_iter().map(Member::Host);
     let mut all: Vec<Member> = hosts.chain(members.vms.into_iter().map(Member::Vm)).collect();

@@ -53,8 +53,7 @@ pub async fn run(command: HaCommand, session: &mut Session) -> Result<(), Failur
     session.output.changed(&pool, outcome(&pool).unwrap_or(sentence))
 }
 
-/// Returns why recovery is still inactive, if it is. The recovery hold and `ha disarm` are independent, and either one
-/// suspends recovery.
+/// Returns a message if HA recovery is still inactive. The recovery hold and `ha disarm` each suspend it independently.
 fn outcome(pool: &Pool) -> Option<&'static str> {
     match (pool.ha_disarmed, pool.ha_braked) {
         (true, _) => Some("recovery is disabled until `poolctl ha arm`"),

@@ -102,7 +102,7 @@ async fn import(client: &Client, name: &str, path: &Path) -> Result<Image, Failu
     let upload = Arc::new(Upload::new(metadata.len()));
     let trouble = ReadErrorSlot::default();
     let opened = client.call_within(IMPORT_LIMIT, |channel| {
-        // Each attempt uploads the file from the start.
+        // Create a new chunk stream for each attempt, so that a retry uploads the file from the start.
         let chunks = chunks(header.clone(), file.try_clone(), (Arc::clone(&upload), Arc::clone(&trouble)));
         async move { ImageServiceClient::new(channel).import(chunks).await }
     });

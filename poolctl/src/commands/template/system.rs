@@ -39,7 +39,7 @@ impl OwnCatalogue {
         })
     }
 
-    /// Returns the x86-64 level that a system requires.
+    /// Returns the x86-64 microarchitecture level that an operating system in the catalogue requires.
     pub fn cpu_level(&self, system: &str) -> Result<Option<proto::CpuLevel>, Failure> {
         Ok(self.open()?.cpu_level(system))
     }
@@ -48,7 +48,7 @@ impl OwnCatalogue {
         self.with(&self.text()?)
     }
 
-    /// Prints the catalogue's warning for a system, if it has one.
+    /// Prints the warning that the image catalogue has for the named operating system, if any.
     ///
     /// # Errors
     /// Fails if the `--catalogue` file can't be read or is invalid.
@@ -179,7 +179,7 @@ pub async fn import(
     settings: TemplateSettings,
     own: &OwnCatalogue,
 ) -> Result<(), Failure> {
-    // Reject an unknown system before contacting the pool.
+    // Reject an operating system that isn't in the catalogue before contacting the pool.
     let catalogue = own.text()?;
     let known = own.with(&catalogue)?;
     known.find(&system).ok_or_else(|| unknown(&system))?;

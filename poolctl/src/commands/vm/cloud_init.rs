@@ -1,4 +1,4 @@
-//! cloud-init settings of existing VMs: the options that change them, and warnings for cases that the pool can't handle
+//! Options that change an existing VM's cloud-init settings, and warnings for cases that the pool can't handle
 //! automatically.
 
 use super::from::{all_ssh_keys, network_config};
@@ -25,7 +25,8 @@ pub struct SeedArguments {
 }
 
 impl SeedArguments {
-    /// Reads the given files and returns the seed change, or `None` if no option was given.
+    /// Reads the files that the options name, and returns the change to the VM's cloud-init settings, or `None` if no
+    /// option was given.
     ///
     /// # Errors
     /// Fails if a file can't be read or has content that the guest would ignore.
@@ -66,7 +67,8 @@ pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -
              `poolctl vm set {clone} --network-config FILE|dhcp` before you start it"
         ));
     }
-    // The pool can't see which SSH keys were removed inside the guest, so the clone may get them back.
+    // Warn that the clone is seeded with the origin's initial SSH keys: the pool can't see whether any were since
+    // removed inside the guest.
     let may_be_stale = origin.seed == "read" && !seed.ssh_keys.is_empty() && seed.keys_replaced_revision == 0;
     if may_be_stale && change.ssh_keys.is_empty() {
         warnings.push(format!(

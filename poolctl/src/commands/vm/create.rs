@@ -88,13 +88,14 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     let request = CreateVmRequest {
         meta: new_meta(),
         name,
-        // clap requires `--vcpus` and `--memory` when there is no template.
+        // The defaults are never used, because clap requires `--vcpus` and `--memory` when no template is given.
         vcpus: vcpus.unwrap_or_default(),
         memory_bytes: memory_bytes.unwrap_or_default(),
         disks,
         kernel: kernel.unwrap_or_default(),
         initrd: initrd.unwrap_or_default(),
-        // Hosts of release 0.1 know only these fields. Newer settings stay in `spec`.
+        // Move the settings that hosts of release 0.1 understand out of `spec` into their own fields. Newer settings
+        // stay in `spec`.
         cmdline: spec.cmdline.take().unwrap_or_default(),
         ha: spec.ha.take().unwrap_or_default(),
         ha_priority: spec.ha_priority.take().unwrap_or_default(),
@@ -143,8 +144,8 @@ fn with_macs(mut nics: Vec<v1::Nic>, macs: &[MacAddress]) -> Result<Vec<v1::Nic>
     Ok(nics)
 }
 
-/// Returns whether an old host created the VM and ignored the newer settings. Newer hosts include `spec` in their
-/// response.
+/// Returns whether the VM was created by a host too old to understand the settings in `newer`. Such a host omits `spec`
+/// from its response.
 fn is_ignored(newer: &v1::VmSpec, vm: &v1::Vm) -> bool {
     vm.spec.is_none() && *newer != v1::VmSpec::default()
 }

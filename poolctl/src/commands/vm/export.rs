@@ -272,7 +272,7 @@ struct Archive {
     file: NewFile,
     /// Offset at which the next file in the archive starts.
     at: u64,
-    /// Offset, reserved length and content of the manifest.
+    /// The manifest's offset in the archive, the length reserved for it, and its content so far.
     manifest_at: u64,
     manifest_len: usize,
     manifest: String,
@@ -300,7 +300,8 @@ impl Archive {
         archive.add(&name, text.as_bytes())?;
         let checksum = digest(&SHA256, text.as_bytes());
         archive.manifest = line(&name, &checksum);
-        // Reserve space for the manifest, whose length does not depend on the checksum values.
+        // Write a placeholder for the manifest, to be filled in once the disks' checksums are known. Its length does
+        // not depend on their values.
         let disks = machine.disks.iter().filter_map(|disk| disk.file.as_deref());
         archive.manifest_len =
             archive.manifest.len() + disks.map(|disk| line(disk, &checksum).len()).sum::<usize>();
@@ -331,7 +332,7 @@ impl Archive {
                     bar.sent(piece.offset);
                 }
                 Some(Received::End) => break,
-                // The stream ended early; the task that receives the volume's data reports the underlying cause.
+                // The volume's download ended early. The task that receives the data reports the cause.
                 None => return Err(io::Error::other("the transfer of the volume ended early").into()),
             }
         }

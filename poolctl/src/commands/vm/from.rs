@@ -85,7 +85,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 /// # Errors
 /// Fails if the file can't be read or contains anything but public keys.
 fn ssh_keys(text: &str) -> Result<Vec<String>, Failure> {
-    // Treat the text as a literal key if it contains a space and is not an existing file.
+    // Treat `text` as a literal SSH key if it contains a space and does not name an existing file.
     let is_key = text.trim().contains(' ') && !Path::new(text).exists();
     let refused = |object: String, error: seed::KeyError| {
         Failure::new(Exit::Usage, "BAD_SSH_KEY", object, error.to_string())
@@ -121,7 +121,8 @@ pub fn network_config(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 impl FromArguments {
-    /// Builds the request, rejecting any input that the guest would silently ignore.
+    /// Builds the request that creates a VM from a template. Rejects cloud-init input that the guest would silently
+    /// ignore.
     fn request(
         self,
         name: String,
@@ -226,7 +227,8 @@ async fn with_address(mut vm: v1::Vm, session: &Session) -> v1::Vm {
         tokio::time::sleep(ADDRESS_INTERVAL).await;
         match call!(session.client, VmServiceClient, show, VmRef { r#ref: vm.name.clone() }).await {
             Ok(now) => vm = now,
-            // The VM exists, so a failed lookup or an expired `--timeout` must not fail the command.
+            // The VM has already been created, so just stop waiting for its address if the lookup fails or `--timeout`
+            // expires.
             Err(_) => break,
         }
     }
@@ -252,8 +254,8 @@ fn login(vm: &v1::Vm) -> String {
     }
 }
 
-/// Improves the remedy for a missing template by pointing to the catalogue. The pool's own hints about similar names or
-/// existing versions are kept.
+/// Changes the remedy of a "template not found" failure to point to the catalogue of operating systems. Keeps the
+/// pool's own hint if that names similar templates or existing versions.
 fn fetch_first(failure: Failure, template: &str) -> Failure {
     if failure.reason != "TEMPLATE_NOT_FOUND" {
         return failure;

@@ -95,7 +95,7 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
         let vm = vm.unwrap_or_default();
         warn_of_macs(&vm, &machine.macs);
         if let Some(boot) = boot.filter(|boot| !boot.boots) {
-            // Qualify the warning: only the first disk was inspected, and /boot may be on another disk.
+            // For a VM with several disks, say that only the first was inspected: /boot may be on another disk.
             let alone = if machine.disks.len() > 1 { " from its first disk alone" } else { "" };
             warning(&format!("vm {} can't boot{alone}: {}; {}", vm.name, boot.found, boot.remedy));
         }
@@ -135,7 +135,7 @@ async fn read<T: Send + 'static>(
     })
 }
 
-/// Verifies the manifest, and opens all disks in the order of the plan.
+/// Verifies an appliance against its manifest, and opens all its disks in the order in which they will be imported.
 fn open_disks(package: &Package) -> Result<Vec<OpenDisk>, PackageError> {
     let mut bar = None;
     let (disks, warnings) = package.open_disks(&mut |done, len| {

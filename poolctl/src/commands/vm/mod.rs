@@ -327,7 +327,7 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
             let warnings = cloud_init::clone_warnings(&origin, &name, &seed.clone().unwrap_or_default());
             let request = CloneVmRequest { meta: new_meta(), vm: vm.clone(), name: name.clone(), full, seed };
             let task = call!(session.client, VmServiceClient, clone_vm, request).await?;
-            // Print the warnings only after the pool has accepted the clone.
+            // Print the cloud-init warnings only now that the pool has accepted the clone request.
             for text in warnings {
                 warning(&text);
             }
@@ -436,7 +436,8 @@ impl Object for v1::Vm {
 
 /// Warns about each requested MAC address that the VM did not get.
 fn warn_of_macs(vm: &v1::Vm, wanted: &[String]) {
-    // Prefer the spec's NICs, since a NIC added to a running VM appears there before it is hot-plugged.
+    // Compare with the NICs in the VM's spec if there is one, since a NIC added to a running VM appears there before it
+    // is hot-plugged.
     let nics = vm.spec.as_ref().map_or(&vm.nics, |spec| &spec.nics);
     let is_kept = |mac: &String| nics.iter().any(|nic| nic.mac.eq_ignore_ascii_case(mac));
     for mac in wanted.iter().filter(|mac| !mac.is_empty() && !is_kept(mac)) {

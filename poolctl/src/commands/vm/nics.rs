@@ -22,7 +22,7 @@ pub enum ParseNicError {
     Mac(#[from] ParseMacError),
 }
 
-/// Stores an option's value, rejecting an empty or repeated option.
+/// Stores the value of a NIC option in `field`. Fails if the value is empty or the option was already given.
 fn set(field: &mut String, key: &str, value: String) -> Result<(), ParseNicError> {
     if !field.is_empty() || value.is_empty() {
         return Err(ParseNicError::NotOneValue { key: key.to_owned() });

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub enum Wait {
     /// Wait until the task has finished.
     End,
-    /// Print the task and return immediately.
+    /// Print the started task and return without waiting for it.
     Task,
 }
 
@@ -35,13 +35,14 @@ impl Wait {
 /// Whether VMs follow their group's start order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartOrder {
-    /// Start or stop immediately, ignoring the start order.
+    /// Start or stop the VM immediately, ignoring its group's start order.
     Ignore,
-    /// Follow the start order: wait for the VMs that the group starts or stops first.
+    /// Before starting or stopping a VM, wait for the VMs that precede it in its group's start or stop order.
     Follow,
 }
 
-/// Follows a request's task, or prints the VM if it was already in the requested state.
+/// Reports the outcome of a VM power command: follows the task that it started, or prints the VM if that was already in
+/// the requested state.
 pub(super) async fn end(
     session: &mut Session,
     done: RequestOutcome<Task, Vm>,
@@ -50,7 +51,7 @@ pub(super) async fn end(
 ) -> Result<(), Failure> {
     match done {
         RequestOutcome::Applied(task) => {
-            // Take the VM's name from the task, because the operator may have given its id.
+            // Take the VM's name from the task, because the operator may have identified the VM by id.
             let vm = task.objects.first().map(|object| object.trim_start_matches("vm ").to_owned());
             let vm = vm.unwrap_or_default();
             end_of_task(session, task, &vm, &format!("{what} {vm}"), wait == Wait::Task).await
@@ -136,7 +137,7 @@ pub async fn stop(
 ) -> Result<(), Failure> {
     let in_turn = turn == StartOrder::Follow;
     let begin = async |session: &mut Session, vm: String| {
-        // In an ordered stop, pass 0 so that each VM uses its own shutdown timeout.
+        // When following the group's start order, send a timeout of 0, so that each VM uses its own shutdown timeout.
         let guest_timeout_s = if in_turn { 0 } else { guest_timeout_s(session.client.limit()) };
         let request = StopVmRequest { meta: new_meta(), vm: vm.clone(), force, guest_timeout_s, in_turn };
         let answer = call!(session.client, VmServiceClient, stop, request).await;

@@ -130,13 +130,13 @@ impl TryFrom<SetArguments> for SetVmRequest {
     }
 }
 
-/// Returns whether a request changes anything.
+/// Returns whether a `SetVm` request asks for any change to the VM.
 fn changes(request: &SetVmRequest) -> bool {
     let SetVmRequest { meta: _, vm: _, name, spec, remove_disks, remove_nics, force, change_nics, seed } =
         request;
     let is_same = spec.as_ref().is_none_or(|spec| *spec == v1::VmSpec::default());
     let is_same = is_same && change_nics.is_empty() && seed.is_none();
-    // `--force` alone is a change: it completes a pending hot-unplug.
+    // `--force` on its own counts as a change, because it completes a pending hot-unplug.
     *force || !(name.is_empty() && is_same && remove_disks.is_empty() && remove_nics.is_empty())
 }
 
@@ -198,7 +198,7 @@ async fn wait_for_hotplug(session: &mut Session, mut vm: v1::Vm) -> Result<v1::V
 
 /// Formats the settings that take effect at the next boot, with their new values.
 pub fn pending(vm: &v1::Vm) -> String {
-    // Look up the settings' new values by JSON key, so that future settings need no code here.
+    // Look up each pending setting's new value by its JSON key, so that adding a setting needs no change here.
     let wanted = serde_json::to_value(&vm.spec).unwrap_or_default();
     let settings = vm.pending.iter().map(|key| {
         if key == "seed" {

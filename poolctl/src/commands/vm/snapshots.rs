@@ -50,7 +50,7 @@ pub async fn create(
     wait::task(&session.client, TaskId(id), &format!("vm {vm}"), "creating the snapshot").await?;
     let request = ListVmSnapshotsRequest { vm, ..Default::default() };
     let all = call!(session.client, VmServiceClient, list_snapshots, request).await?;
-    // The new snapshot may already have been deleted; then report only its id and name.
+    // If the new snapshot has already been deleted, report only its id and name.
     let taken = all.snapshots.into_iter().find(|snapshot| snapshot.id == id);
     let snapshot = taken.unwrap_or_else(|| v1::VmSnapshot { id, name, ..Default::default() });
     if !snapshot.not_frozen.is_empty() {

@@ -44,7 +44,7 @@ pub async fn run(vm: &str, interval: Duration, session: &mut Session) -> Result<
 /// # Errors
 /// Fails if the pool is unreachable or rejects a request.
 pub async fn history(vm: &str, since: Duration, session: &mut Session) -> Result<(), Failure> {
-    // Resolve the name with `show`, which accepts prefixes like all read-only commands.
+    // Resolve the VM with `show`, so that this command accepts a name prefix as all read-only commands do.
     let found = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm.to_owned() }).await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let since_ms = u64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX).max(1);
@@ -171,7 +171,7 @@ impl VmStatsView {
     /// Builds the view from the sample `last`, with rates computed over the time since the sample `first`.
     #[must_use]
     pub fn new(first: &v1::VmStats, last: v1::VmStats) -> Self {
-        // Timestamps are comparable only within one host and epoch.
+        // The two samples' timestamps are comparable only if both come from the same host and VM epoch.
         let same = first.host == last.host && first.epoch == last.epoch;
         let us = if same { last.read_at_us.saturating_sub(first.read_at_us) } else { 0 };
         let seconds = us as f64 / 1e6;
@@ -251,7 +251,7 @@ impl VmStatsView {
         }
     }
 
-    /// Formats the statistics as human-readable text.
+    /// Formats the VM's CPU, memory and I/O statistics as human-readable text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = format!("{} is {} on {}\n", self.vm, self.state, self.host);

@@ -23,7 +23,7 @@ pub enum DiskFormat {
 
 /// Destination of an export, before the disk's size is known.
 pub enum Destination {
-    /// A new image file.
+    /// Write the export to a new image file.
     File(Box<Draft>),
     /// Standard output.
     Output(File),
@@ -31,7 +31,7 @@ pub enum Destination {
 
 /// Writer of an export in progress.
 pub enum Writer {
-    /// An image file, which gets its name when it is finished.
+    /// An image file, which appears under its final name only once it is complete.
     File(Box<Target>),
     /// A raw image on standard output.
     Output(Stream<File>),
@@ -95,7 +95,7 @@ impl Writer {
     }
 }
 
-/// Writer of a raw image to an output that can't seek. It writes the zeros that the pool omits.
+/// Writer of a raw image to an output that can't seek. It writes zeros for the holes that the export stream skips.
 pub struct Stream<W> {
     writer: W,
     /// Number of bytes written so far.

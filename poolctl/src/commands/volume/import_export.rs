@@ -42,7 +42,7 @@ const IMPORT_LIMIT: Duration = Duration::from_secs(4 * 3600);
 /// Timeout for the first message of an export, which includes opening the volume.
 const OPEN_LIMIT: Duration = Duration::from_secs(90);
 
-/// Number of messages queued between the file thread and the network.
+/// Capacity, in messages, of the queue between the thread that accesses the image file and the network stream.
 const PARTS_AHEAD: usize = 4;
 
 impl From<DiskFormat> for Format {
@@ -54,7 +54,7 @@ impl From<DiskFormat> for Format {
     }
 }
 
-/// Converts an image error to a failure with its remedy.
+/// Converts an error from the image file at `path` to a command failure that suggests a remedy.
 pub fn file_failure(path: &Path, error: &ImageError) -> Failure {
     let mut cause = error.to_string();
     if error.is_format_error() {
@@ -85,7 +85,7 @@ async fn open_in_thread<T: Send + 'static>(
     opened.map_err(|error| file_failure(path, &error))
 }
 
-/// Opens an image for import, with a progress bar while a compressed file is measured.
+/// Opens an image for import. Shows a progress bar if a compressed file must be read through to find its size.
 fn open_source(path: &Path, format: Option<Format>) -> Result<Source, ImageError> {
     let file = input::open(path)?;
     let len = file.metadata()?.len();
@@ -170,7 +170,8 @@ where
     }
     let (parts, queue) = mpsc::channel(PARTS_AHEAD);
     let sent = spawn_reader(move || send_disks(header, disks, &parts));
-    // The stream can be sent only once, because the pool discards a partial upload when its connection closes.
+    // Don't retry the upload on a new connection: the pool discards a partial upload when its connection closes, and
+    // the stream can be read only once.
     let stream = Arc::new(Mutex::new(Some(ReceiverStream::new(queue))));
     let imported = session.client.call_within(IMPORT_LIMIT, |channel| {
         let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -178,7 +179,7 @@ where
         async move { sent.ok_or_else(connection_lost)?.await }
     });
     let imported = imported.await.map_err(|failure| match failure.reason.as_str() {
-        // A timeout closes the connection, so the pool discards the partial import.
+        // A timeout closes the connection, which makes the pool discard the partial import. Say so in the error.
         "TIMED_OUT" => {
             let cause = failure.cause.split(';').next().unwrap_or_default();
             let cause = format!("{cause}; the import was aborted, and the pool deletes the partial data");
@@ -190,14 +191,14 @@ where
         }
         _ => failure,
     });
-    // Dropping the upload stream stops the image reader thread, so waiting for that thread is brief.
+    // Drop the upload stream first: that stops the thread that reads the image, so the following wait for it is brief.
     drop(stream);
     sent.await.map_err(|panic| Failure::local("reading the image", panic))??;
     imported
 }
 
-/// Returns the error for an import whose host failed or is a witness, which stores no data. Repeating the command uses
-/// another host.
+/// Returns the error for an import that was cut off because the serving host failed or is a witness, which stores no
+/// data. If the user repeats the command, it goes to another host.
 fn connection_lost() -> Status {
     let detail = ErrorDetail { remedy: "run the command again".to_owned(), ..ErrorDetail::default() };
     let message = "the connection was lost; the pool deletes the partial data";
@@ -212,7 +213,8 @@ fn send_disks(
     parts: &mpsc::Sender<ImportVolumePart>,
 ) -> Result<(), Failure> {
     let send = |part| parts.blocking_send(ImportVolumePart { part: Some(part) });
-    // A send fails only if the pool has already responded; then stop sending without an error.
+    // A send fails only if the pool has already responded to the import. In that case, stop sending without returning
+    // an error.
     let mut is_taken = send(import_volume_part::Part::Header(header)).is_ok();
     for DiskFile { path, source } in disks {
         if let Some(source) = source.filter(|_| is_taken) {
@@ -251,13 +253,13 @@ fn send_image(mut source: Source, parts: &mpsc::Sender<ImportVolumePart>) -> Res
     Ok(false)
 }
 
-/// Selects the state of a volume to export.
+/// Specifies what a volume export contains: a snapshot or the current data, in full or incrementally.
 pub struct ExportSelection {
     /// Name of the snapshot to export; empty for the volume's current state.
     pub snapshot: String,
     /// Older snapshot for an incremental export; empty for a full export.
     pub since: String,
-    /// File with an earlier export of the snapshot `since`, used as the backing file.
+    /// Earlier export of the snapshot `since`, which becomes the backing file of the incremental export.
     pub backing: Option<PathBuf>,
     /// Whether to write zeros for blocks that no replica can read.
     pub skip_damaged: bool,
@@ -287,8 +289,8 @@ pub async fn export(
             Some(format) => format.into(),
             None => format_by_name(path, (&volume, &snapshot, &since))?,
         };
-        // Don't label the file with the snapshot's identity if damaged blocks are skipped, since its content then
-        // differs.
+        // If damaged blocks are skipped, the exported file may differ from the snapshot, so don't record the snapshot's
+        // identity in it.
         let shown = if skip_damaged { "" } else { &snapshot };
         let known =
             [identity_of(session, &volume, shown).await?, identity_of(session, &volume, &since).await?];
@@ -350,8 +352,8 @@ pub async fn download<T: Send + 'static>(
                     Code::DataLoss => damaged(status.into(), &volume, request.skip_damaged),
                     _ => status.into(),
                 })?,
-                // Stop as soon as the writer has failed, without waiting for the next message. The writer returns the
-                // error.
+                // The channel closes if the task that writes the file has failed. Stop receiving at once; that task's
+                // error is returned below.
                 () = sender.closed() => return Ok(()),
             };
             match part.and_then(|part: ExportVolumePart| part.part) {
@@ -379,8 +381,8 @@ pub async fn download<T: Send + 'static>(
     Ok(Download { volume, size, written, skipped })
 }
 
-/// Creates the output file of an export. `backing` is the base of an increment, with the request for the snapshot that
-/// the base must match.
+/// Creates the output file of an export. For an incremental export, `backing` holds the path of the backing file and a
+/// request that exports the snapshot which that file must match.
 async fn begin(
     session: &mut Session,
     path: &Path,
@@ -395,7 +397,8 @@ async fn begin(
             let mut base = open_in_thread(&backing, move |backing| Base::open(backing, &top)).await?;
             base.check(since).map_err(|error| file_failure(&backing, &error))?;
             if base.snapshot().is_none() {
-                // Check that the output file can be created before reading the whole older snapshot.
+                // Check that the output file can be created, before the lengthy comparison of the base file with the
+                // older snapshot.
                 drop(Draft::whole(path, format).map_err(|error| file_failure(path, &error))?);
                 let compared =
                     download(session, older, move |size, pieces| compare(base, size, pieces)).await?;
@@ -413,7 +416,8 @@ async fn begin(
     draft.map(|draft| draft.with_snapshot(snapshot)).map_err(|error| file_failure(path, &error))
 }
 
-/// Compares a base image that lacks the `pool` header extension with its snapshot's content; blocks the calling thread.
+/// Checks that the base image of an incremental export has the content of its snapshot, streamed in `pieces`. Needed
+/// for a base without the `pool` header extension. This call blocks.
 fn compare(base: Base, size: u64, mut pieces: Pieces) -> Result<Base, ImageError> {
     let (mut comparison, bar) = (Comparison::new(base), Upload::checked(size));
     loop {
@@ -426,13 +430,14 @@ fn compare(base: Base, size: u64, mut pieces: Pieces) -> Result<Base, ImageError
                 bar.sent(piece.offset);
             }
             Some(Received::End) => return comparison.finish(),
-            // The stream ended early. Return a generic error, since `download` reports the real cause.
+            // The snapshot's data stream ended early. A generic error suffices, since `download` reports the real
+            // cause.
             None => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
         }
     }
 }
 
-/// Returns the identity that marks an export of `snapshot`, or all zeros if no snapshot is given.
+/// Returns the identifier that is stored in an image exported from `snapshot`, or all zeros if no snapshot is given.
 async fn identity_of(session: &mut Session, volume: &str, snapshot: &str) -> Result<Identity, Failure> {
     if snapshot.is_empty() {
         return Ok(Identity::default());
@@ -446,7 +451,7 @@ async fn identity_of(session: &mut Session, volume: &str, snapshot: &str) -> Res
 /// Chooses the export format from the file name. For a format that can't be written, the error includes the commands
 /// that produce it.
 fn format_by_name(path: &Path, (volume, snapshot, since): (&str, &str, &str)) -> Result<Format, Failure> {
-    // Reject an existing file before checking the format, because the suggested commands would overwrite it.
+    // Reject an existing file first: the error for an unsupported format suggests commands that would overwrite it.
     let free = if path.symlink_metadata().is_ok() { Err(ImageError::Exists) } else { Ok(()) };
     free.and_then(|()| format_of(path)).map_err(|error| {
         let failure = file_failure(path, &error);
@@ -462,7 +467,7 @@ fn format_by_name(path: &Path, (volume, snapshot, since): (&str, &str, &str)) ->
 
 /// One message of a volume download.
 pub enum Received {
-    /// Data at a disk offset. Gaps between pieces are zeros.
+    /// A piece of the volume's data, with its offset. Ranges that no piece covers are zeros.
     Piece(VolumePiece),
     /// The whole volume has been received.
     End,
@@ -472,13 +477,15 @@ pub enum Received {
 pub struct Pieces(mpsc::Receiver<Received>);
 
 impl Pieces {
-    /// Blocks until the next message. Returns `None` if the download failed; [`download`] then reports the cause.
+    /// Blocks until the next piece of the volume, or its end, arrives. Returns `None` if the download failed;
+    /// [`download`] then reports the cause.
     pub fn wait(&mut self) -> Option<Received> {
         self.0.blocking_recv()
     }
 }
 
-/// Writes the pieces as they arrive; blocks the calling thread. An incomplete download leaves no file.
+/// Writes a volume's downloaded chunks to `destination` as they arrive, blocking the calling thread. An incomplete
+/// download leaves no file.
 fn write_image(destination: Destination, size: u64, mut pieces: Pieces) -> Result<(), ImageError> {
     let mut target = destination.start(size)?;
     let bar = Upload::new(size);
@@ -489,7 +496,7 @@ fn write_image(destination: Destination, size: u64, mut pieces: Pieces) -> Resul
                 bar.sent(piece.offset);
             }
             Some(Received::End) => return target.finish(),
-            // The download ended early; `download` reports the cause.
+            // The download ended early. Return without an error, because the `download` function reports the cause.
             None => return Ok(()),
         }
     }
@@ -508,7 +515,8 @@ mod tests {
         );
         assert_eq!(remedy("a.img.gz", ("d", "", "")), "poolctl volume export d a.img && gzip a.img");
         assert_eq!(remedy("a.vmdk", ("d", "tue", "mon")), "choose a name that ends in .qcow2");
-        // An existing output file is rejected before its format is, so that the suggested commands can't overwrite it.
+        // If the output file already exists, that error takes precedence over the unsupported format. The commands
+        // suggested for the format would overwrite the file.
         let taken = tempfile::Builder::new().suffix(".vmdk").tempfile().unwrap();
         assert_eq!(format_by_name(taken.path(), ("d", "", "")).unwrap_err().cause, "the file already exists");
     }

@@ -76,7 +76,7 @@ pub async fn run(command: LostFoundCommand, session: &mut Session) -> Result<(),
                 id: id.0,
                 host: host.clone(),
                 name,
-                // For the size and the replica count, 0 selects the default.
+                // A volume size or replica count of 0 in the request selects the default.
                 size_bytes: size.map_or(0, |size| sizes::whole("size", size)),
                 replicas: replicas.unwrap_or(0),
                 give_up,

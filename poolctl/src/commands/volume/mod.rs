@@ -254,7 +254,7 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
                 meta: new_meta(),
                 name,
                 size_bytes: sizes::whole("size", size),
-                // 0 selects the pool's default number of replicas.
+                // A replica count of 0 tells the pool to use its default.
                 replicas: replicas.unwrap_or(0),
             };
             let volume = call!(session.client, VolumeServiceClient, create, request).await?;
@@ -373,7 +373,8 @@ async fn make_clone(session: &mut Session, request: CloneVolumeRequest, detach: 
     }
     wait::task(&session.client, TaskId(task.id), &object, "cloning").await?;
     let volume = call!(session.client, VolumeServiceClient, show, VolumeRef { r#ref: name }).await?;
-    // Name the source by the volume's `origin`, which includes the snapshot's volume. A full clone has no origin.
+    // In the message, prefer the clone's `origin`, which names both the snapshot and its volume. A full clone has no
+    // origin, so use the snapshot as the user gave it.
     let origin = if volume.origin.is_empty() { snapshot } else { volume.origin.clone() };
     session.output.changed(&volume, &format!("{object} created from {origin}"))?;
     redundancy::warn_of_new(&volume);
@@ -381,7 +382,7 @@ async fn make_clone(session: &mut Session, request: CloneVolumeRequest, detach: 
 }
 
 async fn resize(session: &mut Session, volume: String, size: NewSize) -> Result<(), Failure> {
-    // Send the absolute size, so that a retried request does not add the increase twice.
+    // Convert a relative size to an absolute one, so that a retried resize does not grow the volume twice.
     let size = match size {
         NewSize(size, SizeFrom::Zero) => sizes::whole("size", ByteCount(size)),
         NewSize(more, SizeFrom::Current) => {
@@ -468,7 +469,7 @@ async fn health(session: &mut Session, name: Option<String>) -> Result<(), Failu
     redundancy::warn_of_below_default(&volumes);
     volumes.retain(|volume| volume.health != "healthy");
     session.output.list(answer.revision, &volumes)?;
-    // Omit unclaimed data when the operator asked about a single volume.
+    // Don't report lost-found data if the operator asked about a single volume.
     let unclaimed = view::unclaimed(&answer.unclaimed).filter(|_| name.is_none());
     if volumes.is_empty() {
         return unclaimed
@@ -498,7 +499,8 @@ mod tests {
     fn a_snapshot_to_export_may_be_named_with_its_volume() {
         let name = |text: &str| name_in("data", Some(text.to_owned()));
         assert_eq!([name("monday"), name("data@monday")], ["monday", "monday"]);
-        // A snapshot name keeps its `VOLUME@` prefix if that names another volume, so that the pool rejects it.
+        // A `VOLUME@` prefix that names a different volume is not stripped from the snapshot name, so that the pool
+        // rejects the name.
         assert_eq!((name("other@monday"), name_in("data", None)), ("other@monday".into(), String::new()));
     }
 }

@@ -57,7 +57,8 @@ pub async fn run(arguments: RecoverArguments, session: &mut Session) -> Result<(
         if plan.problem.is_empty() {
             return session.output.changed(&plan, &nothing_lost(&plan.volume));
         }
-        // Machine-readable output must be a single object: the volume, after the choice is confirmed.
+        // List the replicas only in human-readable output. Machine-readable output must be one object: the volume,
+        // printed after the recovery is confirmed.
         if is_for_people {
             session.output.list(0, &plan.copies)?;
         }

@@ -7,10 +7,11 @@ use crate::{
 use proto::{limits::BLOCK_BYTES, v1::VolumePiece};
 use std::ops::Range;
 
-/// The skipped blocks of one volume. Each range is printed when it is complete, so memory stays bounded.
+/// Reports the blocks of one volume that were skipped. Each range is printed as soon as it is complete, so memory use
+/// stays bounded.
 #[derive(Debug, Default)]
 pub struct Skipped {
-    /// The last skipped range, not yet printed because the next piece of the volume may extend it.
+    /// The latest range of skipped blocks. It is not printed yet, because the next data received may extend it.
     open: Option<Range<u64>>,
     blocks: u64,
 }
@@ -23,8 +24,7 @@ impl Skipped {
         }
     }
 
-    /// Records a piece of the volume's content, and returns the range of damaged bytes that the piece terminates, if
-    /// any.
+    /// Records the next piece of the volume's content. If the piece ends a range of damaged bytes, returns that range.
     fn add(&mut self, piece: &VolumePiece) -> Option<Range<u64>> {
         if !piece.damaged {
             return self.open.take();
@@ -41,7 +41,7 @@ impl Skipped {
         }
     }
 
-    /// Prints the last damaged range and returns the number of skipped blocks.
+    /// Prints a warning for the damaged range not yet reported, if any, and returns the total number of skipped blocks.
     pub fn finish(self, volume: &str) -> u64 {
         if let Some(range) = &self.open {
             warning(&line(volume, range));

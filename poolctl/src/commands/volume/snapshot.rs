@@ -80,7 +80,8 @@ pub async fn run(command: SnapshotCommand, session: &mut Session) -> Result<(), 
     }
 }
 
-/// Rejects `VOLUME SNAPSHOT` as two arguments, because the bare snapshot name could match another volume's snapshot.
+/// Requires `VOLUME@SNAPSHOT` or an id for each of several snapshot arguments. Otherwise, in the typo `VOLUME
+/// SNAPSHOT`, the bare name could match another volume's snapshot.
 fn check_qualified(snapshots: &[String]) -> Result<(), Failure> {
     let is_whole = |text: &String| text.contains('@') || text.parse::<SnapshotId>().is_ok();
     match snapshots {
@@ -129,8 +130,7 @@ pub async fn revert(session: &mut Session, snapshot: String, detach: bool) -> Re
     end_of_change(session, task, &snapshot, "reverting to snapshot", detach).await
 }
 
-/// Waits for a snapshot operation and reports the result with the volume's name, which a bare snapshot name does not
-/// show.
+/// Waits for a snapshot operation and prints its result. The message names the volume, which the user may have omitted.
 async fn end_of_change(
     session: &mut Session,
     task: Task,

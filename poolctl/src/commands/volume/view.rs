@@ -57,7 +57,8 @@ fn health(volume: &v1::Volume) -> String {
     }
 }
 
-/// Returns the owner that has a volume open, or else the VM or snapshot that the volume belongs to.
+/// Returns the text that `poolctl` shows as a volume's owner: whatever has it open, or else the VM or snapshot that it
+/// belongs to.
 fn owner(volume: &v1::Volume) -> String {
     match (volume.owner.as_str(), volume.vm_state.as_str()) {
         ("", "") => volume.attached_to.clone(),

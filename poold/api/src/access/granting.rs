@@ -14,9 +14,9 @@ pub(super) const CALLS: &[&str] = &[
     "/pool.v1.UserService/CreateToken",
     "/pool.v1.UserService/Rotate",
     "/pool.v1.UserService/SetRole",
-    // `ChangeGuest` sets passwords and SSH keys in guests.
+    // `ChangeGuest` grants access too, because it sets passwords and SSH keys in guests.
     "/pool.v1.VmService/ChangeGuest",
-    // An NBD export grants access too, because NBD has no authentication.
+    // An NBD export grants access to the volume to any client, because NBD has no authentication.
     "/pool.v1.VolumeService/ServeNbd",
 ];
 

@@ -79,7 +79,7 @@ const PUBLIC: &[(&str, Methods)] = &[
     ("pool.v1.AlertService", &[("List", VIEW)]),
     ("pool.v1.LiveService", &[("Watch", VIEW)]),
     ("pool.v1.FiguresService", &[("History", VIEW)]),
-    // The login methods are open, because their caller is not authenticated yet.
+    // `Login` and `Continue` need no credentials, because their caller has not logged in yet.
     (
         "pool.v1.SessionService",
         &[("Login", OPEN), ("Continue", OPEN), ("Logout", VIEW), ("List", VIEW), ("End", VIEW)],
@@ -329,7 +329,7 @@ pub fn permits(access: Access, caller: Caller) -> bool {
 const DATA_CALLS: &[&str] = &[
     "/pool.v1.CheckService/Run",
     "/pool.v1.ImageService/Import",
-    // Creating a template is a data call, because the serving host inspects the VM's disk.
+    // Creating a template is listed because the serving host reads the VM's disk to inspect it.
     "/pool.v1.TemplateService/Create",
     "/pool.v1.TemplateService/Fetch",
     "/pool.v1.TemplateService/Import",
@@ -359,8 +359,8 @@ fn check<A>(
     let Some(access) = access_of(path) else {
         return Err(Status::unimplemented(format!("unknown method {path}")));
     };
-    // Check open calls too: otherwise a form on another site could log the browser into an attacker's account (login
-    // CSRF).
+    // Reject cross-origin requests even for calls that need no authentication. Otherwise a form on another site could
+    // log the browser into an attacker's account (login CSRF).
     if is_cross_origin(request.headers()) {
         let (message, remedy) =
             ("the request comes from another web site", "open the web console of this host itself");
@@ -418,7 +418,7 @@ fn check<A>(
         if caller == Caller::Host { Authenticated::Host } else { Authenticated::User(object.clone()) };
     request.extensions_mut().insert(holder);
     match caller {
-        // Don't recheck a host's access during its streams: other hosts refuse a removed host anyway, and Raft traffic
+        // Don't periodically re-authorize streams opened by hosts: a removed host is refused anyway, and Raft traffic
         // is heavy.
         Caller::Host => Ok(None),
         _ => Ok(StreamCredential::of(request.extensions()).map(|admitted| AuthorizedCall {
@@ -477,7 +477,7 @@ fn caller_of(state: &PoolState, name: &CertificateName, key_hash: &[u8; 32]) -> 
 /// The credential that opened a long-lived stream, kept so that it can be revalidated.
 #[derive(Debug, Clone)]
 pub enum StreamCredential {
-    /// A client certificate with this name and key.
+    /// A client certificate, identified by its name and the hash of its key.
     Certificate { name: CertificateName, key_hash: [u8; 32] },
     /// An access token or web session.
     Token(TokenId),
@@ -515,7 +515,7 @@ impl StreamCredential {
 #[derive(Debug, Clone)]
 struct AuthorizedCall {
     credential: StreamCredential,
-    /// The access that the call requires.
+    /// The access rights that the caller needs for this call.
     access: Access,
     /// The caller's name, for use in error messages.
     object: String,

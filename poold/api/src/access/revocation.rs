@@ -13,12 +13,12 @@ use tonic::codegen::http::HeaderMap;
 /// Interval at which the user of a stream is re-authorized.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How an HTTP body reports that it was ended by a revocation.
+/// How a streaming HTTP body is ended when the caller's access is revoked.
 #[derive(Debug, Clone, Copy)]
 enum Termination {
-    /// Send the status in the gRPC trailers, where clients read it. Used for responses.
+    /// End the body with the error status in the gRPC trailers, where clients read it. Used for response bodies.
     Trailers,
-    /// Fail the body, so that a service doesn't mistake a truncated request for a complete one.
+    /// End the body with an error, so that the service doesn't mistake a truncated request for a complete one.
     Error,
 }
 
@@ -27,7 +27,7 @@ pub fn answer(body: Body, look: impl FnMut() -> Result<(), Status> + Send + 'sta
     revocable(body, look, Termination::Trailers)
 }
 
-/// Wraps a request body so that the service reads an error once the access check `look` fails.
+/// Wraps a request body so that reading it returns an error once the access check passed as `look` fails.
 pub fn request(body: Body, look: impl FnMut() -> Result<(), Status> + Send + 'static) -> Body {
     revocable(body, look, Termination::Error)
 }
@@ -49,7 +49,7 @@ struct RevocableBody {
     look: Box<dyn FnMut() -> Result<(), Status> + Send>,
     due: Pin<Box<Sleep>>,
     farewell: Termination,
-    /// Whether the revocation of access has been reported, after which the body yields no more frames.
+    /// Whether this body has already reported that the caller's access was revoked; it then yields no more frames.
     is_over: bool,
 }
 

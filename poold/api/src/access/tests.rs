@@ -53,7 +53,8 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let access = access_of(&format!("/{service}/{method}")).unwrap();
         let may = |caller| permits(access, caller);
         let internal = UNIFORM.iter().any(|(name, _)| *name == service);
-        // A joining host has no certificate yet, and a browser has no credentials before its user logs in.
+        // These methods allow anonymous callers: a joining host has no certificate yet, and a browser has no
+        // credentials before login.
         let joins = ["PreflightJoin", "Join", "ReplaceKey", "Login", "Continue"].contains(&method.as_str());
         let name = format!("{service}/{method}");
         assert!(may(Host), "{name}");
@@ -146,7 +147,8 @@ fn a_deleted_user_and_a_replaced_key_are_void_at_once() {
     }));
     assert_eq!(caller_of(&made, &ann, &[1; 32]), Caller::User(Role::Operator));
     assert_eq!(caller_of(&made, &ann, &[2; 32]), Caller::Invalid);
-    // A user who is following a console stream.
+    // Simulate a long-running call by Ann, such as following a console; it must lose its authorization when she is
+    // demoted.
     let admitted = StreamCredential::Certificate { name: ann.clone(), key_hash: [1; 32] };
     let reader = AuthorizedCall {
         credential: admitted,
@@ -164,7 +166,8 @@ fn a_deleted_user_and_a_replaced_key_are_void_at_once() {
     assert!(!permits(Access::User(Role::Viewer), Caller::Invalid));
 }
 
-/// The role that the web console names on a disabled button must match the access table.
+/// For each API call, the role that the web console shows as required on a disabled button must match the API's access
+/// table.
 #[test]
 fn the_web_console_names_the_role_that_a_call_needs() {
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web/src")];
@@ -177,7 +180,8 @@ fn the_web_console_names_the_role_that_a_call_needs() {
                 continue;
             }
             let text = fs::read_to_string(&path).unwrap();
-            // Calls appear both in action definitions and as attributes of standalone buttons.
+            // Search for both forms in which the web console names an API call and its role: in an action definition,
+            // and as attributes of a button.
             for (call, role) in [("call: \"", "role: \""), ("call=\"", "needs=\"")] {
                 for part in text.split(call).skip(1) {
                     let (call, rest) = part.split_once('"').unwrap();

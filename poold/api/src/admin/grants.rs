@@ -11,10 +11,11 @@ use proto::TokenId;
 use proto::v1::{Grant, RevokeAccessTokenRequest, RevokeAccessTokenResponse};
 use tonic::Status;
 
-/// Remedy for a grant that exposed the CA key. Hosts and backups hold that key, which can sign any certificate.
+/// Advice shown when a revoked token was used to add a host or download a backup. Both hold the CA key, which can sign
+/// any certificate.
 const REPLACE_CA: &str = "replace the CA: `poolctl pool ca rotate`";
 
-/// Revokes a token, and lists its grants.
+/// Revokes an access token, and lists the access that was granted using it.
 ///
 /// # Errors
 /// The pool state can't be read, or the revocation is rejected.

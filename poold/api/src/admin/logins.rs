@@ -102,7 +102,7 @@ pub async fn hash_of(name: &str, password: String) -> Result<Option<Secret<Strin
     hash.map(|hash| Some(Secret(hash))).ok_or_else(|| Status::internal("the password can't be hashed"))
 }
 
-/// A TOTP secret, with the time step of the code that verified it.
+/// A TOTP secret, and the TOTP time step of the one-time code with which the secret was verified.
 pub type VerifiedTotp = (Option<Secret<Vec<u8>>>, u64);
 
 /// Verifies a code against a new TOTP secret. An empty secret removes the second factor.

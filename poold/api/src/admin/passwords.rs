@@ -24,7 +24,8 @@ static DUMMY_HASH: LazyLock<String> =
 /// Length of a TOTP time step in seconds.
 const STEP_S: u64 = 30;
 
-/// Number of adjacent time steps whose codes are also accepted, to allow for clock skew and slow typing.
+/// Number of TOTP time steps before and after the current one whose codes are also accepted, to allow for clock skew
+/// and slow typing.
 const STEPS_AROUND: u64 = 1;
 
 fn hash_now(password: &str, salt: [u8; 16]) -> Result<String, argon2::password_hash::Error> {
@@ -35,7 +36,8 @@ fn hash_now(password: &str, salt: [u8; 16]) -> Result<String, argon2::password_h
 /// Runs a password hash on the blocking pool, at most two at a time.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let place = HASHING.acquire().await.ok()?;
-    // Move the permit into the blocking task, which keeps running even if the caller is cancelled.
+    // Move the semaphore permit into the blocking task, so that it stays held while the hash runs, even if the caller
+    // is cancelled.
     let kept = move || {
         let done = work();
         drop(place);
@@ -74,7 +76,8 @@ fn code_of(secret: &[u8], step: u64) -> u32 {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
     let tag = hmac::sign(&key, &step.to_be_bytes());
     let tag = tag.as_ref();
-    // Dynamic truncation: the last four bits give the offset of the number, which always lies within the 20 bytes.
+    // Dynamic truncation (RFC 4226): the last four bits of the HMAC give the offset of a 4-byte number, which always
+    // lies within its 20 bytes.
     let start = usize::from(tag[tag.len() - 1] & 0xf);
     let number = tag[start..start + 4].iter().fold(0_u32, |number, byte| (number << 8) | u32::from(*byte));
     (number & 0x7fff_ffff) % 1_000_000
@@ -109,7 +112,7 @@ mod tests {
         let free = begun.await.unwrap();
         caller.abort();
         assert!(caller.await.unwrap_err().is_cancelled());
-        // Other tests take password hashing permits too, so check only that this task keeps holding its own.
+        // Other tests also take password hashing permits, so check only that the blocking work still holds its permit.
         assert!(free < 2 && HASHING.available_permits() < 2);
         drop(end);
     }

@@ -183,7 +183,8 @@ impl PoolService for PoolApi {
     async fn backup(&self, request: Request<v1::BackupRequest>) -> Result<Response<BackupStream>, Status> {
         let principal = require_user(&request)?;
         let mut state = self.read().await?;
-        // Record the backup, so that revoking the token can report that the CA key has left the pool.
+        // A backup contains the CA key. Record the backup, so that revoking the caller's token can warn that the key
+        // has left the pool.
         if state.has_feature(Feature::TokenOrigins) && !state.origins_of(&principal.to_string()).is_empty() {
             (_, state) = self.change(&principal, None, Govern::RecordBackup.into()).await?;
         }
@@ -235,8 +236,8 @@ impl PoolService for PoolApi {
         let principal = require_user(&request)?;
         let meta = request.into_inner().meta;
         let state = self.read().await?;
-        // Don't propose a retried request again: the new CA is generated here, so the command would differ from the
-        // first.
+        // Answer a retried request without a new proposal: each attempt generates a new CA, so its command would differ
+        // from the original.
         if views::answered(&state, meta.as_ref()).is_some() {
             return Ok(Response::new(self.pool(&state)));
         }

@@ -26,7 +26,7 @@ pub const WRONG_MAX: usize = 5;
 /// A sliding-window rate limiter that counts recent attempts per key.
 #[derive(Debug)]
 pub struct Attempts<K> {
-    /// Maximum number of attempts per key within `time`.
+    /// Maximum number of attempts per key within the sliding window of length `time`.
     max: usize,
     time: Duration,
     of: Mutex<HashMap<K, Vec<Instant>>>,
@@ -45,7 +45,7 @@ impl<K: Hash + Eq + Clone> Attempts<K> {
         Self { max, time, of: Mutex::default() }
     }
 
-    /// Returns whether another attempt is allowed for the key, and counts it if so.
+    /// Returns whether `who` is still within the rate limit, and if so counts this attempt.
     pub fn may_try(&self, who: &K, now: Instant) -> bool {
         let mut of = self.of.lock().unwrap_or_else(PoisonError::into_inner);
         of.retain(|_, times| {
@@ -73,7 +73,7 @@ impl<K: Hash + Eq + Clone> Attempts<K> {
         first.map_or(Duration::ZERO, |first| self.time.saturating_sub(now.duration_since(*first)))
     }
 
-    /// Removes the last attempt of `who` from the rate limit's count, because it succeeded.
+    /// Stops counting the last attempt of `who` against the rate limit. Call it when that attempt succeeded.
     pub fn was_right(&self, who: &K) {
         if let Some(times) = self.of.lock().unwrap_or_else(PoisonError::into_inner).get_mut(who) {
             times.pop();

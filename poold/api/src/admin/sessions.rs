@@ -55,10 +55,12 @@ impl SessionApi {
         }
     }
 
-    /// Opens a session for a user whose credentials were verified against the login `shown`.
+    /// Opens a session for a user who has just logged in. `shown` holds the stored credentials that the login was
+    /// verified against.
     ///
     /// # Errors
-    /// The user's credentials have changed since, the code was already used, or the change can't be committed.
+    /// The user's credentials have changed since they were verified, the one-time code was already used, or the session
+    /// can't be committed.
     pub async fn open(
         &self,
         name: &str,
@@ -79,8 +81,8 @@ impl SessionApi {
         })?;
         let Outcome::Token(id) = outcome else { return Err(views::unexpected(outcome)) };
         let session = state.access_tokens.get(&id).ok_or_else(access::session_ended)?;
-        // Recheck the credentials: a password change ends only existing sessions, and this one may have been opened
-        // just afterwards with the old password.
+        // Recheck the credentials now that the session exists. A password change ends only existing sessions, so it
+        // would miss one that was verified with the old password but opened just after the change.
         let present = state.user(name).ok().and_then(|user| user.login);
         if present.is_none_or(|present| credentials(&present) != credentials(shown)) {
             let command = Command::Govern(Govern::DeleteAccessToken { token: id });
@@ -165,7 +167,7 @@ fn view(session: &AccessToken, current: Option<TokenId>) -> Session {
     }
 }
 
-/// Builds a response that sets the session's cookie.
+/// Builds an API response that describes a web session and sets its cookie.
 fn with_cookie(
     state: &PoolState,
     session: &AccessToken,
@@ -208,7 +210,8 @@ impl SessionService for SessionApi {
             origin_of(request.remote_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |from| from.ip()));
         let headers = request.metadata().clone().into_headers();
         let LoginRequest { user: name, password, code } = request.into_inner();
-        // Reject malformed input early, so that it costs no memory or time and isn't echoed back.
+        // Reject an invalid user name or an oversized password first, so that it costs no memory or time and isn't
+        // echoed back.
         if !is_valid_name(&name) || password.len() > PASSWORD_BYTES_MAX {
             return Err(failed("?"));
         }
@@ -256,8 +259,8 @@ impl SessionService for SessionApi {
             session_of_pass(&state, &request.get_ref().pass, now_ms).ok_or_else(access::session_ended)?;
         let headers = request.metadata().clone().into_headers();
         let is_known = session_in(&headers, &state, now_ms).is_some_and(|known| known.id == session.id);
-        // An attacker can send a link that carries a session pass, so switch the browser to another session only after
-        // the user confirms.
+        // Switch the browser to another session only after the user confirms, because an attacker could send a link
+        // that carries a failover pass for the attacker's session.
         if is_known {
             return with_cookie(&state, session, &headers);
         }

@@ -125,7 +125,7 @@ impl UserService for UserApi {
         let CreateUserRequest { meta, name, role: word, public_key } = request.into_inner();
         let state = self.context.read().await?;
         if !is_valid_name(&name) {
-            // Truncate the name, since an error response can't hold arbitrarily long input.
+            // Truncate the invalid name before quoting it in the error, since an error response has a limited size.
             let name = name.chars().take(NAME_BYTES_MAX + 1).collect();
             return views::found(Err(Rejection::BadName { name }));
         }

@@ -35,7 +35,8 @@ pub async fn log(supervisor: &Supervisor, vm: VmId) -> Result<AgentConsole, Stat
         offset = piece.offset + piece.data.len() as u64;
         let ended = piece.data.is_empty();
         match &mut log {
-            // After a gap, start over: the ring buffer has overwritten output since the previous read.
+            // Append contiguous output. After a gap, discard what was read so far: the ring buffer has overwritten the
+            // output in between.
             Some(log) if log.offset + log.data.len() as u64 == piece.offset => log.data.extend(piece.data),
             _ => log = Some(piece),
         }
@@ -135,7 +136,8 @@ pub async fn change_guest(
 ) -> Result<(), Status> {
     let changed = machine_of(supervisor, vm)?.change_guest(request).await;
     changed.map(drop).map_err(|error| match error {
-        // A refusal's message already tells the operator what to do, so pass it on unchanged.
+        // If the VM process refused the change, pass its message on unchanged, since it already tells the operator what
+        // to do.
         MachineError::Refused { cause, .. } => Status::failed_precondition(cause),
         error @ MachineError::TooOld { .. } => Status::failed_precondition(error.to_string()),
         error => Status::unavailable(error.to_string()),
@@ -154,7 +156,7 @@ pub fn process_of(supervisor: &Supervisor, vm: VmId) -> Result<ProcessView, Stat
     let is_incoming = |process: &ProcessView| {
         process.status.as_ref().is_some_and(|status| status.state == ProcessState::Incoming)
     };
-    // Pick the process with the highest epoch, but a migration target only if the VM has no other process.
+    // Pick the process with the highest epoch, skipping a migration target unless the VM has no other process.
     let chosen = processes.iter().rev().find(|process| !is_incoming(process)).or(processes.last());
     chosen.cloned().ok_or_else(|| Status::failed_precondition(format!("{vm} has no process on this host")))
 }

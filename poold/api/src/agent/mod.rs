@@ -59,7 +59,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Creates the client for use on host `me`.
+    /// Creates the client through which the daemon on host `me` calls the agent service of any host.
     pub fn new(me: HostId, clients: HostClients, supervisor: Supervisor, facts: LocalFacts) -> Self {
         Self { me, clients, supervisor, facts }
     }

@@ -20,7 +20,7 @@ impl LocalFacts {
         let server = self
             .store(store)
             .ok_or_else(|| Status::not_found(format!("{store} is not served by this host")))?;
-        // Use the blocking pool, since block maps may have to be read from disk.
+        // Run on a blocking thread, since describing the replica may read block maps from disk.
         let described = tokio::task::spawn_blocking(move || describe(&server, &request)).await;
         let described = described.map_err(|error| Status::internal(error.to_string()))?;
         described.map_err(|error| Status::internal(format!("the replica can't be read: {error}")))
@@ -31,7 +31,8 @@ fn describe(server: &ReplicaServer, request: &AgentCopyRequest) -> io::Result<Ag
     let volume = VolumeId(request.volume_id);
     let incarnation = server.incarnation().0;
     let Some(copy) = server.describe_replica(volume)? else {
-        // Report the promised epoch too: a store may have accepted an owner's epoch without holding any data.
+        // The store has no replica of the volume. Still report its promised epoch, since it may have accepted an owner
+        // without storing any data.
         let promised = server.reach(volume).map_or(0, |reach| reach.promised.0);
         return Ok(AgentCopy { state: "none".to_owned(), incarnation, promised, ..AgentCopy::default() });
     };

@@ -40,7 +40,7 @@ pub struct AgentApi {
 }
 
 impl AgentApi {
-    /// Creates the service for host `me`.
+    /// Creates the agent gRPC service of host `me`.
     pub fn new(
         me: HostId,
         supervisor: Supervisor,
@@ -116,7 +116,7 @@ impl AgentService for AgentApi {
         request: Request<Streaming<AgentImageChunk>>,
     ) -> Result<Response<AgentImageAck>, Status> {
         require_host(&request)?;
-        // The semaphore is never closed, so acquiring a permit can wait but can't fail.
+        // Limit the number of images received at once. Acquiring can't fail, because the semaphore is never closed.
         let _permit = self.receiving.acquire().await.map_err(|error| Status::internal(error.to_string()))?;
         let size_bytes = images::receive(&self.images, self.me, request.into_inner())
             .await

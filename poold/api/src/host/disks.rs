@@ -41,7 +41,7 @@ impl DiskApi {
             let disk = state.store(id);
             disk.is_none_or(|disk| disk.incarnation().is_some() || disk.problem().is_some())
         };
-        // On timeout, return the disk in its current state.
+        // Ignore a timeout, and describe the disk in whatever state it has reached.
         let _ = tokio::time::timeout(SERVES_TIMEOUT, states.wait_for(is_settled)).await;
         self.describe(&self.context.consensus.local(), id).await
     }
@@ -103,7 +103,7 @@ fn disk_of(outcome: Outcome) -> Result<StoreId, Status> {
     }
 }
 
-/// Maps the error of a host that did not prepare a disk. A bare connection error is replaced by one that names the host
+/// Converts the error from asking a host to prepare a disk. A connection error is replaced by one that names the host
 /// and a remedy.
 fn refusal(host: &str, status: Status) -> Status {
     if status.code() != Code::Unavailable {
@@ -124,7 +124,7 @@ impl DiskService for DiskApi {
         let counts = state.replica_counts();
         let mut stores: Vec<_> =
             state.stores().filter(|store| host.is_none_or(|host| store.host.id == host)).collect();
-        // Sort the disks by host, which is also the first part of their names.
+        // Sort the disks by host, since a disk's name starts with its host's name.
         stores.sort_by_key(|store| (store.host.id, store.id()));
         let disks = stores.into_iter().map(|store| {
             let replicas = counts.get(&store.id()).copied().unwrap_or(0);
@@ -154,7 +154,8 @@ impl DiskService for DiskApi {
         }
         let host = views::found(state.resolve_host(&host))?.id;
         let command = DiskCommand::AddDisk { host, path: path.clone() };
-        // Run the state's checks first, so that the host creates no directory for a command that would be rejected.
+        // Validate the command against the pool state first, so that the host creates no disk directory for a command
+        // that would be rejected.
         views::found(state.check_level(&Command::Disk(command.clone())))?;
         views::found(state.check_disk_path(host, &path))?;
         let prepared =
@@ -195,13 +196,14 @@ impl DiskService for DiskApi {
         let folder = AgentDiskRequest { path: disk.path.clone(), store_id: disk.id.0, allow_volatile };
         let prepared = self.agents.prepare_disk(disk.host, folder).await;
         prepared.map_err(|status| refusal(&store.host.name, status))?;
-        // Wait until the disk's host has opened the new store; it retries every few seconds.
+        // Wait until the disk's host has opened the replacement block store, which that host attempts every few
+        // seconds.
         let (id, old) = (disk.id, disk.incarnation.clone());
         let mut states = self.context.consensus.watch();
         let is_replaced = |state: &Arc<PoolState>| {
             state.disks.get(&id).is_none_or(|disk| disk.problem.is_none() && disk.incarnation != old)
         };
-        // Ignore a timeout: the response then describes the disk in its current state.
+        // Ignore a timeout: the response then shows the disk's current state, even if the new store is not open yet.
         let _ = tokio::time::timeout(2 * SERVES_TIMEOUT, states.wait_for(is_replaced)).await;
         let state = self.context.consensus.local();
         Ok(Response::new(self.describe(&state, id).await?))

@@ -44,7 +44,7 @@ pub struct HostApi {
 }
 
 impl HostApi {
-    /// Creates the service. `leader` provides the lease ages while this host is leader.
+    /// Creates the gRPC service for hosts. While this host is leader, `leader` provides the age of each host's lease.
     #[must_use]
     pub fn new(consensus: Consensus, leader: LeaderHandle, agents: Option<Agents>) -> Self {
         Self { views: HostViews::new(consensus.clone(), leader), consensus, agents }
@@ -144,7 +144,7 @@ impl HostApi {
     }
 }
 
-/// Adds the values that only each host itself knows. Hosts that are not up are not queried.
+/// Queries each host that is up for its own metrics, and adds them to its entry in `hosts`.
 async fn add_own_reports(agents: Option<&Agents>, hosts: &mut [v1::Host]) {
     let Some(agents) = agents else { return };
     let down = [HostState::Joining, HostState::Lost, HostState::Removed].map(HostState::as_str);
@@ -204,7 +204,7 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     }
     match request.address.parse::<SocketAddr>() {
         Err(_) => problems.push(format!("`{}` is not an address of the form IP:PORT", request.address)),
-        // Check for a loopback address here too, because joining hosts of older versions don't check it themselves.
+        // Repeat the joining host's own check for a loopback listen address, because older versions don't perform it.
         Ok(address) => {
             let lonely = loopback_problem(address, state.members().map(|host| host.address.as_str()));
             let is_new = |problem: &String| problems.iter().all(|other| !other.starts_with(problem.as_str()));
@@ -218,10 +218,10 @@ fn problems(state: &PoolState, request: &v1::JoinRequest, join: &JoinHost) -> v1
     v1::PreflightResponse { problems, token_refused, peers: Vec::new() }
 }
 
-/// Refuses a drain immediately if some VMs could not leave the host, instead of waiting for them. A drain that has
-/// already begun is left to its task.
+/// Refuses to drain a host if some of its VMs could not leave it, so that the drain doesn't wait for them. Skips the
+/// check if the drain has already begun.
 fn check_drain(state: &PoolState, host: &str, meta: Option<&v1::RequestMeta>) -> Result<(), Status> {
-    // Accept an unknown host here; the caller's own lookup reports it.
+    // Don't fail for an unknown host here; the caller resolves the name again and reports that error.
     let Ok(host) = state.resolve_host(host) else { return Ok(()) };
     let has_begun =
         matches!(host.duty, HostMaintenance::Draining { .. }) || views::answered(state, meta).is_some();
@@ -349,7 +349,8 @@ impl HostService for HostApi {
         let join = Self::join_command(&request)?;
         let state = self.read().await?;
         let mut found = problems(&state, &request, &join);
-        // Probe only for callers with a valid token, since this host sends packets to the address in the request.
+        // Test reachability only if the join token is valid, since the test sends packets to an address that the caller
+        // chose.
         if found.problems.is_empty() {
             let to_it = async {
                 if !request.answers {
@@ -417,15 +418,15 @@ impl HostService for HostApi {
             Some(host) => host,
             None => state.resolve_host(&request.host).map_err(|rejection| status::rejected(&rejection))?.id,
         };
-        // A host that joined but never served is not down and holds no data, so it needs no confirmation that it is
-        // dead.
+        // A host that is still in the `Joining` state is not down and holds no data, so a forced removal need not
+        // confirm it dead.
         let never_served = state.host(host).is_ok_and(|host| host.state == HostState::Joining);
         let mode = match request.force && !never_served {
             true => RemoveMode::ConfirmDead,
             false => RemoveMode::Drained,
         };
         let command = Command::Host(HostCommand::RemoveHost { host, mode });
-        // Use this host's local state, because the removed host may be the leader.
+        // Build the response from this host's local pool state, because the removed host may have been the leader.
         let (_, state) = crate::change(&self.consensus, &principal, request.meta.as_ref(), command).await?;
         let removed = state.host(host).map_err(|rejection| status::rejected(&rejection))?;
         Ok(Response::new(self.views.one(&state, removed)))
@@ -508,7 +509,8 @@ impl HostService for HostApi {
         request: Request<v1::ListHostsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         require_user(&request)?;
-        // Record the age of the state for the response header.
+        // Call `fresh` only for its side effect: it records the pool state's age, which is reported in a response
+        // header.
         self.consensus.fresh().await;
         let views = self.views.clone();
         let lists = WatchStream::new(self.consensus.watch()).map(move |state| views.list(&state));

@@ -31,21 +31,22 @@ use tokio::sync::watch;
 /// Minimum interval between two rebuilds of the live view's rows.
 const ROWS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Interval between rounds of host queries. Migration progress is queried in every round.
+/// Interval at which the live view polls the hosts. Each polling round queries migration progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Host metrics are queried once in this many polling rounds; hosts sample them every 5 s.
 const METRICS_ROUNDS: u32 = 5;
 
-/// Number of polling rounds between queries of volume and guest facts, while data is being copied and when idle.
+/// Number of polling rounds between queries of volume and guest status. The first value applies while data is being
+/// copied, the second when the pool is idle.
 const FACTS_ROUNDS_BUSY: u32 = 2;
 const FACTS_ROUNDS_IDLE: u32 = 10;
 
 /// How long finished tasks and migrations remain in the live view.
 const ENDED_MS: u64 = 10 * 60_000;
 
-/// Significant bits kept of a volume's used space: more than the web console shows, but few enough that not every write
-/// changes the row.
+/// Number of significant bits to which a volume's used space is rounded in the live view. This is more precise than the
+/// web console shows, but coarse enough that most writes cause no update.
 const USED_BITS: u32 = 10;
 
 /// The latest facts, metrics and migration progress polled from the hosts.
@@ -57,7 +58,7 @@ struct PolledData {
     records: Arc<BTreeMap<u64, MigrationRecord>>,
 }
 
-/// Builds and publishes the rows of the live view. Clones share the rows.
+/// Builds and publishes the table rows of the live view. All clones of a `Board` share the same rows.
 #[derive(Clone)]
 pub struct Board {
     shared: Arc<Shared>,
@@ -67,14 +68,14 @@ struct Shared {
     context: NodeContext,
     agents: Agents,
     hosts: HostViews,
-    /// The current rows; `None` until the first set is built.
+    /// The current rows of the live view; `None` until they have been built for the first time.
     rows: watch::Sender<Option<Arc<Rows>>>,
-    /// Whether the task that builds the rows is running.
+    /// Whether the background task that keeps `rows` up to date is running.
     is_running: Mutex<bool>,
 }
 
 impl Board {
-    /// Creates the source of live updates, initially idle and without watchers.
+    /// Creates the shared builder of the web console's live view. It stays idle until a client watches it.
     #[must_use]
     pub fn new(context: NodeContext, agents: Agents, leader: LeaderHandle) -> Self {
         let hosts = HostViews::new(context.consensus.clone(), leader);
@@ -82,7 +83,7 @@ impl Board {
         Self { shared: Arc::new(Shared { context, agents, hosts, rows, is_running: is_at_work }) }
     }
 
-    /// Subscribes to the rows, and starts the task that builds them if it is not running.
+    /// Subscribes to the rows of the live view, and starts the task that builds them if it is not running.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Option<Arc<Rows>>> {
         let mut rows = self.shared.rows.subscribe();
@@ -138,7 +139,7 @@ impl Shared {
         for round in 0_u32.. {
             rounds.tick().await;
             let state = self.context.consensus.local();
-            // Without quorum the host states are stale, so query every member.
+            // Normally poll only hosts that are up. Without quorum that information is stale, so poll every member.
             let is_cut_off = !self.context.consensus.is_in_contact();
             let hosts = || state.members().filter(|host| is_cut_off || host.is_up()).map(|host| host.id);
             let facts_rounds = if is_busy(&state) { FACTS_ROUNDS_BUSY } else { FACTS_ROUNDS_IDLE };

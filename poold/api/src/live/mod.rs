@@ -28,7 +28,8 @@ use tonic::{Request, Response, Status};
 /// Heartbeat interval of a stream. A client that misses several heartbeats fails over to another host.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// Interval at which a browser gets a new failover pass for other hosts; each pass is valid for three intervals.
+/// Interval at which a browser gets a new failover pass, the credential with which it can switch to another host. Each
+/// pass is valid for three intervals.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// gRPC service `LiveService`.
@@ -44,7 +45,7 @@ impl LiveApi {
     }
 }
 
-/// The state of one client's live stream.
+/// The server's state for one client's stream of live view updates.
 struct Watcher {
     context: NodeContext,
     caller: Option<StreamCredential>,
@@ -82,7 +83,7 @@ impl Watcher {
         self.queue.pop_front().map(|update| Ok(self.with_head(LiveUpdate { pass, ..update })))
     }
 
-    /// Returns a pass with which the browser can continue its session on another host, or an empty string if none is
+    /// Returns a failover pass, with which the browser can continue its session on another host. Empty if no new one is
     /// due.
     fn pass(&mut self, state: &PoolState) -> String {
         let Some(StreamCredential::Token(id)) = &self.caller else { return String::new() };

@@ -13,13 +13,13 @@ pub type Table<T> = BTreeMap<u64, Arc<T>>;
 /// early.
 const ROWS_MAX: usize = 2_000;
 
-/// Number of recent events sent at the start of a stream.
+/// Number of recent pool events that a client receives when it opens the live view's stream.
 const EVENTS_FIRST: usize = 50;
 
 /// A point-in-time copy of all rows that the live view shows.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// The pool state from which this snapshot of the live view was built.
+    /// The pool state from which these rows were built.
     pub state: Arc<PoolState>,
     /// Names of the hosts that don't answer; filled only while this host has no quorum.
     pub missing_hosts: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Rows {
     pub figures: Arc<Vec<VmFigures>>,
 }
 
-/// Returns the previous `Arc` if its value equals `now`, and a new one otherwise.
+/// Returns a clone of `before` if its value equals `now`; otherwise wraps `now` in a new `Arc`.
 pub fn reuse_if_equal<T: PartialEq>(now: T, before: Option<&Arc<T>>) -> Arc<T> {
     before.filter(|before| ***before == now).cloned().unwrap_or_else(|| Arc::new(now))
 }
@@ -101,7 +101,7 @@ pub fn updates(now: &Rows, before: Option<&Rows>) -> Vec<LiveUpdate> {
     if update == LiveUpdate::default() { Vec::new() } else { in_pieces(update) }
 }
 
-/// Splits an update into messages of bounded size.
+/// Splits a `LiveUpdate` into several messages, each with a bounded number of VMs and volumes.
 fn in_pieces(mut piece: LiveUpdate) -> Vec<LiveUpdate> {
     let (mut vms, mut volumes) = (std::mem::take(&mut piece.vms), std::mem::take(&mut piece.volumes));
     let mut all = Vec::new();
@@ -117,7 +117,7 @@ fn in_pieces(mut piece: LiveUpdate) -> Vec<LiveUpdate> {
     }
 }
 
-/// Removes and returns up to `ROWS_MAX` rows from the front.
+/// Removes and returns the first `ROWS_MAX` elements of `rows`, or all if there are fewer.
 fn first<T>(rows: &mut Vec<T>) -> Vec<T> {
     let rest = rows.split_off(rows.len().min(ROWS_MAX));
     std::mem::replace(rows, rest)
@@ -149,7 +149,7 @@ mod tests {
         let same = rows(vec![vm(1, "running"), vm(2, "running")], Some(&first));
         assert_eq!(updates(&same, Some(&first)), []);
         let next = rows(vec![vm(1, "paused"), vm(3, "starting")], Some(&same));
-        // A client gets the same update whether or not it saw the intermediate, unchanged rows.
+        // The update must be the same relative to `first` and to `same`, which holds identical rows.
         for before in [&first, &same] {
             let told = updates(&next, Some(before));
             assert_eq!(told[0].vms.iter().map(|vm| vm.id).collect::<Vec<_>>(), [1, 3]);

@@ -82,7 +82,7 @@ fn page(path: &str, sources: &Sources, refusals: &Mutex<Refusals>) -> Option<(St
     }
 }
 
-/// Serves one request, with the response that `page` returns for its path.
+/// Serves one HTTP request on `stream`. `page` maps the request's path to the response's status and body.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     page: impl Fn(&str) -> Option<(StatusCode, String)>,
@@ -90,7 +90,8 @@ async fn exchange(
     let service =
         service_fn(|request: Request<Incoming>| ready(Ok::<_, Infallible>(answer(&request, &page))));
     let mut server = http1::Builder::new();
-    // Some clients half-close right after sending the request. The connection timeout also covers reading the head.
+    // Allow half-close, which some clients do right after sending the request. No header read timeout is needed,
+    // because the connection's timeout covers it.
     server.keep_alive(false).half_close(true).header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     server.serve_connection(TokioIo::new(stream), service).await
 }

@@ -24,7 +24,7 @@ pub struct Sources {
     pub context: NodeContext,
     /// The supervisor of this host's VM processes.
     pub supervisor: Supervisor,
-    /// Source of the volume details that only this host knows.
+    /// Provides the volume statistics that are local to this host and not in the pool state.
     pub facts: LocalFacts,
 }
 

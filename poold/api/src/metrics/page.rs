@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-/// A Prometheus text page under construction.
+/// Builder for a page of metrics in the Prometheus text format.
 #[derive(Default)]
 pub(super) struct Page(String);
 

@@ -20,7 +20,7 @@ pub struct Observation {
     pub term: u64,
     pub vm_processes: usize,
     pub resident_bytes: u64,
-    /// Information about volumes that only this host has.
+    /// Status of this host's volumes and replicas that is not in the pool state.
     pub facts: AgentFacts,
     /// Number of NBD clients on this host, and number of refused NBD connections.
     pub nbd: (u64, u64),
@@ -183,7 +183,7 @@ fn work(page: &mut Page, state: &PoolState) {
     let sent = records().map(|record| record.bytes_sent).sum();
     page.gauge("pool_migration_sent_bytes", "Bytes sent by the migrations in the pool's history.", sent);
     let worst = records().map(|record| record.blackout_ms).fold(0.0, f64::max);
-    // Truncating to microseconds loses nothing, since the measurement is coarser.
+    // Truncating the downtime to whole microseconds loses nothing, since it is measured more coarsely than that.
     page.gauge(
         "pool_migration_blackout_max_us",
         "Longest downtime of the migrations in the pool's history.",

@@ -9,7 +9,7 @@ use proto::{
 };
 use storage::owner::LATENCY_US;
 
-/// The label of an I/O operation type, and the accessor for its counters.
+/// The Prometheus label value of one kind of I/O operation, and the function that selects its counters.
 type Kind = (&'static str, fn(&IoStats) -> Option<&IoCounts>);
 
 const KINDS: [Kind; 4] = [

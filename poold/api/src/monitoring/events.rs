@@ -13,7 +13,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Events queued for a slow watcher; later ones stay in the pool state's event log.
+/// Maximum number of events queued for a slow client of the event stream; later ones wait in the pool state's event
+/// log.
 const QUEUED_EVENTS: usize = 64;
 
 /// gRPC service `EventService`.
@@ -62,7 +63,7 @@ async fn watch(context: NodeContext, mut next: u64, sender: mpsc::Sender<Result<
     let mut changes = context.consensus.watch();
     loop {
         let state = changes.borrow_and_update().clone();
-        // Send nothing until this host's state has reached the requested revision.
+        // Send nothing until this host's pool state has reached revision `next`.
         if state.revision >= next {
             match events_since(&state, next) {
                 Ok(events) => {
@@ -97,7 +98,8 @@ impl EventService for EventApi {
     ) -> Result<Response<Self::WatchStream>, Status> {
         require_user(&request)?;
         let from = request.get_ref().from_revision;
-        // Record the age of the state for the response: a host without quorum gets no new events.
+        // Called only so that the response reports how stale this host's state is: a host without quorum gets no new
+        // events.
         self.context.fresh().await;
         let (sender, receiver) = mpsc::channel(QUEUED_EVENTS);
         tokio::spawn(watch(self.context.clone(), from, sender));

@@ -28,7 +28,7 @@ const QUEUED_UPDATES: usize = 4;
 /// Interval for polling the host that executes a watched task for its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// gRPC service `TaskService`.
+/// gRPC service `TaskService`: the API for the pool's long-running operations.
 pub struct TaskApi {
     context: NodeContext,
     agents: Agents,
@@ -49,7 +49,7 @@ async fn watch(
     let mut changes = context.consensus.watch();
     let mut last = None;
     let mut facts = Facts::default();
-    // Delay the first query: most tasks end sooner and shouldn't wait for a host's answer.
+    // Delay the first progress query to the hosts: most tasks end before it is due, and shouldn't wait for a reply.
     let mut next_question = Instant::now() + PROGRESS_INTERVAL;
     loop {
         let state = changes.borrow_and_update().clone();
@@ -119,7 +119,8 @@ impl TaskService for TaskApi {
     async fn watch(&self, request: Request<TaskRef>) -> Result<Response<Self::WatchStream>, Status> {
         require_user(&request)?;
         let task = TaskId(request.get_ref().id);
-        // Look up the task in an up-to-date pool state, since another host may have created it just now.
+        // Check that the task exists, using an up-to-date pool state, since it may have been created through another
+        // host a moment ago.
         views::found(self.context.fresh().await.task(task))?;
         let (sender, receiver) = mpsc::channel(QUEUED_UPDATES);
         tokio::spawn(watch((self.context.clone(), self.agents.clone()), task, sender));

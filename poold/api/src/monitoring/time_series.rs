@@ -23,7 +23,7 @@ const POINTS_MAX: u64 = 720;
 /// The hosts' sampling interval, and thus the smallest step of a time series.
 const STEP_MS_MIN: u64 = 5_000;
 
-/// Time span returned if the request gives no start time.
+/// Default time span of a metrics query that gives no start time, in milliseconds.
 const HOUR_MS: u64 = 60 * 60_000;
 
 /// gRPC service `FiguresService`.
@@ -39,7 +39,8 @@ impl TimeSeriesApi {
     }
 }
 
-/// Resolves the object of a request to a VM ID (0 for a host), the hosts that may have its metrics, and its full name.
+/// Resolves `object`, which is `vm NAME` or `host NAME`. Returns the VM's ID (0 for a host), the hosts that may hold
+/// the object's metrics, and the object's full name.
 fn subject(state: &PoolState, object: &str) -> Result<(u64, Vec<HostId>, String), Status> {
     match object.split_once(' ') {
         Some(("vm", name)) => {
@@ -61,7 +62,8 @@ fn subject(state: &PoolState, object: &str) -> Result<(u64, Vec<HostId>, String)
     }
 }
 
-/// Returns the step between points: the requested one, widened if the response would exceed `POINTS_MAX` points.
+/// Returns the time step between the points of a metrics time series: `wanted_ms`, widened if the response would exceed
+/// `POINTS_MAX` points.
 fn step_of(wanted_ms: u64, span_ms: u64) -> u64 {
     let least_ms = span_ms.div_ceil(POINTS_MAX).max(STEP_MS_MIN);
     wanted_ms.max(least_ms).div_ceil(STEP_MS_MIN) * STEP_MS_MIN

@@ -54,7 +54,8 @@ fn rule(word: &str, delay_s: Option<u32>) -> Result<GroupRule, Status> {
     Ok(rule)
 }
 
-/// Returns a group's rule after an update, or `None` if the update changes neither rule nor delay.
+/// Returns the rule that a VM group has after its rule name is set to `word` and its start delay to `delay_s`. Returns
+/// `None` if neither is given.
 fn new_rule(
     present: GroupRule,
     word: Option<&str>,

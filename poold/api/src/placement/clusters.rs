@@ -19,7 +19,7 @@ use proto::{
 };
 use tonic::{Request, Response, Status};
 
-/// gRPC service `ClusterService`.
+/// gRPC service `ClusterService`: manages clusters, the sets of hosts that share a CPU profile.
 pub struct ClusterApi {
     context: NodeContext,
 }

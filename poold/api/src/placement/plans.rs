@@ -72,7 +72,7 @@ pub fn new_vm(state: &PoolState, mut request: PlanCreateVmRequest) -> CreateVmPl
     }
     let mut blockers: Vec<Status> = rehearse(state, &request).err().into_iter().collect();
     let mut plan = CreateVmPlan::default();
-    // Rate the candidate hosts even if something blocks the VM's creation, such as a duplicate name.
+    // Evaluate the candidate hosts even if the VM can't be created, for example because its name is taken.
     if let Ok((spec, disks)) = planned_spec(state, &request) {
         let spec = VmSpec { disks: disks.into_iter().chain(spec.disks.iter().copied()).collect(), ..spec };
         let vm = Vm::unused(VmId(state.revision + 1), &request.name, spec);
@@ -98,7 +98,7 @@ fn blocker(status: &Status) -> PlanBlocker {
     PlanBlocker { message: status.message().to_owned(), detail: ErrorDetail::decode(status.details()).ok() }
 }
 
-/// Applies the commands that would create and start the VM to a copy of the state.
+/// Dry-runs the creation and start of a VM on a copy of the pool state.
 fn rehearse(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(), Status> {
     let refused = |refusal| rejected(&refusal);
     if !request.template.is_empty() {
@@ -127,7 +127,8 @@ fn from_template(request: &PlanCreateVmRequest) -> CreateVmFromTemplateRequest {
     }
 }
 
-/// Returns the planned VM's spec and its template's disks, whose replica hosts are preferred for its placement.
+/// Returns the spec of the VM to be planned, and the disks of its template. Placement prefers hosts with replicas of
+/// those disks.
 fn planned_spec(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
     if request.template.is_empty() {
         return Ok((without_template(state, request)?, Vec::new()));

@@ -44,10 +44,10 @@ fn enrich(headers: &mut HeaderMap) {
         return;
     };
     let detail = match status.details() {
-        // Add a detail if there is none, so that clients can rely on finding one in every error.
+        // Create an `ErrorDetail` if the status has none, so that clients can rely on finding one in every error.
         [] => ErrorDetail { reason: code_name(status.code()), ..ErrorDetail::default() }.encode_to_vec(),
         detail if ErrorDetail::decode(detail).is_ok() => detail.to_vec(),
-        // Leave details that are not an `ErrorDetail` unchanged.
+        // If the status carries details that are not an `ErrorDetail`, leave the headers unchanged.
         _ => return,
     };
     let detail = Any { type_url: DETAIL_TYPE.to_owned(), value: detail };
@@ -106,7 +106,7 @@ where
                 return Ok(answer.map(Body::new));
             }
             enrich(answer.headers_mut());
-            // A streaming response reports its error in the trailers, so convert those too.
+            // A streaming response carries its error in the trailers, so add the error details there too.
             Ok(answer.map(|body| {
                 if body.is_end_stream() {
                     return Body::new(body);
@@ -167,7 +167,7 @@ mod tests {
         let rich = RpcStatus::decode(enriched(Status::invalid_argument("what?")).details()).unwrap();
         assert_eq!((rich.code, rich.message.as_str()), (Code::InvalidArgument as i32, "what?"));
         assert_eq!(ErrorDetail::decode(&rich.details[0].value[..]).unwrap().reason, "INVALID_ARGUMENT");
-        // Status details that are not a valid `ErrorDetail` are left unchanged.
+        // Check that `enrich` leaves a status's details unchanged if they are not a valid `ErrorDetail`.
         let other = Status::with_details(Code::Internal, "", vec![0xff, 0xff, 0x01].into());
         assert_eq!(enriched(other).details(), [0xff, 0xff, 0x01]);
     }

@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tower::{Layer, Service};
 
-/// Interval at which a watch checks whether its host still has quorum.
+/// Interval at which a streaming watch call checks whether the host that serves it still has quorum.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tower layer that adds the age header to the stale responses of all services.
@@ -69,10 +69,10 @@ where
     }
 }
 
-/// A watch stream that ends when its host loses or regains quorum.
+/// A stream of updates for a watch call, which ends when the serving host loses or regains quorum.
 pub struct QuorumWatch<T> {
     updates: Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>,
-    /// Resolves when the host loses or regains quorum; `None` after that has been reported.
+    /// Future that resolves when the host loses or regains quorum; `None` once the stream has reported that change.
     quorum_change: Option<BoxFuture<'static, Status>>,
 }
 

@@ -24,7 +24,7 @@ type SortKey = (u64, String);
 
 /// A list request that supports pagination.
 pub trait PageRequest {
-    /// The response type of the request.
+    /// The response message, which holds one page of the list.
     type List: Paginated;
     /// Returns the page size (0 for all objects) and the page token.
     fn page(&self) -> (u32, &str);
@@ -32,7 +32,7 @@ pub trait PageRequest {
 
 /// A list response that can be paginated.
 pub trait Paginated: Sized {
-    /// Reduces the list to at most `size` objects that sort after the key `after`.
+    /// Cuts the list down to one page: the first `size` objects that sort after the key `after`.
     fn cut(self, size: usize, after: Option<SortKey>) -> Self;
 }
 
@@ -66,7 +66,7 @@ lists! {
     AuditRequest => AuditResponse: records of AuditRecord, |it| (it.revision, it.object.clone());
     ListClustersRequest => ListClustersResponse: clusters of Cluster, |it| id(it.id);
     ListDisksRequest => ListDisksResponse: disks of Disk, |it| id(it.id);
-    // Pad the ordinal to four digits for sorting; a revision has fewer than 10,000 events.
+    // Zero-pad an event's ordinal, so that it sorts correctly as a string. A revision has fewer than 10,000 events.
     ListEventsRequest => ListEventsResponse: events of Event, |it| (it.revision, format!("{:04}", it.ordinal));
     ListGroupsRequest => ListGroupsResponse: groups of Group, |it| id(it.id);
     ListHostsRequest => ListHostsResponse: hosts of Host, |it| id(it.id);
@@ -85,7 +85,8 @@ lists! {
     ListVolumesRequest => ListVolumesResponse: volumes of Volume, |it| id(it.id);
 }
 
-/// Reduces a list to one page. Returns the token of the next page, or an empty string after the last page.
+/// Truncates `items` to the requested page of results. Returns the next page's token, or an empty string if there is
+/// none.
 fn cut<T>(
     items: &mut Vec<T>,
     (size, after): (usize, Option<SortKey>),
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(page(&[3, 5, 8], 0, ""), (vec![3, 5, 8], String::new()));
         let (first, next) = page(&[3, 5, 8, 9], 2, "");
         assert_eq!(first, [3, 5]);
-        // Between two pages, the last object of the first page is deleted and a new object is created.
+        // Before the second page is requested, delete the first page's last object and create a new one.
         let (second, next) = page(&[3, 8, 9, 12], 2, &next);
         assert_eq!(second, [8, 9]);
         assert_eq!(page(&[3, 8, 9, 12], 2, &next), (vec![12], String::new()));

@@ -60,7 +60,8 @@ static CHANGES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
     concerned.map(|method| method.path).collect()
 });
 
-/// Returns the principal of a change request, or `None` if the call is not a change whose refusal is recorded.
+/// Returns the caller if the request is a mutating call whose rejection must be recorded in the pool state, else
+/// `None`.
 fn requester(request: &Request<Body>) -> Option<Principal> {
     let path = request.uri().path();
     match access_of(path)? {
@@ -110,14 +111,14 @@ fn refused<B>(response: &Response<B>) -> bool {
     Status::from_header_map(response.headers()).is_some_and(|status| is_refusal(status.code()))
 }
 
-/// Tower layer that records refused changes in the Raft log.
+/// Tower layer that writes each refused mutating request to the Raft log, so that its duplicates are refused too.
 #[derive(Clone)]
 pub struct RefusalLayer {
     consensus: Consensus,
 }
 
 impl RefusalLayer {
-    /// Creates a layer that proposes its entries through `consensus`.
+    /// Creates the middleware that records refused requests in the Raft log through `consensus`.
     #[must_use]
     pub fn new(consensus: Consensus) -> Self {
         Self { consensus }
@@ -169,8 +170,8 @@ where
     }
 }
 
-/// Serves a call and records a refusal. If a duplicate with the same request ID succeeded meanwhile, serves the call
-/// again to return that outcome.
+/// Serves an API call and, if it is refused, records the refusal under its request ID. If a duplicate of the request
+/// has succeeded in the meantime, serves the call again to return the duplicate's outcome.
 pub async fn serve<S, B>(
     mut service: S,
     request: Request<Body>,
@@ -199,11 +200,11 @@ where
     }
 }
 
-/// The outcome that the Raft log has recorded for a request that a service refused.
+/// The outcome that the Raft log holds for a client request, after an API service has refused that request.
 enum RecordedOutcome {
-    /// The refusal is recorded in the Raft log and is final.
+    /// The request's refusal is recorded in the Raft log, so no duplicate of the request can be executed.
     Refused,
-    /// A duplicate of the request has already been executed.
+    /// A duplicate of the request has already succeeded, so the refusal was not recorded.
     Done,
 }
 
@@ -224,8 +225,8 @@ async fn record_refusal(
     }
 }
 
-/// Returns the error for a request ID that was already executed but whose outcome can't be rebuilt: its names no longer
-/// resolve, or the ID was used for another change.
+/// Returns the error for a retried request that was already executed, but whose response can't be rebuilt. Either the
+/// object names in the request no longer resolve, or its ID was used for another change.
 fn done_before(id: &str) -> Status {
     status::detailed(
         Code::DeadlineExceeded,

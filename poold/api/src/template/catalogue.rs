@@ -42,7 +42,7 @@ pub type FetchStream = Pin<Box<dyn Stream<Item = Result<FetchTemplatePart, Statu
 /// A request to download an image and make a template version from it.
 struct FetchJob {
     system: System,
-    /// The template to create; its source checksum is filled in after the download.
+    /// The template to create. Its source image's checksum is filled in after the download.
     template: NewTemplate,
     /// Checksum of the image that the pool already has. If it still matches the published checksum, nothing is
     /// downloaded.
@@ -110,7 +110,8 @@ fn update_job(state: &PoolState, template: &Template, meta: Option<RequestMeta>)
     let replicas = newest.disks.first().and_then(|disk| {
         let snapshot = state.snapshots.get(disk)?;
         let volume = state.volumes.get(&snapshot.volume)?;
-        // Keep the replica count only if it was set explicitly or exceeds the pool's default.
+        // The new template version inherits the current version's replica count only if that count was set explicitly
+        // or exceeds the pool's default.
         let is_chosen =
             volume.replicas_explicit || !state.has_feature(pool_state::features::Feature::WantedReplicas);
         (is_chosen || volume.replicas_wanted > state.default_replicas()).then_some(volume.replicas_wanted)
@@ -158,7 +159,7 @@ impl FetchJob {
     ) -> Result<Option<Imported>, Status> {
         let tell = async |part| {
             if let Some(client) = client {
-                // Ignore send errors: the caller detects that the client has disconnected.
+                // Ignore send errors: the caller of `run` notices by itself that the client has disconnected.
                 drop(client.send(Ok(part)).await);
             }
         };
@@ -211,14 +212,14 @@ pub async fn keep_updated(copies: VolumeTransfers) {
         let Some(template) = due else { continue };
         let id = template.id;
         let report = |step| TemplateCommand::UpdateTemplate { template: id, step }.into();
-        // Another leader may already have started the update; the pool state accepts `Begun` only once.
+        // Skip the template if `Begun` is rejected, e.g. because another leader has already started its update.
         if context.try_report(report(UpdateStep::Begun)).await.is_err() {
             continue;
         }
         let term = context.consensus.term();
         let step = tokio::select! {
             step = update(&copies, &state, template) => step,
-            // Leadership was lost; the next leader continues the update.
+            // Stop if this host loses leadership; the next leader continues the template update.
             () = context.consensus.deposed(term) => continue,
             () = context.shutdown.cancelled() => return,
         };

@@ -61,7 +61,7 @@ impl ImageService for ImageApi {
         }
         let digest = receive(&self.store, &header, &mut stream).await?;
         let state = self.context.read().await?;
-        // Answer a retried request with its first outcome: proposed again, it could list other hosts as holding the
+        // Answer a retried request with its original outcome. A second proposal could differ in which hosts hold the
         // image.
         if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref()) {
             return Ok(Response::new(views::image(&state, views::found(state.image(image))?)));
@@ -98,7 +98,7 @@ impl ImageService for ImageApi {
         let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_image(&image))? else {
             return Ok(Response::new(Image { name: image, ..Image::default() }));
         };
-        // Build the response before the deletion, since it describes the image.
+        // Build the response first, because it describes the image that is about to be deleted.
         let image = views::image(&before, found);
         self.context
             .change(&principal, meta, Command::Image(ImageCommand::DeleteImage { image: ImageId(image.id) }))

@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 const WEEKLY: &str = "weekly";
 const NEVER: &str = "never";
 
-/// gRPC service `TemplateService`.
+/// Implements `TemplateService`, which manages the templates from which VMs are created.
 pub struct TemplateApi {
     context: NodeContext,
     copies: VolumeTransfers,
@@ -121,8 +121,8 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
             return Err(guest::unknown_user());
         }
         let keys = UserKeys { user: seed.user.clone(), keys: seed.ssh_keys.clone() };
-        // Use the template's ID as the revision of the SSH key change: it is older than any snapshot of the VM, and
-        // stable across retries.
+        // Stamp the SSH key change with the template's ID as its revision. That ID is lower than the revision of any
+        // snapshot of the new VM, and is the same on every retry.
         seed.replace_keys(&keys, template.id.0).reset = template.id.0;
     }
     spec.seed = Some(Box::new(seed));
@@ -182,7 +182,8 @@ impl TemplateService for TemplateApi {
             Ok(vm) => vm,
             Err(task) => return Ok(Response::new(task)),
         };
-        // Omit the disks, which are copied separately, and the seed, which holds the VM's own identity.
+        // Base the template on the VM's spec, without the disks, which are copied separately, and the cloud-init seed,
+        // which holds the VM's identity.
         let present = pool_state::spec::VmSpec { disks: Vec::new(), seed: None, ..vm.spec.clone() };
         let user = vm.spec.seed.as_ref().map(|seed| seed.user.clone()).unwrap_or_default();
         let mut template = new_template(&before, present, template.unwrap_or_default())?;
@@ -216,7 +217,8 @@ impl TemplateService for TemplateApi {
         if !text.contains('@') {
             return Ok(Response::new(view(&state, views::found(state.find_template(text))?)));
         }
-        // Show only one version for `NAME@VERSION`, the syntax that deleting a version also accepts.
+        // For a reference of the form `NAME@VERSION`, show only that version of the template. `delete` accepts the same
+        // syntax.
         let (template, version) = views::found(state.resolve_version(text))?;
         let mut shown = view(&state, template);
         shown.versions.retain(|other| other.number == version.number);
@@ -249,7 +251,8 @@ impl TemplateService for TemplateApi {
         let mut request = request.into_inner();
         let meta = request.meta.take();
         let before = self.context.read().await?;
-        // Answer a retry from its recorded outcome, since the template may have been deleted or updated since.
+        // Answer a retried request from its recorded outcome, because the template may have been deleted or updated
+        // after the first attempt.
         if let Some(outcome) = views::answered(&before, meta.as_ref()) {
             return Ok(Response::new(views::task_begun(&before, outcome)?));
         }

@@ -18,7 +18,8 @@ pub struct HostViews {
 }
 
 impl HostViews {
-    /// Creates the builder of host API messages. `leader` provides the lease ages while this host is leader.
+    /// Creates the converter from host records to API messages. While this host is leader, `leader` provides the age of
+    /// each host's lease.
     #[must_use]
     pub fn new(consensus: Consensus, leader: LeaderHandle) -> Self {
         Self { consensus, leader }
@@ -89,7 +90,7 @@ impl HostViews {
     }
 }
 
-/// Returns why a host can't run VMs; empty if it can, or if it is a working witness.
+/// Returns why a host can't run VMs. Empty if the host can run them, or is a witness that has finished joining.
 fn problem(host: &Host) -> String {
     if host.state == HostState::Joining {
         let name = &host.name;

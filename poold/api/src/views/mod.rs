@@ -32,9 +32,9 @@ pub fn answered(state: &PoolState, meta: Option<&RequestMeta>) -> Option<Outcome
     state.requests.get(request_id).map(|answer| answer.outcome)
 }
 
-/// Returns the object that a request refers to. If the lookup failed because an earlier attempt of the same request
-/// deleted or renamed the object, returns that attempt's response instead. `answer` builds it from the recorded
-/// outcome, and returns `None` for the outcome of another command.
+/// Returns the object that a request refers to, or the earlier response if the request is a retry whose first attempt
+/// deleted or renamed that object. `answer` builds the response from the recorded outcome, and returns `None` if the
+/// outcome belongs to a different command.
 ///
 /// # Errors
 /// The object was not found, or the reference is ambiguous.
@@ -79,7 +79,7 @@ pub fn to_work_on<T>(
     })
 }
 
-/// Builds the API message for the task that a command's outcome names.
+/// Builds the API message for the task that a command started, given the command's outcome.
 pub fn task_begun(state: &PoolState, outcome: Outcome) -> Result<v1::Task, Status> {
     let Outcome::Task(id) = outcome else { return Err(unexpected(outcome)) };
     Ok(task(state, found(state.task(id))?))
@@ -121,7 +121,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         spec: Some(spec::message(state, &vm.spec)),
         pending: vm.pending().map(|setting| setting.as_str().to_owned()).collect(),
         seed: vm.running_spec().seed.as_ref().map(|_| vm.seed_use.as_str()).unwrap_or_default().to_owned(),
-        // Only the VM's process knows `boot_notes` and `guest`; `guests::add_all` fills them in.
+        // Only the VM's process knows `boot_notes` and `guest`; `guest_info::add_all` fills them in.
         boot_notes: Vec::new(),
         guest: None,
         own_disks: state.own_disks(vm).map(|disk| disk.name.clone()).collect(),
@@ -207,7 +207,8 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         created_ms: volume.created_ms,
         owner: match volume.owner {
             Some(owner) => owner_text(state, volume, owner),
-            // Show the template as the owner of its disk, which is in use even though no process has it open.
+            // If the volume is a template's disk, show the template as its owner: the volume is in use although no
+            // process has it open.
             None => {
                 let template = state.template_disks.get(&volume.id);
                 template.map(|name| format!("template {name}")).unwrap_or_default()
@@ -229,8 +230,8 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         pending: pending(state, volume),
         outgrows: outgrows(state, volume),
         content: content(state, volume).to_owned(),
-        // Test the configured default first: it is cheap, and for most volumes avoids the host scan in
-        // `default_replicas`.
+        // Compare with the configured default replica count first: it is cheap, and for most volumes avoids the host
+        // scan in `default_replicas`.
         below_default: volume.is_below(state.settings.replicas_default)
             && volume.is_below(state.default_replicas()),
         origin: volume.origin.map(|origin| state.snapshot_name(origin)).unwrap_or_default(),
@@ -469,7 +470,8 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         TaskKind::VmMigrate { migration } => {
             state.migrations.get(&migration).map_or("", |migration| migration.phase.as_str()).to_owned()
         }
-        // The phases of all other tasks describe an object's current state, so a finished task has none.
+        // Except for migrations, a task's phase describes the current state of its object, so a finished task has no
+        // phase.
         _ if !task.is_running() => String::new(),
         TaskKind::VmStart | TaskKind::VmStop | TaskKind::VmReboot | TaskKind::VmSuspend => {
             let vm = task.vm.and_then(|vm| state.vms.get(&vm));

@@ -35,8 +35,8 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
         replica.sync = resyncs.iter().find(|resync| resync.host_id == store.0).map(sync);
     }
     let used = |store: &StoreId| facts.used_bytes(state.host_of_store(*store), volume.id);
-    // In-sync replicas hold the same data, but some may lag in freeing the space of a deleted snapshot, so use the
-    // minimum.
+    // Report the smallest usage among the in-sync replicas. They hold the same data, but some may not yet have freed
+    // the space of a deleted snapshot.
     let whole = state.serving_members(volume).filter_map(|member| used(&member.store));
     view.used_bytes = whole.min();
     let known: Vec<u64> = volume.replicas.iter().filter_map(used).collect();
@@ -51,14 +51,16 @@ pub fn volume(state: &PoolState, volume: &Volume, facts: &Facts) -> v1::Volume {
             view.health = UNAVAILABLE.to_owned();
             view.problem = problem;
         }
-        // Show "syncing": all replicas lost power, and the pool is about to reopen the volume with their flushed data.
+        // Show "syncing" instead of "unavailable": all replicas lost power, but the pool is about to reopen the volume
+        // with their flushed data.
         None if view.health == UNAVAILABLE => view.health = "syncing".to_owned(),
         None => {}
     }
     view
 }
 
-/// Returns the resync obstacles that the owners of these volumes report. Processes of releases 0.1 and 0.2 report none.
+/// Returns the reasons for stalled resyncs that the owners of `volumes` report. Owners of releases 0.1 and 0.2 report
+/// none.
 pub fn reports<'a>(volumes: impl IntoIterator<Item = &'a Volume>, facts: &Facts) -> OwnerReports {
     let stall = |stalled: &v1::StalledResync| {
         let stall = match stalled.obstacle.as_str() {
@@ -97,7 +99,8 @@ pub fn explanation(state: &PoolState, volume: &Volume, facts: &Facts, now_ms: u6
     let ends_ms = || copies.max().map(|left_ms| now_ms.saturating_add(left_ms));
     let (next, next_ms) = match next {
         Some(NextStep { text, at_ms }) => (text, at_ms.or_else(ends_ms)),
-        // With no repair to do, show any pending change of the replica count, which even a healthy volume may have.
+        // No repair is planned. Show any pending change of the replica count instead, which even a healthy volume may
+        // have.
         None => (view.pending.clone(), None),
     };
     v1::VolumeExplanation {
@@ -114,8 +117,8 @@ pub fn explanation(state: &PoolState, volume: &Volume, facts: &Facts, now_ms: u6
 /// Health value of a volume that can't be opened.
 const UNAVAILABLE: &str = "unavailable";
 
-/// Lists the replicas on hosts that the pool state doesn't know since a recovery from a backup. Volumes that were just
-/// deleted are excluded.
+/// Lists replicas that hosts still store but that the pool state has not known since a recovery from a backup. Replicas
+/// of just-deleted volumes are excluded.
 pub fn unclaimed(state: &PoolState, facts: &Facts) -> Vec<UnclaimedData> {
     let is_unclaimed = |host: HostId, id: VolumeId| match state.volumes.get(&id) {
         Some(volume) => volume.unclaimed_at.iter().any(|store| state.host_of_store(*store) == host),
@@ -225,7 +228,7 @@ fn remaining_ms(bytes: u64, bytes_per_s: u64) -> Option<u64> {
     bytes.saturating_mul(MS_PER_S).checked_div(bytes_per_s)
 }
 
-/// Returns `part / whole` in permille; an empty whole counts as complete.
+/// Returns `part / whole` in permille, or 1000 if `whole` is zero.
 fn permille(part: u64, whole: u64) -> u32 {
     let scaled = (u128::from(part) * 1000).checked_div(u128::from(whole)).unwrap_or(1000);
     u32::try_from(scaled).unwrap_or(1000).min(1000)
@@ -264,8 +267,8 @@ mod tests {
         };
         state.volumes.insert(VolumeId(5), known(5, vec![HostId(1)]));
         state.volumes.insert(VolumeId(6), known(6, Vec::new()));
-        // The host reports four replicas, in order: one moved here since the backup, one being moved away, one newer
-        // than the backup, and one just deleted.
+        // The host reports replicas of four volumes: 5 was relocated to it after the backup, 6 is being relocated away,
+        // 80 was created after the backup, and the last was just deleted.
         let replicas = [5, 6, 80, JUMP + 850].map(|volume_id| AgentReplica { volume_id, used_bytes: 4096 });
         let facts = AgentFacts { replicas: replicas.to_vec(), ..AgentFacts::default() };
         let listed = unclaimed(&state, &Facts([(HostId(1), facts)].into()));

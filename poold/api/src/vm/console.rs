@@ -78,7 +78,7 @@ impl ConsoleApi {
     }
 }
 
-/// Returns whether the VM's process may be reachable on a retry.
+/// Returns whether a failed call to a VM's process may succeed when retried.
 fn is_retryable(status: &Status) -> bool {
     matches!(status.code(), Code::FailedPrecondition | Code::Unavailable)
 }
@@ -99,7 +99,8 @@ async fn follow(
     loop {
         let Ok(host) = console_host(&context.consensus.local(), vm) else { return };
         if let Ok(mut stream) = agents.console_follow(host, vm).await {
-            // Treat an error as the end of this process's output; the pool state then decides where to continue.
+            // Treat a stream error as the end of this VM process's output. The next iteration looks up the VM's current
+            // host in the pool state.
             while let Some(Ok(piece)) = stream.next().await {
                 let piece = ConsoleLogResponse { data: piece.data, offset: piece.offset };
                 if sender.send(Ok(piece)).await.is_err() {

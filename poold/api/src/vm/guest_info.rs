@@ -34,7 +34,7 @@ fn is_visible(letter: char) -> bool {
     !letter.is_control() && !is_format
 }
 
-/// Sanitizes and truncates a text for display.
+/// Removes control and invisible characters from text that a guest supplied, and truncates it for display.
 fn sanitized(note: &str) -> String {
     note.chars().filter(|letter| is_visible(*letter)).take(NOTE_CHARS_MAX).collect()
 }
@@ -69,7 +69,7 @@ pub fn add_known(facts: &Facts, vm: &Vm, message: &mut v1::Vm) {
     }
 }
 
-/// Queries a VM's process and adds all guest details to the VM's API message.
+/// Queries a VM's process for its guest information and adds all of it to the VM's API message.
 pub async fn add_all(agents: &Agents, vm: &Vm, message: &mut v1::Vm) {
     let Some(host) = vm.placement else { return };
     let asked = tokio::time::timeout(ANSWER_TIMEOUT, agents.vm_stats(host, vm.id)).await;

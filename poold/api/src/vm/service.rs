@@ -130,8 +130,8 @@ fn clone_command(
     })
 }
 
-/// Checks that a forced hot-unplug is possible, if the request asks for one. This must run before the settings are
-/// changed, since that change can't be taken back.
+/// If the request has `force` set, checks that the VM supports a forced hot-unplug. Call this before changing the VM's
+/// settings, since that change can't be undone.
 fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> {
     let vm = views::found(state.resolve_vm(&request.vm))?;
     let is_pending = vm.pending().any(|setting| matches!(setting, Setting::Disks | Setting::Nics));
@@ -174,7 +174,8 @@ impl VmService for VmApi {
         let mut attempt = 1;
         let (vm, state) = loop {
             let state = self.context.read().await?;
-            // Answer a client's retry with the stored result: a command rebuilt from the current settings would differ.
+            // If this is a retry of an applied request, return its stored result. Rebuilding the command from the VM's
+            // current settings would give a different command.
             if let Some(outcome) = views::answered(&state, request.meta.as_ref()) {
                 let Outcome::Vm(vm) = outcome else { return Err(views::unexpected(outcome)) };
                 break (vm, state);
@@ -184,7 +185,8 @@ impl VmService for VmApi {
             match self.context.change(&principal, request.meta.clone(), command).await {
                 Ok((Outcome::Vm(vm), state)) => break (vm, state),
                 Ok((outcome, _)) => return Err(views::unexpected(outcome)),
-                // The VM's settings were changed concurrently, so rebuild the command and retry.
+                // Another request changed the VM's settings after they were read above, so rebuild the command and
+                // retry.
                 Err(status) if attempt < SET_ATTEMPTS_MAX && reason(&status) == "VM_SETTINGS_CHANGED" => {
                     attempt += 1;
                 }
@@ -236,7 +238,8 @@ impl VmService for VmApi {
         let principal = require_user(&request)?;
         let StopVmRequest { meta, vm, force, guest_timeout_s, in_turn } = request.into_inner();
         let mode = if force { StopMode::Force } else { StopMode::Clean };
-        // Ignore the requested timeout until all hosts support it; older hosts use one fixed timeout for all guests.
+        // Ignore the requested guest shutdown timeout until all hosts support it; older hosts use one fixed timeout for
+        // all guests.
         let knows = self.context.consensus.local().has_feature(Feature::StopTimes);
         let command = |vm| match (mode, if knows { guest_timeout_s } else { 0 }) {
             (StopMode::Clean, 0) if knows && in_turn => VmCommand::StopVmInOrder { vm },
@@ -376,7 +379,7 @@ impl VmService for VmApi {
         let vm = views::found(state.vm(id))?;
         guest_info::change(&self.agents, (&state, vm), change.clone()).await?;
         tracing::info!(%principal, vm = vm.name, "guest login changed through the guest agent");
-        // Record the SSH keys only after the guest has accepted them: the pool must not enforce keys that it refused.
+        // Record the SSH keys in the pool state only now, so that the pool never enforces keys that the guest refused.
         let is_recorded = vm.spec.seed.is_some() && state.has_feature(Feature::GuestSettings);
         let Some(Change::SshKeys(set)) = change.filter(|_| is_recorded) else {
             return Ok(Response::new(views::vm(&state, vm)));

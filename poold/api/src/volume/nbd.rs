@@ -23,8 +23,8 @@ pub async fn serve(
         .parse()
         .map_err(|error| Status::invalid_argument(format!("listen address of volume {volume}: {error}")))?;
     let before = context.read().await?;
-    // Answer a client's retry with the stored task: the host that took the first attempt may have chosen itself as the
-    // NBD server.
+    // If this is a retry, return the task that the first attempt created. The command can't be rebuilt, because the NBD
+    // server defaults to whichever host receives the request.
     if let Some(Outcome::Task(task)) = views::answered(&before, meta.as_ref()) {
         return Ok(views::task(&before, views::found(before.task(task))?));
     }

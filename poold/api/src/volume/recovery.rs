@@ -27,7 +27,7 @@ use tonic::{Code, Request, Response, Status};
 /// MiB sizes.
 const SIZE_STEP: u64 = 1 << 20;
 
-/// gRPC service `RecoveryService`.
+/// Implements `RecoveryService`: manual recovery of a volume from a chosen replica, and the lost-found.
 pub struct RecoveryApi {
     context: NodeContext,
     agents: Agents,
@@ -39,7 +39,8 @@ impl RecoveryApi {
     }
 }
 
-/// Returns the replica in the chosen store. Fails if its host doesn't answer or the store has no data of the volume.
+/// Returns the report on the volume's replica in `store`. Fails if the store's host didn't answer or the store has no
+/// data of the volume.
 fn usable<'a>(found: &'a [ReplicaReport], store: StoreId, host: &str) -> Result<&'a AgentCopy, Status> {
     let copy = found.iter().find(|found| found.store == store).and_then(|found| found.copy.as_ref());
     let copy = copy.ok_or_else(|| views::found::<()>(Err(away(host))).unwrap_err())?;
@@ -60,8 +61,8 @@ fn away(host: &str) -> Rejection {
     CopyRejection::StoreAway { host: host.to_owned() }.into()
 }
 
-/// Fails if a store that is up did not answer, since a recovery must know the highest epoch that any replica has
-/// accepted.
+/// Fails if a store that is up did not report its replica. Recovering a volume requires the highest epoch that any
+/// replica has accepted.
 fn check_all_answered(state: &PoolState, found: &[ReplicaReport]) -> Result<(), Status> {
     let is_silent = |found: &&ReplicaReport| {
         found.copy.is_none() && state.store(found.store).is_some_and(|store| store.is_up())
@@ -76,7 +77,7 @@ fn check_all_answered(state: &PoolState, found: &[ReplicaReport]) -> Result<(), 
 fn given_up(state: &PoolState, hosts: &[String], stores: &[StoreId]) -> Result<Vec<StoreId>, Status> {
     let mut given_up = Vec::new();
     for host in hosts {
-        // Hosts with no store among `stores` are ignored.
+        // A named host that has no store in `stores` adds nothing to the list.
         given_up.extend(views::found(state.resolve_store_among(host, stores))?);
     }
     Ok(given_up)
@@ -134,7 +135,8 @@ impl RecoveryService for RecoveryApi {
         let principal = require_user(&request)?;
         let RecoverVolumeRequest { meta, volume, host, give_up } = request.into_inner();
         let state = self.context.read().await?;
-        // Answer a retried request with its first outcome: the hosts' reports of their replicas may have changed since.
+        // Answer a retried request with its recorded outcome instead of re-evaluating it: the hosts' replica reports
+        // may have changed since.
         if let Some(outcome) = views::answered(&state, meta.as_ref()) {
             return changed(&state, outcome);
         }
@@ -149,7 +151,8 @@ impl RecoveryService for RecoveryApi {
         let named = views::found(named.ok_or_else(|| Rejection::from(none())))?;
         let given_up = given_up(&state, &give_up, &stores)?;
         let found = replicas::find(&self.agents, &state, volume.id, &stores).await;
-        // A host's name also names its first disk, which may be empty, so prefer a store that has data.
+        // `host` may mean any of the host's stores. Prefer one that has data, because the first disk's store may be
+        // empty.
         let store = views::found(state.resolve_store_among(&host, &with_data(&found)))?.unwrap_or(named);
         let copy = usable(&found, store, &state.store_name(store))?;
         check_all_answered(&state, &found)?;
@@ -217,7 +220,8 @@ impl RecoveryService for RecoveryApi {
         let before = self.context.read().await?;
         let found = match store_of(&before, volume, &host) {
             Ok(store) => store,
-            // The request is a retry whose first attempt has already deleted the data, so report success.
+            // If the data is gone and this request ID was already answered, this is a retry of a successful deletion,
+            // so report success.
             Err(_) if views::answered(&before, meta.as_ref()).is_some() => {
                 return Ok(Response::new(LostFound { id, host, ..LostFound::default() }));
             }

@@ -19,7 +19,7 @@ use storage::{COMPARED_BYTES, PIECE_BYTES};
 /// Time limit for comparing replicas: enough for a few hundred GiB, and short enough for a waiting operator.
 const COMPARE_TIME: Duration = Duration::from_secs(15);
 
-/// A store's replica as described by the store's host; `copy` is `None` if the host does not answer.
+/// A host's description of a replica in one of its stores; `copy` is `None` if the host did not answer.
 pub struct ReplicaReport {
     pub store: StoreId,
     pub copy: Option<AgentCopy>,
@@ -57,7 +57,7 @@ pub async fn find(
     found
 }
 
-/// Builds the API messages for the replicas, each compared with the first (newest) replica.
+/// Builds the API messages for a volume's replicas, comparing each one's data with that of the first (newest) replica.
 pub async fn compared(
     agents: &Agents,
     state: &PoolState,

@@ -54,7 +54,7 @@ impl VolumeApi {
     }
 }
 
-/// Builds the response for the volume that a change's outcome names.
+/// Builds the API response for the volume that an applied command returned as its outcome.
 fn changed((outcome, state): (Outcome, Arc<PoolState>)) -> Result<Response<Volume>, Status> {
     let Outcome::Volume(volume) = outcome else { return Err(views::unexpected(outcome)) };
     Ok(Response::new(views::volume(&state, views::found(state.volume(volume))?)))
@@ -122,7 +122,7 @@ impl VolumeService for VolumeApi {
         let Some(found) = views::to_delete(&before, meta.as_ref(), before.resolve_volume(&volume))? else {
             return Ok(Response::new(Volume { name: volume, ..Volume::default() }));
         };
-        // Build the response before the deletion, since it describes the volume.
+        // Build the response first, because it describes the volume, which is gone after the deletion.
         let volume = views::volume(&before, found);
         let command = Command::Volume(VolumeCommand::DeleteVolume { volume: VolumeId(volume.id) });
         self.context.change(&principal, meta, command).await?;
@@ -173,7 +173,7 @@ impl VolumeService for VolumeApi {
                 self.context.change(&principal, meta, VolumeCommand::SetVolume(set).into()).await?,
             );
         }
-        // An absent limit stays unchanged; 0 removes the limit.
+        // Merge the requested I/O limits with the current ones: an omitted limit is unchanged, and 0 removes it.
         let merged = |wanted: Option<u64>, present: Option<u64>| match wanted {
             None => present,
             Some(wanted) => (wanted > 0).then_some(wanted),

@@ -16,7 +16,7 @@ fn code_of(status: &Status) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Unimplemented => StatusCode::METHOD_NOT_ALLOWED,
         Code::AlreadyExists | Code::FailedPrecondition => StatusCode::CONFLICT,
-        // `Aborted` denotes a temporary condition, so the client may retry.
+        // gRPC `Aborted` denotes a temporary condition that the client may retry, so map it to HTTP 423 (Locked).
         Code::Aborted => StatusCode::LOCKED,
         Code::ResourceExhausted => StatusCode::INSUFFICIENT_STORAGE,
         Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,

@@ -34,7 +34,7 @@ use tower::{Layer, Service};
 /// `Cache-Control` for assets, whose file names change with their content.
 const CACHE_IMMUTABLE: &str = "public, max-age=31536000, immutable";
 
-/// `Cache-Control` for other files: browsers revalidate on each load, and get the content only if it changed.
+/// `Cache-Control` for web files with fixed names: browsers revalidate on each load, and download only changed content.
 const CACHE_REVALIDATE: &str = "no-cache";
 
 /// Returns the URL of the web console of the host with this address (`IP:PORT`).
@@ -43,8 +43,8 @@ pub fn url_of(address: &str) -> String {
     if address.is_empty() { String::new() } else { format!("https://{address}") }
 }
 
-/// Returns the extra `connect-src` origins: the pool's hosts, to which the console fails over. A policy can't name IPv6
-/// addresses, so the console shows links for those hosts instead.
+/// Returns the extra `connect-src` origins for the web console's Content Security Policy: the pool's hosts, to which
+/// the console fails over. CSP can't name IPv6 addresses, so the console shows links to those hosts instead.
 fn connect_sources(state: &PoolState) -> String {
     let addresses = state.members().filter_map(|host| host.address.parse::<SocketAddr>().ok());
     addresses.filter(SocketAddr::is_ipv4).map(|address| format!(" https://{address}")).collect()
@@ -59,7 +59,7 @@ fn policy(state: &PoolState) -> String {
     )
 }
 
-/// First path segments of the console's routes, as in `web/src/routes.tsx`.
+/// First path segment of each page of the web console, as defined in `web/src/routes.tsx`.
 const SECTIONS: [&str; 8] =
     ["activity", "hosts", "migrations", "networks", "settings", "templates", "vms", "volumes"];
 
@@ -88,7 +88,7 @@ fn plain(status: StatusCode, text: &'static str) -> Response<Body> {
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    // Callers pass only constants and addresses, which are always valid header values.
+    // The conversion never fails, because callers pass only constants and addresses, which are valid header values.
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
     }

@@ -20,7 +20,8 @@ async fn content(answer: Response<Body>) -> Bytes {
     answer.into_body().collect().await.unwrap().to_bytes()
 }
 
-/// Passes whether or not this build includes the web console.
+/// Tests that every console route serves the HTML page and that missing assets are not found. Passes whether or not
+/// this build includes the web console.
 #[test]
 fn each_route_is_the_page_and_what_a_page_lacks_is_not_found() {
     for path in ["/", "/vms/web.example.org", "/hosts/h1/drain"] {

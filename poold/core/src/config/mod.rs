@@ -106,7 +106,7 @@ pub const COMMAND_LOG_FILTER: &str = "warn,openraft=off";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LogFormat {
-    /// Human-readable text.
+    /// Plain-text log lines for human readers.
     #[default]
     Text,
     /// Structured logs, with one JSON object per line.
@@ -154,7 +154,7 @@ pub enum ConfigError {
     /// The file has a syntax error or an invalid value.
     #[error("{} is not a valid configuration: {}", path.display(), hide_credentials(cause))]
     Invalid { path: PathBuf, cause: String },
-    /// The file contains an unknown key.
+    /// The configuration file contains an unknown key.
     #[error("{}: there is no key `{key}`{}; `poold config example` lists all keys", path.display(), meant(*nearest))]
     UnknownKey { path: PathBuf, key: String, nearest: Option<&'static str> },
 }

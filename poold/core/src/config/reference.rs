@@ -10,9 +10,8 @@ use std::fmt::Write as _;
 
 /// Documentation of one key in `poold.toml`.
 pub struct Key {
-    /// The key's name in `poold.toml`.
     pub name: &'static str,
-    /// An example value for the key, in TOML syntax.
+    /// An example value for the configuration key, in TOML syntax.
     pub example: &'static str,
     /// Description of the default value; `None` if the key is required.
     pub default: Option<&'static str>,
@@ -187,7 +186,7 @@ pub fn effective(config: &HostConfig) -> Result<String, toml::ser::Error> {
 #[must_use]
 pub fn nearest(typed: &str) -> Option<&'static str> {
     let name = typed.to_lowercase();
-    // Prefer a prefix match, which edit distance would rank below unrelated keys.
+    // Prefer a key that starts with the typed text; edit distance alone would rank it below unrelated keys.
     if let Some(key) = KEYS.iter().find(|key| name.len() >= 3 && key.name.starts_with(&name)) {
         return Some(key.name);
     }

@@ -18,10 +18,11 @@ use std::time::Duration;
 /// `/vms/vm-NUMBER-eNUMBER/machine.sock.new`, and both numbers have 16 digits after a pool recovery.
 const FOLDER_BYTES_MAX: usize = 48;
 
-/// Interval for checking that the symlink still exists; cleaners of temporary directories may remove it.
+/// Interval for checking that the short symlink to the data directory still exists, since a cleaner of temporary files
+/// may remove it.
 const KEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The path by which the data directory is accessed: its own, or a short symlink.
+/// The path through which the daemon accesses its data directory: the real path, or a short symlink to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDirPath {
     path: PathBuf,
@@ -57,13 +58,14 @@ impl DataDirPath {
         Ok(way)
     }
 
-    /// Returns the path to use for the data directory.
+    /// Returns the path by which to access the data directory, which may be a shorter symbolic link to it.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Recreates the symlink whenever it disappears. Returns immediately if no symlink is used.
+    /// Recreates the short symlink to the data directory whenever it disappears. Returns immediately if no symlink is
+    /// used.
     pub async fn keep(self) {
         while self.target.is_some() {
             tokio::time::sleep(KEEP_INTERVAL).await;
@@ -120,7 +122,8 @@ mod tests {
         let way = DataDirPath::via_link(&links, &data).unwrap();
         let _listener = UnixListener::bind(way.path().join("run/replica.sock")).unwrap();
         assert!(data.join("run/replica.sock").exists());
-        // A new daemon for the same directory gets the same symlink, and recreates it if it is missing.
+        // A restarted daemon must derive the same symlink path for the data directory, and recreate the link if it is
+        // missing.
         fs::remove_file(way.path()).unwrap();
         assert_eq!(DataDirPath::via_link(&links, &data).unwrap(), way);
         UnixStream::connect(way.path().join("run/replica.sock")).unwrap();

@@ -34,7 +34,7 @@ pub fn metrics_address(text: &str) -> Result<SocketAddr, String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PortRange {
-    /// The first port of the range.
+    /// Lowest UDP port of the range.
     pub first: u16,
     /// The last port of the range, inclusive.
     pub last: u16,
@@ -102,12 +102,12 @@ fn address(text: &str, port: u16) -> Result<SocketAddr, String> {
     })
 }
 
-/// The memory that VMs may use, as the operator specifies it.
+/// The amount of a host's memory that VMs may use, as configured by the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VmMemory {
-    /// A fixed amount of memory, in bytes.
+    /// VMs may use this fixed number of bytes of the host's memory.
     Size(ByteCount),
-    /// A percentage of the machine's memory.
+    /// VMs may use this percentage of the host's memory.
     Percent(u64),
 }
 
@@ -129,7 +129,7 @@ impl FromStr for VmMemory {
 }
 
 impl VmMemory {
-    /// Resolves the value to bytes on a machine with `total_bytes` of memory.
+    /// Returns the memory for VMs in bytes, resolving a percentage against the host's `total_bytes`.
     #[must_use]
     pub fn bytes_of(self, total_bytes: u64) -> u64 {
         match self {
@@ -147,7 +147,7 @@ pub fn check_vm_memory(bytes: u64, total_bytes: u64) -> Result<(), String> {
     let (size, total) = (ByteCount(bytes), ByteCount(total_bytes));
     if bytes < VM_MEMORY_BYTES_MIN {
         let least = ByteCount(VM_MEMORY_BYTES_MIN);
-        // A small number probably lacks its unit, so suggest one.
+        // Such a small value was probably meant in GiB or MiB, so suggest the unit with which it would fit the machine.
         let units = [("GiB", 1 << 30), ("MiB", 1 << 20)];
         let fits = |scale: u64| (1..=total_bytes).contains(&bytes.saturating_mul(scale));
         let meant = units.iter().find(|(_, scale)| fits(*scale));
@@ -174,7 +174,7 @@ pub(super) fn storage<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Sock
     listen(value).map(Some)
 }
 
-/// Deserializes the `metrics` key.
+/// Deserializes the `metrics` configuration key, the listen address of the metrics endpoint.
 pub(super) fn metrics<'de, D: Deserializer<'de>>(value: D) -> Result<Option<SocketAddr>, D::Error> {
     metrics_address(&text(value)?).map(Some).map_err(D::Error::custom)
 }
@@ -194,7 +194,7 @@ fn text<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
     }
 }
 
-/// Returns a hint for the first line whose value lacks its quotes, if there is one.
+/// Returns a hint that shows how to fix the first TOML line with an unquoted string value, if there is one.
 #[must_use]
 pub fn missing_quotes(toml: &str) -> Option<String> {
     (1..).zip(toml.lines()).find_map(|(number, line)| {
@@ -203,7 +203,8 @@ pub fn missing_quotes(toml: &str) -> Option<String> {
         let is_bare = !value.is_empty() && !value.starts_with(['"', '\'', '[', '{']);
         let is_broken = format!("key = {value}").parse::<toml::Table>().is_err();
         let key = key.trim();
-        // Strip typographic quotes, which TOML doesn't accept.
+        // Strip typographic quotes, which TOML doesn't accept, so that the hint shows the value in straight quotes
+        // only.
         let value = value.trim_matches(['“', '”', '„', '‘', '’', '«', '»']);
         (is_bare && is_broken)
             .then(|| format!("line {number}: write the value in straight quotes: {key} = \"{value}\""))

@@ -12,7 +12,7 @@ pub fn encode(state: &PoolState) -> Result<Vec<u8>, FormError> {
     let level = state.settings.feature_level;
     let state = state.clone();
     let bytes = snapshot_file::encode(&SnapshotContent { state, ..SnapshotContent::default() })?;
-    // Verify the backup now; at restore time it would be too late.
+    // Check now that the backup can be decoded, rather than finding out during a restore.
     decode(&bytes, level)?;
     Ok(bytes)
 }

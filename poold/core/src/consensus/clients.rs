@@ -39,14 +39,14 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 enum Purpose {
     /// Raft and lease traffic, on which the host's liveness depends.
     Control,
-    /// Other RPCs, which have a single short response.
+    /// RPCs other than Raft and lease traffic that have a single short response.
     Calls,
 }
 
 /// Error from creating a client for another host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The host is not in the pool state.
+    /// The host to connect to is not a member in this host's pool state.
     #[error("{host} is not a member of the pool")]
     UnknownHost { host: HostId },
     /// The host's address is invalid.
@@ -113,8 +113,9 @@ impl HostClients {
         Ok(moved.map_or_else(|| member.address.clone(), |moved| moved.to.to_string()))
     }
 
-    /// Records the address that a host announces, overriding the state's until that changes. A host that can't be
-    /// reached follows no leader, and so can't update its address through Raft.
+    /// Records the address that a host announces, which overrides its address in the pool state until the state's
+    /// address changes. A host that is unreachable at its recorded address follows no leader, so it can't update that
+    /// address through Raft.
     pub fn note_address(&self, host: HostId, address: SocketAddr) {
         let state = self.shared.state.borrow().clone();
         let Some(member) = state.hosts.get(&host) else { return };
@@ -257,7 +258,8 @@ impl HostClients {
         Ok(raft_client(Self::connect(host, &self.newest_address(host, known), &identity)?))
     }
 
-    /// Returns a host's address from the applied state, which may be newer than the membership entry's `known` one.
+    /// Returns a host's address from the applied pool state, which is the most recent source. Falls back to `known`,
+    /// the address in the Raft membership.
     pub(crate) fn newest_address(&self, host: HostId, known: &str) -> String {
         self.address(host).unwrap_or_else(|_| known.to_owned())
     }

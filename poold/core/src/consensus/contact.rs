@@ -22,14 +22,15 @@ use std::time::Duration;
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 tokio::task_local! {
-    /// Age in milliseconds of the oldest state used for the current response; 0 if all states were current.
+    /// Age in milliseconds of the oldest pool state read for the current API response; 0 if none was stale.
     static ANSWER: Arc<AtomicU64>;
 }
 
 /// The time of this host's last contact with a quorum. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct Contact {
-    /// Time of the last contact in milliseconds on CLOCK_BOOTTIME; 0 if there was none since the daemon started.
+    /// Time of the last contact with a quorum, in milliseconds on CLOCK_BOOTTIME; 0 if there was none since the daemon
+    /// started.
     last_ms: Arc<AtomicU64>,
     /// Start time of this daemon on CLOCK_BOOTTIME.
     pub(super) started: Duration,
@@ -43,7 +44,7 @@ impl Contact {
         Self { last_ms: Arc::default(), started: boottime(), silence_max }
     }
 
-    /// Records that a quorum followed the leader at time `at` or later.
+    /// Records that a quorum acknowledged the Raft leader at time `at` or later.
     pub(super) fn record(&self, at: Duration) {
         self.last_ms.fetch_max(milliseconds(at), Ordering::Relaxed);
     }
@@ -66,9 +67,10 @@ pub async fn with_age<T>(answer: impl Future<Output = T>) -> (T, Option<Duration
     }
 }
 
-/// Records that the current request handler, if any, has read a state of this age.
+/// Records the age of the possibly stale pool state that the current API request has read. Does nothing outside a
+/// request handler.
 pub(super) fn note(age: Duration) {
-    // Ignore the error: outside a request handler there is nowhere to record the age.
+    // Ignore the error, which means that this task is not a request handler and has nowhere to record the state's age.
     let _ = ANSWER.try_with(|noted| noted.fetch_max(milliseconds(age).max(1), Ordering::Relaxed));
 }
 
@@ -87,9 +89,9 @@ mod tests {
         })
         .await;
         assert_eq!(age, Some(Duration::from_secs(90)));
-        // A response from a stale pool state is marked as stale even if the state's age is zero.
+        // Check that a response built from a stale pool state is marked as stale even if the recorded age is zero.
         assert!(with_age(async { note(Duration::ZERO) }).await.1.is_some());
-        // Outside a request handler, recording the pool state's age has no effect.
+        // Outside a `with_age` scope, `note` has no effect and must not panic.
         note(Duration::from_secs(5));
     }
 

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 
 type Runtime = <TypeConfig as RaftTypeConfig>::AsyncRuntime;
 
-/// Percentage of the sync latency estimate that is retained when a sync is faster than the estimate.
+/// Decay of the sync latency estimate: the percentage that it keeps after each faster sync.
 const PACE_KEPT_PERCENT: u32 = 90;
 
 /// The durable prefix of this host's Raft log. Clones share it.
@@ -42,11 +42,12 @@ pub struct Durability {
 struct Progress {
     /// The first log index that is not yet durable.
     next: u64,
-    /// The disk error after which no further entry becomes durable.
+    /// The disk error that stopped syncing of the Raft log, if any. No further entry becomes durable after it.
     failure: Option<String>,
-    /// Waiters in arrival order, each with the index that it waits for; `None` waits only for a disk failure.
+    /// Tasks that wait for a log index to become durable, in arrival order. A `None` index waits only for a disk
+    /// failure.
     waiting: Vec<(Option<u64>, oneshot::Sender<()>)>,
-    /// Estimate of the current sync latency.
+    /// Current estimate of how long a disk sync of the Raft log takes.
     pace: Duration,
 }
 
@@ -61,12 +62,13 @@ impl Progress {
     }
 }
 
-/// The log IDs in a received append request: the preceding entry's, followed by those of its entries.
+/// The log IDs in a received Raft append request: the ID of the entry that precedes the request's entries, then the IDs
+/// of those entries.
 #[derive(Debug, Clone)]
 pub struct ReceivedIds(Vec<LogId<u64>>);
 
 impl ReceivedIds {
-    /// Collects the log IDs that must be durable before a request is fully acknowledged.
+    /// Collects the log IDs that must be durable before a Raft append request can be acknowledged in full.
     #[must_use]
     pub fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
         Self(
@@ -124,7 +126,7 @@ impl Durability {
                 progress.waiting.push((None, waiter));
                 failed
             };
-            // Ignore the result: receiving can't fail, since the sender is kept until it has sent.
+            // Ignore the result: the wait can't fail, because the sender stays in `progress.waiting` until it has sent.
             let _ = failed.await;
         }
     }
@@ -156,7 +158,8 @@ impl Durability {
         self.progress().next <= index
     }
 
-    /// Waits up to `limit` for an entry to become durable. Returns the first index that is not durable.
+    /// Waits up to `limit` for the Raft log entry at `index` to become durable. Returns the first log index that is not
+    /// durable.
     async fn wait_at_most(&self, index: u64, limit: Duration) -> io::Result<u64> {
         if self.is_behind(index)
             && let Ok(reached) = Runtime::timeout(limit, self.wait(index)).await
@@ -166,11 +169,12 @@ impl Durability {
         Ok(self.progress().next)
     }
 
-    /// Waits briefly, then removes the entries that are not yet durable from an outgoing append request. If any were
-    /// removed, returns the last remaining log ID, and the response must be treated as a partial success.
+    /// Waits up to `limit` for the entries of an outgoing Raft append request to become durable locally, and removes
+    /// those that don't. If any were removed, returns the last remaining log ID; the caller must then treat the
+    /// follower's response as a partial success.
     ///
     /// # Errors
-    /// The disk has failed, or not even the very first log entry is durable.
+    /// Fails if the disk has failed, or if not even the log's first entry is durable.
     pub async fn hold_back(
         &self,
         request: &mut AppendEntriesRequest<TypeConfig>,
@@ -186,7 +190,8 @@ impl Durability {
         left.map(Some).ok_or_else(|| io::ErrorKind::TimedOut.into())
     }
 
-    /// Waits briefly, then builds the response to an append request, acknowledging only its durable entries.
+    /// Waits up to `limit` for received Raft entries to become durable, then builds an `AppendEntries` response that
+    /// acknowledges only the durable ones.
     ///
     /// # Errors
     /// The disk has failed, or none of the request's log IDs is durable yet.
@@ -237,11 +242,11 @@ mod tests {
         assert_eq!(all.entries.len(), 3);
         let answer = log.acknowledge(&received, LIMIT).await.unwrap();
         assert_eq!(answer, AppendEntriesResponse::PartialSuccess(Some(log_id(7))));
-        // If none of its entries is durable yet, an append request is reduced to a heartbeat.
+        // Check that an append request is reduced to a heartbeat if none of its entries is durable yet.
         let mut none = request(7, 8..=9);
         assert_eq!(log.hold_back(&mut none, LIMIT).await.unwrap(), Some(log_id(7)));
         assert!(none.entries.is_empty());
-        // Acknowledging fails if not even the entry that precedes the request's entries is durable.
+        // `acknowledge` must fail here, since not even entry 8, which precedes the request's entries, is durable.
         assert!(log.acknowledge(&ReceivedIds::of(&request(8, 9..=9)), LIMIT).await.is_err());
         log.reached(9);
         assert_eq!(log.hold_back(&mut request(4, 5..=9), LIMIT).await.unwrap(), None);

@@ -35,14 +35,14 @@ const PRE_VOTES_PER_TIMEOUT: u32 = 4;
 /// Number of times per minimum election timeout that a leaderless voter checks whether to start an election.
 const POLLS_PER_TIMEOUT: u32 = 5;
 
-/// Number of disk syncs between casting a vote and the first message from the elected leader: for the vote, the
-/// leadership, and the followers' handling of it.
+/// Number of disk syncs between casting a vote and receiving the elected leader's first message. They persist the vote,
+/// the new leadership, and the followers' acceptance of the leader.
 pub const SYNCS_UNTIL_LED: u32 = 4;
 
 /// A pre-vote request, sent to each voter before an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreVote {
-    /// Node ID of the would-be candidate.
+    /// Raft node ID of the host that wants to start an election.
     pub candidate: u64,
     /// ID of the candidate's last log entry.
     pub last_log: Option<LogId<u64>>,
@@ -74,8 +74,8 @@ pub fn raft_config(timing: &Timing) -> Config {
     let loyalty_ms = timing.election_min_ms + timing.election_max_ms;
     Config {
         heartbeat_interval: timing.heartbeat_ms,
-        // With the election timer disabled, the minimum timeout only limits how long a vote request may take, including
-        // its syncs.
+        // openraft's own election timer is disabled, so `election_timeout_min` only limits how long a vote request may
+        // take, including its disk syncs.
         election_timeout_min: loyalty_ms - 1,
         election_timeout_max: loyalty_ms,
         enable_elect: false,
@@ -130,8 +130,8 @@ fn is_quorum(voters: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
     !voters.is_empty() && voters.iter().all(|config| config.intersection(granted).count() * 2 > config.len())
 }
 
-/// Answers a pre-vote: returns whether this host would vote for the candidate now, given the leader stickiness
-/// `loyalty`.
+/// Answers a Raft pre-vote: returns whether this host would vote for the candidate now. It refuses if it has heard from
+/// a leader within `loyalty` (leader stickiness).
 pub async fn would_vote(raft: &PoolRaft, me: u64, loyalty: Duration, request: PreVote) -> bool {
     let Some(own) = election_state(raft, me).await else { return false };
     let followed = raft.metrics().borrow().millis_since_quorum_ack.map(Duration::from_millis);
@@ -164,7 +164,7 @@ async fn wins_pre_vote(raft: &PoolRaft, me: u64, own: &ElectionState, others: &i
 fn time_to_sleep(own: &ElectionState, patience: Duration, timing: &Timing) -> Duration {
     let step = Duration::from_millis(timing.election_min_ms) / POLLS_PER_TIMEOUT;
     match (own.is_voter && !own.leads, own.is_led) {
-        // Without a leader, poll often: `patience` includes the disk's sync latency, which can change at any time.
+        // Without a leader, wake up often: `patience` depends on the disk's sync latency, so it must be recomputed.
         (true, false) => step,
         (true, true) => patience.saturating_sub(own.silence).max(step),
         (false, _) => stickiness(timing),
@@ -183,8 +183,8 @@ pub async fn run(raft: PoolRaft, me: u64, timing: Timing, log: Durability, other
     let mut timeout = draw();
     let mut changes = raft.server_metrics();
     while let Some(own) = election_state(&raft, me).await {
-        // Wait for a silent leader at least as long as the other voters would refuse to replace it. Without a leader,
-        // allow extra time for a candidate's disk syncs.
+        // Compute how long to wait before starting an election. With a known leader, wait at least until the other
+        // voters stop rejecting pre-votes (leader stickiness). Without one, add time for a candidate's disk syncs.
         let patience = match (own.is_led, own.voted_for == Some(me)) {
             // A sole voter starts its election at once, since no other host can be leader.
             (_, false) if own.is_alone() => Duration::ZERO,

@@ -79,8 +79,8 @@ fn run(db: &sled::Db, file: Option<&File>, dir: &Path, queue: &Receiver<OnDurabl
             done(result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
         }
         if result.is_err() {
-            // Stop for good: after a failed fsync the kernel may have dropped the dirty pages, so a retry could falsely
-            // succeed.
+            // End the flusher thread instead of retrying: after a failed fsync the kernel may have dropped the dirty
+            // pages, so a retry could falsely succeed.
             return;
         }
     }
@@ -98,7 +98,8 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    /// Submits a job and returns its result, or `None` if the job was dropped, which callers also treat as an error.
+    /// Asks the flusher for a sync and returns its result. Returns `None` if the flusher dropped the request, which
+    /// real callers also treat as an error.
     fn ask(flusher: &Flusher) -> Option<io::Result<()>> {
         let (done, answer) = mpsc::channel();
         flusher.when_durable(Box::new(move |result| done.send(result).unwrap()));

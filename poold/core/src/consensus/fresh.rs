@@ -1,5 +1,5 @@
-//! Reads for display: the current state if a quorum answers quickly, or else the stale local state with its age. Also
-//! tells whether this host has quorum.
+//! Reads the pool state for display: the current state if a quorum answers quickly, or else the stale local state and
+//! its age. Also determines whether this host has quorum.
 
 use super::Consensus;
 use super::contact::note;
@@ -11,14 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long a read for display waits for the leader before it falls back to the local state.
+/// How long a read that is only displayed to a user waits for the Raft leader before it falls back to this host's local
+/// state.
 pub(super) const FRESH_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// Replaces `FRESH_TIMEOUT` just after the daemon starts: longer than an election, but shorter than the client's
-/// timeout.
+/// Used instead of `FRESH_TIMEOUT` just after the daemon starts. It is longer than an election, but shorter than the
+/// client's timeout.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Number of quorum probes per `silence_max` on a host that has no other contact with the leader.
+/// Number of times per `silence_max` period that a host checks for a quorum while it has no other contact with the
+/// leader.
 const PROBES_PER_SILENCE: u32 = 4;
 
 impl Consensus {
@@ -37,8 +39,8 @@ impl Consensus {
         }
     }
 
-    /// Returns an upper bound on the local state's age. Before the first contact with a quorum, it is based on the time
-    /// of the last event.
+    /// Returns an upper bound on how stale the local pool state is. Until this host has first reached a quorum, the
+    /// bound is the age of the state's newest event.
     fn age_of(&self, state: &PoolState) -> Duration {
         let last_event_ms = || state.events.iter().next_back().map_or(0, |event| event.time_ms);
         match self.contact.last() {
@@ -72,16 +74,16 @@ impl Consensus {
         self.leader().filter(|_| self.is_in_contact())
     }
 
-    /// Records a granted lease as contact. A quorum followed the leader at time `followed` or later, and the leader had
-    /// applied entry `applied` (0 if not reported).
+    /// Treats a lease grant as proof of contact with a quorum at time `followed`, when a quorum still followed the
+    /// leader. Does so only if this host has caught up with the leader's applied index `applied` (0 if not reported).
     pub fn note_lease(&self, followed: Duration, applied: u64) {
         if applied != 0 && self.local().revision >= applied {
             self.contact.record(followed);
         }
     }
 
-    /// Returns the last entry that this leader has applied, or 0 if this host is not leader or may not yet have applied
-    /// all entries of earlier terms.
+    /// Returns the revision of the last Raft entry that this leader has applied. Returns 0 if this host is not the
+    /// leader or may not yet have applied all entries of earlier terms.
     #[must_use]
     pub fn complete_revision(&self) -> u64 {
         let metrics = self.raft().metrics();
@@ -93,7 +95,8 @@ impl Consensus {
         if has_applied_its_own { self.local().revision } else { 0 }
     }
 
-    /// On a leader that has applied its whole log, records the followers' latest acknowledgements as contact.
+    /// On a leader that has applied its whole log, records the time of the followers' latest quorum acknowledgement as
+    /// this host's last contact with a quorum.
     fn note_followers(&self) {
         let Some(age) = self.quorum_ack_age() else { return };
         let metrics = self.raft().metrics();
@@ -103,8 +106,8 @@ impl Consensus {
         }
     }
 
-    /// Keeps the time of the last quorum contact current. It probes with a linearizable read only if no other traffic
-    /// has done so.
+    /// Keeps this host's time of last contact with a quorum up to date, by issuing a linearizable read whenever no
+    /// other traffic has refreshed it recently.
     pub(super) async fn keep_contact(self, stop: CancellationToken) {
         let interval = self.contact.silence_max / PROBES_PER_SILENCE;
         loop {
@@ -114,8 +117,8 @@ impl Consensus {
             if !is_young {
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    // Ignore the result: a successful read records the quorum contact itself, and a failed one changes
-                    // nothing.
+                    // Probe the quorum with a linearizable read. The result is not needed: a successful read itself
+                    // updates the time of the last quorum contact.
                     _ = self.read_linearizable() => {}
                 }
             }

@@ -26,8 +26,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for a proposal or read: longer than an election, but shorter than the clients' 5 s, so that they learn the
-/// reason.
+/// Timeout for a Raft proposal or linearizable read. It is longer than an election, but shorter than the clients' 5 s
+/// timeout, so that they receive the cause of a failure.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// Timeout for one call forwarded to the leader. The leader may be dead, so the call is then retried with the current
@@ -58,14 +58,15 @@ pub enum StartError {
         #[source]
         source: LogOpenError,
     },
-    /// The state snapshots can't be opened.
+    /// The Raft snapshots of the pool state can't be opened.
     #[error("the snapshots in {dir} can't be opened")]
     Snapshots {
         dir: String,
         #[source]
         source: SnapshotError,
     },
-    /// There is a gap between the newest readable snapshot and the start of the log.
+    /// The Raft log no longer holds all entries that follow the newest readable snapshot, so the pool state can't be
+    /// rebuilt.
     #[error(
         "the snapshot in {dir} is lost or damaged, and the log no longer has the entries before {log_begins}: remove {host} \
          with `poolctl host forget` and let it join again with an empty data directory"
@@ -102,7 +103,7 @@ pub struct StartOptions<'a> {
     pub identity: crate::identity::SharedIdentity,
 }
 
-/// Handle to this host's Raft member. Clones share the member.
+/// Handle to this host's Raft node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Consensus {
     raft: PoolRaft,
@@ -165,7 +166,8 @@ impl Consensus {
         ));
         tokio::spawn(heartbeats::run(raft.clone(), options.timing, polling::next));
         tokio::spawn(quorum.clone().run(raft.clone(), options.timing, stop.clone()));
-        // Tolerate two election timeouts without a quorum: by then, any newly elected leader would have made contact.
+        // Tolerate up to two election timeouts without contact to a quorum. Within that time, a newly elected leader
+        // would have contacted this host.
         let quorum_silence_max = Duration::from_millis(options.timing.election_max_ms) * 2;
         let consensus = Self {
             raft,
@@ -295,8 +297,8 @@ impl Consensus {
         self.state.borrow().hosts.get(&host).is_some_and(|known| known.state == HostState::Removed)
     }
 
-    /// Returns whether a host was removed from both the pool state and Raft's membership. Between the two steps it must
-    /// still vote and, if it is leader, commit its own removal.
+    /// Returns whether a host has been removed from both the pool state and the Raft membership. A host that is removed
+    /// only from the pool state must still vote and, if it is leader, commit the membership change.
     #[must_use]
     pub fn is_fully_removed(&self, host: HostId) -> bool {
         self.is_removed(host)
@@ -310,8 +312,8 @@ impl Consensus {
         if self.is_leader() { self.quorum.age(&self.raft) } else { None }
     }
 
-    /// Waits briefly for the answers to a heartbeat that is due, since a lease is shortened by [the age of the last
-    /// one](Self::quorum_ack_age).
+    /// If a Raft heartbeat is due, waits briefly for its acknowledgements, because granted leases are shortened by [the
+    /// age of the last quorum acknowledgement](Self::quorum_ack_age).
     pub async fn await_heartbeat(&self) {
         self.quorum.await_heartbeat(&self.raft, &self.timing).await;
     }
@@ -322,10 +324,10 @@ impl Consensus {
         self.is_leader() && age.is_none_or(|age| age < self.quorum_silence_max)
     }
 
-    /// Returns whether this host may append proposals: it is leader, and a quorum followed it very recently.
+    /// Returns whether this host may append proposals: it is leader, and a quorum confirmed that very recently.
     ///
     /// A partitioned leader doesn't notice the partition by itself. An entry that it appended could not be committed,
-    /// and the client would never learn the outcome. So a leader without a recent proof confirms its quorum first.
+    /// and the client would never learn the outcome. So a leader without a recent confirmation first contacts a quorum.
     pub(super) async fn is_followed(&self) -> bool {
         let renewed = Duration::from_millis(self.timing.lease_renew_ms);
         let is_sure = self.quorum.age(&self.raft).is_some_and(|age| age < renewed);
@@ -351,9 +353,9 @@ impl Consensus {
         self.log.acknowledge(received, Duration::from_millis(self.timing.heartbeat_ms) / 2).await
     }
 
-    /// Returns whether this host has any log entry, and so may vote. Hosts are learners before they become voters, so a
-    /// voter with an empty log has lost entries that it acknowledged. Until a leader refills that log, its vote could
-    /// undo committed entries.
+    /// Returns whether this host may vote, which requires a non-empty Raft log. Every voter starts as a learner, so a
+    /// voter with an empty log has lost entries that it acknowledged. Until a leader has refilled the log, that host's
+    /// vote could undo committed entries.
     pub(super) fn may_vote(&self) -> bool {
         self.raft.data_metrics().borrow().last_log.is_some()
     }
@@ -373,7 +375,8 @@ impl Consensus {
 
     /// Resolves with the cause when Raft stops on a fatal error; the daemon must then exit.
     pub async fn failed(&self) -> String {
-        // Watch the server metrics, which rarely change until Raft stops; the full metrics change with every heartbeat.
+        // Detect that Raft has stopped by watching its server metrics, which rarely change. The full metrics would wake
+        // this task at every heartbeat.
         let mut metrics = self.raft.server_metrics();
         let ended = async { while metrics.changed().await.is_ok() {} };
         tokio::select! {

@@ -9,7 +9,8 @@ use openraft::ServerState;
 use pool_state::Timing;
 use std::time::Duration;
 
-/// Minimum number of heartbeats per leader stickiness period, so that one lost heartbeat causes no election.
+/// Minimum number of Raft heartbeats within the period in which a follower refuses other candidates (leader
+/// stickiness), so that one lost heartbeat causes no election.
 const BEATS_PER_STICKINESS: u32 = 3;
 
 /// Returns the interval between heartbeats: twice the heartbeat timeout, capped by the leader stickiness.
@@ -22,10 +23,11 @@ pub fn interval(timing: &Timing) -> Duration {
 /// to it.
 pub async fn run<P: Future>(raft: PoolRaft, timing: Timing, pause: impl Fn(Duration) -> P) {
     let mut role = raft.server_metrics();
-    // Wait before the first heartbeat, because a new leader announces itself with its first log entry.
+    // Pause before the first heartbeat too: a new leader has already announced itself with its first log entry.
     while role.wait_for(|role| role.state == ServerState::Leader).await.is_ok() {
         pause(interval(&timing)).await;
-        // No need to recheck the role: openraft sends no heartbeat if this host has lost leadership during the pause.
+        // Leadership may have been lost during the pause, but needs no recheck: openraft sends heartbeats only as
+        // leader.
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -30,7 +30,7 @@ const BYTES: usize = 24;
 pub struct Marks {
     /// Index of the last acknowledged log entry.
     pub index: u64,
-    /// Term of the last vote cast.
+    /// Raft term in which the host last voted.
     pub term: u64,
 }
 
@@ -73,18 +73,18 @@ impl HighWaterFile {
         *self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the entries up to `index` are durable and about to be acknowledged.
+    /// Records that the Raft log entries up to `index` are durable and about to be acknowledged.
     ///
     /// # Errors
-    /// The mark can't be written; the entries must then not be acknowledged.
+    /// The high-water mark can't be written; the entries must then not be acknowledged.
     pub fn appended(&self, index: u64) -> io::Result<()> {
         self.set(|marks| marks.index = index)
     }
 
-    /// Records that a vote in this term is durable and about to be cast.
+    /// Records the term of a Raft vote that is durable and about to be cast, as a high-water mark.
     ///
     /// # Errors
-    /// The mark can't be written; the vote must then not be cast.
+    /// Fails if the high-water mark can't be written; the vote must then not be cast.
     pub fn voted(&self, term: u64) -> io::Result<()> {
         self.set(|marks| marks.term = term)
     }

@@ -19,10 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum interval between checks, for changes that are triggered by time alone, such as replacing a silent voter.
+/// Maximum interval between checks of the Raft membership. It catches changes that only a timeout triggers, such as
+/// replacing an unresponsive voter.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum lag, in entries, at which a learner counts as caught up; one round of replication closes that gap.
+/// Maximum number of log entries by which a Raft learner may lag and still count as caught up. One round of replication
+/// closes such a gap.
 const CAUGHT_UP_LAG: u64 = 64;
 
 /// Timeout after which an unfinished membership change is re-evaluated.
@@ -48,7 +50,7 @@ impl MembershipTask {
         Self { consensus }
     }
 
-    /// Reconciles the membership until the daemon shuts down.
+    /// Keeps the Raft membership in line with the pool state, until the daemon shuts down.
     pub async fn run(self, shutdown: CancellationToken) {
         let mut state = self.consensus.watch();
         loop {
@@ -208,8 +210,8 @@ pub(super) mod tests {
         state
     }
 
-    /// Plans the next step for these Raft nodes, given that all have their correct addresses and are caught up, and
-    /// host 1 is leader.
+    /// Plans the next Raft membership change for `nodes` and `voters`, assuming that host 1 is leader and that all
+    /// nodes are caught up and have correct addresses.
     fn step(state: &PoolState, nodes: &[u64], voters: &[u64]) -> Option<Step> {
         let addresses = nodes.iter().map(|id| (*id, format!("10.0.0.{id}:7"))).collect();
         plan_step(state, &addresses, &view(nodes, voters), VoterChange::None)
@@ -246,7 +248,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_change_of_voters_that_was_cut_short_is_completed_first() {
-        // A joint configuration's voters are the union of old and new, which may already equal the desired set.
+        // The voters of a joint Raft configuration are the union of the old and new voters, which may already equal the
+        // desired set. The change must be completed anyway.
         let state = pool(&[(1, HostState::Up), (2, HostState::Up), (3, HostState::Up)]);
         let nodes = BTreeMap::from([1, 2].map(|id| (id, format!("10.0.0.{id}:7"))));
         let view = view(&[1, 2, 3], &[1, 2, 3]);

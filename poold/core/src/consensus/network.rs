@@ -28,11 +28,11 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Timeout for a snapshot transfer, enough for 128 MiB at 10 Mbit/s.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Divisor of the heartbeat timeout that limits how long an append request waits for its entries to become durable. The
-/// remaining time is left for the follower.
+/// A Raft append request waits at most `1 / HOLD_BACK_PART` of the heartbeat timeout for its entries to become durable.
+/// The rest of the timeout is left for the follower.
 const HOLD_BACK_PART: u32 = 4;
 
-/// The first message of a snapshot transfer.
+/// The first message of a Raft snapshot transfer.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     /// The sender's vote, which proves that it is the leader.
@@ -49,8 +49,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates the factory. Only entries that are durable in `log` are sent, and every answer to the leader is recorded
-    /// in `quorum`.
+    /// Creates the factory for Raft connections. They send only entries that are durable in `log`, and record every
+    /// response to this leader in `quorum`.
     pub fn new(clients: HostClients, log: Durability, quorum: QuorumProof) -> Self {
         Self { clients, log, quorum }
     }
@@ -127,7 +127,7 @@ impl Peer {
         let header = self.message(&SnapshotHeader { vote, meta: snapshot.meta })?;
         let target = self.target;
         let bytes = snapshot.snapshot.into_inner();
-        // Create the chunks lazily, so that the snapshot is in memory only once.
+        // Split the Raft snapshot into chunks lazily, so that no second full copy of it is held in memory.
         let pieces = (0..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
             let end = bytes.len().min(at + CHUNK_BYTES);
             RaftMessage { target, payload: bytes[at..end].to_vec() }

@@ -21,16 +21,16 @@ pub enum ProposeError {
     /// The state machine rejected the command; nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// The entry is malformed; it was not proposed.
+    /// The log entry for the request is malformed, so it was not proposed.
     #[error("the request can't be proposed: {cause}")]
     Invalid { cause: String },
     /// No leader with a quorum was found in time; nothing was proposed.
     #[error("no quorum of the pool's voters can be reached")]
     NoQuorum,
-    /// The entry was proposed but not confirmed in time; it may be committed already, or later.
+    /// The Raft entry was proposed but not confirmed in time. It may already be committed, or may still commit later.
     #[error("the pool did not answer in time; the change may or may not have happened")]
     Unknown,
-    /// The local Raft has stopped.
+    /// The Raft node on this host has stopped.
     #[error("consensus has stopped on this host: {cause}")]
     Stopped { cause: String },
 }
@@ -47,20 +47,20 @@ pub struct ProposeMeta {
 /// The leader's answer to a forwarded proposal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ForwardedAnswer {
-    /// The entry was applied; holds its log index and result.
+    /// The proposed entry was applied, at this log index and with this result.
     Applied(u64, Result<Outcome, Rejection>),
-    /// The receiving host is not leader or has no quorum; nothing was proposed.
+    /// The host that received the forwarded proposal is not the leader or has no quorum; nothing was proposed.
     NotLeader,
-    /// The entry was rejected before it was appended to the log.
+    /// The leader rejected the forwarded proposal without appending it to the Raft log.
     Refused(Rejection),
 }
 
-/// The result of one attempt to propose an entry.
+/// The result of one attempt to propose a Raft log entry.
 enum Attempt {
     Answered(u64, Result<Outcome, Rejection>),
     /// The entry is known not to have been appended to the Raft log.
     NotProposed,
-    /// The entry may have been appended to the Raft log, but no response arrived.
+    /// No response arrived, so the proposed entry may or may not be in the Raft log.
     Unanswered,
 }
 
@@ -104,8 +104,8 @@ impl Consensus {
         Err(if proposed { ProposeError::Unknown } else { ProposeError::NoQuorum })
     }
 
-    /// Looks up the outcome of an entry that was committed after its attempt timed out. With slow disks, every attempt
-    /// may time out.
+    /// Looks up a proposal's outcome in the local state, in case it committed after the attempt timed out. With slow
+    /// disks, every attempt may time out.
     fn answer_to(&self, entry: &Entry) -> Option<(u64, Outcome)> {
         let state = self.local();
         let answer = state.requests.get(entry.request_id.as_deref()?)?;
@@ -124,7 +124,8 @@ impl Consensus {
         meta: ProposeMeta,
     ) -> Result<(u64, Outcome), ProposeError> {
         let entry = stamp(command, meta, &self.local())?;
-        // Check the term last: while the quorum was being confirmed, this host may have lost and regained leadership.
+        // Confirm the quorum before checking the term, because this host may lose and regain leadership during the
+        // confirmation.
         if !self.is_followed().await || self.term() != term {
             return Err(ProposeError::NoQuorum);
         }
@@ -135,14 +136,14 @@ impl Consensus {
         }
     }
 
-    /// Returns a state whose feature level supports the command, or fails. `apply` checks this too, but by then the
-    /// entry is in the log, where it would stop any daemon that can't decode it.
+    /// Checks that the pool's feature level supports `command`, and returns the pool state used for the check. `apply`
+    /// checks this too, but by then the entry is in the Raft log, where it would stop any daemon that can't decode it.
     async fn check_feature_level(&self, command: &Command) -> Result<Arc<PoolState>, ProposeError> {
         let local = self.local();
         if local.check_level(command).is_ok() {
             return Ok(local);
         }
-        // The local state may be stale and feature levels only rise, so check again with a linearizable read.
+        // The local state may be stale and show too low a feature level, so check again with a linearizable read.
         let state = self.read_linearizable().await.map_err(|_| ProposeError::NoQuorum)?;
         state.check_level(command)?;
         Ok(state)
@@ -151,7 +152,7 @@ impl Consensus {
     async fn attempt(&self, entry: &Entry, deadline: Instant) -> Result<Attempt, ProposeError> {
         match self.leader() {
             None => Ok(Attempt::NotProposed),
-            // Use the full deadline, since the local Raft reports a loss of leadership by itself.
+            // A local proposal needs no per-attempt timeout, because Raft fails it if this host loses leadership.
             Some(leader) if leader == self.host_id() => {
                 match timeout_at(deadline, self.write_here(entry.clone())).await {
                     Ok(attempt) => attempt,
@@ -177,7 +178,7 @@ impl Consensus {
                 Ok(ForwardedAnswer::Applied(index, result)) => Ok(Attempt::Answered(index, result)),
                 Ok(ForwardedAnswer::NotLeader) => Ok(Attempt::NotProposed),
                 Ok(ForwardedAnswer::Refused(rejection)) => Err(rejection.into()),
-                // A leader on a newer version may send an answer that this version can't decode.
+                // Treat an undecodable answer, which a leader on a newer version may send, as no answer.
                 Err(error) => {
                     tracing::warn!(%error, "the leader's response can't be read: the leader runs a different version of poold");
                     Ok(Attempt::Unanswered)
@@ -200,9 +201,10 @@ impl Consensus {
 
     /// Appends an entry to the local Raft log. The caller must have just confirmed that a quorum follows this host.
     async fn write(&self, mut entry: Entry) -> Result<Attempt, ProposeError> {
-        // Check the feature level here too, to cover the leader's own decisions and forwarded entries.
+        // Check the command against the pool's feature level. The check in the proposer doesn't cover the leader's own
+        // commands or forwarded ones.
         self.local().check_level(&entry.command)?;
-        // Restamp the entry with the leader's clock, since the leader later compares timestamps with its current time.
+        // Set the entry's timestamp from the leader's clock, because the leader later compares it with that same clock.
         entry.time_ms = pool_ms();
         match self.raft().client_write(entry).await {
             Ok(response) => match response.data {
@@ -211,8 +213,8 @@ impl Consensus {
                     Err(ProposeError::Stopped { cause: "an entry was applied as a blank entry".to_owned() })
                 }
             },
-            // The proposal's outcome is unknown: the next leader may have truncated its entry from this host's log, but
-            // another host may still have it.
+            // This host lost leadership, so the outcome is unknown: the entry may be gone from the local log, but
+            // survive on another host and still commit.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(Attempt::Unanswered),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
                 Err(ProposeError::Stopped { cause: error.to_string() })

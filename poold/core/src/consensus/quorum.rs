@@ -5,10 +5,11 @@
 //!                                                                    ├─▶ the last time at which a quorum was asked
 //!  too long ago ─▶ an explicit probe ────────────────────────────────┘
 //! ```
-//! Leases depend on this proof: a partitioned leader must not extend them. openraft's own metric is only as fresh as
-//! its last publication, and its clock stops during suspend. So the proof uses the CLOCK_BOOTTIME time *before* each
-//! host was asked: at that time or later, a quorum knew of no newer leader. Heartbeats serve as probes, but they pause
-//! while a host receives many entries or a snapshot, so the task sends its own probe when the proof gets too old.
+//! A partitioned leader must not extend leases, so they depend on this time. openraft's own metric is unsuitable: it is
+//! only as fresh as its last publication, and its clock stops during suspend. This module instead takes CLOCK_BOOTTIME
+//! *before* each request to a host; once a quorum has answered, it knew of no newer leader at that time or later.
+//! Heartbeats serve as these requests, but they pause while a host receives many entries or a snapshot. A background
+//! task therefore sends its own probe when the last confirmation gets too old.
 
 use super::{PoolRaft, heartbeats};
 use crate::clock::boottime;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Heartbeats may be early or late by this fraction of their interval, because of clock differences and response
+/// Heartbeats may be early or late by their interval divided by this number, because of clock differences and response
 /// latency.
 const SLACK_PART: u32 = 20;
 
@@ -30,12 +31,12 @@ const SLACK_PART: u32 = 20;
 #[derive(Debug, Clone, Default)]
 pub struct QuorumProof {
     last: Arc<Mutex<Option<Proof>>>,
-    /// For each host, by node ID, the latest request from this leader that it has answered.
+    /// The most recent request from this leader that each host has answered, by Raft node ID.
     answers: Arc<Mutex<BTreeMap<u64, Proof>>>,
     new_answer: Arc<Notify>,
 }
 
-/// The term and send time of a leader's request. Later requests compare as greater.
+/// The Raft term and send time of a request from the leader. Ordered from earliest to latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Proof {
     term: u64,
@@ -59,15 +60,16 @@ impl QuorumProof {
         last.filter(|proof| proof.term == term).map(|proof| boottime().saturating_sub(proof.asked))
     }
 
-    /// Records that a host has answered a request sent by the leader of `term` at time `asked`, and knew of no newer
-    /// leader.
+    /// Records that `host` answered a request that the leader of `term` sent at time `asked`, and that `host` knew of
+    /// no newer leader.
     pub fn answered(&self, host: u64, term: u64, asked: Duration) {
         let proof = Proof { term, asked };
         lock(&self.answers).entry(host).and_modify(|last| *last = proof.max(*last)).or_insert(proof);
         self.new_answer.notify_waiters();
     }
 
-    /// If a Raft heartbeat is due right now, waits for the followers' responses, but no longer than they usually take.
+    /// If a Raft heartbeat is due now, waits for the followers to respond to it, but no longer than their usual
+    /// response time.
     pub async fn await_heartbeat(&self, raft: &PoolRaft, timing: &Timing) {
         self.await_younger(|| self.age(raft), heartbeats::interval(timing)).await;
     }
@@ -83,7 +85,7 @@ impl QuorumProof {
                 new_answer.await;
             }
         };
-        // Ignore a timeout, because the caller reads the age of the last quorum confirmation anyway.
+        // Ignore a timeout: the caller then checks how old the last quorum confirmation is, as it would on success.
         let _ = tokio::time::timeout(slack, answered).await;
     }
 
@@ -113,20 +115,21 @@ impl QuorumProof {
         let age_max = Duration::from_millis(timing.lease_renew_ms);
         let (term, asked) = (self.count_answers(raft), boottime());
         let is_young = self.age_in(term).is_some_and(|age| age < age_max);
-        // No timeout is needed, since openraft limits each probe to the heartbeat interval.
+        // Probe the quorum if the last confirmation is too old. This needs no timeout, since openraft limits each probe
+        // to the heartbeat interval.
         if !is_young && raft.get_read_log_id().await.is_ok() {
             self.note(Proof { term, asked });
         }
     }
 
-    /// Updates the time at which leadership was last confirmed, if this host is leader and the recorded responses form
-    /// a quorum. Returns the current term.
+    /// Updates the time at which a quorum last confirmed this host's leadership, based on the recorded Raft responses.
+    /// Returns the current term.
     fn count_answers(&self, raft: &PoolRaft) -> u64 {
         let (metrics, now) = (raft.metrics(), boottime());
         let metrics = metrics.borrow();
         let (term, answers) = (metrics.current_term, lock(&self.answers));
         let asked = |host| match answers.get(&host) {
-            // The leader itself counts as having answered just now.
+            // Count the leader towards the quorum, as if it had answered its own heartbeat just now.
             _ if host == metrics.id => Some(now),
             answer => answer.filter(|answer| answer.term == term).map(|answer| answer.asked),
         };
@@ -145,15 +148,16 @@ impl QuorumProof {
     }
 }
 
-/// Returns the latest time since which a quorum of every voter configuration was sent a request that it answered;
-/// `None` if too few have answered.
+/// Returns the latest time T for which a quorum of every voter configuration has answered a request sent at or after T.
+/// Returns `None` if too few voters have answered.
 fn quorum_asked_at(voters: &[BTreeSet<u64>], asked: impl Fn(u64) -> Option<Duration>) -> Option<Duration> {
     let of_config = |config: &BTreeSet<u64>| {
         let mut times: Vec<Duration> = config.iter().filter_map(|host| asked(*host)).collect();
         times.sort_unstable_by_key(|time| Reverse(*time));
         times.get(config.len() / 2).copied()
     };
-    // Take the minimum over all voter configurations. One without a quorum yields `None`, which sorts lowest.
+    // Take the earliest time over all voter configurations. A configuration without a quorum of answers yields `None`,
+    // which sorts lowest and so becomes the result.
     voters.iter().map(of_config).min().flatten()
 }
 

@@ -32,14 +32,16 @@ use std::path::{Path, PathBuf};
 /// Directory in which the old pool's Raft stores are kept.
 pub const KEPT_DIR: &str = "before-recovery";
 
-/// Directories for the new stores: while they are being written, and once they are complete.
+/// Names of the directory for the recovered pool's Raft stores: while they are being written, and once they are
+/// complete.
 const STAGED_DIR: &str = "recovery.new";
 const READY_DIR: &str = "recovery";
 
 /// The subdirectories of the data directory that a recovery replaces.
 const PARTS: [&str; 2] = [RAFT_DIR, SNAPSHOTS_DIR];
 
-/// Number of terms by which the recovered pool starts ahead of the last term that this host knows.
+/// Number of Raft terms that a recovery skips: the recovered pool starts this far above the last term that this host
+/// knows.
 const TERM_JUMP: u64 = 1_000;
 
 /// Error from recovering the pool.
@@ -48,7 +50,7 @@ pub enum RecoverError {
     /// A file can't be read or written.
     #[error("{what}")]
     Io {
-        /// Path of the file or directory.
+        /// Path of the file or directory that could not be read or written.
         what: String,
         #[source]
         source: io::Error,
@@ -59,10 +61,10 @@ pub enum RecoverError {
     /// The log or the snapshot can't be read or written.
     #[error("the Raft stores can't be used: {cause}")]
     Store { cause: String },
-    /// This host's snapshot, or the backup, can't be read.
+    /// This host's Raft snapshot, or the backup to recover from, can't be read.
     #[error("{what} can't be used")]
     Snapshot {
-        /// The snapshot directory's path, or "the backup".
+        /// Names the unreadable source in the message: the snapshot directory's path, or the words "the backup".
         what: String,
         #[source]
         source: SnapshotError,
@@ -119,7 +121,7 @@ fn store(error: impl std::fmt::Display) -> RecoverError {
     RecoverError::Store { cause: error.to_string() }
 }
 
-/// Which set of a host's Raft stores is authoritative.
+/// Which of a host's Raft stores are authoritative: those in the usual location, or those set aside by a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ValidStores {
     /// The Raft stores in their usual location in the data directory.
@@ -132,7 +134,8 @@ enum ValidStores {
 impl ValidStores {
     fn path(self, data_dir: &Path, part: &str) -> PathBuf {
         let kept = data_dir.join(KEPT_DIR).join(part);
-        // Fall back to the usual path: an interrupted recovery may have set aside only one of the two Raft stores.
+        // Use the set-aside path only if it exists: an interrupted recovery may have moved only one of the Raft log and
+        // the Raft snapshots.
         if self == Self::SetAside && kept.exists() { kept } else { data_dir.join(part) }
     }
 }
@@ -146,11 +149,13 @@ async fn valid(place: HostStores<'_>) -> Result<ValidStores, RecoverError> {
         return Ok(ValidStores::SetAside);
     }
     let log = match LogStore::open(&raft, &place.owner()).await {
-        // The recovery was interrupted while it created the new Raft log, so the stores that it set aside are valid.
+        // The new Raft log is incomplete, so a recovery was interrupted while creating it. The Raft stores that the
+        // recovery set aside are still valid.
         Err(LogOpenError::Lost { .. }) => return Ok(ValidStores::SetAside),
         opened => opened?,
     };
-    // A recovery leaves the Raft log empty, so any entry shows that a daemon has run on the new log since.
+    // The current Raft stores are valid only if a daemon has used them. A recovery leaves the new log empty, so any
+    // entry proves that one has.
     let has_worked = log.last().map_err(at(&raft))?.is_some() || log.purged().map_err(at(&raft))?.is_some();
     Ok(if has_worked { ValidStores::Present } else { ValidStores::SetAside })
 }
@@ -176,7 +181,8 @@ async fn read_stores(place: HostStores<'_>, valid: ValidStores) -> Result<(PoolS
 /// # Errors
 /// The host's stores can't be read.
 pub async fn held_state(place: HostStores<'_>) -> Result<PoolState, RecoverError> {
-    // Finish an interrupted recovery first; between its steps the log is missing or doesn't match the snapshots.
+    // Finish any interrupted pool recovery first: midway through one, the Raft log is missing or doesn't match the Raft
+    // snapshots.
     complete(place.data_dir)?;
     read_stores(place, ValidStores::Present).await.map(|(state, _)| state)
 }
@@ -184,11 +190,11 @@ pub async fn held_state(place: HostStores<'_>) -> Result<PoolState, RecoverError
 /// The inputs from which a pool can be recovered.
 #[derive(Debug)]
 pub struct RecoverySource {
-    /// The pool state to recover: the backup's if there is one, otherwise this host's.
+    /// The pool state to recover: from the backup if one was given, otherwise from this host.
     pub state: PoolState,
-    /// This host's own pool state, if the recovery is from a backup.
+    /// This host's own copy of the pool state; set only when the pool is recovered from a backup.
     pub newest: Option<PoolState>,
-    /// The error from reading this host's own state; the recovery then relies on the backup alone.
+    /// Why this host's own pool state couldn't be read, if so. The recovery then relies on the backup alone.
     pub unreadable: Option<RecoverError>,
     /// Inventory of this host's block stores; the caller fills it in when a backup is recovered.
     pub stores: Vec<StoreInventory>,
@@ -229,11 +235,13 @@ impl RecoverySource {
         if !state.settings.is_initialised() {
             return Err(RecoverError::NoState);
         }
-        // Use the Unix time as the term, to be ahead of any elections that this machine doesn't know of.
+        // Use the Unix time in seconds as the Raft term, so that it exceeds the term of any election that this machine
+        // doesn't know of.
         Ok(Self { state, newest: None, unreadable: None, stores: Vec::new(), term: unix_ms() / 1000 })
     }
 
-    /// Plans the recovered pool, with either the `survivors`, of which the first becomes leader, or a new machine.
+    /// Plans a pool recovery. The recovered pool consists either of `survivors`, the first of which becomes leader, or
+    /// of the new machine `newcomer`.
     ///
     /// # Errors
     /// The pool state does not allow this recovery; nothing has been changed.
@@ -252,7 +260,8 @@ impl RecoverySource {
             stores: &self.stores,
         };
         let (state, losses) = recover(&self.state, &recovery)?;
-        // Find the host that joins with the recovery, if any: it has the highest host ID.
+        // If the recovery adds a new machine to the pool, that host leads it. It is the member with the highest host
+        // ID.
         let joined = newcomer.and_then(|_| state.members().map(|host| host.id).max());
         let leader = joined.or(survivors.first().copied()).ok_or(RecoveryError::NoSurvivor)?;
         let is_new_machine = newcomer.is_some();
@@ -260,12 +269,12 @@ impl RecoverySource {
     }
 }
 
-/// A recovery that has been planned but not started.
+/// A disaster recovery of the pool that has been planned but not started.
 #[derive(Debug)]
 pub struct PlannedRecovery {
     /// The state of the recovered pool.
     pub state: PoolState,
-    /// The losses and risks that must be reported to the operator.
+    /// What the recovery loses or puts at risk, to be reported to the operator.
     pub losses: Losses,
     /// The host that becomes the first Raft member and leader.
     pub leader: HostId,
@@ -275,11 +284,11 @@ pub struct PlannedRecovery {
 }
 
 impl PlannedRecovery {
-    /// Executes the recovery, making the host of this data directory the first member of the recovered pool. `note`
-    /// runs before the new state takes effect.
+    /// Executes the pool recovery, which makes the host that owns `data_dir` the first member of the recovered pool.
+    /// Calls `note` just before the recovered state takes effect.
     ///
     /// # Errors
-    /// [`RecoverError`]; either the host is unchanged, or the next start completes the recovery.
+    /// [`RecoverError`]. After an error the host is either unchanged, or its next start completes the recovery.
     pub async fn execute(
         self,
         data_dir: &Path,
@@ -290,8 +299,8 @@ impl PlannedRecovery {
         complete(data_dir)
     }
 
-    /// Stages the new stores and commits to the recovery. From then on [`complete`] finishes it, now or at the next
-    /// start.
+    /// Stages the recovered Raft stores and commits the host to using them. After that, [`complete`] finishes the
+    /// recovery, either now or at the daemon's next start.
     ///
     /// # Errors
     /// [`RecoverError`]; the host is unchanged.
@@ -342,8 +351,8 @@ pub async fn follow(place: HostStores<'_>, note: BeforeSwitch<'_>) -> Result<(),
     complete(place.data_dir)
 }
 
-/// Moves aside the leftovers of an interrupted recovery on a new machine. They were never a live state, and must not be
-/// mistaken for this host's earlier stores.
+/// On a replacement host, moves aside the files left by an interrupted pool recovery. They never held live state and
+/// must not be mistaken for the host's earlier Raft stores.
 fn vacate(data_dir: &Path) -> Result<(), RecoverError> {
     complete(data_dir)?;
     let left: Vec<&str> =
@@ -364,17 +373,18 @@ async fn stage(place: HostStores<'_>) -> Result<PathBuf, RecoverError> {
         _ => {}
     }
     super::Consensus::create_stores(&staged, place.pool_id, place.host).await.map_err(at(&staged))?;
-    // Create the snapshot directory even if it stays empty, so that it replaces the old one.
+    // Create the Raft snapshot directory even if it stays empty, so that the staged files replace the old snapshots.
     fs::create_dir_all(staged.join(SNAPSHOTS_DIR)).map_err(at(&staged))?;
     Ok(staged)
 }
 
-/// The commit point of a recovery: after this, the staged stores will replace the current ones even across a crash.
+/// Commits a pool recovery: once this returns, the staged Raft log and snapshots will replace the current ones, even
+/// across a crash.
 async fn commit(place: HostStores<'_>, note: BeforeSwitch<'_>) -> Result<(), RecoverError> {
     let data_dir = place.data_dir;
     let kept = data_dir.join(KEPT_DIR);
-    // If it is unknown whether the pool has run since an earlier recovery, keep both the current Raft stores and those
-    // set aside then.
+    // If it can't be determined whether the pool has run since an earlier recovery, assume that it has. That keeps both
+    // the current Raft stores and those that the earlier recovery set aside.
     let valid = valid(place).await.unwrap_or(ValidStores::Present);
     for dir in [data_dir.join(RAFT_DIR), data_dir.join(STAGED_DIR).join(RAFT_DIR)] {
         drop(released(&dir).await.map_err(at(&dir))?);
@@ -398,7 +408,8 @@ pub fn complete(data_dir: &Path) -> Result<(), RecoverError> {
     Ok(())
 }
 
-/// Performs the next step of [`complete`]. Returns `false` if no step is left.
+/// Performs one step of [`complete`], which swaps in the Raft stores staged by a recovery. Returns `false` if no step
+/// is left.
 ///
 /// # Errors
 /// A file system operation fails.
@@ -417,8 +428,8 @@ pub fn step(data_dir: &Path) -> Result<bool, RecoverError> {
     };
     let (new, present, old) = (ready.join(part), data_dir.join(part), kept.join(part));
     let done = match (present.exists(), old.exists()) {
-        // If a Raft store is already set aside, discard the current one: it comes from an earlier recovery whose pool
-        // never ran.
+        // If an old version of this Raft store is already set aside, delete the current version. It was created by an
+        // earlier recovery after which the pool never ran.
         (true, true) => fs::remove_dir_all(&present),
         (true, false) => fs::create_dir_all(&kept).and_then(|()| fs::rename(&present, &old)),
         (false, _) => fs::rename(&new, &present),
@@ -427,8 +438,8 @@ pub fn step(data_dir: &Path) -> Result<bool, RecoverError> {
     Ok(true)
 }
 
-/// Returns advice for the operator if the log is missing because a failed recovery by an earlier version moved it
-/// aside.
+/// Returns advice for the operator if the Raft log is missing because an earlier version's `poold recover` moved it
+/// aside and then failed.
 #[must_use]
 pub fn interrupted(data_dir: &Path) -> Option<String> {
     let kept = data_dir.join(KEPT_DIR);
@@ -446,7 +457,7 @@ fn sync(dir: &Path) -> Result<(), RecoverError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
 }
 
-/// Returns the first unused path for the Raft stores that an earlier recovery set aside.
+/// Returns an unused directory name to which the Raft stores that an earlier recovery set aside can be moved.
 fn free_name(data_dir: &Path) -> PathBuf {
     let names = (2_u32..).map(|number| data_dir.join(format!("{KEPT_DIR}-{number}")));
     names.into_iter().find(|path| !path.exists()).expect("there are more numbers than folders")

@@ -15,7 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::io::Cursor;
 use tonic::{Request, Response, Status, Streaming};
 
-/// gRPC service `RaftService`.
+/// Implements `RaftService`, through which other hosts send Raft messages to this host.
 pub struct RaftApi {
     consensus: Consensus,
 }
@@ -94,7 +94,8 @@ impl RaftService for RaftApi {
             }
             bytes.extend_from_slice(&piece.payload);
         }
-        // Validate the snapshot first: openraft treats a failed installation as a disk failure and stops.
+        // Validate the Raft snapshot before installing it: openraft treats a failed installation as a disk failure and
+        // stops.
         let announced = header.meta.last_log_id;
         let supported = self.consensus.supported_level();
         let checked = move || decode_announced(&bytes, announced, supported).map(|_| bytes);

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 /// Maximum size in bytes of a snapshot that is received or read: the state's size limit plus its framing.
 pub const SNAPSHOT_BYTES_MAX: u64 = (128 << 20) + (1 << 20);
 
-/// The content of a snapshot, serialised with field names.
+/// The content of a Raft snapshot, serialised with field names.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SnapshotContent {
     /// The last log entry that the snapshot includes.
     pub last_applied: Option<LogId<u64>>,
-    /// The Raft membership as of the last included entry.
+    /// The Raft membership as of the last log entry that the snapshot includes.
     pub membership: StoredMembership<u64, BasicNode>,
     /// The pool state as of the last log entry that the snapshot includes.
     pub state: PoolState,
@@ -32,7 +32,7 @@ pub enum SnapshotError {
     /// The data is not a snapshot, is damaged, or was written by a newer daemon.
     #[error(transparent)]
     Form(#[from] FormError),
-    /// The snapshot's log position differs from the one that its sender announced.
+    /// The Raft log position in a received snapshot differs from the position that its sender announced.
     #[error("the snapshot differs from the one announced")]
     NotAsAnnounced,
 }
@@ -93,7 +93,7 @@ impl SnapshotDir {
         Ok(snapshots)
     }
 
-    /// Returns the highest feature level at which snapshots can be read.
+    /// Returns the highest pool feature level whose Raft snapshots this daemon can read.
     #[must_use]
     pub fn supported(&self) -> u32 {
         self.supported

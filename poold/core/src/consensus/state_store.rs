@@ -27,7 +27,8 @@ pub struct StateStore {
     members: watch::Sender<StoredMembership<u64, BasicNode>>,
     /// Raft entries up to this index were applied by an earlier run of the daemon, so they get no audit log message.
     logged_up_to: u64,
-    /// Durability of the log that supplies the entries, if any; an entry is applied only once it is durable.
+    /// Tracks how much of the local Raft log is durable, so that an entry is applied only once it is. `None` if no log
+    /// supplies the entries.
     log: Option<Durability>,
 }
 
@@ -48,7 +49,8 @@ impl StateStore {
         Ok((Self { content, snapshots, publish, members, logged_up_to: 0, log: None }, published))
     }
 
-    /// Suppresses log messages for entries up to `up_to`, whose replay at every start would bury new messages.
+    /// Suppresses the daemon's log messages while Raft entries up to `up_to` are applied. These entries are replayed at
+    /// every start, and their messages would bury new ones.
     pub fn replay_quietly(&mut self, up_to: Option<LogId<u64>>) {
         self.logged_up_to = up_to.map_or(0, |last| last.index);
     }
@@ -198,7 +200,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 }
 
-/// Writes one snapshot from a copy of the state, while the state machine keeps applying entries.
+/// Writes one Raft snapshot from a copy of the pool state, so that the state machine can keep applying entries.
 pub struct SnapshotTask {
     content: SnapshotContent,
     snapshots: SnapshotDir,

@@ -7,12 +7,14 @@ use pool_state::PoolState;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// Maximum time that a change waits for the stores' reports, short enough that its client still gets a timely answer.
+/// Maximum time that a command waits for hosts to report their block stores; short enough that its client still gets a
+/// timely answer.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// Waits until every store that a volume depends on has been reported, or until the timeout.
+/// Waits until the hosts have reported every block store that a volume depends on, or until the timeout.
 pub async fn await_store_reports(states: watch::Receiver<Arc<PoolState>>) {
-    // Continue on timeout: a host that hasn't reported by then is faulty, and the command's rejection will name it.
+    // Ignore a timeout: a host that hasn't reported its stores by then is faulty, and the caller's command is rejected
+    // with that host's name.
     let _ = tokio::time::timeout(LIMIT, all_reported(states)).await;
 }
 

@@ -16,7 +16,8 @@ use std::os::fd::AsRawFd as _;
 /// `FS_SYNC_FL` of `linux/fs.h`.
 const SYNCHRONOUS: c_int = 0x8;
 
-/// Marks a file so that every write is durable before it returns. Returns whether the file system supports that.
+/// Sets a file's `FS_SYNC_FL` flag, so that every write is durable before it returns. Returns whether the file system
+/// supports the flag.
 pub fn make_synchronous(file: &File) -> bool {
     let mut flags: c_int = 0;
     // SAFETY: `FS_IOC_GETFLAGS` and `FS_IOC_SETFLAGS` access exactly one int, although their request numbers declare a

@@ -65,10 +65,11 @@ pub fn network_config(file: &[u8]) -> Result<Vec<u8>, Status> {
     text.map(String::into_bytes).map_err(|error| refused("BAD_NETWORK_CONFIG", "network_config", &error))
 }
 
-/// Builds the seed change for a VM whose current seed is `present`. Returns `None` if the message changes nothing.
+/// Converts an API message to a change of a VM's cloud-init settings, which currently are `present`. Returns `None` if
+/// the message changes nothing.
 ///
 /// # Errors
-/// The guest would ignore a setting, or it is unknown which user the SSH keys are for.
+/// Fails if the guest would ignore one of the settings, or if SSH keys are given but their user is unknown.
 pub fn seed_change(
     present: Option<&GuestSeed>,
     message: Option<&VmSeedChange>,
@@ -79,7 +80,8 @@ pub fn seed_change(
         Some(seed) if message.user.is_empty() => seed.user.clone(),
         _ => user(message.user.clone())?,
     };
-    // Skip this check for a VM without a seed, so that `apply` rejects the change with a better reason.
+    // SSH keys need a user. Don't check that for a VM without cloud-init settings, so that `apply` rejects the change
+    // with a better reason.
     if present.is_some() && !keys.is_empty() && user.is_empty() {
         return Err(unknown_user());
     }
@@ -90,7 +92,8 @@ pub fn seed_change(
     Ok((change != SeedChange::default()).then_some(change))
 }
 
-/// Returns the error for replacing the SSH keys of a guest's default user, whose name only the guest knows.
+/// Returns the error for a request to replace SSH keys when the pool does not know the name of the guest's default
+/// user.
 #[must_use]
 pub fn unknown_user() -> Status {
     let cause = "the template names no user, so the pool does not know whose SSH keys to replace: name the user with --user";

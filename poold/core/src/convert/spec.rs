@@ -85,7 +85,8 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     spec.pages = huge_pages.map_or(spec.pages, MemoryPages::of_flag);
     if let Some(hostname) = hostname {
         let hostname = (!hostname.is_empty()).then_some(hostname);
-        // Validate only a changed host name, so that an old invalid one doesn't block other changes.
+        // Validate the guest's host name only if it changes, so that an existing invalid name doesn't block other
+        // changes.
         if hostname != spec.hostname {
             spec.hostname = hostname.map(guest::host_name).transpose()?;
         }
@@ -262,7 +263,7 @@ fn seed(state: &PoolState, seed: &GuestSeed) -> v1::VmSeed {
 /// # Errors
 /// See [`with_changes`].
 pub fn from_create_request(state: &PoolState, request: &v1::CreateVmRequest) -> Result<VmSpec, Status> {
-    // Clients that predate the PCI bus send no `spec`, and keep the old defaults.
+    // Clients that predate PCI support send no `spec`; give their VMs the defaults of that time.
     let new = if request.spec.is_some() { state.new_vm_spec() } else { VmSpec::default() };
     let spec = with_changes(state, new, legacy_fields(request))?;
     with_changes(state, spec, request.spec.clone().unwrap_or_default())

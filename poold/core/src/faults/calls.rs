@@ -38,7 +38,8 @@ impl CallFaults {
         self.delayed_percent.store(percent, Ordering::SeqCst);
     }
 
-    /// Repeats `percent` percent of calls up to `later` afterwards, so newer calls may arrive in between.
+    /// Makes `percent` percent of incoming calls be delivered a second time, after a delay of up to `later`, so that
+    /// newer calls may arrive in between.
     pub fn duplicate(&self, later: Duration, percent: u32) {
         let ms = u64::try_from(later.as_millis()).unwrap_or(u64::MAX);
         self.repeated_after_ms.store(ms, Ordering::SeqCst);
@@ -57,7 +58,7 @@ impl CallFaults {
         self.delayed_percent.load(Ordering::SeqCst) > 0 || self.duplicated_percent.load(Ordering::SeqCst) > 0
     }
 
-    /// Draws the random delay for the next call.
+    /// Returns the random delay to inject into the next remote call; zero if that call is not to be delayed.
     fn draw_delay(&self) -> Duration {
         let ms = self.delay_ms.load(Ordering::SeqCst);
         let is_late = rand::rng().random_ratio(self.delayed_percent.load(Ordering::SeqCst).min(100), 100);
@@ -150,7 +151,7 @@ where
     let (first, second, again) = (whole.request(), whole.request(), service.clone());
     tokio::spawn(async move {
         tokio::time::sleep(later).await;
-        // Deliver the duplicated call and discard its response.
+        // Deliver the call a second time to simulate a duplicate, and discard that response.
         drop(again.oneshot(second).await);
     });
     service.call(first).await

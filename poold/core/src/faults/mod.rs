@@ -46,11 +46,11 @@ pub fn present() -> Option<Arc<Faults>> {
 pub struct Faults {
     /// Faults of the disk that holds the data directory.
     pub disk: Arc<DiskFaults>,
-    /// Faults of the additional disks, by store directory.
+    /// Injected faults of the host's additional disks, keyed by the directory of each disk's block store.
     disks: Mutex<BTreeMap<PathBuf, Arc<DiskFaults>>>,
-    /// Faults of incoming gRPC calls.
+    /// Injected faults of incoming gRPC calls: delays and duplicates.
     pub calls: CallFaults,
-    /// Triggers a state snapshot, so that a campaign has one to damage.
+    /// Triggers a Raft snapshot of the pool state, so that a chaos campaign has a snapshot file to damage.
     pub snapshot: tokio::sync::Notify,
 }
 
@@ -64,15 +64,15 @@ pub enum FaultError {
          snapshot"
     )]
     Unknown {
-        /// The fault command as received.
+        /// The fault-injection command line that was not recognised.
         line: String,
     },
-    /// An argument is not a number or is out of range.
+    /// An argument of the fault injection command is not a number or is out of range.
     #[error("`{word}` is not a number from {min} to {max}")]
     Number {
-        /// The invalid argument, as it was received.
+        /// The invalid argument of the fault injection command, as it was received.
         word: String,
-        /// The smallest allowed value.
+        /// The smallest value allowed for the argument.
         min: i64,
         /// The largest value allowed for the argument.
         max: i64,

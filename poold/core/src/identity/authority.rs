@@ -22,7 +22,7 @@ const USER_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
 #[derive(Debug, thiserror::Error)]
 #[error("{action}: {source}")]
 pub struct CaError {
-    /// The operation that failed.
+    /// Description of the certificate or key operation that failed, for the error message.
     pub action: &'static str,
     /// The underlying error from `rcgen`.
     #[source]
@@ -82,7 +82,8 @@ impl CertificateAuthority {
     fn params(pool_name: &str) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.not_after = (clock::now() + CA_LIFE).into();
-        // Allow one intermediate certificate: the cross-signed certificate of the successor CA.
+        // Allow one intermediate certificate below this CA, for the cross-signed certificate of the CA that later
+        // replaces it.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name = DistinguishedName::new();
@@ -128,7 +129,8 @@ impl CertificateAuthority {
     /// See [`sign_host`](Self::sign_host).
     pub fn sign_host_at(&self, host: HostId, public_key: &[u8], names: &[String]) -> Result<String, CaError> {
         let key = SubjectPublicKeyInfo::from_der(public_key).map_err(failed("read the host's public key"))?;
-        // Put the `.pool` names first, since the first name that identifies a host or user determines the owner.
+        // List the `.pool` names first, because a certificate is attributed to the first of its names that identifies a
+        // host or user.
         let names = [&[ANY_HOST.to_owned(), host_domain(host)], names].concat();
         let params = leaf(&host.to_string(), names, HOST_LIFE)?;
         Ok(params.signed_by(&key, &self.issuer).map_err(failed("sign the host's certificate"))?.pem())

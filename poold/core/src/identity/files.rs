@@ -26,7 +26,7 @@ pub struct HostIdentity {
     pub key_pem: String,
 }
 
-/// File name of a replacement key that is not in use yet.
+/// File name of the host's next private key, which is not in use yet.
 const NEXT_KEY: &str = "key-next.pem";
 
 /// The `identity` directory inside a host's data directory.
@@ -76,8 +76,8 @@ impl IdentityDir {
         }
     }
 
-    /// Returns the replacement key, generating and saving one if needed, so that an interrupted rekey resumes with the
-    /// same key.
+    /// Returns the private key that will replace the host's current one, generating and saving it if needed. An
+    /// interrupted key change thus resumes with the same key.
     ///
     /// # Errors
     /// The file can't be read or written.
@@ -85,8 +85,8 @@ impl IdentityDir {
         self.key_at(NEXT_KEY)
     }
 
-    /// Makes the replacement key the host's key, with these certificates. After an interruption, the rekey must be run
-    /// again.
+    /// Completes a rekey: installs the given certificates and makes the pending new private key the host's key. If this
+    /// is interrupted, the rekey must be run again.
     ///
     /// # Errors
     /// A file can't be written.

@@ -73,7 +73,7 @@ impl fmt::Display for CertificateName {
     }
 }
 
-/// Error for a certificate whose owner can't be determined.
+/// Error for a certificate that can't be attributed to a host or user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The bytes are not a valid certificate.
@@ -174,7 +174,7 @@ pub(crate) fn first_certificate(pem: &str) -> Option<CertificateDer<'static>> {
 /// Returns whether this CA is the certificate's issuer. The signature itself is not verified.
 pub(crate) fn is_signed_by(certificate: &X509Certificate<'_>, ca_pem: &str) -> bool {
     let Some(ca) = first_certificate(ca_pem) else { return false };
-    // Compare only the issuer's name, which is unique among the CAs of a pool.
+    // Comparing the issuer with the CA's subject name is enough, because each CA of a pool has a unique name.
     X509Certificate::from_der(&ca).is_ok_and(|(_, ca)| ca.subject().as_raw() == certificate.issuer().as_raw())
 }
 

@@ -15,8 +15,8 @@ type Chain = Vec<CertificateDer<'static>>;
 /// A certificate's name and key hash, as returned by [`holder_of`].
 type Holder = Result<(CertificateName, [u8; 32]), NameError>;
 
-/// Cache of certificate holders, keyed by the memory address of a connection's certificate chain. A weak reference to
-/// the chain prevents that address from being reused.
+/// Cache of the name and key hash in each connection's client certificate. The key is the memory address of the
+/// certificate chain, and a weak reference to the chain keeps that address from being reused.
 #[derive(Debug, Default)]
 pub struct HolderCache(Mutex<BTreeMap<usize, (Weak<Chain>, Holder)>>);
 

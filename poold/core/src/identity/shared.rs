@@ -38,14 +38,14 @@ impl SharedIdentity {
         self.present.send_replace(Arc::new(identity));
     }
 
-    /// Subscribes to the identity presented to browsers. It is `None`, and browsers get the host identity, until the
-    /// host knows its names.
+    /// Subscribes to the TLS identity that is presented to browsers. The value is `None` until the host knows its own
+    /// names; until then browsers get the host identity.
     #[must_use]
     pub fn watch_web(&self) -> watch::Receiver<Option<Arc<WebIdentity>>> {
         self.web.subscribe()
     }
 
-    /// Replaces the identity presented to browsers.
+    /// Replaces the TLS certificate and key that this host presents to browsers.
     pub fn replace_web(&self, identity: WebIdentity) {
         self.web.send_if_modified(|present| {
             let differs = present.as_deref() != Some(&identity);

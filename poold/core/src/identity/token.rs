@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Prefix of a join token; the digit is the format version.
 const PREFIX: &str = "pool1-";
-/// Length of the checksum in bytes, enough to detect typos.
+/// Length in bytes of a join token's checksum, which only has to detect typos.
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum length in bytes of a text that is parsed as a token; enough for 64 addresses and any pasted extras.
 pub const TEXT_BYTES_MAX: usize = 32 << 10;
@@ -83,7 +83,7 @@ impl JoinToken {
 /// Normalises one character of a pasted token, or returns `None` for a character to ignore.
 fn normalize(letter: char) -> Option<char> {
     match letter {
-        // Accept the typographic dashes that word processors substitute.
+        // Treat typographic dashes as hyphens, because word processors substitute them in pasted text.
         '-' | '\u{2010}'..='\u{2015}' | '\u{2212}' => Some('-'),
         letter if letter.is_alphanumeric() => Some(letter.to_ascii_lowercase()),
         _ => None,

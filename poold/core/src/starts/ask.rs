@@ -1,4 +1,5 @@
-//! Client side of the start check: a starting host queries all other hosts and announces its start.
+//! Client side of the check for stale or duplicated data directories: a starting daemon asks all other hosts which of
+//! its starts they last recorded, then announces the new one.
 
 use super::{
     OwnStarts, Starts,
@@ -12,24 +13,24 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 
-/// Timeout for one answer, long enough for a loaded host.
+/// Timeout for one peer's answer to the start counter query, long enough for a heavily loaded host.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay before an unresponsive host is asked again; it may be starting too.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Options for querying the other hosts about this daemon's start counter.
+/// Options for asking the other hosts how many starts of this host's daemon they have recorded.
 pub struct AskOptions {
     /// gRPC channels to the other hosts.
     pub clients: HostClients,
-    /// The other hosts and their addresses.
+    /// The hosts to query, with their addresses.
     pub others: Vec<(HostId, String)>,
     /// Overall time limit for querying all other hosts.
     pub limit: Duration,
 }
 
 impl AskOptions {
-    /// Creates the options for a host that has no pool state yet, using its TLS identity.
+    /// Creates the options for querying other hosts before this host has loaded any pool state, using its TLS identity.
     #[must_use]
     pub fn before_start(identity: SharedIdentity, others: Vec<(HostId, String)>, limit: Duration) -> Self {
         let (_, no_state) = tokio::sync::watch::channel(Arc::new(PoolState::default()));
@@ -37,7 +38,7 @@ impl AskOptions {
     }
 }
 
-/// Asks all other hosts whether this host may start with the start count `own`.
+/// Asks all other hosts whether this host's count of daemon starts, `own`, is up to date, so that it may start.
 ///
 /// # Errors
 /// The data directory is stale, or the host is no longer a member.
@@ -89,7 +90,7 @@ async fn gather(
     round.end()
 }
 
-/// Queries one host, retrying until it answers.
+/// Asks one peer which start of this host's daemon it last recorded, retrying until it answers.
 async fn query_peer(
     clients: &HostClients,
     host: HostId,
@@ -119,7 +120,7 @@ async fn query_peer(
     }
 }
 
-/// Interprets an error response as an answer, or returns `None` if the query should be retried.
+/// Converts a peer's gRPC error for a start counter query into an answer; `None` means retry the query.
 fn answer_of_error(status: &Status) -> Option<PeerAnswer> {
     match status.code() {
         // The peer runs a version without start counters.
@@ -127,7 +128,8 @@ fn answer_of_error(status: &Status) -> Option<PeerAnswer> {
         Code::PermissionDenied if reason(status) == "HOST_REMOVED" => {
             Some(PeerAnswer::Knows { start: 0, is_member: Some(false), has_leader: true, is_voter: false })
         }
-        // The peer rejects this host's key. Treat that as no information; Raft reports the error too.
+        // The peer rejects this host's key, so it tells nothing about the start counter. Raft reports the rejection
+        // separately.
         Code::PermissionDenied | Code::Unauthenticated => Some(PeerAnswer::NoInformation),
         _ => None,
     }

@@ -45,10 +45,11 @@ use std::{
 /// Name of the start counter file in a host's data directory.
 const FILE: &str = "starts";
 
-/// A pool counts as alive if it had a leader within this time, which covers elections and restarts.
+/// A pool counts as alive if it has had a leader within this period, which is long enough to cover elections and daemon
+/// restarts.
 const LEADER_GRACE: Duration = Duration::from_secs(60);
 
-/// The start counters that this host knows, its own and its peers'. Clones share them.
+/// The daemon start counters that this host knows: its own and those of its peers. Clones share the counters.
 #[derive(Debug, Clone)]
 pub struct Starts {
     shared: Arc<Shared>,
@@ -69,8 +70,8 @@ struct Shared {
 pub enum OwnStarts {
     /// The number of daemon starts that this host has recorded.
     Counted(u64),
-    /// The start count is unknown after a recovery or because its file was damaged, so the count that the peers
-    /// recorded is adopted.
+    /// The daemon's start count is unknown, after a pool recovery or because its file was damaged. The host adopts the
+    /// count that its peers recorded for it.
     Unknown,
 }
 
@@ -92,7 +93,7 @@ impl Starts {
             tracing::warn!(path = %path.display(), "the start counter is damaged; querying the other hosts for it");
             Record { own_is_unknown: true, ..Record::default() }
         });
-        // Pick a random id for this start attempt; 0 is reserved for "no attempt".
+        // Pick a random id for this attempt to start the daemon; 0 is reserved for "no attempt".
         let attempt = rand::random::<u64>().max(1);
         let shared = Shared { path, record: Mutex::new(record), led: Mutex::default(), attempt };
         Ok((Self { shared: Arc::new(shared) }, exists))
@@ -108,7 +109,7 @@ impl Starts {
         starts.change(|record| record.own_is_unknown = true)
     }
 
-    /// Returns the number of daemon starts that this host has counted for itself.
+    /// Returns how often this host's daemon has started, according to the host's own record.
     #[must_use]
     pub fn own(&self) -> OwnStarts {
         let record = self.record();
@@ -121,8 +122,8 @@ impl Starts {
         self.record().own
     }
 
-    /// Returns the random attempt ID, which distinguishes this start from one with the same number on a copied data
-    /// directory.
+    /// Returns this daemon start's random ID. It tells this start apart from one with the same start number on a copy
+    /// of the data directory.
     #[must_use]
     pub fn attempt(&self) -> u64 {
         self.shared.attempt
@@ -151,10 +152,11 @@ impl Starts {
         led.is_some_and(|led| led.elapsed() < LEADER_GRACE)
     }
 
-    /// Durably counts a new start, numbered after the highest count known here or elsewhere, and returns its number.
+    /// Durably increments this host's daemon start counter, past both its own value and `known_elsewhere`, and returns
+    /// it.
     ///
     /// # Errors
-    /// The file can't be written; the start must then not be announced.
+    /// The counter file can't be written. The new value must then not be announced to other hosts.
     pub fn count(&self, known_elsewhere: u64, boot_id: &str) -> io::Result<u64> {
         let start = self.number().max(known_elsewhere) + 1;
         self.change(|record| {
@@ -164,10 +166,11 @@ impl Starts {
         Ok(start)
     }
 
-    /// Undoes the counting of a start whose announcement was refused, so that the next start is refused too.
+    /// Rolls back the daemon's start counter after other hosts have refused this start, so that they refuse the next
+    /// one too.
     ///
     /// # Errors
-    /// The file can't be written.
+    /// The counter's file can't be written.
     pub fn take_back(&self, start: u64) -> io::Result<()> {
         self.renumber(start.saturating_sub(1))
     }
@@ -177,8 +180,8 @@ impl Starts {
         self.change(|record| record.own = start)
     }
 
-    /// Records that the pool state has counted this daemon start, which makes the host's own start counter
-    /// authoritative again.
+    /// Notes that this daemon's start is recorded in the pool state, so that the host's local start counter can be
+    /// trusted again.
     ///
     /// # Errors
     /// The file can't be written.
@@ -190,11 +193,11 @@ impl Starts {
         }
     }
 
-    /// Records another host's start announcement, and returns the newest start of that host that was known before.
-    /// `in_state` is the start and attempt recorded in the pool state.
+    /// Records a daemon start that another host has announced, and returns the highest start counter previously known
+    /// for that host. `in_state` is that host's start counter and attempt ID in the pool state.
     ///
     /// # Errors
-    /// The file can't be written; the announcement must then not be answered.
+    /// The start counter file can't be written; the announcement must then not be answered.
     pub fn record_peer_start(
         &self,
         host: HostId,
@@ -215,10 +218,10 @@ impl Starts {
         Ok(known)
     }
 
-    /// Updates the other members' counters and addresses from the pool state.
+    /// Updates the recorded daemon start counters and addresses of the other hosts from the pool state.
     ///
     /// # Errors
-    /// The file can't be written.
+    /// The start counter file can't be written.
     pub fn learn(&self, state: &PoolState, me: HostId) -> io::Result<()> {
         if !state.settings.is_initialised() {
             return Ok(());

@@ -15,10 +15,11 @@ use pool_state::{
 use proto::HostId;
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
-/// Interval of the start counter check while no host changes; a rejected report is retried after it.
+/// Interval at which the daemon checks its start counter against the pool state while no host record changes. Also the
+/// retry delay if the pool rejects its start report.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time limit for querying hosts that may be unreachable.
+/// Timeout for querying the other hosts for start counters; some of them may be unreachable.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
 
 /// Timeout for the read that tests whether the pool has a leader.
@@ -44,7 +45,8 @@ pub enum MustStop {
     Refused(#[from] StartRefused),
 }
 
-/// Extracts the parts of the pool state whose changes require this daemon's start to be checked again.
+/// Returns the pool state fields that the stale data directory check depends on; the check is repeated when they
+/// change.
 fn interests(state: &PoolState) -> (u32, Vec<(HostId, u64, u64, String)>) {
     let host = |host: &Host| (host.id, host.starts, host.start_attempt, host.address.clone());
     (state.settings.feature_level, state.members().map(host).collect())
@@ -78,7 +80,8 @@ pub async fn monitor_starts(
         }
         let is_lost = |host: &Host| host.state == HostState::Lost;
         let is_cut_off = !has_leader || state.members().any(is_lost);
-        // Contact the peers if cut off, unless this host already knows of its removal and is shutting down for that.
+        // If there is no leader or a host is down, announce this daemon to its peers. Skip this if this host knows that
+        // it was removed and is already shutting down.
         if is_cut_off && !consensus.is_removed(me) {
             let clients = consensus.clients();
             let newest = |(host, known): (HostId, String)| (host, clients.newest_address(host, &known));
@@ -91,7 +94,8 @@ pub async fn monitor_starts(
         let changed = states.wait_for(|state| interests(state) != seen);
         let pause =
             if is_heard(&consensus) { INTERVAL.saturating_sub(consensus.silence()) } else { INTERVAL };
-        // The state channel closes only when the daemon is shutting down, which also ends this task.
+        // If the pool state channel has closed, the daemon is shutting down, so just wait for this task to be
+        // cancelled.
         let is_over = matches!(tokio::time::timeout(pause, changed).await, Ok(Err(_)));
         if is_over {
             std::future::pending::<()>().await;
@@ -99,25 +103,26 @@ pub async fn monitor_starts(
     }
 }
 
-/// Returns whether a quorum is known to have followed a leader within the last polling interval. Leases show that
-/// cheaply, whereas a read would query all voters.
+/// Returns whether a quorum is known to have acknowledged a leader within the last polling interval. Lease renewals
+/// show this at no extra cost, whereas a linearizable read would query all voters.
 fn is_heard(consensus: &Consensus) -> bool {
     consensus.is_in_contact() && consensus.silence() < INTERVAL
 }
 
-/// Records this daemon's start count in the pool state, and fails if another daemon's start was recorded instead.
+/// Has this daemon's start recorded in the host's start counter in the pool state. Fails if the pool has recorded a
+/// start by another daemon of the same host instead.
 async fn settle(starts: &Starts, host: &Host, consensus: &Consensus) -> Result<(), MustStop> {
     let (mut found, attempt) = (host.counted(starts.number(), starts.attempt()), starts.attempt());
     let noted = match found {
         StartCountedBy::Here => starts.confirm(),
         StartCountedBy::Elsewhere if starts.own() == OwnStarts::Unknown => {
-            // After a recovery with no peer reachable, the host's own start count is unknown, so continue from the pool
-            // state's.
+            // This host doesn't know its own start count, because it was recovered while no peer was reachable.
+            // Continue from the count in the pool state.
             found = StartCountedBy::Before;
             starts.renumber(host.starts + 1)
         }
-        // Another daemon's start was counted instead. Roll back the local start counter, so that the next start is
-        // refused too.
+        // The pool recorded a start from another copy of this data directory. Roll back the local start counter, so
+        // that this daemon's next start is refused too.
         StartCountedBy::Elsewhere => {
             let (present, newest) = (starts.number(), host.starts);
             if let Err(error) = starts.take_back(present) {

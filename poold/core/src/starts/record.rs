@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 /// First line of the start counter file, with the format version.
 const VERSION: &str = "starts 1";
 
-/// Placeholder for an unknown address.
+/// Written to the start counter file in place of a peer's address that is unknown.
 const NO_ADDRESS: &str = "-";
 
 /// The content of the start counter file.
@@ -15,20 +15,21 @@ const NO_ADDRESS: &str = "-";
 pub(super) struct Record {
     /// Number of times that this host's daemon has started.
     pub own: u64,
-    /// Whether this host's own start count is unreliable, so that the count recorded by its peers must be adopted.
+    /// Whether this host's own count of daemon starts is unreliable, so that it must adopt the count that its peers
+    /// recorded for it.
     pub own_is_unknown: bool,
     /// The kernel's boot ID at the last start.
     pub boot_id: String,
-    /// Start counters and addresses of the other hosts.
+    /// The address of each other host, and the last known count of its daemon's starts.
     pub peers: BTreeMap<HostId, Peer>,
 }
 
 /// The start counter and address of another host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Peer {
-    /// Number of the host's newest start; 0 if none is known.
+    /// Highest start counter that this peer's daemon is known to have announced; 0 if none.
     pub start: u64,
-    /// ID of the start attempt that announced the host's newest start; 0 if unknown.
+    /// ID of the daemon start attempt that announced the counter value in `start`; 0 if unknown.
     pub attempt: u64,
     /// The host's listen address; empty if unknown.
     pub address: String,

@@ -10,15 +10,16 @@ use super::OwnStarts;
 use proto::HostId;
 use std::time::Duration;
 
-/// How long to wait for the remaining hosts once half have answered; hosts that are up answer at about the same time.
+/// Time to wait for the remaining answers to a start counter query once half the hosts have answered. Hosts that are up
+/// answer at about the same time.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Another host's answer to a start query.
+/// A peer's answer when a host asks which of its daemon starts the peer has recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerAnswer {
-    /// The peer tracks daemon start counts, and reports its view of the asking host.
+    /// The peer tracks how often each daemon has started, and reports what it knows about the asking host.
     Knows {
-        /// Number of the asking host's newest start that the peer has recorded.
+        /// The highest start count that the peer has recorded for the asking host's daemon.
         start: u64,
         /// Whether the asking host is a member of the peer's pool; `None` if the peer can't tell.
         is_member: Option<bool>,
@@ -27,24 +28,26 @@ pub enum PeerAnswer {
         /// Whether the asking host is a voter in the peer's pool.
         is_voter: bool,
     },
-    /// The peer gives no information, as when its version doesn't count starts.
+    /// The peer can't say how often this host's daemon has started, for example because its version doesn't count
+    /// starts.
     NoInformation,
 }
 
-/// The combined result of a round of start queries.
+/// The combined answers of all peers that were asked about this host's daemon starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RoundResult {
-    /// Number of this host's newest daemon start that any peer has recorded.
+    /// The highest daemon start counter that any peer has recorded for this host.
     pub known: u64,
-    /// The peers that answered the start query.
+    /// The peers that answered this host's query for its daemon start counter.
     pub answered: Vec<HostId>,
-    /// A peer that follows a leader and confirms this host's membership, which shows that its pool is alive.
+    /// A peer that follows a Raft leader and confirms that this host is a member, which shows that this host's pool is
+    /// running.
     pub home: Option<HostId>,
-    /// A peer that follows a leader and confirms that this host is a voter in its pool.
+    /// A peer that has a Raft leader and confirms that this host is a voter in the peer's pool, if any.
     pub votes_with: Option<HostId>,
 }
 
-/// The reason why this host must not start.
+/// The reason why a peer refused the start of this host's daemon.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartRefused {
     /// The data directory is stale: the pool knows of a later start of the host.
@@ -52,9 +55,9 @@ pub enum StartRefused {
     OldCopy {
         /// The peer that has recorded a later daemon start of this host.
         by: HostId,
-        /// Number of this host's newest daemon start that the peer has recorded.
+        /// The highest daemon start counter that the peer has recorded for this host.
         known: u64,
-        /// Number of starts counted in this data directory.
+        /// Number of daemon starts recorded in this host's data directory.
         own: u64,
     },
     /// The host is no longer a member of the pool.
@@ -65,26 +68,28 @@ pub enum StartRefused {
     },
 }
 
-/// Collects the other hosts' answers to the query that this daemon sends when it starts.
+/// Collects the other hosts' answers when a starting daemon asks them about its start counter.
 #[derive(Debug)]
 pub struct Round {
     own: OwnStarts,
     others: usize,
     finding: RoundResult,
     knower: Option<HostId>,
-    /// A peer that reports that this host is not a member.
+    /// A peer, if any, that has replied that this host is not a member of the pool.
     without: Option<HostId>,
 }
 
 impl Round {
-    /// Begins checking this data directory's start count, `own`, against the records of `others` peers.
+    /// Creates a check that compares `own`, the daemon start counter in this data directory, with the values that the
+    /// peers have recorded. `others` is the number of peers.
     #[must_use]
     pub fn new(own: OwnStarts, others: usize) -> Self {
         let finding = RoundResult::default();
         Self { own, others, finding, knower: None, without: None }
     }
 
-    /// Records an answer. Returns how much longer to wait for the others, or `None` to keep the original deadline.
+    /// Records a peer's answer to the query about this host's start count. Returns how much longer to wait for the
+    /// remaining peers, or `None` to keep the original deadline.
     pub fn record(&mut self, host: HostId, word: PeerAnswer) -> Option<Duration> {
         self.finding.answered.push(host);
         if let PeerAnswer::Knows { start, is_member, has_leader, is_voter } = word {
@@ -108,7 +113,7 @@ impl Round {
         }
     }
 
-    /// Stops collecting the peers' answers and decides whether the host may start.
+    /// Ends the start counter query, and decides from the peers' answers whether this host's daemon may start.
     ///
     /// # Errors
     /// The data directory is stale, or the host is no longer a member.

@@ -1,4 +1,5 @@
-//! Server side of `StartService`: answers the start queries of other hosts.
+//! Server side of `StartService`, through which a starting daemon checks its start counter against this host's record
+//! of it.
 
 use super::Starts;
 use crate::{auth::require_host, consensus::Consensus};
@@ -9,7 +10,8 @@ use proto::{
 };
 use tonic::{Request, Response, Status};
 
-/// gRPC service `StartService`.
+/// gRPC service `StartService`: tells a starting host the last daemon start count known for it, so that it can detect a
+/// stale data directory.
 pub struct StartApi {
     starts: Starts,
     /// This host's Raft handle; `None` while the host is still starting.
@@ -17,15 +19,16 @@ pub struct StartApi {
 }
 
 impl StartApi {
-    /// Creates the service, which answers from the counter file and, once Raft runs, from the pool state.
+    /// Creates the service that tells other hosts how many daemon starts are known for them. It answers from the start
+    /// counter file and, once Raft runs, from the pool state.
     #[must_use]
     pub fn new(starts: Starts, consensus: Option<Consensus>) -> Self {
         Self { starts, consensus }
     }
 }
 
-/// Returns whether a host is a member, or `None` if this state may be too old to know it. A host's ID is the log index
-/// of its join entry.
+/// Returns whether a host is a pool member, or `None` if `state` may predate its join. The revision shows that, because
+/// a host's ID is the log index of its join entry.
 fn is_member(state: &PoolState, host: HostId) -> Option<bool> {
     match state.hosts.get(&host) {
         Some(known) => Some(known.is_member()),
@@ -53,8 +56,8 @@ impl StartService for StartApi {
         let known_start = heard
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| Status::internal(format!("failed to record the start counters: {error}")))?;
-        // Record the peer's address only if its start counter is new, so that a stale copy of its data directory can't
-        // change it.
+        // Record the peer's address only if its start counter has increased, so that a daemon started from a stale copy
+        // of the peer's data directory can't change the address.
         if let Some(consensus) = self.consensus.as_ref().filter(|_| start > known_start)
             && let Ok(address) = address.parse()
         {

@@ -9,14 +9,14 @@ pub enum Grade {
     Passed,
     /// The tested feature works, but is slow or risky.
     Warning,
-    /// The tested feature does not work.
+    /// The test failed: the feature that it checks does not work.
     Failed,
     /// The test was not run.
     Skipped,
 }
 
 impl Grade {
-    /// Returns the grade's name in the API.
+    /// Returns the name of this host check result in the API, such as `passed`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -27,7 +27,7 @@ impl Grade {
         }
     }
 
-    /// Returns whether a finding has this grade.
+    /// Returns whether a host check's finding has this grade, such as "failed" or "skipped".
     #[must_use]
     pub fn is_of(self, finding: &CheckFinding) -> bool {
         finding.status == self.as_str()
@@ -42,13 +42,13 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Creates the topic of a finding that concerns the host as a whole.
+    /// Creates the topic for a host check's finding about the host as a whole, with no more specific subject.
     #[must_use]
     pub fn new(check: &'static str) -> Self {
         Self::of(check, "")
     }
 
-    /// Creates the topic of a finding about one subject, such as a disk or path.
+    /// Creates the topic for findings of `check` about one subject, such as a disk or path.
     #[must_use]
     pub fn of(check: &'static str, subject: impl Into<String>) -> Self {
         Self { check, subject: subject.into() }

@@ -13,11 +13,11 @@ use std::io::Write as _;
 /// console.
 pub const CMDLINE: &str = "console=ttyS0 earlyprintk=serial,ttyS0 panic=0";
 
-/// Prefix of a console line with a count; the count follows as eight hex digits.
+/// Prefix of the console line on which the test guest prints its liveness counter, as eight hex digits.
 const MARK: &str = "poold-check alive ";
 
-/// Load address of each program's single segment: headers and code in the first page, then the pages that the program
-/// writes to.
+/// Load address of the single ELF segment of each host check guest program. The first page holds the headers and code;
+/// the program writes to the pages after it.
 const BASE: u64 = 0x40_0000;
 const PAGE_BYTES: u64 = 4096;
 const PAGES: u64 = 256;
@@ -93,16 +93,18 @@ fn elf(code: &[u8]) -> Vec<u8> {
             file.extend(&value.to_le_bytes()[..width]);
         }
     };
-    // ELF header: executable, x86-64; version; entry, program headers, no sections; flags; header sizes and counts.
+    // The rest of the ELF header, one call per line: type and machine (executable, x86-64); version; entry point and
+    // offsets of the program and section headers; flags; header sizes and counts.
     put(2, &[2, 62]);
     put(4, &[1]);
     put(8, &[entry, HEADER_BYTES, 0]);
     put(4, &[0]);
     put(2, &[HEADER_BYTES, SEGMENT_BYTES, 2, 0, 0, 0]);
-    // PT_LOAD with RWX permissions; offset, virtual and physical address, file and memory size, alignment.
+    // Write the PT_LOAD program header with RWX permissions: offset, virtual and physical address, file and memory
+    // size, alignment.
     put(4, &[1, 7]);
     put(8, &[0, BASE, BASE, file_bytes, (1 + PAGES) * PAGE_BYTES, PAGE_BYTES]);
-    // PT_NOTE, followed by the note: name size, value size, type, name, value.
+    // The PT_NOTE program header, then the ELF note with the PVH entry point: name size, value size, type, name, value.
     put(4, &[4, 4]);
     put(8, &[NOTE_OFFSET, BASE + NOTE_OFFSET, BASE + NOTE_OFFSET, NOTE_BYTES, NOTE_BYTES, 4]);
     put(4, &[4, 4, XEN_ELFNOTE_PHYS32_ENTRY, u32::from_le_bytes(*b"Xen\0").into(), entry]);

@@ -51,7 +51,7 @@ async fn blocking<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) 
     tokio::time::timeout(TEST_TIMEOUT, tokio::task::spawn_blocking(test)).await.ok()?.ok()
 }
 
-/// Tests KVM. Returns the finding, and whether KVM interprets guest instructions.
+/// Checks that KVM works. Returns the host check's finding, and whether KVM emulates guest instructions in software.
 async fn kvm() -> (CheckFinding, bool) {
     let topic = Topic::new("kvm");
     if let Err(problem) = ability::kvm() {
@@ -74,12 +74,13 @@ async fn kvm() -> (CheckFinding, bool) {
 
 fn udp_buffers() -> CheckFinding {
     let topic = Topic::new("udp-buffers");
-    // Request the buffers as a VM process does, since older kernels lack the sysctl files inside a network namespace.
+    // Measure the UDP buffer limits by requesting buffers as a VM process does. Older kernels don't expose the sysctl
+    // files inside a network namespace.
     let granted = || -> nix::Result<[usize; 2]> {
         let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
         setsockopt(&socket, sockopt::RcvBuf, &UDP_BUFFER_BYTES)?;
         setsockopt(&socket, sockopt::SndBuf, &UDP_BUFFER_BYTES)?;
-        // The kernel reports twice the size, to account for its bookkeeping overhead.
+        // Halve the values: the kernel reports twice the usable buffer size, to account for its bookkeeping overhead.
         Ok([getsockopt(&socket, sockopt::RcvBuf)? / 2, getsockopt(&socket, sockopt::SndBuf)? / 2])
     };
     let sizes = match granted() {
@@ -162,7 +163,7 @@ async fn disk(context: &NodeContext, store: Store<'_>) -> CheckFinding {
 fn sync_times(folder: &Path, faults: &DiskFaults) -> io::Result<Vec<Duration>> {
     let file = File::options().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
     let block = [0x5a; 4096];
-    // Preallocate the file, since the block store also writes into allocated space.
+    // Write the whole file first, so that the timed writes go to allocated space, as the block store's do.
     file.write_all_at(&block.repeat(SYNCS_MAX), 0)?;
     file.sync_all()?;
     let (began, mut times) = (Instant::now(), Vec::new());

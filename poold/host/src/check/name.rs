@@ -1,7 +1,8 @@
 //! Names of the temporary VM and images of a host check.
 //!
-//! The VM and images are ordinary objects, so hosts of older releases can run them too. Only the name marks them: it
-//! identifies the host that must delete them, and makes their migrations verify all memory.
+//! They are ordinary pool objects, so hosts of older releases can run them too. Only their names mark them as
+//! temporary. A name identifies the host that must delete the object, and causes migrations of the VM to verify all of
+//! its memory.
 
 use proto::HostId;
 use std::fmt;

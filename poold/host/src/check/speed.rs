@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 /// Number of iterations of the timed loop.
 const ITERATIONS: u64 = 20_000;
 
-/// Threshold for the loop's duration: far above the native time including VM entry and exit, and far below an
-/// interpreter's time.
+/// If the timed guest loop takes longer than this, KVM is taken to interpret instructions. The limit is far above the
+/// native time, including VM entry and exit, and far below an interpreter's.
 const NATIVE_TIME_MAX: Duration = Duration::from_millis(2);
 
-/// Number of runs, of which the fastest counts: the first run takes a page fault, and any run may be preempted.
+/// Number of times that the timing loop is run. The fastest run counts, because the first one takes a page fault and
+/// any may be preempted.
 const TRIES: u32 = 8;
 
 /// Real-mode machine code of the loop: `1: dec ecx; jnz 1b; hlt`.
@@ -67,7 +68,8 @@ fn run_loop(vcpu: &mut VcpuFd) -> io::Result<Duration> {
     match vcpu.run().map_err(io::Error::from) {
         Ok(VcpuExit::Hlt) => Ok(began.elapsed()),
         Ok(exit) => Err(io::Error::other(format!("the vCPU exited with {exit:?}"))),
-        // If a signal interrupted the vCPU, return the maximum duration so that this measurement is ignored.
+        // If a signal interrupted the vCPU, return `Duration::MAX`, so that the caller, which takes the fastest run,
+        // ignores this one.
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Duration::MAX),
         Err(error) => Err(error),
     }

@@ -49,7 +49,7 @@ pub fn describe() -> HashMap<String, String> {
 pub fn kernel() -> io::Result<KernelFile> {
     let release = release();
     let usual = format!("/boot/vmlinuz-{release}");
-    // Arch and Fedora keep the kernel beside its modules.
+    // Also look in the modules directory, where Arch and Fedora keep the kernel image.
     let places = [usual.clone(), format!("/usr/lib/modules/{release}/vmlinuz")];
     let path = places.into_iter().find(|path| Path::new(path).is_file());
     let path = path.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{usual} does not exist")))?;
@@ -84,7 +84,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the value on the first line with the given key.
+/// Returns the value from the first line of `text` that has the form `key` `separator` value, or an empty string.
 fn value(text: &str, key: &str, separator: char) -> String {
     let mut pairs = text.lines().filter_map(|line| line.split_once(separator));
     pairs.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned()).unwrap_or_default()

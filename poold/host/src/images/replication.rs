@@ -24,7 +24,8 @@ use tonic::{Streaming, transport::Channel};
 /// loss of one.
 pub const DURABLE_COPIES: usize = 2;
 
-/// How long an import waits for further hosts once it has enough. The remaining hosts fetch the image themselves.
+/// How long an image import keeps waiting for more hosts to store the image once `DURABLE_COPIES` hosts have it. The
+/// remaining hosts fetch it later.
 const EXTRA_COPIES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for one image transfer to or from a host: 64 GiB at 20 MiB/s.
@@ -52,10 +53,10 @@ pub enum ImageTransferError {
     /// The peer's stream does not start with a valid image header.
     #[error("{host} sent an image stream without a header")]
     NoHeader {
-        /// The host that sent the image stream.
+        /// The peer host whose image stream had no header.
         host: HostId,
     },
-    /// Too few hosts have stored the image.
+    /// The kernel or initrd image could not be replicated to the required number of hosts.
     #[error(
         "image {digest} is stored on {copies} of {needed} required hosts; last error: {last}; try again when more hosts are reachable"
     )]
@@ -65,7 +66,7 @@ pub enum ImageTransferError {
         copies: usize,
         /// Number of hosts that must hold the image.
         needed: usize,
-        /// The most recent error from a peer host.
+        /// The last error that occurred while sending the image to another host.
         last: String,
     },
 }
@@ -116,7 +117,7 @@ async fn push_to(
     let at = |source| ImageTransferError::Host { host, source };
     let mut client = peer(clients, host).map_err(at)?;
     let chunks = chunks(store, digest).await?;
-    // A read error ends the stream early, which the receiver detects as a wrong size.
+    // Ignore read errors: they truncate the stream, and the receiving host then rejects the image for its wrong size.
     let chunks = chunks.filter_map(|chunk| async move { chunk.ok() });
     client.store_image(chunks).await.map_err(at)?;
     Ok(())

@@ -19,8 +19,8 @@ pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
 /// Free space that an import must leave on the file system, for the Raft log and the logs of VMs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// Age at which a file that this daemon has never seen referenced becomes garbage. Longer than any import takes to
-/// commit.
+/// Age at which an image file is deleted if this daemon has never seen the pool state refer to it. Longer than any
+/// import takes to commit.
 const GARBAGE_AGE: Duration = Duration::from_secs(3600);
 
 /// File name prefix of incomplete images.
@@ -34,7 +34,7 @@ pub enum ImageError {
         "an image of {size_bytes} bytes is larger than the limit of {IMAGE_BYTES_MAX}; import it into a volume"
     )]
     TooLarge { size_bytes: u64 },
-    /// The image is empty.
+    /// The imported image has a size of zero bytes.
     #[error("the image is empty")]
     Empty,
     /// The file system has too little free space for the image.
@@ -44,9 +44,9 @@ pub enum ImageError {
     NoSpace {
         /// Directory of the image store.
         directory: PathBuf,
-        /// The image's size.
+        /// Size of the image that does not fit.
         size_bytes: u64,
-        /// Free space on the file system.
+        /// Free space in bytes on the file system that holds the image store.
         free_bytes: u64,
     },
     /// The number of bytes received differs from the announced size.
@@ -70,10 +70,10 @@ pub enum ImageError {
     /// The image is not stored on this host.
     #[error("image {digest} is not on this host yet; it is being fetched")]
     Missing { digest: ContentHash },
-    /// A file system error.
+    /// The image store failed to access one of its files or directories.
     #[error("{path}: {source}")]
     Io {
-        /// The file or directory on which the operation failed.
+        /// The file or directory that the image store failed to access.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -246,7 +246,8 @@ impl ImageStore {
             return true;
         }
         let modified = std::fs::metadata(self.path(digest)).and_then(|metadata| metadata.modified());
-        // The minimum file age only protects uncommitted imports, so a clock jump costs at most another image fetch.
+        // Using the wall clock is safe: the age limit only protects uncommitted imports, so a clock jump at worst
+        // causes an image to be fetched again.
         modified.is_ok_and(|at| SystemTime::now().duration_since(at).is_ok_and(|age| age > GARBAGE_AGE))
     }
 

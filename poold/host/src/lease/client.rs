@@ -13,7 +13,7 @@ use proto::{
 use std::{collections::BTreeSet, time::Duration};
 use tokio::sync::{mpsc, watch};
 
-/// Maximum number of renewals in flight, so that a slow response does not delay the next renewal.
+/// Maximum number of lease renewals in flight. Several are allowed so that a slow response does not delay the next one.
 const RENEWALS_MAX: usize = 4;
 
 /// Handle of the lease client. Clones share their state.
@@ -30,7 +30,7 @@ impl Default for LeaseClient {
 }
 
 impl LeaseClient {
-    /// Forwards the current lease deadline to a process that has just been started.
+    /// Sends this host's current lease deadline to a newly started VM or volume process, unless the lease has expired.
     pub async fn pass_on(&self, supervisor: &Supervisor, key: ProcessKey) {
         let deadline_ns = *self.deadline_ns.borrow();
         if deadline_ns > boottime_ns() {
@@ -52,7 +52,7 @@ pub struct LeaseIdentity {
 enum Placement {
     /// A linearizable read has just confirmed that the process is still placed on this host.
     Confirmed,
-    /// The process's placement was not read from the pool, or the read did not confirm it.
+    /// The pool has not confirmed that the process is still placed on this host, or was not asked.
     Unknown,
 }
 
@@ -96,8 +96,8 @@ async fn renew_task(
                     let Ok(answer) = answers.clone().try_reserve_owned() else { continue };
                     let request = renewal(context, supervisor, identity);
                     let (context, leader) = (context.clone(), leader.clone());
-                    // The timeout is far below the lease's TTL, so that renewals sent to a dead leader don't block
-                    // those to its successor.
+                    // Time out well within the lease's TTL, so that renewals sent to a dead leader don't block those to
+                    // its successor.
                     let limit = Duration::from_millis(timing.lease_ttl_ms / 4);
                     tokio::spawn(async move {
                         let sent_ns = boottime_ns();
@@ -127,15 +127,16 @@ struct LeaseGrant {
 }
 
 impl LeaseGrant {
-    /// Returns a time on CLOCK_BOOTTIME at or after which a quorum followed the leader. The leader shortens the full
-    /// TTL, `whole_ms`, by the age of its last quorum acknowledgement.
+    /// Returns a lower bound, on CLOCK_BOOTTIME, for the time at which a quorum last acknowledged the leader. The bound
+    /// follows from the granted TTL, because the leader shortens the full TTL, `whole_ms`, by the age of that
+    /// acknowledgement.
     fn quorum_time(&self, sent_ns: u64, whole_ms: u64) -> Option<Duration> {
         let proof = Duration::from_millis(whole_ms.saturating_sub(self.ttl_ms));
         (self.ttl_ms > 0).then(|| Duration::from_nanos(sent_ns).saturating_sub(proof))
     }
 }
 
-/// Sends a renewal to the leader. Returns `None` if there is no leader or the call fails.
+/// Asks the leader to renew this host's lease. Returns `None` if there is no leader or the call fails.
 async fn renew(
     context: &NodeContext,
     leader: &LeaderHandle,
@@ -178,7 +179,8 @@ fn renewal(context: &NodeContext, supervisor: &Supervisor, identity: &LeaseIdent
     }
 }
 
-/// Runs one forwarding task for each process, so that a hung process can't delay the lease extensions of the others.
+/// Spawns one task per VM or volume process to pass lease extensions to it, so that a hung process can't delay the
+/// others.
 async fn pass_task(context: &NodeContext, supervisor: &Supervisor, client: &LeaseClient) {
     let mut changed = supervisor.changed();
     let mut known: BTreeSet<ProcessKey> = BTreeSet::new();
@@ -207,7 +209,7 @@ async fn pass_to(
     loop {
         let deadline_ns = *deadlines.borrow_and_update();
         let Some(process) = supervisor.process(key) else { return };
-        // Skip the deadline if no lease was granted yet or it has already expired.
+        // Forward the deadline only if it is in the future, which it isn't before the first lease or after an expiry.
         if deadline_ns > boottime_ns() {
             let first = awaits_first_lease(&context, &process);
             let placement = if first || has_lapsed(&process) {
@@ -215,7 +217,8 @@ async fn pass_to(
             } else {
                 Placement::Unknown
             };
-            // A process accepts its first lease unconditionally, so grant it only if the pool confirms its placement.
+            // A VM process accepts its first lease unconditionally, so grant that lease only after the pool has
+            // confirmed the VM's placement.
             if !first || placement == Placement::Confirmed {
                 extend(&supervisor, key, deadline_ns, placement).await;
             }
@@ -227,8 +230,8 @@ async fn pass_to(
     }
 }
 
-/// Returns whether the process was started while the host had no lease. Its placement was confirmed at its start, but
-/// the host may have been declared down since.
+/// Returns whether the process was started while the host had no lease and is still waiting for one. The process's
+/// placement was confirmed when it started, but the host may have been declared down since.
 fn awaits_first_lease(context: &NodeContext, process: &ProcessView) -> bool {
     let state = context.consensus.local();
     let exempt = state.workload(process.key.subject).is_some_and(|workload| workload.is_lease_exempt());
@@ -236,7 +239,8 @@ fn awaits_first_lease(context: &NodeContext, process: &ProcessView) -> bool {
     !exempt && process.status.as_ref().is_some_and(never)
 }
 
-/// Returns whether the process's lease has expired. It then accepts a new one only with a confirmed placement.
+/// Returns whether the process's lease has expired. Such a process accepts a new lease only once its placement has been
+/// confirmed.
 fn has_lapsed(process: &ProcessView) -> bool {
     process.status.as_ref().is_some_and(|status| {
         let deadline_ns = status.lease_deadline_ns;
@@ -244,7 +248,7 @@ fn has_lapsed(process: &ProcessView) -> bool {
     })
 }
 
-/// Checks by a linearizable read that the process still owns its VM or volume.
+/// Checks with a linearizable read that the process `key` is still allowed to run its VM or volume on this host.
 async fn read_placement(context: &NodeContext, key: ProcessKey) -> Placement {
     match context.consensus.read_linearizable().await {
         Ok(state) if state.may_run(context.host, key) => {
@@ -267,8 +271,8 @@ async fn extend(supervisor: &Supervisor, key: ProcessKey, deadline_ns: u64, plac
     };
     match machine.extend_lease(request).await {
         Ok(status) => supervisor.record(key, status),
-        // Don't retry: the next lease renewal brings a new deadline. A process that misses several renewals fences
-        // itself, as intended.
+        // Don't retry forwarding the lease: the next renewal forwards a new deadline. A process that misses several
+        // renewals fences itself, as intended.
         Err(error) => tracing::debug!(process = %key, %error, "forwarding the lease failed"),
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a host's clock sample stays valid after its last renewal.
+/// Time for which the wall-clock sample from a host's last lease renewal stays valid.
 const SAMPLE_LIFE: Duration = Duration::from_secs(10);
 
 /// Period after the daemon's start in which NTP usually corrects a wrong hardware clock.

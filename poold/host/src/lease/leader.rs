@@ -33,11 +33,11 @@ const DECISION_QUEUE_LEN: usize = 128;
 /// Interval between planner runs while the state does not change. Bounds how late deadlines and back-offs are noticed.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Interval between planner runs while no host is suspected and nothing falls due within it.
+/// Longer interval between planner runs, used while no host is suspected of being down and no deadline is near.
 const IDLE_PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lease table ticks per renewal interval; a host failure is detected, and its VMs are recovered, up to one tick late.
-/// Ticks are rarer while all hosts renew on time.
+/// Number of times per lease renewal interval that the leader checks for expired leases. A host failure is detected,
+/// and its VMs are recovered, up to one such tick late. Ticks are rarer while all hosts renew on time.
 const TICKS_PER_RENEWAL: u32 = 10;
 
 /// Minimum tick interval of the lease table, which matters when tests scale the timings down.
@@ -50,8 +50,8 @@ struct Decision {
 }
 
 impl Decision {
-    /// Returns whether this decision repeats an earlier one. `HostSilent` commands for one host count as equal,
-    /// whatever their duration.
+    /// Returns whether this lease decision repeats an earlier one. `HostSilent` commands for the same host count as
+    /// equal, even if they give different durations.
     fn repeats(&self, earlier: &Self) -> bool {
         let silent_host = |decision: &Self| match decision.command {
             Command::Host(HostCommand::HostSilent { host, .. }) => Some(host),
@@ -89,7 +89,7 @@ pub struct LeaderQueue {
 }
 
 impl LeaderHandle {
-    /// Creates a handle and the queue that [`run_leader`] serves.
+    /// Creates a handle to the leader task, and the queue of lease renewals that [`run_leader`] serves.
     pub fn new() -> (Self, LeaderQueue) {
         let (sender, receiver) = mpsc::channel(RENEWAL_QUEUE_LEN);
         let heard = Arc::new(watch::Sender::new(HostLiveness::default()));
@@ -104,7 +104,7 @@ impl LeaderHandle {
     pub async fn renew(&self, consensus: &Consensus, host: HostId) -> u64 {
         consensus.await_heartbeat().await;
         let (answer, answered) = oneshot::channel();
-        // If the leader task has ended, the lease is refused.
+        // Refuse the lease if the leader task has ended.
         if self.renewals.send(Renewal { host, answer }).await.is_err() {
             return 0;
         }
@@ -136,8 +136,8 @@ pub async fn run_leader(context: NodeContext, queue: LeaderQueue) {
 async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mpsc::Sender<Decision>) {
     let Some(timing) = context.timing().await else { return };
     let mut table = LeaseTable::new(timing);
-    // The term in which this host is leader. A new term counts as a new leadership, even if no other host led in
-    // between.
+    // The Raft term in which this host is leader, if any. A change of term is handled as a change of leader, even if
+    // this host was re-elected.
     let mut leads = None;
     let renewal_interval = Duration::from_millis(timing.lease_renew_ms);
     let tick = (renewal_interval / TICKS_PER_RENEWAL).max(TICK_MIN);
@@ -151,8 +151,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
                 if changed.is_err() {
                     return;
                 }
-                // Followers also track how long a host has been unresponsive, from when they learn of it, in case they
-                // become leader.
+                // Track unresponsive hosts on followers too, in case they become leader. A follower counts from when it
+                // sees the host recorded as unresponsive in the pool state.
                 sync_silences(&mut table, &context.consensus.local());
                 due = due.min(Instant::now() + tick);
                 continue;
@@ -161,8 +161,8 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
         };
         let now_leads = context.consensus.is_leader().then(|| context.consensus.term());
         let state = context.consensus.local();
-        // Load the recorded unresponsive hosts on ticks and leader changes: a new leader needs them before it grants a
-        // lease.
+        // On each tick and leadership change, load the unresponsive hosts from the pool state into the lease table. A
+        // new leader needs them before it grants a lease.
         if renewal.is_none() || now_leads != leads {
             sync_silences(&mut table, &state);
         }
@@ -175,7 +175,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
         match renewal {
             Some(renewal) => {
                 let ttl_ms = answer(context, &mut table, &state, renewal.host, leads, &decisions);
-                // Ignore a send error: the host's renewal request has timed out, and the host will retry it.
+                // The send fails only if the host's lease renewal request has timed out. The host then retries.
                 let _ = renewal.answer.send(ttl_ms);
             }
             None if leads.is_some() => {
@@ -196,7 +196,7 @@ async fn table_task(context: &NodeContext, mut queue: LeaderQueue, decisions: mp
     }
 }
 
-/// Passes the silent hosts recorded in the pool state to the lease table.
+/// Tells the lease table which hosts the pool state records as no longer renewing their leases, and since when.
 fn sync_silences(table: &mut LeaseTable, state: &PoolState) {
     if state.has_feature(Feature::Silences) {
         let silences = state.silences.iter().map(|(host, silence)| (*host, *silence)).collect();
@@ -204,8 +204,8 @@ fn sync_silences(table: &mut LeaseTable, state: &PoolState) {
     }
 }
 
-/// Waits for the next tick, which only a leader needs. Returns immediately when this host is deposed, so that it
-/// discards its lease state.
+/// Waits for the lease table's next tick; a follower first waits to become leader. Returns as soon as this host loses
+/// leadership, so that it can discard its lease state.
 async fn next_tick(due: Instant, consensus: &Consensus, leads: Option<u64>) {
     let Some(term) = leads else {
         consensus.elected().await;
@@ -217,8 +217,8 @@ async fn next_tick(due: Instant, consensus: &Consensus, leads: Option<u64>) {
     }
 }
 
-/// Returns the lease time granted to a renewal in milliseconds, or 0 if this host is not the leader or a quorum may
-/// follow another leader.
+/// Handles a host's lease renewal and returns the granted duration in milliseconds. Returns 0 if this host is not the
+/// leader or may have been replaced as leader.
 fn answer(
     context: &NodeContext,
     table: &mut LeaseTable,
@@ -251,8 +251,8 @@ fn decide(
             LeaseCommand::Answer { host, ttl_ms } => answers.push((host, ttl_ms)),
             LeaseCommand::Propose(command) => {
                 let Some(term) = leads else { continue };
-                // Without quorum a proposal can't commit. Dropping it is safe, since the table repeats pending
-                // decisions at every tick.
+                // Drop the proposal if there is no quorum to commit it. This is safe, because the lease table repeats
+                // its pending decisions at every tick.
                 if !consensus.may_accept() {
                     continue;
                 }
@@ -336,8 +336,8 @@ async fn propose_task(
             && plan.is_empty()
             && view.suspects.is_empty()
             && planner::plan(&state, &later).is_empty();
-        // Propose concurrently, so that the recoveries of a failed host's VMs share Raft log flushes. The planner has
-        // validated them in this order.
+        // Propose the planned commands concurrently, so that restarting a failed host's VMs needs few Raft log flushes.
+        // The planner has validated the commands in this order.
         futures::future::join_all(plan.into_iter().map(|command| context.report_as_leader(term, command)))
             .await;
     }

@@ -41,8 +41,8 @@ fn probe(from: MacAddress, address: Ipv4Addr) -> [u8; FRAME_BYTES] {
     frame
 }
 
-/// Returns the IP address that a frame claims for another machine, and that machine's MAC address. If two machines
-/// probe the same address at once, the higher MAC address wins.
+/// Returns the IP address that an ARP frame shows another machine to be using or probing, and that machine's MAC
+/// address. A probe counts only if it comes from a higher MAC address than `own`, which settles simultaneous probes.
 fn claim(frame: &[u8], own: MacAddress) -> Option<(Ipv4Addr, MacAddress)> {
     let frame = frame.first_chunk::<FRAME_BYTES>()?;
     let ip = |at: usize| frame[at..].first_chunk::<4>().map(|four| Ipv4Addr::from(*four));
@@ -132,7 +132,7 @@ mod tests {
     const OWN: MacAddress = MacAddress([0x06, 0, 0, 0, 0, 5]);
     const IP: Ipv4Addr = Ipv4Addr::new(10, 7, 0, 2);
 
-    /// Builds an ARP frame in which the sender claims `IP`.
+    /// Builds an ARP frame whose sender address is `IP`.
     fn named(from: MacAddress) -> Vec<u8> {
         let mut frame = probe(from, Ipv4Addr::new(10, 7, 0, 9)).to_vec();
         frame[28..32].copy_from_slice(&IP.octets());

@@ -15,11 +15,11 @@ const GROUPS: libc::c_int = libc::RTMGRP_LINK
     | libc::RTMGRP_IPV6_IFADDR
     | libc::RTMGRP_IPV6_ROUTE;
 
-/// Maximum number of messages drained per call: more than the socket buffer holds, so that a caller can discard the
-/// notifications of its own changes. Any remainder counts as a change in the next call.
+/// Maximum number of netlink messages read per call. It exceeds what the socket buffer holds, so that a caller can
+/// discard all notifications of its own changes. Unread messages count as a change in the next call.
 const READ_MAX: usize = 4096;
 
-/// Listener for the changes that happen after its creation.
+/// Netlink listener that detects changes to the host's network configuration made after the listener was created.
 pub struct Changes {
     /// The netlink socket; `None` if subscribing failed, in which case a change is always assumed.
     socket: Option<OwnedFd>,

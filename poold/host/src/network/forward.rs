@@ -20,7 +20,7 @@ const OWN_BRIDGES: &str = "pnet*";
 pub struct GuestBridge {
     /// The bridge's interface name.
     pub name: String,
-    /// For a NAT network, the gateway's address, which stands in for any address in the guests' subnet.
+    /// The gateway's address if the network uses NAT. It serves as a sample address from the guests' subnet.
     pub nat: Option<Ipv4Addr>,
 }
 
@@ -68,7 +68,8 @@ impl GuestBridge {
             (_, "firewalld", Some(_)) => {
                 firewalld(format!("--zone=trusted --add-interface={}", name.replace('*', "+")))
             }
-            // The host may have its own address on this bridge, so the bridge must not join the trusted zone.
+            // For a network without NAT, advise forwarding within the bridge's current firewalld zone. The trusted zone
+            // would also expose any address that the host has on this bridge.
             (_, "firewalld", None) => {
                 format!(
                     "with the ZONE that has {name}, {}",
@@ -117,12 +118,13 @@ pub fn forward_drops() -> io::Result<Vec<String>> {
     Ok(findings)
 }
 
-/// Returns whether the daemon adds its own accept rules to this chain.
+/// Returns whether the daemon adds its own accept rules to the firewall chain `chain`.
 fn is_shared(chain: &ChainName) -> bool {
     NFT_IPV4.name().as_ref() == Some(chain) && NFT_IPV4.list().is_ok()
 }
 
-/// Lists the links on a thread with its own Tokio runtime, since the caller may or may not be inside one.
+/// Lists the host's network interfaces. Uses a separate thread with its own Tokio runtime, since the caller may or may
+/// not be inside a runtime.
 fn links() -> io::Result<Vec<Link>> {
     let list = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
@@ -143,7 +145,7 @@ mod tests {
         )
     }
 
-    /// Runs the remedy command quoted in a finding.
+    /// Runs the shell command that a diagnostic message suggests as its remedy, in backquotes.
     fn follow(finding: &str) {
         sh(finding.split('`').nth(3).unwrap());
     }
@@ -184,7 +186,8 @@ mod tests {
                 assert_eq!(forward_drops().unwrap().len(), usize::from(drops), "{policy}: {rules}");
             }
             nft("add table ip own { flags dormant; }");
-            // The daemon opens the iptables `FORWARD` chain itself, so that chain is not reported.
+            // A `DROP` policy in the iptables `FORWARD` chain must not be reported, because the daemon adds its own
+            // accept rules to that chain.
             sh("iptables-nft -P FORWARD DROP");
             assert_eq!(forward_drops().unwrap(), [""; 0]);
         });

@@ -22,7 +22,7 @@ pub struct SharedChain {
     pub legacy_tables: Option<&'static str>,
 }
 
-/// The IPv4 `FORWARD` chain of the nftables backend.
+/// The IPv4 `FORWARD` chain of `iptables-nft`.
 pub const NFT_IPV4: SharedChain = SharedChain { program: "iptables-nft", family: "ip", legacy_tables: None };
 
 /// The `FORWARD` chains of both iptables backends; a packet traverses both.
@@ -38,7 +38,8 @@ pub fn bridged(bridge: &str) -> Vec<String> {
     vec![format!("-i {bridge} -o {bridge}")]
 }
 
-/// Returns the iptables matches for the traffic of a NAT network. The pool's own table still applies its blocks.
+/// Returns the iptables matches for the traffic of a NAT network. Traffic that the pool's own nftables table blocks
+/// stays blocked.
 pub fn routed(bridge: &str) -> Vec<String> {
     vec![format!("-i {bridge}"), format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED")]
 }
@@ -92,7 +93,7 @@ fn changes(listing: &str, comment: &str, matches: &[String]) -> Option<String> {
     let insertions = wanted.iter().rev().map(|rule| format!("-I FORWARD 1 {rule}"));
     let mut script = "*filter\n".to_owned();
     for change in deletions.chain(insertions) {
-        // Writing to a string can't fail.
+        // Ignore the result: writing to a `String` can't fail.
         let _ = writeln!(script, "{change}{suffix}");
     }
     Some(script + "COMMIT\n")

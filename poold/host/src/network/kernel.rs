@@ -22,8 +22,8 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// Maximum number of consecutive passes. A bridge takes several (create, find, configure); needing more means that
-/// another program is undoing the changes.
+/// Maximum number of consecutive passes that reconcile the kernel's network links. A bridge needs several (create,
+/// find, configure); needing more means that another program is undoing the changes.
 const PASSES_MAX: usize = 6;
 
 /// Failure of an rtnetlink or sysctl operation.
@@ -109,7 +109,8 @@ impl Kernel {
         Ok(links)
     }
 
-    /// Plans and applies steps until none is left. Returns the resulting links and the last plan.
+    /// Repeatedly plans and applies network link changes until none are needed. Returns the resulting links and the
+    /// last plan.
     ///
     /// # Errors
     /// Fails if the links can't be listed.
@@ -127,8 +128,8 @@ impl Kernel {
             let steps = std::mem::take(&mut planned.steps);
             for step in &steps {
                 tracing::info!(?step, "network");
-                // A failed step is not fatal, since links can appear and vanish concurrently. The next pass shows
-                // whether it is still needed.
+                // A failed netlink change is not fatal, since links can appear and vanish concurrently. The next pass
+                // plans the change again if it is still needed.
                 if let Err(error) = self.apply_step(step).await {
                     tracing::debug!(?step, %error, "a network configuration step failed");
                     planned.note_failure(step, &error.to_string());
@@ -148,8 +149,8 @@ impl Kernel {
         let links = self.handle.link();
         match step {
             Step::AddBridge { name, address, .. } => {
-                // An explicit MAC address stays fixed when ports join, so NAT guests always see the same gateway
-                // address.
+                // Set the bridge's MAC address explicitly, so that it doesn't change as ports join. NAT guests then
+                // always see the same gateway MAC.
                 let bridge = LinkBridge::new(name).address(address.0.to_vec()).down().build();
                 links.add(bridge).execute().await.map_err(refused("create a bridge"))
             }
@@ -265,8 +266,8 @@ fn address(message: &AddressMessage) -> Option<IpAddr> {
     own.or(any).filter(|ip| ip.is_ipv4() || !is_temporary)
 }
 
-/// Records a route of the main table on the links that it uses. Kernel routes are skipped, since the addresses imply
-/// them.
+/// Adds a route of the main routing table to the network interfaces that it uses. Routes that the kernel created are
+/// skipped, since they follow from the interfaces' addresses.
 fn note_route(links: &mut HashMap<u32, Link>, message: &RouteMessage) {
     let header = &message.header;
     let is_own = header.table == RouteHeader::RT_TABLE_MAIN && header.protocol != RouteProtocol::Kernel;

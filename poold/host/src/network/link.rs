@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// A network link as reported by the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {
-    /// Interface index.
+    /// The kernel's interface index (`ifindex`).
     pub index: u32,
     /// Interface name.
     pub name: String,
@@ -50,7 +50,7 @@ pub struct Link {
 pub struct Route {
     /// Network address of the destination.
     pub to: Ipv4Addr,
-    /// Prefix length of the destination.
+    /// Prefix length of the route's destination network.
     pub prefix_len: u8,
 }
 
@@ -63,9 +63,9 @@ impl Route {
 /// The parent link and tag of a VLAN interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vlan {
-    /// Interface index of the parent link.
+    /// Interface index of the VLAN's parent interface.
     pub uplink: u32,
-    /// VLAN id.
+    /// The 802.1Q VLAN ID.
     pub tag: u16,
 }
 
@@ -77,14 +77,15 @@ pub struct LinkOwner {
 }
 
 impl LinkOwner {
-    /// Returns the interface alias that marks this owner's links.
+    /// Returns the interface alias that marks a network link as created by this host of this pool.
     pub fn alias(&self) -> String {
         format!("pool {} {}", self.pool_id, self.host)
     }
 
     /// Returns the MAC address of a pool-created bridge, which is deterministic and never collides with a VM's.
     pub fn bridge_address(&self, bridge: &str) -> MacAddress {
-        // First MAC byte: locally administered, and different from the 0a that VM addresses begin with.
+        // First byte of a bridge's MAC address: locally administered, and different from the 0x0a that VM addresses
+        // begin with.
         const FIRST: u8 = 0x06;
         let hash = blake3::hash(format!("{} {bridge}", self.alias()).as_bytes());
         let [a, b, c, d, e] = hash.as_bytes().first_chunk().copied().unwrap_or_default();
@@ -100,7 +101,7 @@ pub fn own_bridge(network: u64) -> String {
 impl Link {
     /// Returns whether the pool created this link, as opposed to it being part of the host's own networks.
     pub fn is_of_pool(&self, ours: &LinkOwner) -> bool {
-        // Recognize a bridge that the pool has just created by its name, because it has no alias yet.
+        // A bridge that the pool has just created has no alias yet, so recognize it by its name prefix.
         let is_new = self.alias.is_empty() && self.name.starts_with("pnet") && self.is_bridge;
         self.alias == ours.alias() || is_new
     }

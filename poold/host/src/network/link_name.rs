@@ -6,8 +6,8 @@
 /// Maximum size of an interface name, including the terminating NUL (`IFNAMSIZ`).
 pub const NAME_BYTES: usize = 16;
 
-/// Returns a deterministic interface name from the prefix `kind` and `words`, hashing `words` if the name would be too
-/// long.
+/// Returns the interface name formed by appending `words` to the prefix `kind`. If that is too long, appends a hash of
+/// `words` instead.
 pub fn interface_name(kind: &str, words: &str) -> String {
     let name = format!("{kind}{words}");
     if name.len() < NAME_BYTES {
@@ -15,7 +15,7 @@ pub fn interface_name(kind: &str, words: &str) -> String {
     }
     let hash = blake3::hash(words.as_bytes());
     let number = u64::from_le_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default());
-    // The `x` keeps a hashed name from being mistaken for a plain one.
+    // Insert an `x` after the prefix, so that a hashed interface name can't be mistaken for an unhashed one.
     let mut name = format!("{kind}x{}", base36(number));
     name.truncate(NAME_BYTES - 1);
     name

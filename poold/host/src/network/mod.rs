@@ -74,11 +74,11 @@ use tokio::sync::Mutex;
 /// Interval between reconciliation passes, which bounds how long an external change persists.
 const PASS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Polling interval for the network status report. Shorter than the time for which a fault must persist, so that it is
-/// reported soon after.
+/// Interval between checks for network status changes to report. It is shorter than the time that a fault must persist,
+/// so that a lasting fault is reported promptly.
 const REPORT_INTERVAL: Duration = Duration::from_millis(1500);
 
-/// The reason reported for every network when the daemon does not run as root.
+/// The problem reported for every network on this host if the daemon does not run as root.
 const NOT_ROOT: &str = "poold does not run as root there, so it can't create taps and bridges";
 
 /// Failure to prepare the networks of a VM.
@@ -87,7 +87,7 @@ pub enum NetworkError {
     /// The network can't be set up on this host.
     #[error("network {network} is not ready on this host: {problem}")]
     NotReady {
-        /// The network's name.
+        /// Name of the network that is not ready.
         network: String,
         /// The reason why the network is not ready, and the remedy.
         problem: Problem,
@@ -106,7 +106,7 @@ pub enum NetworkError {
     Interrupted(#[from] tokio::task::JoinError),
 }
 
-/// The inputs of the network status report, apart from the kernel's links.
+/// The inputs from which this host's network status report is built, apart from the kernel's list of interfaces.
 #[derive(Debug, PartialEq)]
 struct ReportInputs {
     revision: u64,
@@ -125,7 +125,7 @@ struct Shared {
 /// The result of a reconciliation pass.
 #[derive(Default)]
 struct Pass {
-    /// Problems found with the firewall and the network links.
+    /// Problems with the firewall and the network links that this reconciliation pass found.
     findings: Findings,
     mtus: BTreeMap<NetworkId, u32>,
 }
@@ -146,7 +146,7 @@ pub struct Networks {
 }
 
 impl Networks {
-    /// Creates the handle without changing the host's configuration.
+    /// Creates the handle for the host's networks, without changing the host's network configuration.
     pub fn new(context: NodeContext, privilege: Privilege, boot_id: &str) -> Self {
         let firewall = Firewall::new(Routing::new(&context.data_dir, Path::new("/"), boot_id));
         let (firewall, last_pass) = (Arc::new(Mutex::new(firewall)), std::sync::Mutex::default());
@@ -219,7 +219,8 @@ impl Networks {
                 findings: self.last_pass().findings.clone(),
                 name_servers: name_servers(),
             };
-            // Check for changes before listing the links, so that a change during the listing is noticed next time.
+            // Consume the netlink change notifications before listing the links, so that a change during the listing is
+            // noticed in the next iteration.
             let has_changed = changes.any();
             let found = match last.take().filter(|(before, _)| !has_changed && *before == basis) {
                 Some((_, found)) => found,
@@ -312,8 +313,8 @@ impl Networks {
         present: &[MacAddress],
     ) -> Result<Vec<(MacAddress, OwnedFd)>, NetworkError> {
         let nics = vm.running_spec().plugged_nics().filter_map(|(number, nic)| Some((number, nic.mac?)));
-        // Skip NICs that are being hot-unplugged: the process may lack them before the pool state records their
-        // release.
+        // Skip NICs that are being hot-unplugged: the VM process may already have dropped one before the pool state
+        // records that.
         let leaving: Vec<MacAddress> = vm.nics_to_release().collect();
         let missing: Vec<_> =
             nics.filter(|(_, mac)| !present.contains(mac) && !leaving.contains(mac)).collect();
@@ -353,7 +354,8 @@ impl Networks {
         let (links, planned) = Kernel::connect()?.converge(&ours, &wanted).await?;
         let dns = if wanted.nat.networks.is_empty() { Vec::new() } else { nat::guest_dns(&name_servers()) };
         let needs = FirewallInputs::new(&ours, &wanted, &links, dns);
-        // Keep holding the firewall lock, so that concurrent reconciliation passes record their results in order.
+        // Hold the firewall lock until the result is recorded, so that concurrent reconciliation passes record theirs
+        // in order.
         let (mut findings, _firewall) =
             tokio::task::spawn_blocking(move || (firewall.apply(needs), firewall)).await?;
         findings.problems.extend(planned.problems);
@@ -374,7 +376,8 @@ impl Networks {
     }
 
     fn last_pass(&self) -> std::sync::MutexGuard<'_, Pass> {
-        // Ignore lock poisoning: the last pass is only ever replaced whole, so it is always consistent.
+        // Ignore lock poisoning: the result of the last reconciliation pass is only replaced whole, so it is always
+        // consistent.
         self.shared.last_pass.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

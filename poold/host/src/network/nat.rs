@@ -57,16 +57,17 @@ pub struct NatPolicy {
     pub hosts: BTreeSet<Ipv4Addr>,
     /// Subnets dedicated to storage or migration traffic, as address and prefix length.
     pub internal: BTreeSet<(Ipv4Addr, u8)>,
-    /// The name servers that any host gives to its guests, each with its position in that host's list.
+    /// The DNS servers that the pool's hosts offer to their guests, each with its position in the offering host's list.
     pub host_dns: BTreeMap<Ipv4Addr, usize>,
 }
 
-/// The bridges that may still forward while IP forwarding is restricted to the pool's links.
+/// The bridges on which forwarding stays allowed while the pool restricts IP forwarding to its own interfaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForwardingLimit {
-    /// All of the host's bridges, since with `br_netfilter` frames between their ports also pass the forward hook.
+    /// All of the host's bridges. They are listed because with `br_netfilter`, bridged frames also pass the forward
+    /// hook.
     pub bridges: Vec<String>,
-    /// Bridges of container and VM managers, which need forwarding themselves.
+    /// Bridges that belong to other container or VM managers on this host, whose traffic must still be forwarded.
     pub managed: Vec<String>,
 }
 
@@ -115,8 +116,8 @@ impl NatPolicy {
             let Some(ip) = ipv4(address.ip) else { continue };
             self.hosts.insert(ip);
             let subnet = Ipv4Subnet::of(ip, address.prefix_len).filter(|_| dedicated.contains(&Some(ip)));
-            // Don't treat a storage or migration subnet as internal if it is also the LAN, which guests must still
-            // reach.
+            // Don't block guests from a storage or migration subnet that is also the LAN (it contains a gateway or the
+            // host's main address), since guests must still reach the LAN.
             let subnet = subnet.filter(|subnet| !gateways().chain(main).any(|ip| subnet.contains(ip)));
             self.internal.extend(subnet.map(|subnet| (subnet.address(), subnet.prefix_len())));
         }
@@ -126,7 +127,7 @@ impl NatPolicy {
     /// Returns the nft script that replaces the table. With no networks and no limit, the script only deletes the
     /// table.
     pub fn script(&self, table: &str, own_dns: &[Ipv4Addr], limit: Option<&ForwardingLimit>) -> String {
-        // Add the table first, so that deleting it never fails.
+        // Delete any old table. Adding it first ensures that the deletion can't fail if there is none.
         let mut lines = vec![format!("add table ip {table}"), format!("delete table ip {table}")];
         if self.networks.is_empty() && limit.is_none() {
             return lines.join("\n") + "\n";
@@ -219,8 +220,8 @@ impl NatPolicy {
 }
 
 impl NatNetwork {
-    /// Returns the exemptions that precede the blocking rules. Established connections are not exempt, so a new block
-    /// ends them.
+    /// Returns the nftables rules that exempt traffic from a NAT network's blocking rules. Established connections
+    /// aren't exempt, so a newly added blocking rule cuts them.
     fn exemptions(&self, own_dns: &[Ipv4Addr]) -> Vec<String> {
         let mut rules = vec!["ct direction reply return".to_owned(), "ct state related return".to_owned()];
         let dns: BTreeSet<_> = if self.dns.is_empty() { own_dns } else { &self.dns }.iter().collect();
@@ -230,8 +231,8 @@ impl NatNetwork {
     }
 }
 
-/// Returns rules that match the destination both before and after DNAT, which Docker uses to publish container ports on
-/// the host's addresses.
+/// Returns two nftables rules that match a packet's destination, one before and one after DNAT. Docker uses DNAT to
+/// publish container ports on the host's addresses.
 fn to_destination(addresses: impl Display, verdict: &str) -> [String; 2] {
     ["ip daddr", "ct original ip daddr"].map(|field| format!("{field} {addresses} {verdict}"))
 }

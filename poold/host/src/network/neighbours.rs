@@ -22,7 +22,7 @@ use std::{
     sync::Arc,
 };
 
-/// If one MAC address answers for this many consecutive addresses, it is taken to be a router doing proxy ARP.
+/// Number of consecutive IP addresses that one MAC address must answer for to be taken as a router doing proxy ARP.
 const PROXY_MIN: usize = 8;
 
 /// Maximum number of times that conflicting IP addresses are reassigned before a VM boots with the ones it has. Each
@@ -102,8 +102,8 @@ impl Networks {
         Ok(state)
     }
 
-    /// Returns the outside machines that use a VM's addresses on a network, or the next addresses that it could be
-    /// assigned.
+    /// Probes a network for machines outside the pool that use a VM's addresses, or the addresses that it would be
+    /// assigned next.
     async fn neighbours(
         &self,
         state: &PoolState,
@@ -114,7 +114,8 @@ impl Networks {
         let mut asked: Vec<Ipv4Addr> = ips.into_iter().collect();
         let mut found = probe_addresses(state, network, asked.clone()).await;
         found.retain(|_, mac| !macs.contains(mac));
-        // Ignore the gateway's replies, so that its proxy ARP is recognized even when there are few addresses to probe.
+        // Ignore ARP replies from the gateway's MAC address. This handles a gateway that uses proxy ARP even when there
+        // are few addresses to probe.
         let addressing = state.networks.get(&network).and_then(|network| network.addressing.as_ref());
         if let (Some(gateway), false) = (addressing.and_then(|it| it.gateway), found.is_empty()) {
             let router = probe_addresses(state, network, vec![gateway]).await;
@@ -149,7 +150,7 @@ async fn probe_addresses(
     let Some((index, mac)) = bridge.and_then(|bridge| Some((bridge.index, bridge.mac?))) else {
         return BTreeMap::new();
     };
-    // Add this host's own addresses, since it does not answer its own probes.
+    // Include the probed addresses that this host has itself, since it does not answer its own ARP probes.
     let own =
         |link: &Link| link.addresses.iter().map(|(ip, _)| (*ip, link.mac.unwrap_or(mac))).collect::<Vec<_>>();
     let mut found: BTreeMap<Ipv4Addr, MacAddress> = links.iter().flat_map(own).collect();
@@ -188,7 +189,8 @@ mod tests {
         let mut asked = BTreeMap::new();
         let both = BTreeMap::from([(lan, own(2)), (storage, own(3))]);
         assert_eq!(not_yet_probed(&mut asked, both.clone()), both);
-        // The pool assigns a new address on one network. Only that address is probed, and only once.
+        // Assign the VM a new address on one of its networks, and check that only that address is probed, and only
+        // once.
         let next = BTreeMap::from([(lan, own(4)), (storage, own(3))]);
         assert_eq!(not_yet_probed(&mut asked, next.clone()), BTreeMap::from([(lan, own(4))]));
         assert_eq!(not_yet_probed(&mut asked, next), BTreeMap::new());

@@ -16,7 +16,7 @@ pub fn check_subnet_here(create: &CreateNetwork, host: &str) -> Result<(), Netwo
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {
         let address = interface.address?.as_sockaddr_in()?.ip();
-        // Skip the pool's own bridges: that of a deleted network may linger briefly.
+        // Skip the bridges that the pool created, because a deleted network's bridge may linger briefly.
         (!is_own(&interface.interface_name)).then_some(address)
     });
     check(create, host, addresses)
@@ -24,7 +24,8 @@ pub fn check_subnet_here(create: &CreateNetwork, host: &str) -> Result<(), Netwo
 
 fn is_own(interface: &str) -> bool {
     let id = interface.strip_prefix(OWN_BRIDGE).unwrap_or_default();
-    // After a pool recovery, network ids are too long for an interface name, so the bridge's name holds a hash.
+    // Also recognise bridge names that hold a hash of the network ID. IDs issued after a pool recovery are too long for
+    // an interface name.
     let is_hashed = id.starts_with('x') && interface.len() == NAME_BYTES - 1;
     is_hashed || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit())
 }

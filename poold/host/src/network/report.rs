@@ -20,11 +20,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a fault must persist before it is reported. Also applies to an address change, since DHCP may restore the
-/// old address.
+/// How long a network fault must persist before the host reports it to the pool. Also applies to a change of the host's
+/// address, since DHCP may restore the old one.
 const FAULT_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a fault must be gone before the recovery is reported.
+/// How long a network must be free of faults before this host reports it as ready again.
 const READY_AFTER: Duration = Duration::from_secs(10);
 
 /// Maximum MTU of a NAT network. Its packets leave the LAN, so it gets no jumbo frames.
@@ -40,7 +40,8 @@ pub fn current_status(
 ) -> HostNetwork {
     let own = || links.iter().filter(|link| !link.is_of_pool(ours));
     let gateways: BTreeSet<IpAddr> = own().flat_map(|link| &link.gateways).copied().collect();
-    // Truncate the reason as the pool does; otherwise it would always differ from the state and be reported repeatedly.
+    // Truncate the reason to the length that the pool stores. Otherwise this status would never equal the stored one,
+    // and the host would report it again and again.
     let unready = |fault, mut reason: String| {
         reason.truncate(reason.floor_char_boundary(TEXT_BYTES_MAX));
         Unready { fault, reason }
@@ -57,7 +58,7 @@ pub fn current_status(
         routes: own().flat_map(Link::reported_routes).take(HOST_SUBNETS_MAX).collect(),
         gateways: gateways.into_iter().take(HOST_SUBNETS_MAX).collect(),
         dns: dns.into_iter().take(HOST_SUBNETS_MAX).collect(),
-        // `Missing` comes last, so that it overrides `Degraded` for the same network.
+        // Chain the `Missing` faults last, so that they override a `Degraded` fault of the same network.
         unready: degraded.chain(missing).collect(),
         mtus: mtus(wanted, links),
     }
@@ -73,7 +74,7 @@ pub fn mtus(wanted: &DesiredNetworks, links: &[Link]) -> BTreeMap<NetworkId, u32
             let uplinks = links.iter().filter(|link| link.has_ipv4_gateway());
             mtu = uplinks.map(|link| link.mtu).fold(mtu.min(NAT_MTU_MAX), u32::min);
         }
-        // A VLAN network's bridge takes its MTU from its port, so the MTU is unknown until that port exists.
+        // Omit a VLAN network until its bridge has a port, because the bridge takes its MTU from that port.
         (uplink.is_none() || ports().next().is_some()).then_some((network, mtu))
     });
     mtus.collect()
@@ -114,12 +115,12 @@ impl ReportDebouncer {
             Some((before, since)) if *before == seen && now - *since >= FAULT_AFTER => {
                 updated = HostNetwork { unready: updated.unready, ..seen };
             }
-            // Report the first status immediately, without debouncing.
+            // Report the host's first network status immediately, without debouncing.
             _ if is_new => updated = HostNetwork { unready: updated.unready, ..seen },
             Some((before, _)) if *before == seen => {}
             _ => self.places = Some((seen, now)),
         }
-        // Report a new network's MTU immediately, since its first VM needs it.
+        // Report a new network's MTU without debouncing, because the first VM on that network needs it.
         for (network, mtu) in &found.mtus {
             updated.mtus.entry(*network).or_insert(*mtu);
         }
@@ -173,7 +174,7 @@ mod tests {
         let (mut steady, begin) = (ReportDebouncer::default(), Instant::now());
         let mut known = at(1);
         let mut updated = Vec::new();
-        // The seconds of the test at which the network is observed as missing.
+        // Times, in seconds from the test's start, at which the network is observed as missing.
         let missing = [1, 2, 5, 6, 7, 8, 9, 10, 12, 13];
         for second in 0..40 {
             let found = if missing.contains(&second) { unready(NetworkFault::Missing) } else { at(1) };

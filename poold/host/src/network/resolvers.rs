@@ -2,8 +2,8 @@
 
 use std::{net::IpAddr, path::Path};
 
-/// The resolver's own file, and then the files in which local stubs list their upstream servers: systemd-resolved, NetworkManager with any
-/// of its DNS plugins, and Debian's dnsmasq with resolvconf.
+/// Files that list name servers: `/etc/resolv.conf`, then the upstream lists of local stub resolvers (systemd-resolved,
+/// NetworkManager with any DNS plugin, and Debian's dnsmasq with resolvconf).
 const FILES: [&str; 4] = [
     "etc/resolv.conf",
     "run/systemd/resolve/resolv.conf",

@@ -1,11 +1,11 @@
 //! Manages IP forwarding, which NAT needs and which Linux enables for all interfaces at once. All calls block.
 //!
-//! If forwarding was off, the daemon claims it: its table restricts forwarding to the pool's links, and it disables
-//! forwarding after the last NAT network is deleted. A file in the data directory preserves the claim across daemon
-//! restarts. A reboot ends the claim, since it resets the sysctl.
+//! If forwarding was off, the daemon takes ownership of it. The pool's nftables table then restricts forwarding to the
+//! pool's links, and the daemon disables forwarding after the last NAT network is deleted. A file in the data directory
+//! records the ownership across daemon restarts. A reboot ends it, since that resets the sysctl.
 //!
-//! Release 0.2 left no record. If its table is found, the daemon claims forwarding unless the host's configuration or another program's
-//! NAT rules show that the host is meant to route.
+//! Release 0.2 wrote no such file. If its nftables table is found, the daemon takes ownership of forwarding, unless the
+//! host's configuration or another program's NAT rules show that the host is meant to route.
 
 use super::ruleset::Ruleset;
 use poold_core::identity::write_private;
@@ -30,8 +30,8 @@ const SYSCTL_FILES: [&str; 2] = ["etc/sysctl.conf", "etc/ufw/sysctl.conf"];
 
 #[derive(Debug, Clone, Copy)]
 struct Claim {
-    /// Whether the sysctl configuration files already enabled IP forwarding when the daemon found it off. Only a later
-    /// configuration change ends the daemon's ownership of the setting.
+    /// Whether the sysctl configuration files already enabled IP forwarding when the daemon found it off and turned it
+    /// on. The daemon stays responsible for the setting unless those files start enabling it later.
     was_configured: bool,
     is_recorded: bool,
 }
@@ -51,8 +51,8 @@ pub fn is_on() -> bool {
 }
 
 impl Routing {
-    /// Creates the handle. If an earlier daemon enabled IP forwarding since the machine booted, this one takes over
-    /// managing it.
+    /// Loads the IP forwarding record. If an earlier daemon enabled forwarding since the machine booted, this daemon
+    /// becomes responsible for disabling it.
     pub fn new(data_dir: &Path, root: &Path, boot_id: &str) -> Self {
         let record = data_dir.join(RECORD);
         let text = fs::read_to_string(&record).unwrap_or_default();
@@ -61,13 +61,14 @@ impl Routing {
         Self { record, root: root.to_owned(), boot_id: boot_id.to_owned(), claim }
     }
 
-    /// Returns whether the daemon is responsible for IP forwarding being on, i.e. only the pool needs it.
+    /// Returns whether IP forwarding is enabled only for the pool's sake, so that the daemon is responsible for the
+    /// setting.
     pub fn is_claimed(&self) -> bool {
         self.claim.is_some()
     }
 
-    /// Records whether IP forwarding is enabled only for the pool's sake. Must be called before the pool's nftables
-    /// table is replaced.
+    /// Updates the record of whether IP forwarding is enabled only because the pool needs it. Must be called before the
+    /// pool's nftables table is replaced.
     pub fn review(&mut self, is_needed: bool, ruleset: &Ruleset, table: &str) {
         if !is_on() {
             self.forget();
@@ -109,7 +110,8 @@ impl Routing {
     fn record(&mut self) {
         if let Some(claim) = self.claim.as_mut().filter(|claim| !claim.is_recorded) {
             let text = format!("{} {}\n", self.boot_id, claim.was_configured);
-            // A full disk must not break the guests' network, so only log the error. The write is retried later.
+            // Only log a failure to write the IP forwarding record, so that a full disk doesn't break the guests'
+            // network. The write is retried later.
             match write_private(&self.record, text.as_bytes()) {
                 Ok(()) => claim.is_recorded = true,
                 Err(error) => {
@@ -119,10 +121,10 @@ impl Routing {
         }
     }
 
-    /// Disables IP forwarding if the daemon has claimed it.
+    /// Disables IP forwarding if it was enabled only for the pool's sake.
     ///
     /// # Errors
-    /// Fails if the sysctl can't be written; the claim then remains.
+    /// Fails if the sysctl can't be written; the daemon then stays responsible for disabling forwarding.
     pub fn switch_off(&mut self) -> io::Result<()> {
         if self.is_claimed() {
             fs::write(SWITCH, "0")?;

@@ -24,7 +24,7 @@ pub const TABLE_PREFIX: &str = "pool_";
 pub struct ChainName {
     /// Address family: `ip`, `inet`, `bridge` and so on.
     pub family: String,
-    /// Name of the chain's table.
+    /// Name of the nftables table that contains the chain.
     pub table: String,
     /// Name of the chain within its table.
     pub name: String,
@@ -39,10 +39,10 @@ impl fmt::Display for ChainName {
 /// A typical IPv4 packet at a forward hook, used to evaluate the ruleset.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Packet<'a> {
-    /// The bridge that the packet crosses, for the hook of the `bridge` family, or `None` for the hook of `ip` and
-    /// `inet`.
+    /// Name of the bridge that the packet crosses when evaluating a `bridge` family chain; `None` for `ip` and `inet`
+    /// chains.
     pub bridge: Option<&'a str>,
-    /// The interface on which the packet arrives.
+    /// Name of the interface on which the packet arrives.
     pub input: &'a str,
     /// Name of the interface through which the packet leaves.
     pub output: &'a str,
@@ -64,7 +64,7 @@ enum Verdict {
 /// All nftables tables of this network namespace.
 #[derive(Debug, Default)]
 pub struct Ruleset {
-    /// The statements of each rule, by chain.
+    /// The rules of each nftables chain. Each rule is a list of JSON statements.
     rules: HashMap<ChainName, Vec<Vec<Value>>>,
     /// Active base chains of the forward hooks, with their policies.
     forward: Vec<(ChainName, Verdict)>,
@@ -103,7 +103,7 @@ impl Ruleset {
         Ok(ruleset)
     }
 
-    /// Returns whether a chain exists.
+    /// Returns whether the firewall ruleset has the given chain.
     pub fn contains(&self, chain: &ChainName) -> bool {
         self.rules.contains_key(chain)
     }
@@ -185,7 +185,7 @@ fn statement(value: &Value) -> Option<(&str, &Value)> {
 }
 
 impl Packet<'_> {
-    /// Returns the rule's verdict statement if the rule matches this packet.
+    /// Returns the verdict statement of an nftables rule, or `None` if the rule doesn't match this packet.
     fn action<'r>(&self, rule: &'r [Value]) -> Option<(&'r str, &'r Value)> {
         for (kind, argument) in rule.iter().filter_map(statement) {
             match kind {
@@ -209,7 +209,8 @@ impl Packet<'_> {
         None
     }
 
-    /// Returns whether a packet property has one of the given values, or `None` if the property is unknown.
+    /// Returns whether the packet field that an nftables expression `property` selects has one of `values`, or `None`
+    /// if the field is not modelled.
     fn matches(&self, property: &Value, values: &Value) -> Option<bool> {
         if let Some(values) = values.as_array().or_else(|| values["set"].as_array()) {
             return values.iter().try_fold(false, |any, value| Some(any | self.matches(property, value)?));

@@ -57,11 +57,12 @@ impl Peer {
         Self(File::open("/proc/thread-self/ns/net").unwrap())
     }
 
-    /// Creates a namespace, connected to the thread's by a veth pair whose near end is `link`.
+    /// Creates a network namespace and connects it to the current thread's namespace with a veth pair, whose local end
+    /// is named `link`.
     pub fn new(link: &str, addresses: &[&str], gateway: &str) -> Self {
         let create = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            // A new namespace may inherit the machine's forwarding setting.
+            // Disable IP forwarding explicitly, since a new network namespace may inherit the machine's setting.
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
             Self::here()
         };

@@ -30,11 +30,7 @@ pub enum TapError {
     Device(io::Error),
     /// The kernel has refused to create the tap.
     #[error("tap {name} can't be created: {source}")]
-    Refused {
-        /// The tap's name.
-        name: String,
-        source: io::Error,
-    },
+    Refused { name: String, source: io::Error },
     /// The process serves a volume, not a VM, and so has no taps.
     #[error("{key} has no NICs, and no tap")]
     NoName { key: ProcessKey },
@@ -78,7 +74,8 @@ mod tests {
         assert_eq!(name(key(35, 36), 1).unwrap(), "pvz-10-1");
         assert_ne!(name(key(1, 11), 0).unwrap(), name(key(11, 1), 0).unwrap());
         assert!(name(key(2_000_000_000, 1_000_000), 7).unwrap().len() < NAME_BYTES);
-        // Tap names must also fit with the very large ids and epochs of a recovered pool.
+        // Tap names must stay within the interface name limit even with the very large VM ids and epochs of a recovered
+        // pool.
         let recovered = |nic| name(key(1 << 50, 1 << 50), nic).unwrap();
         assert!(recovered(0).len() < NAME_BYTES && recovered(0) != recovered(1));
     }

@@ -18,7 +18,8 @@ pub struct PoolAuthority {
 }
 
 impl PoolAuthority {
-    /// Creates the authority for one of this host's stores. Must be called on the daemon's runtime.
+    /// Creates the object through which one of this host's stores authorizes owners against the pool state. Must be
+    /// called on the daemon's runtime.
     pub fn new(context: NodeContext, store: StoreId) -> Self {
         Self { context, store, runtime: Handle::current() }
     }
@@ -28,7 +29,8 @@ impl PoolAuthority {
         if local.volumes.get(&volume).is_some_and(|volume| volume.epoch >= epoch) {
             return attachment(&local, self.store, volume, epoch);
         }
-        // The owner's epoch is newer than the local pool state, so fetch the current state with a linearizable read.
+        // The attaching owner's epoch is not yet in this host's pool state, so fetch the current state with a
+        // linearizable read.
         let consensus = self.context.consensus.clone();
         let unavailable = |cause: String| AttachRefused::Unavailable { cause };
         let read = self.runtime.spawn(async move { consensus.read_linearizable().await }).await;

@@ -38,10 +38,10 @@ const REOPEN_MAX: Duration = Duration::from_secs(600);
 /// Uptime after which a store's reopen back-off is reset.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 
-/// Timeout for shutting down a store. A store whose disk hangs ends only with the daemon.
+/// Timeout for shutting down a store. If its disk hangs, the store is not closed until the daemon exits.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Context shared by the tasks of all disks.
+/// Context shared by the tasks that each run the block store on one of this host's disks.
 #[derive(Clone)]
 pub struct Disks {
     pub context: NodeContext,
@@ -53,7 +53,7 @@ pub struct Disks {
 /// The reason why a disk is not being served.
 #[derive(Debug, thiserror::Error)]
 enum DiskError {
-    /// The disk is missing or is not the expected one.
+    /// The disk is missing, or its directory holds a different disk than the pool expects.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The disk's store can't be opened or has failed.
@@ -122,7 +122,7 @@ fn local_disks(state: &PoolState, context: &NodeContext) -> BTreeMap<StoreId, Pa
     own.map(|disk| (disk.id, PathBuf::from(&disk.path))).collect()
 }
 
-/// Returns the pool and host that own this host's disks.
+/// Returns the pool ID and host ID that identify the owner of this host's disks.
 pub fn owner(state: &PoolState, context: &NodeContext) -> Owner {
     Owner { pool: state.settings.pool_id.clone(), host: context.host }
 }
@@ -159,7 +159,8 @@ impl DiskTask {
             if begun.elapsed() >= BACKOFF_RESET_AFTER {
                 pause = REOPEN_FIRST;
             }
-            // Poll often for a missing disk, so that a mount is noticed soon, but back off from a failing one.
+            // Retry a missing disk at a short fixed interval, so that its mount is noticed soon. Back off exponentially
+            // if its store has failed.
             let rest = if let DiskError::Store(_) = error { pause } else { HOUSEKEEPING_INTERVAL };
             if let DiskError::Store(_) = error {
                 pause = (pause * 2).min(REOPEN_MAX);
@@ -207,7 +208,8 @@ impl DiskTask {
         let owner = owner(&state, context);
         let authority = Arc::new(PoolAuthority::new(context.clone(), self.id));
         let opened = spawn_blocking(move || {
-            // Test the disk by writing its label before opening the store, so that a failing disk is not announced.
+            // Test the disk by writing its label before opening the store, so that a failing disk is never reported as
+            // serving.
             for operation in [DiskOperation::Write, DiskOperation::Sync] {
                 let failed = |source| FolderError::Io { path: folder.path().to_owned(), source };
                 faults.as_ref().map_or(Ok(()), |faults| faults.check(operation)).map_err(failed)?;
@@ -298,8 +300,8 @@ impl DiskTask {
         end
     }
 
-    /// Resolves when the path no longer leads to the store: either the disk was unmounted, so new files would go to
-    /// another disk, or the directory was emptied, so writes go to unlinked files that vanish with this process.
+    /// Resolves when the disk's path no longer leads to the open store. If the disk was unmounted, new files would go
+    /// to another disk. If the directory was emptied, writes go to unlinked files that vanish when this process exits.
     async fn wait_until_detached(&self, place: DirectoryId) -> DiskError {
         loop {
             polling::next(HOUSEKEEPING_INTERVAL).await;
@@ -344,7 +346,7 @@ mod tests {
     async fn the_pool_hears_of_a_disk_that_hangs_before_that_lets_go() {
         let (let_go, held) = channel::<()>();
         let hangs = spawn_blocking(move || {
-            // Simulate a hung disk: block until the sender is dropped.
+            // Simulate a hung disk: block until `let_go` is dropped.
             let _ = held.recv();
         });
         let notice = async move { drop(let_go) };

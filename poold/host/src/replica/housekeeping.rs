@@ -1,6 +1,6 @@
 //! Periodic housekeeping for each served store: reports its status to the pool and frees the data of deleted volumes.
 //!
-//! Invariant: data is freed only based on a state that is newer than the list of stored volumes.
+//! Invariant: the pool state that justifies freeing a volume's data is read after the store's volumes were listed.
 
 use super::labels::Labels;
 use super::lost_found;
@@ -20,11 +20,12 @@ use storage::{ReplicaServer, Usage};
 use store_adapter::inventory::{contents, reported};
 use tokio::task::spawn_blocking;
 
-/// Interval between passes while the pool state does not change; also the retry delay for a failed announcement or
-/// removal.
+/// Interval between housekeeping passes while the pool state does not change. It is also the retry delay if announcing
+/// the store or removing a volume's data fails.
 pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent reports about replicas. An emptied disk may have had thousands.
+/// Maximum number of replica reports that are sent to the pool concurrently. A drained disk may have had thousands of
+/// replicas.
 const CONCURRENT_REPORTS_MAX: usize = 32;
 
 /// Maximum number of volume names in one warning.
@@ -45,7 +46,8 @@ type Interests = (Option<HostState>, u32, bool, usize, Vec<VolumeId>);
 
 impl Housekeeper {
     pub fn new(context: NodeContext, store: StoreId, server: ReplicaServer, boot_id: String) -> Self {
-        // Use the server's open directory, since the mount path might lead to another disk by now.
+        // Use the directory that the replica server holds open, since another disk may have been mounted at its path
+        // since.
         let dir = server.folder().path();
         let (unclaimed, labels) = (Unclaimed::open(dir), Labels::open(dir));
         Self { context, store, server, unclaimed, labels, boot_id }
@@ -58,7 +60,7 @@ impl Housekeeper {
             self.report_snapshots().await;
             self.announce().await;
         }
-        // Disk access runs on a blocking thread, so that a hung disk does not stall other tasks.
+        // Read the store's statistics on a blocking thread, so that a hung disk does not stall other tasks.
         let server = self.server.clone();
         let facts = spawn_blocking(move || StoreFacts::of(&server)).await.unwrap_or_default();
         match facts.usage {
@@ -72,7 +74,7 @@ impl Housekeeper {
         facts
     }
 
-    /// Waits until another pass may be needed. Returns `false` if the node stops.
+    /// Waits until the next housekeeping pass is due. Returns `false` if the daemon is shutting down.
     pub async fn wait_for_work(&self) -> bool {
         let mut states = self.context.consensus.watch();
         let seen = self.interests(&states.borrow_and_update());
@@ -104,7 +106,7 @@ impl Housekeeper {
         )
     }
 
-    /// Updates and saves the names and sizes of the stored volumes.
+    /// Updates the store's own record of its volumes' names and sizes from the pool state, and saves it.
     async fn note_labels(&mut self) {
         let (server, state) = (self.server.clone(), self.context.consensus.local());
         let mut labels = self.labels.clone();
@@ -129,8 +131,8 @@ impl Housekeeper {
 
     /// Returns the stored volumes that the pool has deleted or that no longer have a replica here.
     async fn settle(&mut self) -> Vec<VolumeId> {
-        // List the store before reading the state: every listed volume existed by then, so a later state lacks it only
-        // if it was deleted.
+        // List the store's volumes before reading the pool state. Every listed volume then predates that state, so one
+        // that is missing from it must have been deleted.
         let stored: Vec<VolumeId> = self.stored().await.into_iter().collect();
         let settled = self.unclaimed.settle(&self.context.consensus.local(), self.store, &stored);
         settled.unwrap_or_else(|error| {
@@ -150,13 +152,14 @@ impl Housekeeper {
     }
 
     async fn unreported_mismatches(&self) -> (Vec<IsrCorrection>, std::sync::Arc<PoolState>) {
-        // Read the pool state before listing the store, so that the list includes every replica that the state records
-        // here.
+        // Read the pool state before listing the store's replicas. Otherwise a replica created in between would appear
+        // in the state but not in the list, and look lost.
         let state = self.context.consensus.local();
         (self.present().await.account(&state), state)
     }
 
-    /// Reports the write positions of this store's replicas to a recovered pool. Returns whether the pool has them all.
+    /// After a pool recovery, reports the write position of each replica in this store to the pool. Returns whether no
+    /// report remains to be sent.
     async fn report_replicas(&self) -> bool {
         let state = self.context.consensus.local();
         if !state.wants_report(self.store, &self.server.incarnation()) {
@@ -186,7 +189,8 @@ impl Housekeeper {
         true
     }
 
-    /// Reports the snapshots of in-sync replicas where they differ from those in a recovered state.
+    /// Reports the snapshots that this store's in-sync replicas hold, if they differ from those in a recovered pool
+    /// state.
     async fn report_snapshots(&self) {
         let state = self.context.consensus.local();
         let (present, server) = (self.present().await, self.server.clone());
@@ -235,8 +239,8 @@ impl Housekeeper {
         false
     }
 
-    /// Proposes the store's incarnation and certificate unless the state already has them. For the first store,
-    /// includes the host's own facts.
+    /// Reports the store's incarnation and certificate to the pool, unless the pool state already has them. For the
+    /// host's first store, the report also carries the host's own details.
     async fn announce(&self) {
         let state = self.context.consensus.local();
         let Some(known) = state.hosts.get(&self.context.host).filter(|host| host.is_member()) else { return };
@@ -253,7 +257,8 @@ impl Housekeeper {
             return;
         }
         if self.store != self.context.host.into() {
-            // The disk has just been removed from the pool.
+            // An additional disk that the pool state doesn't list has just been removed, so there is nothing to
+            // announce.
             return;
         }
         let facts = UpdateHost {

@@ -17,7 +17,7 @@ use std::{
 };
 use storage::{ReplicaServer, Tail};
 
-/// Name of the label file in the store's directory.
+/// Name of the file, in a store's directory, that records each volume's name, size and last write.
 const FILE: &str = "labels";
 
 /// First line of the label file, with the format version.
@@ -33,7 +33,7 @@ pub struct Label {
     pub name: String,
     /// The volume's size, or 0 if this host never saw it in the pool state.
     pub size: ByteCount,
-    /// Unix time at which the volume's last write was noticed, or 0 if unknown.
+    /// Unix time at which this host last noticed a write to the volume, or 0 if unknown.
     pub written_ms: u64,
     /// Position of the volume's last write.
     last: Tail,
@@ -52,7 +52,8 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Loads the labels from a store's directory. An unreadable file is treated as empty and later rewritten.
+    /// Loads the volume labels from a store's directory. An unreadable label file is treated as empty and later
+    /// rewritten.
     #[must_use]
     pub fn open(store: &Path) -> Self {
         let path = store.join(FILE);
@@ -60,7 +61,7 @@ impl Labels {
         Self { path, labels, saved_at: None, stopped_ms: last_change_ms(&store.join("segments")) }
     }
 
-    /// Returns the label of a volume.
+    /// Returns the descriptive data, such as the name, that this store has recorded for a volume.
     #[must_use]
     pub fn get(&self, volume: VolumeId) -> Option<&Label> {
         self.labels.get(&volume)
@@ -88,11 +89,11 @@ impl Labels {
     }
 }
 
-/// The kind of change to the labels, in order of urgency.
+/// How a store's volume labels have changed, ordered by how urgently they must be saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     None,
-    /// Only the labels' last-write times have changed.
+    /// Only the last-write times in the volume labels have changed.
     Written,
     Named,
 }
@@ -117,8 +118,8 @@ fn updated_labels(
     for (id, last) in stored {
         let known = before.get(&id);
         let mut label = known.cloned().unwrap_or_default();
-        // Don't update the label's name and size during the replica inventory: a recovered state may be outdated, and
-        // the pool may still need the stored values.
+        // Don't update the volume label's name and size while the volume awaits its replica inventory. The recovered
+        // pool state may be outdated, and the pool may still need the label's values.
         if let Some(volume) = state.volumes.get(&id).filter(|_| !state.awaits_inventory(id))
             && (label.name != volume.name || label.size != volume.size)
         {
@@ -141,7 +142,7 @@ fn updated_labels(
 fn text(labels: &BTreeMap<VolumeId, Label>) -> String {
     let mut text = format!("{VERSION}\n");
     for (id, Label { name, size, written_ms, last }) in labels {
-        // Writing to a string does not fail.
+        // Ignore the result: writing to a `String` can't fail.
         let _ =
             writeln!(text, "{} {} {written_ms} {} {} {name}", id.0, size.0, last.epoch.0, last.sequence.0);
     }
@@ -149,7 +150,8 @@ fn text(labels: &BTreeMap<VolumeId, Label>) -> String {
     text
 }
 
-/// Parses a label file. Returns `None` if it is corrupt or of a newer version.
+/// Parses the file in which a store records its volumes' names, sizes and last writes. Returns `None` if the file is
+/// corrupt or of a newer version.
 fn parse(text: &str) -> Option<BTreeMap<VolumeId, Label>> {
     let label = |line: &str| {
         let mut words = line.splitn(6, ' ');

@@ -10,10 +10,12 @@ use poold_core::context::NodeContext;
 use proto::{ByteCount, StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of reports per pass, since a recovery may leave thousands. The rest follow in later passes.
+/// Maximum number of lost-found reports per housekeeping pass, since a pool recovery may cause thousands. Later passes
+/// send the remainder.
 const REPORTS_MAX: usize = 64;
 
-/// Reports new and vanished unclaimed data to the pool. `used` has the stored bytes of each volume.
+/// Updates the pool's lost-found with the unclaimed replicas that have appeared in or vanished from `store`. `used`
+/// maps each volume to its stored bytes.
 pub async fn report(
     context: &NodeContext,
     (store, used): (StoreId, &BTreeMap<VolumeId, u64>),
@@ -27,7 +29,8 @@ pub async fn report(
     }
 }
 
-/// Returns the reports that the pool state still lacks. `used` has the stored bytes of each volume.
+/// Returns the commands that bring the pool's record of this store's lost-found data up to date. `used` has the stored
+/// bytes of each volume.
 fn due(
     state: &PoolState,
     store: StoreId,
@@ -44,7 +47,7 @@ fn due(
         let used = ByteCount(used.get(volume).copied().unwrap_or_default());
         UnclaimedCommand::ReportUnclaimed { volume: *volume, store, name: name(*volume), used }
     });
-    // Data marked for deletion no longer counts as unclaimed, but is reported as gone only once it has been freed.
+    // Report lost-found data that is marked for deletion as gone only once it is freed; it leaves `unclaimed` earlier.
     let is_gone = |volume: &VolumeId| match state.is_unclaimed_data_deleted(*volume, store) {
         true => !used.contains_key(volume),
         false => !unclaimed.contains(volume),
@@ -70,7 +73,8 @@ mod tests {
             let copy = UnclaimedCopy { store: ME, name, used, since_ms: 1, announced_ms: None, leaves };
             state.unclaimed.insert(volume, UnclaimedData { volume, copies: vec![copy] });
         }
-        // Volume 5 was freed, 6 awaits deletion, 7 is kept, 8 is not on this disk, and 9 is newly unclaimed.
+        // Of the lost-found volumes, 5 was freed, 6 awaits deletion, 7 is kept, 8 is not on this disk, and 9 is not
+        // known to the pool yet.
         let used = [(6, 10), (7, 10), (9, 90)].map(|(id, used)| (VolumeId(id), used)).into();
         let unclaimed = [VolumeId(7), VolumeId(9)].into();
         let due = due(&state, ME, &used, &unclaimed, |_| "old".to_owned());

@@ -55,10 +55,10 @@ use std::{
 };
 use storage::{ReplicaOptions, ReplicaPort, ReplicaServer, StoreError};
 
-/// Failure of the host's first block store.
+/// An error in opening or running the block store on the host's first disk.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// The store can't be opened or has failed.
+    /// The block store can't be opened, or has failed while in use.
     #[error("the block store in {dir}: {source}")]
     Store {
         /// The store's directory.
@@ -86,7 +86,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Returns the incarnation of the first store.
+    /// Returns the incarnation of this host's first block store.
     pub fn incarnation(&self) -> Incarnation {
         self.server.incarnation()
     }
@@ -106,7 +106,8 @@ impl Replica {
         self.server.shutdown().await;
     }
 
-    /// Runs housekeeping for the first store until the node stops: reports its status and frees deleted volumes.
+    /// Runs housekeeping for the host's first block store until the daemon stops: reports the store's status and frees
+    /// deleted volumes.
     pub fn housekeeping(&self) -> impl Future<Output = ()> + Send + use<> {
         let Disks { context, boot_id, .. } = self.disks.clone();
         let server = self.server.clone();
@@ -138,7 +139,7 @@ fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("store")
 }
 
-/// Opens the first store and serves it on the Unix socket and on the UDP port of the host's address.
+/// Opens the host's first block store and serves it on the replica Unix socket and over UDP at the host's address.
 ///
 /// # Errors
 /// Fails if the store can't be opened or an address is in use.
@@ -169,7 +170,8 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
     let server = opened.map_err(at)?;
     let port: ReplicaPort = server.serve(&socket, context.address).await.map_err(at)?;
     if let Some(storage) = context.storage_address {
-        // Serve the storage address in addition to the main one, which is the only one that older releases know.
+        // Also listen on the host's dedicated storage address. The main address stays open, because older releases know
+        // no other.
         server.serve_also_at(&port, storage).map_err(at)?;
     }
     let stores = Stores::new(id, server.clone());
@@ -183,7 +185,7 @@ pub async fn start(context: &NodeContext, boot_id: &str) -> Result<Replica, Repl
 pub enum Media {
     /// Accept only storage media whose contents survive a reboot.
     Persistent,
-    /// Any storage medium, including RAM.
+    /// Accept any storage medium, even RAM, whose contents a reboot erases.
     Any,
 }
 

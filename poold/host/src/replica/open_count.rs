@@ -20,8 +20,8 @@ use storage::log::disk::write_beside_store;
 /// Name of the file in a store's directory that counts how often the store was opened.
 const INSIDE: &str = "opened";
 
-/// File in the host's data directory that records how often each store was opened. It is keyed by log ID, since disks
-/// can be swapped out and return.
+/// Name of the file in the host's data directory that counts how often each store was opened. Its entries are keyed by
+/// log ID, since a disk can be swapped out and come back.
 const OUTSIDE: &str = "stores.opened";
 
 /// Increments the open count of a store that is about to be opened. If the count shows that the store was restored from
@@ -30,7 +30,8 @@ const OUTSIDE: &str = "stores.opened";
 /// # Errors
 /// Fails if a file can't be read or written.
 pub fn count(data_dir: &Path, store: &Path) -> io::Result<()> {
-    // Skip a new store: it gets its log id when it is first opened, so counting starts with the second open.
+    // Skip a store that has never been opened: it has no log id to key its count by. Counting starts with the second
+    // open.
     let Some(log) = storage::server::log_id(store)? else { return Ok(()) };
     let (inside, outside) = (store.join(INSIDE), data_dir.join(OUTSIDE));
     let here = read(&inside)?.trim().parse().unwrap_or(0_u64);
@@ -59,7 +60,7 @@ pub fn count(data_dir: &Path, store: &Path) -> io::Result<()> {
     write_beside_store(store, || write_private(&outside, text.as_bytes()))
 }
 
-/// Reads a count file. A missing or non-UTF-8 file is treated as empty.
+/// Reads a file that records how often a store has been opened. A missing or non-UTF-8 file is treated as empty.
 fn read(path: &Path) -> io::Result<String> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(String::from_utf8(bytes).unwrap_or_default()),

@@ -11,7 +11,8 @@ use storage::{RepairCounts, ReplicaServer, Usage};
 #[derive(Clone)]
 pub struct Stores {
     first: (StoreId, ReplicaServer),
-    /// The stores on additional disks, with cached statistics, since querying a hung disk would block the caller.
+    /// The stores on additional disks, each with its cached statistics. They are cached because querying a hung disk
+    /// would block the caller.
     further: Arc<Mutex<BTreeMap<StoreId, (ReplicaServer, StoreFacts)>>>,
     /// Stores that were memory-backed when they were last opened.
     volatile: Arc<Mutex<BTreeSet<StoreId>>>,
@@ -26,7 +27,7 @@ pub struct StoreFacts {
     pub repairs: RepairCounts,
     /// Number of refused peer connections.
     pub refused: u64,
-    /// Bytes stored for each volume.
+    /// Number of bytes that each volume's replica occupies in this store.
     pub used_bytes: BTreeMap<VolumeId, u64>,
 }
 
@@ -67,12 +68,12 @@ impl Stores {
         self.lock().get(&id).map(|(server, _)| server.clone())
     }
 
-    /// Returns the memory-backed stores.
+    /// Returns the block stores whose file system is in RAM, so that their data doesn't survive a reboot.
     pub fn volatile(&self) -> BTreeSet<StoreId> {
         self.volatile.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Records whether a store that is being opened is memory-backed, and warns if so. Blocks.
+    /// Records whether a store that is being opened is backed by RAM, and warns if so. Does blocking I/O.
     pub(super) fn note_medium(&self, id: StoreId, folder: &Path) {
         let memory = memory_behind(folder);
         let mut volatile = self.volatile.lock().unwrap_or_else(PoisonError::into_inner);

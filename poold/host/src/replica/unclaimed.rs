@@ -35,7 +35,7 @@ impl Unclaimed {
     /// missing from the next pool state is kept.
     pub fn open(store: &Path) -> Self {
         let path = store.join(FILE);
-        // Canonicalize the path for messages, since it may be meaningful only to this process.
+        // Canonicalize the path for log messages, since the original path may resolve only within this process.
         let shown = || path.canonicalize().unwrap_or_else(|_| path.clone());
         let record = match std::fs::read_to_string(&path) {
             Ok(text) => parse(&text),
@@ -57,8 +57,8 @@ impl Unclaimed {
         &self.record.volumes
     }
 
-    /// Updates the record of unclaimed volumes from a pool state. Returns the stored volumes to free, i.e. those that a
-    /// later log entry has deleted or placed elsewhere.
+    /// Updates this store's record of unclaimed volumes from the pool state. Returns the volumes whose data can be
+    /// freed: those that the pool has since deleted or moved to other stores.
     ///
     /// # Errors
     /// Fails if the record can't be written; nothing may be freed then.
@@ -87,7 +87,7 @@ impl Unclaimed {
 pub fn note_recovery(data_dir: &Path) -> io::Result<()> {
     let store = super::store_dir(data_dir);
     if !store.exists() {
-        // A new machine has no store, and so no data to protect.
+        // There is nothing to record on a new machine, which has no block store yet.
         return Ok(());
     }
     let mut unclaimed = Unclaimed::open(&store);
@@ -100,7 +100,7 @@ fn text(claims: &Claims) -> String {
     if claims.is_recovered {
         text.push_str("recovered\n");
     }
-    // Writing to a string does not fail.
+    // The `writeln!` results below are ignored, because writing to a `String` can't fail.
     if let Some(store) = claims.store {
         // The store's id is written under the key `host` for compatibility; a host's first store has the host's id.
         let _ = writeln!(text, "host {}", store.0);
@@ -156,7 +156,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut unclaimed = Unclaimed::open(dir.path());
         assert_eq!(unclaimed.settle(&state(50, &[(5, ME)]), ME, &ids(&[5, 6])).unwrap(), ids(&[6]));
-        // The host was down for millions of Raft entries, during which volume 5 was placed elsewhere.
+        // Simulate a host that was down for millions of Raft entries, during which volume 5 was placed elsewhere.
         let mut unclaimed = Unclaimed::open(dir.path());
         let later = state(9_000_000, &[(5, OTHER)]);
         assert_eq!(unclaimed.settle(&later, ME, &ids(&[5])).unwrap(), ids(&[5]));
@@ -177,11 +177,12 @@ mod tests {
         let first = state(40 + JUMP, &[(5, ME), (7, OTHER)]);
         assert_eq!(unclaimed.settle(&first, ME, &ids(&[5, 7, 80])).unwrap(), []);
         assert_eq!(unclaimed.volumes().iter().copied().collect::<Vec<_>>(), ids(&[7, 80]));
-        // The pool deletes volumes 5 and 7. Only 5 is freed here, since the pool knew 7 only in another store.
+        // Delete volumes 5 and 7 from the pool. This store frees only 5, because the recovered state placed 7 on
+        // another store.
         let mut unclaimed = Unclaimed::open(&store);
         let later = state(41 + JUMP, &[]);
         assert_eq!(unclaimed.settle(&later, ME, &ids(&[5, 7, 80])).unwrap(), ids(&[5]));
-        // After a second recovery, volumes that the recovered state does not list become unclaimed too.
+        // Check that a second pool recovery also marks the volumes that its state does not list as unclaimed.
         note_recovery(data).unwrap();
         let mut unclaimed = Unclaimed::open(&store);
         let second = state(10 + 2 * JUMP, &[]);
@@ -213,7 +214,7 @@ mod tests {
         let mut back = Unclaimed::open(dir.path());
         assert_eq!(back.settle(&pool, ME, &ids(&[5, 6, 7])).unwrap(), []);
         assert_eq!(back.volumes().iter().copied().collect::<Vec<_>>(), ids(&[7]));
-        // Back in its own host, the store frees deleted volumes as usual.
+        // Once the disk is back in its original host, its store must again free the data of deleted volumes.
         assert_eq!(back.settle(&state(92, &[(5, ME)]), ME, &ids(&[5, 6, 7])).unwrap(), ids(&[6]));
     }
 

@@ -3,8 +3,9 @@
 //! The check is repeated, since operators install programs and load modules while the daemon runs. A program that has
 //! passed is run again only when its file changes.
 //!
-//! A version mismatch is an error only until a matching version has been seen. A later one belongs to a rolling
-//! upgrade, which restarts this daemon in its turn, and VMs must be able to start on all hosts meanwhile.
+//! A version mismatch between `poold-vm` and the daemon is an error only until the daemon has once seen a matching
+//! version. A later mismatch means that a rolling upgrade has yet to restart this daemon, and VMs must be able to start
+//! on all hosts meanwhile.
 
 use std::{
     ffi::OsStr,
@@ -25,7 +26,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for `poold-vm --version`.
 const VERSION_POLL: Duration = Duration::from_millis(5);
 
-/// Maximum number of bytes read from the program's output.
+/// Maximum number of bytes read from the output of `poold-vm --version`.
 const OUTPUT_BYTES_MAX: u64 = 200;
 
 /// File metadata that changes when the file is replaced, written or given other permissions.
@@ -43,18 +44,18 @@ impl Stamp {
     }
 }
 
-/// Checks whether VMs can run on this host, and caches the result for the program.
+/// Checks whether VMs can run on this host, and remembers which version of the VM program's file passed the check.
 #[derive(Debug)]
 pub struct Ability {
-    /// Candidate paths of the program, in order of preference; never empty.
+    /// Candidate paths of `poold-vm`, in order of preference; never empty.
     places: Vec<PathBuf>,
     passed: Option<(PathBuf, Stamp)>,
     version_matched: bool,
 }
 
 impl Ability {
-    /// Creates the check for this host. The program is at `$POOLD_VM` if set; otherwise beside `poold`, beside the link
-    /// through which `poold` was invoked, or in `PATH`.
+    /// Creates the check that `poold-vm` is usable on this host. It looks at `$POOLD_VM` if set; otherwise beside
+    /// `poold`, beside the link through which `poold` was invoked, and in `PATH`.
     #[must_use]
     pub fn of_this_host() -> Self {
         let places = match std::env::var_os("POOLD_VM") {
@@ -75,7 +76,7 @@ impl Ability {
         Self { places, passed: None, version_matched: false }
     }
 
-    /// Returns the likeliest path of the VM program, for use until a candidate has passed the check.
+    /// Returns the most likely path of `poold-vm`, for use until one of the candidate paths has been verified.
     #[must_use]
     pub fn likeliest(&self) -> PathBuf {
         self.places.iter().find(|path| path.is_file()).unwrap_or(&self.places[0]).clone()
@@ -91,7 +92,8 @@ impl Ability {
         Ok(program)
     }
 
-    /// Discards the cached result after the VM program failed to start, so that the next check runs the program again.
+    /// Discards the cached result of the VM program's check, so that the next check runs the program again. Called
+    /// after a VM process has failed to start.
     pub fn invalidate(&mut self) {
         self.passed = None;
     }

@@ -14,7 +14,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Size of the console file's header, which holds the offset of the output.
+/// Size of the header of a saved console file. The header holds the number of output bytes that preceded the saved
+/// data.
 const HEADER_BYTES: usize = 8;
 
 /// The saved console output of an exited VM process.
@@ -54,7 +55,7 @@ impl Consoles {
         self.remove(|kept| kept.subject == key.subject && kept.epoch < key.epoch)
     }
 
-    /// Returns the newest saved output of a VM.
+    /// Returns the saved console output of a VM's most recent process, if any.
     pub(super) fn of(&self, vm: VmId) -> io::Result<Option<SavedConsole>> {
         let newest = self.keys()?.into_iter().filter(|key| key.is_of(vm)).max_by_key(|key| key.epoch);
         let Some(key) = newest else { return Ok(None) };
@@ -85,7 +86,7 @@ impl Consoles {
 
 /// Reads a console file. Returns `None` if it is missing or holds no output.
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    // Don't follow a symlink to a host file, and don't block on a FIFO.
+    // The file may have been replaced: don't follow a symlink to another file of the host, and don't block on a FIFO.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = match File::options().read(true).custom_flags(flags).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

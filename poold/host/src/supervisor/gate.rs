@@ -14,13 +14,14 @@ use std::{io, path::PathBuf};
 /// Whether VM processes may start on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Gate {
-    /// Starts are allowed. If `poold-vm` can't be run, the VM fails, since the pool's feature level can't record host
-    /// problems.
+    /// VM starts are allowed, and the pool's feature level is too low to record host problems. If `poold-vm` can't be
+    /// run, the VM simply fails.
     #[default]
     Unwatched,
-    /// VM starts wait, because it is not yet known whether this host last reported a problem to the pool.
+    /// VM starts are deferred until it is known whether the pool has a problem on record for this host.
     Undecided,
-    /// VM starts are allowed. If the VM program can't be run, the gate closes and the VM waits for the pool's decision.
+    /// VM starts are allowed. If `poold-vm` then can't be executed, the gate closes, and the VM waits for the pool to
+    /// decide where it runs.
     Open,
     /// The host refuses to start VMs, for the given reason.
     Closed(String),
@@ -36,7 +37,7 @@ impl Supervisor {
         }
     }
 
-    /// Waits until the supervisor's start gate is decided, then marks a process as starting.
+    /// Waits until it is decided whether this host may start VMs, then marks a process as starting.
     pub(super) async fn admit(&self, key: ProcessKey) -> Result<Starting<'_>, ProcessError> {
         let mut changed = self.changed();
         let admitted = async {
@@ -45,7 +46,8 @@ impl Supervisor {
                 if let Some(starting) = Starting::begin(self, key)? {
                     return Ok(starting);
                 }
-                // Ignore the result: the watch channel can't close while this supervisor exists.
+                // Wait for the supervisor's state to change. This can't fail, because the watch channel stays open
+                // while the supervisor exists.
                 let _ = changed.changed().await;
             }
         };
@@ -57,13 +59,13 @@ impl Supervisor {
         admitted.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Returns whether VM starts are refused.
+    /// Returns whether the supervisor currently refuses to start VMs on this host.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         matches!(self.table().gate, Gate::Closed(_))
     }
 
-    /// Sets the program for all future processes.
+    /// Sets the executable that the supervisor runs for every process that it starts from now on.
     pub fn use_program(&self, program: PathBuf) {
         self.table().program = Some(program);
     }
@@ -75,7 +77,8 @@ impl Supervisor {
         table.entries.keys().chain(&table.starting).copied().collect()
     }
 
-    /// Blocks further VM starts if a spawn failed because of the host, so that the error is not attributed to the VM.
+    /// Checks whether a failure to spawn a VM process is the host's fault, such as a missing executable. If so, blocks
+    /// further VM starts on this host and returns an error that is not attributed to the VM.
     pub(super) fn classify_spawn_error(&self, error: ProcessError) -> ProcessError {
         let ProcessError::Spawn { key, source, .. } = &error else { return error };
         let of_host = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)

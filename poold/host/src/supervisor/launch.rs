@@ -30,7 +30,7 @@ pub struct Launch {
 /// Whether the daemon may change users, mounts and networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privilege {
-    /// The daemon is root: each VM gets its own user and root directory.
+    /// The daemon runs as root, so each VM process gets its own user ID and its own file system root.
     Root,
     /// The daemon is not root: VM processes run as its user, with seccomp and Landlock, and have no networks.
     None,
@@ -67,7 +67,7 @@ impl Launch {
     }
 }
 
-/// Open files that a new process inherits.
+/// The open files that a new VM process inherits from the daemon.
 #[derive(Debug, Default)]
 pub struct Inherited {
     /// A tap for each NIC of the VM.
@@ -97,14 +97,16 @@ fn uid_of(vm: VmId) -> u32 {
 pub fn give_file(directory: &Path, name: &str, file: &Path) -> io::Result<PathBuf> {
     let given = directory.join(name);
     match std::fs::hard_link(file, &given) {
-        // An earlier attempt already placed the file. Images are immutable, so its content is the same.
+        // An earlier call already placed the image file in the directory. Images are immutable, so the content is
+        // identical.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(given),
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             std::fs::copy(file, &given)?;
         }
         other => other?,
     }
-    // Making the file world-readable is safe, since only root can enter the data directory.
+    // Make the file world-readable for the unprivileged process. This is safe, since only root can enter the data
+    // directory.
     std::fs::set_permissions(&given, std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
     Ok(given)
 }

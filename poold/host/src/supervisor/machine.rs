@@ -18,7 +18,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// Timeout for a call that the process answers from memory.
+/// Timeout for a call that a VM process answers without I/O, such as a status query.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for a call that changes the VM's run state.
@@ -36,7 +36,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(75);
 /// Timeout for inspecting whether a volume boots, which reads a kernel and its initrd.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Timeout for a check for damaged blocks, each of which may take seconds on a failing disk.
+/// Timeout for checking a volume's damaged blocks. Reading each one may take seconds on a failing disk.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Timeout for filling a volume. The operation's deadline in the pool state expires first.
@@ -48,7 +48,7 @@ pub enum MachineError {
     /// The process did not answer: it is gone, hung or too slow.
     #[error("{key} did not answer {call}: {cause}")]
     NoAnswer {
-        /// The process that did not answer the call.
+        /// The VM or volume process that did not answer the gRPC call.
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
@@ -62,7 +62,7 @@ pub enum MachineError {
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
-        /// The process's error message.
+        /// The error message that the VM or volume process returned.
         cause: String,
     },
     /// The process accepted the call but failed to carry it out.
@@ -72,10 +72,10 @@ pub enum MachineError {
         key: ProcessKey,
         /// Name of the gRPC method.
         call: &'static str,
-        /// The process's error message.
+        /// The error message that the process returned.
         cause: String,
     },
-    /// The process still runs an older release, which lacks this method.
+    /// The VM process runs an older release, which lacks the gRPC method that was called.
     #[error(
         "the VM still runs in a process of an older release, which does not support {call}: reboot it, or migrate it to another host"
     )]
@@ -160,7 +160,7 @@ impl Machine {
         self.call("ExtendLease", STATUS_TIMEOUT, client.extend_lease(request)).await
     }
 
-    /// Sends the process new replica sets for its volumes.
+    /// Sends the VM or volume process the current replica sets of its volumes.
     pub async fn update_volumes(
         &self,
         volumes: Vec<v1::VolumeAttachment>,
@@ -191,7 +191,7 @@ impl Machine {
         self.call("PrepareIncoming", OPEN_TIMEOUT, client.prepare_incoming(request)).await
     }
 
-    /// Starts sending the VM from a migration source.
+    /// Tells the VM process to start an outgoing live migration.
     pub async fn start_outgoing(
         &self,
         request: v1::StartOutgoingRequest,
@@ -210,7 +210,8 @@ impl Machine {
         self.call("WatchMigration", CHANGE_TIMEOUT, client.watch_migration(request)).await
     }
 
-    /// Tells the source that the commit is being proposed. After answering, the source never resumes by itself.
+    /// Tells a migration's source process that the commit is being proposed. Once it has answered, it never resumes the
+    /// VM on its own.
     pub async fn commit_proposed(&self, migration: MigrationId) -> Result<MachineStatus, MachineError> {
         let mut client = self.client.clone();
         let request = v1::MigrationStepRequest { migration_id: migration.0 };
@@ -226,7 +227,7 @@ impl Machine {
         self.call("MigrationOutcome", OPEN_TIMEOUT, client.migration_outcome(request)).await
     }
 
-    /// Runs a volume operation, ordered with the volume's writes.
+    /// Tells the process to run a snapshot, revert or clone operation on a volume, in order with the volume's writes.
     pub async fn volume_operate(
         &self,
         request: v1::VolumeOperateRequest,
@@ -284,7 +285,8 @@ impl Machine {
         self.call("TakeBack", OPEN_TIMEOUT, client.take_back(request)).await
     }
 
-    /// Asks a finished source for the VM's memory files, as descriptor numbers in its process.
+    /// Asks the source process of a completed migration for the VM's memory files, as descriptor numbers in that
+    /// process.
     pub async fn keep_memory(&self, migration: MigrationId) -> Result<v1::KeepMemoryResponse, MachineError> {
         let mut client = self.client.clone();
         let request = v1::KeepMemoryRequest { migration_id: migration.0 };
@@ -297,7 +299,7 @@ impl Machine {
         self.call("Stats", STATUS_TIMEOUT, client.stats(v1::MachineStatsRequest {})).await
     }
 
-    /// Applies a change in the guest through the guest agent.
+    /// Tells the VM process to have the guest agent change a setting in the guest, such as a user's SSH keys.
     pub async fn change_guest(
         &self,
         request: v1::ChangeGuestRequest,
@@ -372,7 +374,7 @@ fn connect(socket: Arc<PathBuf>) -> MachineClient<Channel> {
     MachineClient::new(channel).max_decoding_message_size(proto::limits::GRPC_MESSAGE_BYTES_MAX)
 }
 
-/// Builds a stop request. A volume has no power button, and a 0.1 volume process that is asked to press one exits
+/// Builds a stop request. Only VMs get the power button option: a volume process of release 0.1 that receives it exits
 /// without flushing.
 fn stop_request(subject: Subject, mode: StopMode) -> v1::MachineStopRequest {
     v1::MachineStopRequest {
@@ -426,11 +428,12 @@ mod tests {
             lines.push((section, line));
         }
         for expected in [
-            // Disable the start limit, or systemd gives up after five failed starts within ten seconds.
+            // The unit must disable systemd's start rate limit, or systemd gives up after five failed starts within ten
+            // seconds.
             ("Unit", "StartLimitIntervalSec=0"),
             ("Service", "Restart=always"),
             ("Service", "RestartSec=1"),
-            // If VMs share the daemon's control group, an OOM kill of one must not stop the unit.
+            // VMs may share the daemon's control group, and the OOM kill of a VM must not stop the whole unit.
             ("Service", "OOMPolicy=continue"),
         ] {
             assert!(lines.contains(&expected), "{expected:?} is not in the unit");

@@ -14,7 +14,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Cached images may use at most 1/`SHARE` of the host's VM memory, which leaves enough for incoming VMs.
+/// Cached memory images may use at most 1/`SHARE` of the memory that the host offers to VMs, which leaves enough for
+/// incoming VMs.
 const SHARE: u64 = 4;
 
 /// Cached memory images may use at most 1/`FREE_SHARE` of the free VM memory, to leave space for the next VM.
@@ -23,7 +24,7 @@ const FREE_SHARE: u64 = 2;
 /// Unit of `st_blocks` in `stat`.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Returns how much memory the cached images may use.
+/// Returns how much host memory the cached memory images of migrated VMs may use.
 #[must_use]
 pub fn budget(total: ByteCount, free: ByteCount) -> ByteCount {
     ByteCount((total.0 / SHARE).min(free.0 / FREE_SHARE))
@@ -34,18 +35,19 @@ pub fn budget(total: ByteCount, free: ByteCount) -> ByteCount {
 pub struct CachedMemory {
     /// The guest memory file.
     pub memory: File,
-    /// Hashes of the pages in the memory file.
+    /// File with the hashes of the pages in `memory`.
     pub index: File,
 }
 
 impl CachedMemory {
-    /// Returns the host memory that the image occupies.
+    /// Returns the bytes of host memory that the cached guest memory and its index occupy.
     fn bytes(&self) -> u64 {
         let of = |file: &File| file.metadata().map_or(0, |data| data.blocks() * STAT_BLOCK_BYTES);
         of(&self.memory) + of(&self.index)
     }
 
-    /// Takes over the memory files of a finished migration source, or returns `None` if it offers none.
+    /// Opens the guest memory file and its page index from the source process of a finished migration. Returns `None`
+    /// if the process offers no such files.
     async fn of(machine: &Machine, pid: i32, migration: MigrationId) -> Result<Option<Self>, KeepError> {
         let files = machine.keep_memory(migration).await?;
         if files.memory_fd == 0 || files.index_fd == 0 {
@@ -60,10 +62,10 @@ impl CachedMemory {
 /// Failure to cache a VM's memory.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepError {
-    /// The call to the source process has failed.
+    /// A call to the VM process that holds the memory has failed.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// The process's memory files can't be opened.
+    /// The files that hold the source VM process's memory image can't be opened.
     #[error("files of the process can't be opened: {0}")]
     Open(#[from] io::Error),
 }
@@ -73,12 +75,12 @@ pub enum KeepError {
 pub struct MemoryCache {
     /// The cached images, oldest first.
     images: Mutex<Vec<(VmId, CachedMemory)>>,
-    /// A lock for each VM whose memory image is being created or requested.
+    /// Per-VM locks that make a request for a VM's cached memory image wait while that image is being created.
     creation_locks: Mutex<BTreeMap<VmId, ImageLock>>,
 }
 
-/// Per-VM lock held while its cached memory image is created, which takes a second per 2 GiB. An immediate return
-/// migration of that VM waits for it; other VMs don't.
+/// Lock held while a VM's cached memory image is created, which takes one second per 2 GiB. If that VM migrates back at
+/// once, it waits for the lock; other VMs are not delayed.
 type ImageLock = Arc<tokio::sync::Mutex<()>>;
 
 impl MemoryCache {
@@ -113,15 +115,15 @@ impl MemoryCache {
         self.images().is_empty()
     }
 
-    /// Removes and returns a VM's image, which the caller is about to modify. Waits if the image is still being
-    /// created.
+    /// Takes a VM's retained memory image out of the cache, so that the caller can modify it. Waits if the image is
+    /// still being created.
     pub async fn take(&self, vm: VmId) -> Option<CachedMemory> {
         drop(self.image_lock(vm).lock().await);
         self.take_made(vm)
     }
 
     fn image_lock(&self, vm: VmId) -> ImageLock {
-        // The map of locks is consistent even if its mutex is poisoned.
+        // Ignore mutex poisoning: the map of per-VM locks stays consistent even after a panic.
         let mut creation_locks = self.creation_locks.lock().unwrap_or_else(PoisonError::into_inner);
         creation_locks.retain(|_, used| Arc::strong_count(used) > 1);
         creation_locks.entry(vm).or_default().clone()
@@ -146,7 +148,8 @@ impl MemoryCache {
     }
 
     fn images(&self) -> MutexGuard<'_, Vec<(VmId, CachedMemory)>> {
-        // The list is only changed by single insertions and removals, so it is consistent even if the lock is poisoned.
+        // Ignore mutex poisoning: the image list changes only by single insertions and removals, so it stays
+        // consistent.
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

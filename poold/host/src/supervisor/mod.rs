@@ -80,7 +80,7 @@ const FORCED_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a process to exit after an answered stop or a SIGKILL.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The reason for refusing starts while this machine shuts down.
+/// Error message for a request to start a VM while this machine is shutting down.
 const SHUTTING_DOWN: &str = "this machine is shutting down; VMs start here again after its next boot";
 
 /// A snapshot of the supervisor's knowledge of one process.
@@ -93,7 +93,7 @@ pub struct ProcessView {
     pub status: Option<ProcessStatus>,
     /// Whether the process answers status requests in time.
     pub responsive: bool,
-    /// Whether the process is being stopped.
+    /// Whether the daemon is stopping this VM or volume process.
     pub ending: bool,
     /// Whether the process is being stopped because this machine shuts down.
     pub goes_with_host: bool,
@@ -104,18 +104,18 @@ pub struct ProcessView {
 pub struct ProcessEnd {
     /// The process's state in its last status, if it reported one.
     pub last_state: Option<ProcessState>,
-    /// How the guest had exited according to the last status.
+    /// How the guest had exited, according to the process's last status report.
     pub guest_exit: GuestExit,
     /// Whether the supervisor stopped the process.
     pub requested: bool,
     /// The end of the process's log, joined into one line.
     pub log_tail: String,
-    /// Whether the process ended because this machine shut down, and not by itself.
+    /// Whether the process was ended by the host's shutdown, as opposed to exiting by itself.
     pub went_with_host: bool,
 }
 
 impl ProcessEnd {
-    /// Describes the exit in one sentence for an operator.
+    /// Describes how the process ended, in one sentence for an operator.
     pub fn describe(&self) -> String {
         let state = self.last_state.unwrap_or(ProcessState::Unknown).word();
         format!("its process ended in state {state}: {}", self.log_tail)
@@ -153,7 +153,8 @@ struct Starting<'a> {
 }
 
 impl<'a> Starting<'a> {
-    /// Marks a process as starting. Returns `None` for a VM while it is undecided whether this host may start VMs.
+    /// Marks a process as starting. For a VM process, returns `None` until it has been decided whether this host may
+    /// start VMs.
     fn begin(supervisor: &'a Supervisor, key: ProcessKey) -> Result<Option<Self>, ProcessError> {
         let mut table = supervisor.table();
         if table.goes_down {
@@ -182,10 +183,11 @@ impl Drop for Starting<'_> {
 struct Table {
     entries: BTreeMap<ProcessKey, Entry>,
     gone: BTreeMap<ProcessKey, ProcessEnd>,
-    /// Spawned processes that are not ready yet. If one exits, `spawn` reports the cause and cleans up.
+    /// Processes that have been spawned but are not ready yet. If one of them exits, `spawn` reports the cause and
+    /// cleans up.
     starting: BTreeSet<ProcessKey>,
     gate: Gate,
-    /// Path of a more recently found VM process binary, which overrides the one in [`Launch`].
+    /// Path of a VM process binary that was discovered after startup. If set, it overrides the path in [`Launch`].
     program: Option<PathBuf>,
     /// Whether this machine is shutting down. No process starts then, and stops are attributed to the shutdown.
     goes_down: bool,
@@ -199,7 +201,7 @@ struct Shared {
     changed: watch::Sender<u64>,
 }
 
-/// Handle of the supervisor. Clones share their state.
+/// Handle to the supervisor of this host's VM and volume processes. Clones share their state.
 #[derive(Clone)]
 pub struct Supervisor {
     shared: Arc<Shared>,
@@ -256,7 +258,8 @@ impl Supervisor {
         let _starting = self.admit(key).await?;
         let (vms, launch) = (self.shared.vms.clone(), self.launch());
         let supervisor = self.clone();
-        // Adopt the process on the spawning thread, so that a cancelled caller can't leave it unmonitored.
+        // Start supervising the new process within the blocking task, so that cancelling this call can't leave it
+        // unmonitored.
         let spawned = tokio::task::spawn_blocking(move || {
             Process::spawn(&vms, &launch, key, &inherited).map(|process| supervisor.adopt(process))
         });
@@ -354,7 +357,8 @@ impl Supervisor {
         self.stop_within(key, mode, GUEST_TIMEOUT).await;
     }
 
-    /// Like [`Self::stop`], with `guest` as the shutdown timeout. Returns how the guest exited, if known.
+    /// Stops the process like [`Self::stop`], but gives the guest `guest` to shut down. Returns how the guest exited,
+    /// if known.
     pub async fn stop_within(&self, key: ProcessKey, mode: StopMode, guest: Duration) -> GuestExit {
         let Some((process, machine, mut gone)) = self.begin_ending(key) else { return GuestExit::None };
         let answer_in = match mode {
@@ -362,7 +366,8 @@ impl Supervisor {
             StopMode::PowerOff => FLUSH_TIMEOUT,
             StopMode::Kill => FORCED_STOP_TIMEOUT,
         };
-        // A process may exit before its response is sent, which looks like an error here; only the exit matters.
+        // Send the stop request, but also watch for the process's exit: it may exit before replying, which must not
+        // count as an error.
         let answer = tokio::select! {
             biased;
             answer = machine.stop(mode, guest, answer_in) => answer,
@@ -399,7 +404,8 @@ impl Supervisor {
         self.bump();
     }
 
-    /// Returns the reason for refusing starts if this machine is shutting down.
+    /// Returns the message with which process starts are refused while this machine is shutting down, or `None` if it
+    /// is not.
     #[must_use]
     pub fn goes_down(&self) -> Option<&'static str> {
         self.table().goes_down.then_some(SHUTTING_DOWN)
@@ -423,7 +429,7 @@ impl Supervisor {
         self.table().entries.values().map(Entry::view).collect()
     }
 
-    /// Returns a process, if it is present.
+    /// Returns the state of the supervised process `key`, or `None` if the supervisor has no such process.
     pub fn process(&self, key: ProcessKey) -> Option<ProcessView> {
         self.table().entries.get(&key).map(Entry::view)
     }
@@ -433,7 +439,7 @@ impl Supervisor {
         self.table().entries.get(&key).map(|entry| entry.machine.clone())
     }
 
-    /// Returns the processes that have exited but were not destroyed yet, each with the details of its exit.
+    /// Returns the processes that have exited but that the daemon has not cleaned up yet, each with how it ended.
     pub fn gone_processes(&self) -> Vec<(ProcessKey, ProcessEnd)> {
         let table = self.table();
         let gone = table.gone.iter().filter(|(key, _)| !table.starting.contains(key));
@@ -445,8 +451,8 @@ impl Supervisor {
         self.shared.changed.subscribe()
     }
 
-    /// Records a status that an action or stream returned, without waiting for the next poll. A status older than the
-    /// known one is dropped.
+    /// Records a process status that arrived in a reply or stream, without waiting for the next poll. A status older
+    /// than the stored one is ignored.
     pub fn record(&self, key: ProcessKey, status: MachineStatus) {
         let status = ProcessStatus::from(status);
         let news = {
@@ -457,7 +463,8 @@ impl Supervisor {
             }
             let was = entry.status.as_ref().map(|known| known.guest_exit);
             if status.guest_exit == GuestExit::Crash && was != Some(GuestExit::Crash) {
-                // Log the cause here, since the process's own log is deleted with its directory when the VM restarts.
+                // Log the crash's cause in the daemon, because the VM process's own log is deleted when the VM
+                // restarts.
                 tracing::warn!(process = %key, cause = status.error, "a guest has crashed");
             }
             let news = !entry.responsive || entry.status.as_ref() != Some(&status);
@@ -565,7 +572,7 @@ impl Supervisor {
     }
 }
 
-/// Waits until the flag is true or its sender, the monitor task, has ended; both mean that the process is gone.
+/// Waits until a process is gone: either `flag` becomes true, or the monitor task that owns its sender ends.
 async fn wait_true(flag: &mut watch::Receiver<bool>) {
     let _ = flag.wait_for(|gone| *gone).await;
 }

@@ -28,13 +28,14 @@ const LOG_TAIL_BYTES: u64 = 2048;
 /// File in which a process lists the sockets that it creates outside its directory, one path per line.
 const SOCKETS_FILE: &str = "sockets";
 
-/// File that records the kernel's boot id for a process, which shows in which boot of the host it was started.
+/// File in a process's directory that holds the kernel's boot id at its start, to detect that the host has rebooted
+/// since.
 const BOOT_FILE: &str = "boot";
 
 /// Number of attempts to read the directory of a process that is just starting or exiting.
 const SCAN_TRIES: u32 = 50;
 
-/// Delay between attempts to read a process's directory.
+/// Delay between attempts to read the directory of a VM process that is starting or exiting.
 const SCAN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Failure to start, find or signal a VM process.
@@ -66,15 +67,16 @@ pub enum ProcessError {
         /// The reason why this host can't start VMs.
         problem: String,
     },
-    /// The process's directory exists: this epoch was already started and must never start again.
+    /// The directory for this process already exists, so a process was already started at this epoch. An epoch must
+    /// never be started twice.
     #[error("{key} was already started")]
     Exists { key: ProcessKey },
-    /// The process exited before it answered.
+    /// The newly spawned process exited before it answered on its socket.
     #[error("{key} exited during startup: {log_tail}")]
     EndedAtStart {
         /// The process that exited during startup.
         key: ProcessKey,
-        /// The end of the process's log.
+        /// The last lines of the exited process's log.
         log_tail: String,
     },
     /// The new process did not answer on its socket in time.
@@ -153,7 +155,7 @@ impl Process {
             source,
         })?;
         let pid = child.id().cast_signed();
-        // The child has not been reaped yet, so its pid can't have been reused.
+        // Open a pidfd for the child. It has not been reaped yet, so its pid can't have been reused.
         let pidfd = pidfd_open(pid).map_err(|source| ProcessError::Kernel { key, pid, source })?;
         Ok(Self { key, directory: directory.to_owned(), pid, pidfd })
     }
@@ -223,8 +225,8 @@ pub fn remove_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the sockets that a killed process left outside its directory, which it lists before creating them. A socket
-/// that accepts connections belongs to another process by now, and is kept.
+/// Removes the Unix sockets that a killed process left outside its directory. A process lists each such socket in
+/// `SOCKETS_FILE` before creating it. A socket that accepts connections now belongs to another process, and is kept.
 fn remove_sockets(directory: &Path) {
     let listed = fs::read_to_string(directory.join(SOCKETS_FILE)).unwrap_or_default();
     for path in listed.lines().map(Path::new).filter(|path| path.is_absolute()) {
@@ -254,7 +256,8 @@ impl AsFd for Process {
     }
 }
 
-/// Runs in the child between fork and exec.
+/// Runs in the child between fork and exec: starts a new session, keeps `lock` and `inherited` open across the exec,
+/// and writes the child's pid into the lock file.
 fn prepare_child(lock: RawFd, inherited: &[RawFd]) -> io::Result<()> {
     let check = |result: i32| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
     let mut text = [0u8; 12];
@@ -322,9 +325,9 @@ pub enum ScannedProcess {
     /// The process has exited.
     Gone {
         key: ProcessKey,
-        /// The end of the process's log.
+        /// The last part of the exited process's log.
         log_tail: String,
-        /// Whether the process ran in an earlier boot of this machine, and so ended with that boot at the latest.
+        /// Whether the process was started before this machine's last reboot, which ended it if it was still running.
         went_with_host: bool,
     },
 }
@@ -360,10 +363,12 @@ fn find(directory: &Path, key: ProcessKey) -> Result<ScannedProcess, ProcessErro
         let text = fs::read_to_string(directory.join("lock")).map_err(at)?;
         if let Some(pid) = text.strip_suffix('\n').and_then(|digits| digits.parse::<i32>().ok())
             && let Ok(pidfd) = pidfd_open(pid)
-            // The lock is still held after taking the pidfd, so the pid belonged to the lock's holder at that moment.
+            // Check the lock again after opening the pidfd. If it is still held, the pid was not reused by another
+            // process.
             && is_locked(directory).map_err(at)?
         {
-            // Record the boot ID, which processes of earlier releases lack. Tolerate a failure, e.g. on a full disk.
+            // Record the boot ID in the process's directory, since earlier releases didn't. Tolerate a failure, e.g. on
+            // a full disk.
             if let Err(error) = note_boot(directory) {
                 tracing::warn!(process = %key, %error, "can't record the boot id");
             }
@@ -375,9 +380,10 @@ fn find(directory: &Path, key: ProcessKey) -> Result<ScannedProcess, ProcessErro
     Err(ProcessError::Directory { path: directory.to_owned(), source })
 }
 
-/// Records the machine's boot id in a process's directory.
+/// Records the host's current boot id in a VM or volume process's directory, unless one is already recorded.
 fn note_boot(directory: &Path) -> io::Result<()> {
-    // `create_new` never follows a symlink, which an adopted process could have placed in its directory.
+    // Use `create_new`, which never follows a symlink: the process that the daemon is adopting could have planted one
+    // in its directory.
     match fs::File::create_new(directory.join(BOOT_FILE)) {
         Ok(mut file) => file.write_all(boot_id()?.as_bytes()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

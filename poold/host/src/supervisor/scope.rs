@@ -22,12 +22,13 @@ const SLICE: &str = "machine.slice";
 /// Timeout for a call to systemd.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Number of attempts, and the delay between them; D-Bus may still be starting.
+/// Number of attempts to move a process into its systemd scope, and the delay between them; D-Bus may still be
+/// starting.
 const TRIES: u32 = 5;
 const RETRY: Duration = Duration::from_secs(3);
 
-/// Stop timeout of a scope in microseconds, after which systemd kills it: the default guest shutdown timeout plus the
-/// time to close the volumes.
+/// Time in microseconds that systemd waits for a VM process's scope unit to stop before killing it: the default guest
+/// shutdown timeout plus the time to close the volumes.
 const STOP_TIMEOUT_US: u32 = (STOP_TIMEOUT_S_DEFAULT + STOP_REST_S) * 1_000_000;
 
 /// Resets a process's OOM score and moves it into its own scope. The process keeps running if this fails.
@@ -70,7 +71,8 @@ fn reset_oom_score(pid: i32) -> io::Result<()> {
 
 /// Returns the daemon's systemd service name and control group, if it runs as a service.
 fn own_service() -> Option<(String, String)> {
-    // Only a service's main process counts, not a descendant such as a test.
+    // Require systemd to be the parent: only a service's main process counts as the service, not a descendant such as a
+    // test.
     let is_main = std::os::unix::process::parent_id() == 1;
     let group = group_of("self").filter(|_| is_main)?;
     let name = group.rsplit('/').next().filter(|name| name.ends_with(".service"))?.to_owned();
@@ -110,7 +112,7 @@ fn arguments(key: ProcessKey, pid: i32, service: &str) -> Vec<String> {
         &["Description", "s", &description],
         &["Slice", "s", SLICE],
         &["PIDs", "au", "1", &pid],
-        // Order the scope before the daemon's service, so that systemd stops it after the daemon.
+        // Order the process's scope before the daemon's service, so that at shutdown systemd stops the daemon first.
         &["Before", "as", "1", service],
         &["CollectMode", "s", "inactive-or-failed"],
         &["TimeoutStopUSec", "t", &stop_timeout_us],

@@ -16,7 +16,7 @@ use proto::{
 /// The last status that a process has reported.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProcessStatus {
-    /// The process's run state.
+    /// The run state that the VM or volume process reported.
     pub state: ProcessState,
     /// How the guest has exited.
     pub guest_exit: GuestExit,
@@ -28,7 +28,7 @@ pub struct ProcessStatus {
     pub lease_deadline_ns: u64,
     /// The certificate that the process presents to its migration peer.
     pub certificate: Option<CertificateFingerprint>,
-    /// The last migration that the process took part in.
+    /// Status of the most recent migration in which the process was the source or the target.
     pub migration: Option<MigrationStatus>,
     /// Status of the process's volumes.
     pub volumes: Vec<VolumeStatus>,
@@ -58,9 +58,9 @@ pub struct MigrationStatus {
     pub id: MigrationId,
     /// The process's role in the migration, and its phase.
     pub part: MigrationPart,
-    /// Why the process aborted the migration; empty otherwise.
+    /// Why the process aborted the migration; empty if it didn't.
     pub error: String,
-    /// The last write sequence of each disk. A source reports them from the pause on.
+    /// Sequence number of the last write to each disk. The migration source reports these once it has paused the VM.
     pub last_sequences: Vec<LastSequence>,
     /// The source's statistics of the migration.
     pub record: Option<MigrationRecord>,

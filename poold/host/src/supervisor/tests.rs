@@ -199,7 +199,7 @@ async fn no_vm_begins_behind_a_closed_gate() {
     let refused = supervisor.spawn(KEY, none()).await.err().expect("the gate is closed");
     assert!(refused.to_string().contains("no /dev/kvm"), "{refused}");
     assert!(!fixture.directory().exists() && supervisor.present_keys().is_empty());
-    // Spawning a VM process waits while the supervisor's start gate is undecided.
+    // Spawning a VM process must block until the supervisor knows whether this host may start VMs.
     supervisor.set_gate(Gate::Undecided);
     let (spawned, ()) = tokio::join!(supervisor.spawn(KEY, none()), async {
         tokio::task::yield_now().await;

@@ -2,7 +2,7 @@
 
 use proto::v1::Figures;
 
-/// Returns the metrics as an array, so that all can be processed alike.
+/// Returns the values of a metrics sample as an array, so that they can be aggregated in one loop.
 fn fields(figures: &Figures) -> [u64; 8] {
     [
         figures.cpu_permille.into(),
@@ -39,7 +39,7 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
-    /// Adds a sample that covers `ms` milliseconds.
+    /// Adds the mean and peak metrics of a sample that spans `ms` milliseconds.
     pub fn add(&mut self, mean: &Figures, peak: &Figures, ms: u64) {
         for (sum, value) in self.sums.iter_mut().zip(fields(mean)) {
             *sum += u128::from(value) * u128::from(ms);

@@ -11,15 +11,16 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
-/// Magic number with the format version. Frames can gain fields without a new version.
+/// Magic number of a metrics log file; its last digit is the format version. Frames can gain fields without a new
+/// version.
 const MAGIC: &[u8; 8] = b"poolfig1";
 
 const HEAD_BYTES: usize = 8;
 
-/// Maximum size of a frame. A thousand VMs need 100 KB.
+/// Maximum size in bytes of one time series frame. The metrics of a thousand VMs need 100 KB.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// Maximum number of bytes read from a file; enough for the frames of the largest hosts.
+/// Maximum number of bytes read from a metrics log file; enough for the metrics of the largest hosts.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 fn checksum(frame: &[u8]) -> [u8; 4] {
@@ -94,7 +95,7 @@ impl Writer {
         let frame = frame.encode_to_vec();
         let length = u32::try_from(frame.len()).ok().filter(|length| *length as usize <= FRAME_BYTES_MAX);
         let length = length.ok_or_else(|| io::Error::other("a frame of metrics is too large"))?;
-        // Use a single write, so that a concurrent reader sees at worst a torn tail.
+        // Append the frame in a single write, so that a concurrent reader sees at worst a truncated last frame.
         self.file.write_all(&[&length.to_le_bytes(), &checksum(&frame)[..], &frame].concat())
     }
 }

@@ -46,9 +46,9 @@ const CONCURRENT_QUERIES_MAX: usize = 16;
 /// One sample of the metrics of the host and its VMs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Frame {
-    /// Unix time of the sample, or 0 before the first one.
+    /// Unix time of the sample, or 0 if no sample has been taken yet.
     pub time_ms: u64,
-    /// Metrics of the host.
+    /// Metrics of the host as a whole.
     pub host: Figures,
     /// Metrics of each VM on the host.
     pub vms: BTreeMap<VmId, Figures>,
@@ -81,13 +81,13 @@ impl Meter {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Returns the latest sample.
+    /// Returns the latest metrics sample of the host and its VMs.
     #[must_use]
     pub fn last(&self) -> Arc<Frame> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Takes samples until the daemon shuts down.
+    /// Periodically samples and stores the metrics of this host and its VMs, until the daemon shuts down.
     pub async fn run(self, shutdown: CancellationToken) {
         let start = Instant::now();
         let mut ticks = PollTimer::every(INTERVAL);
@@ -105,7 +105,8 @@ impl Meter {
                 .iter()
                 .filter_map(|(key, sums)| Some((key.subject.vm()?, sums.since(vms.get(key)?)?)))
                 .collect();
-            // The first tick fires immediately, so there may be no interval to compute rates over.
+            // Skip the sample if no time has passed since the previous one, as on the first tick, which fires
+            // immediately.
             if let Some(of_machine) = now.0.since(&host) {
                 let host = of_host(of_machine, rates.values().copied());
                 let frame = Arc::new(Frame { time_ms: pool_ms(), host, vms: rates });

@@ -22,7 +22,7 @@ const MINUTE_MS: u64 = 60_000;
 #[derive(Debug, Clone, Copy)]
 struct Tier {
     prefix: &'static str,
-    /// Time span that one file covers. The file is then kept for another `kept_ms`.
+    /// Time span that one time series file covers. The file is kept for `kept_ms` after that span ends.
     file_ms: u64,
     kept_ms: u64,
 }
@@ -30,20 +30,20 @@ struct Tier {
 const SHORT: Tier = Tier { prefix: "5s-", file_ms: 10 * MINUTE_MS, kept_ms: 60 * MINUTE_MS };
 const LONG: Tier = Tier { prefix: "5m-", file_ms: 24 * 60 * MINUTE_MS, kept_ms: 7 * 24 * 60 * MINUTE_MS };
 
-/// Interval that one frame of the coarse tier covers.
+/// Sampling interval of the long-term, low-resolution time series.
 const COARSE_STEP_MS: u64 = 5 * MINUTE_MS;
 
 /// The on-disk form of a time series frame, which holds the metrics of one interval.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StoredFrame {
-    /// Unix time of the end of the frame's interval.
+    /// Unix time at which the interval covered by these metrics ended.
     #[prost(uint64, tag = "1")]
     time_ms: u64,
     #[prost(message, repeated, tag = "2")]
     entries: Vec<Entry>,
 }
 
-/// Metrics of one VM, or of the host, in a stored frame.
+/// One time interval's metrics for a VM or for the host, as stored in the metrics history.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Entry {
     /// The VM's id, or 0 if the entry holds the host's metrics.
@@ -62,11 +62,11 @@ struct Entry {
 /// One point of a time series: the metrics of an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Point {
-    /// Unix time of the start of the interval.
+    /// Unix time at which this point's interval starts.
     pub time_ms: u64,
     /// Mean and peak of the samples in the interval.
     pub aggregate: Aggregate,
-    /// Unix time of the last frame in the interval.
+    /// Unix time of the last sample in the interval.
     pub last_ms: u64,
 }
 
@@ -78,7 +78,7 @@ pub struct Store {
     pending: (u64, BTreeMap<u64, Aggregate>),
 }
 
-/// Returns a frame's metrics by VM id. The host gets id 0, which no VM has.
+/// Returns the metrics of one sample, keyed by VM id. The host's own metrics get id 0, which no VM has.
 fn entries(frame: &Frame) -> impl Iterator<Item = (u64, &Figures)> {
     std::iter::once((0, &frame.host)).chain(frame.vms.iter().map(|(vm, figures)| (vm.0, figures)))
 }
@@ -132,8 +132,8 @@ impl Store {
             self.open.insert(kind.prefix, (number, writer));
             let oldest = frame.time_ms.saturating_sub(kind.kept_ms) / kind.file_ms;
             for (other, path) in files(&self.folder, kind)? {
-                // If the clock has gone back, also delete the files dated in the future, which would otherwise never
-                // expire.
+                // Delete expired time series files. Also delete files dated in the future, which exist after the clock
+                // has gone back and would otherwise never expire.
                 if other < oldest || other > number {
                     fs::remove_file(path)?;
                 }
@@ -165,7 +165,7 @@ fn files(folder: &Path, kind: Tier) -> io::Result<BTreeMap<u64, PathBuf>> {
 pub fn read(folder: &Path, vm: Option<VmId>, since_ms: u64, step_ms: u64) -> io::Result<Vec<Point>> {
     let (wanted, step_ms) = (vm.map_or(0, |vm| vm.0), step_ms.max(1));
     let mut points: BTreeMap<u64, Point> = BTreeMap::new();
-    // Read the fine-grained samples first, and use the coarse ones only for the time before them.
+    // Read the high-resolution samples first, and use low-resolution samples only for earlier times.
     let mut known_from = u64::MAX;
     for (kind, frame_ms) in
         [(SHORT, u64::try_from(INTERVAL.as_millis()).unwrap_or(0)), (LONG, COARSE_STEP_MS)]
@@ -180,7 +180,7 @@ pub fn read(folder: &Path, vm: Option<VmId>, since_ms: u64, step_ms: u64) -> io:
                 continue;
             }
             let frames: Vec<StoredFrame> = match log::read(&path) {
-                // Skip a file that the writer has just deleted as expired.
+                // Skip a time series file that expired and was deleted after the directory was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 frames => frames?,
             };

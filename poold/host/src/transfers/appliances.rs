@@ -160,7 +160,7 @@ impl CreatedVm {
 struct Import<'a> {
     copies: &'a VolumeTransfers,
     principal: &'a Principal,
-    /// The request's metadata, which is attached to the import's first Raft entry.
+    /// Metadata of the client's request, which is attached to the import's first Raft entry.
     meta: Option<RequestMeta>,
     replicas: Option<u32>,
     /// The imported disks whose VM has not been created yet, in request order.
@@ -191,7 +191,8 @@ impl Import<'_> {
             }
             boots.push(first);
         }
-        // All disk data has arrived; creating the VMs and their group is quick and doesn't depend on the client.
+        // All disk data has arrived, so create the VMs and their group. This is quick and needs nothing more from the
+        // client.
         let mut state = self.copies.context.consensus.local();
         for (create, vm) in creates.into_iter().zip(&named.vms) {
             state = self.make(create, vm.disks.len()).await?;
@@ -203,7 +204,7 @@ impl Import<'_> {
         Ok(ImportedVms { vms: vms.into_iter().zip(boots).collect(), state })
     }
 
-    /// Creates a volume and fills it from the stream up to the next end marker.
+    /// Creates the volume for one disk of an appliance, and fills it from the upload stream up to the next end marker.
     async fn fill(
         &mut self,
         disk: &NewDisk,
@@ -221,7 +222,7 @@ impl Import<'_> {
         self.copies.fill((volume, key), parts, progress, "").await
     }
 
-    /// Creates an imported VM from the first `disks` entries of the pending disk imports.
+    /// Creates an imported VM and attaches the first `disks` of the pending imported disks to it.
     async fn make(&mut self, create: CreateVm, disks: usize) -> Result<Arc<PoolState>, Status> {
         let own = self.pending.iter().take(disks);
         let own =
@@ -238,12 +239,13 @@ impl Import<'_> {
     async fn roll_back(self, cause: &Status) {
         let failed = Err(cause.clone());
         for PendingDisk { name, volume, transfer_session } in self.pending {
-            // Ignore errors: the transfer session's guard is dropped, so the reconciler will end the session.
+            // Ignore errors in ending the transfer session: its guard is dropped either way, so the reconciler will end
+            // it.
             let _ =
                 self.copies.end_session(&format!("volume {name}"), (volume, transfer_session), &failed).await;
         }
-        // Delete any VMs already created. They exist if the pool changed after the dry run, e.g. by gaining a group of
-        // the same name.
+        // Delete the VMs that the import has already created. An import can fail that late if the pool changed after
+        // the dry run, e.g. if a group of the same name was created.
         for command in self.created.into_iter().flat_map(CreatedVm::undo) {
             if let Err(error) = self.copies.context.change(self.principal, None, command).await {
                 tracing::warn!(%error, "can't roll back a failed import completely");

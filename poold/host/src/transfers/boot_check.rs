@@ -13,7 +13,8 @@ use proto::{VolumeId, v1::BootInspection};
 use std::{sync::Arc, time::Duration};
 use tonic::{Code, Status};
 
-/// How long to wait for a volume's process to close it. Later operations on the volume would have to wait for that too.
+/// Timeout for the volume process to close a volume after a boot check. Later operations on the volume would have to
+/// wait for the close anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl VolumeTransfers {

@@ -61,7 +61,8 @@ async fn fill(
             let piece = piece?;
             let end = end_of(&piece);
             if piece.data.iter().any(|byte| *byte != 0) && sender.send(piece).await.is_err() {
-                // The target process has stopped accepting data; its `volume_write` call returns the error.
+                // The clone's volume process has stopped accepting data; the `volume_write` call below returns its
+                // error.
                 break;
             }
             progress.reached(end);

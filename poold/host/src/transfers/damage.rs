@@ -1,8 +1,8 @@
 //! Asks volume owners to check for blocks that no replica can read, and reports the results to the pool.
 //!
-//! A loop checks each open volume whose damage record is out of date. An owner may exit before that, and an operator
-//! may look right after a command, so scrubs, exports, snapshot operations and the closing of a volume each wait for a
-//! check of their own.
+//! A background loop checks each open volume whose damage record is out of date. That can be too late: the owner may
+//! exit first, or an operator may query the record right after a command. So scrubs, exports, snapshot operations and
+//! the closing of a volume each wait for a check of their own.
 
 use super::VolumeTransfers;
 use crate::supervisor::MachineError;
@@ -23,11 +23,12 @@ use tokio::{task::JoinHandle, time::Instant};
 /// Polling interval for outdated damage records.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum time that another operation waits for a damage check. A check that takes longer is completed in the
+/// Maximum time that an operation on a volume waits for a check of its damaged blocks. A longer check continues in the
 /// background while the volume is open.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// After a check, the loop pauses for this multiple of its duration, to limit the load on a slow, failing disk.
+/// After a damage check, the next check of that volume is delayed by this multiple of the check's duration. This limits
+/// the load on a slow, failing disk.
 const REST_FACTOR: u32 = 4;
 
 impl VolumeTransfers {
@@ -51,7 +52,8 @@ impl VolumeTransfers {
         checks.values().for_each(JoinHandle::abort);
     }
 
-    /// Checks a volume that a process of this host owns at this epoch. `scrub` names the scrub that the owner has just completed.
+    /// Checks a volume for damaged blocks through its owner, which must run on this host at the given epoch. `scrub` is
+    /// the scrub task that the owner has just completed, if any.
     pub(crate) async fn check_damage(&self, owner: (VolumeId, Epoch), scrub: Option<TaskId>) {
         if tokio::time::timeout(WAIT_MAX, self.check(owner, scrub)).await.is_err() {
             tracing::warn!(volume = %owner.0, "the check for damaged blocks timed out");
@@ -74,7 +76,8 @@ impl VolumeTransfers {
             Err(MachineError::TooOld { .. }) => return,
             Err(error) => return tracing::debug!(volume = %id, %error, "can't check for damaged blocks"),
         };
-        // Report only if there is or was damage to record, so that undamaged volumes cause no Raft entry.
+        // Report to the pool only if the volume has or had damaged blocks, so that undamaged volumes add no Raft log
+        // entry.
         if !findings.is_empty() || state.needs_damage_check(volume, known) || has_findings(volume) {
             let report = RecordDamage { volume: id, epoch, findings, stamp, scrub };
             self.context.report(Command::Volume(VolumeCommand::RecordDamage(report))).await;

@@ -33,7 +33,7 @@ const EVENT_QUEUE_LEN: usize = 16;
 /// Error message for a download process that exits without reporting a cause.
 const ENDED: &str = "its process exited; see the poold log for the cause";
 
-/// How error messages refer to an uploaded appliance.
+/// The phrase that names an uploaded appliance in error messages.
 const APPLIANCE: &str = "the uploaded appliance";
 
 /// Starts download processes on this host.
@@ -56,14 +56,14 @@ pub struct Download {
     object: String,
 }
 
-/// The source from which a download process produces disks.
+/// The input from which a download process produces disks: a catalogue image to fetch, or an uploaded file.
 enum Subject {
     Fetched {
         system: Box<System>,
         known: Option<String>,
         resolver: Resolver,
     },
-    /// An uploaded image in the process's directory.
+    /// An uploaded disk image in the download process's directory.
     Uploaded {
         file: String,
     },
@@ -85,7 +85,7 @@ impl Subject {
     }
 }
 
-/// A status report that precedes the disk's data.
+/// A status report from an image download, sent before the disk's data.
 #[derive(Debug)]
 pub enum DownloadEvent {
     /// Download progress: `have` bytes out of `of`.
@@ -193,7 +193,7 @@ impl Downloads {
         command.env_clear().envs(kept).current_dir("/");
         command.stdin(OwnedFd::from(there)).stdout(Stdio::piped()).stderr(Stdio::inherit());
         let process = Process(command.spawn()?);
-        // Drop the command, which still holds the child's end of the socket.
+        // Drop the `Command` to close this process's copy of the child's end of the socket.
         drop(command);
         let (sender, events) = mpsc::channel(EVENT_QUEUE_LEN);
         let runtime = Handle::current();
@@ -209,14 +209,14 @@ impl Downloads {
     }
 }
 
-/// Turns a system's name into a safe single path component.
+/// Turns an operating system's catalogue name into a safe name for its download directory.
 fn folder_of(system: &str) -> String {
     let plain = |letter: char| if letter.is_ascii_alphanumeric() || letter == '-' { letter } else { '_' };
     system.chars().map(plain).collect()
 }
 
 impl Download {
-    /// Returns the next status report, up to the one that announces the disk.
+    /// Returns the download's next status event. The last one reports that the image is complete or unchanged.
     ///
     /// # Errors
     /// Fails if the image can't be downloaded or parsed.
@@ -251,11 +251,13 @@ impl Download {
         if self.spent.is_some() { failed(&self.object, problem) } else { unreadable(&self.object, problem) }
     }
 
-    /// Streams the data of `disks` disks as import messages. A disk is complete only if its end marker arrives.
+    /// Streams the contents of the next `disks` downloaded disks as import messages. A disk is complete only if it ends
+    /// with an end marker.
     pub fn parts(self, mut disks: usize) -> mpsc::Receiver<Result<ImportVolumePart, Status>> {
         let (sender, pieces) = mpsc::channel(CHUNK_QUEUE_LEN);
         tokio::task::spawn_blocking(move || {
-            // Capture the whole `Download`, not just the fields used, so that its process stays alive.
+            // Move the whole `Download` into the closure, not just the fields used, because dropping it kills the
+            // download process.
             let mut download = self;
             let Some(disk) = download.disk.take() else { return };
             let mut disk = BufReader::new(disk);
@@ -272,8 +274,8 @@ impl Download {
                     })),
                     Err(error) => Err(download.why(&error)),
                 };
-                // Delete the download before sending the last end marker, so that a finished import leaves nothing
-                // behind.
+                // After the last disk, delete the downloaded files before sending its end marker, so that a finished
+                // import leaves nothing behind.
                 if let (0, Some(folder)) = (disks, &download.spent) {
                     remove(folder);
                 }
@@ -288,7 +290,8 @@ impl Download {
         pieces
     }
 
-    /// Returns the error for an incompletely downloaded disk: the download process's own error, or else the read error.
+    /// Returns the error for an incompletely downloaded disk: the failure that the download process reported, or else
+    /// the read error `seen`.
     fn why(&mut self, seen: &io::Error) -> Status {
         let said = std::iter::from_fn(|| self.events.blocking_recv()).find_map(|event| match event {
             Event::Failed { problem } => Some(problem),

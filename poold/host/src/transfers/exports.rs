@@ -104,12 +104,13 @@ impl VolumeTransfers {
             if Instant::now() >= end {
                 return Err(problem);
             }
-            // Wait for a pool state change, with a timeout: the volume's owner may become ready without one.
+            // Retry after the next pool state change, or after `OWNER_POLL`, since the volume's owner can become ready
+            // without a state change.
             let _ = tokio::time::timeout(OWNER_POLL, states.changed()).await;
         }
     }
 
-    /// Starts a read at the volume's owner on `host`.
+    /// Sends a volume read request to the volume's owner process on `host`, and returns the stream of data.
     async fn at_owner(
         &self,
         host: HostId,
@@ -181,12 +182,12 @@ impl VolumeTransfers {
         let transfer_session = self.context.transfer_sessions.begin();
         let reported =
             self.context.try_report(self.begin_session_command(wanted.volume, &transfer_session)).await;
-        // Return a retryable error, because another transfer may be reading the volume at the moment.
+        // Report a refused session as retryable, because another transfer may be reading the volume at the moment.
         reported.map_err(|error| Status::aborted(error.to_string()))?;
         self.start_read(wanted, transfer_session, None).await
     }
 
-    /// Waits until the session's volume is open and starts reading it. Ends the session on failure.
+    /// Waits until the transfer session's volume is open and starts reading it. Ends the session on failure.
     async fn start_read(
         &self,
         wanted: &ReadSource,
@@ -202,7 +203,7 @@ impl VolumeTransfers {
         match pieces {
             Ok(pieces) => Ok(SessionRead { header, pieces, transfer_session }),
             Err(status) => {
-                // Return the original error, even if ending the session fails too.
+                // End the transfer session, and return the original error even if that fails too.
                 let object = format!("volume {}", header.volume);
                 let _ = self.end_session(&object, (volume, transfer_session), &Err(status.clone())).await;
                 Err(status)
@@ -210,8 +211,8 @@ impl VolumeTransfers {
         }
     }
 
-    /// Waits until the process of a session's volume is serving, and returns its client. If it fails, the error is
-    /// taken from `task`.
+    /// Waits until the volume's process has opened it for the transfer session `key`, and returns a client for that
+    /// process. If the session ends first, returns the error recorded in `task`.
     pub(super) async fn wait_until_open(
         &self,
         volume: VolumeId,
@@ -242,8 +243,8 @@ impl VolumeTransfers {
         }
     }
 
-    /// Ends a transfer session with the given result. If reporting fails, the reconciler ends the session once its
-    /// `TransferGuard` is dropped.
+    /// Reports the end and result of a transfer session to the pool. If that fails, the reconciler ends the session
+    /// once its `TransferGuard` is dropped.
     pub(super) async fn end_session(
         &self,
         object: &str,
@@ -269,13 +270,13 @@ impl VolumeTransfers {
 /// A volume that is being read in a transfer session.
 pub(super) struct SessionRead {
     header: ExportVolumeHeader,
-    /// The stream of the volume's data.
+    /// The stream of data pieces read from the volume.
     pub(super) pieces: Streaming<VolumePiece>,
-    /// Guard of the transfer session, which the reader must end.
+    /// Guard of the transfer session. The code that consumes `pieces` must end the session.
     pub(super) transfer_session: TransferGuard,
 }
 
-/// The volume, snapshot or increment that is to be read.
+/// The data that a transfer session reads: a volume, one of its snapshots, or the changes since a snapshot.
 pub(super) struct ReadSource {
     pub(super) volume: VolumeId,
     pub(super) snapshot: Option<SnapshotId>,
@@ -308,7 +309,8 @@ impl ReadSource {
         Ok(wanted)
     }
 
-    /// Returns where a VM or NBD export has the volume open, if the requested snapshot can be read there.
+    /// Returns the host on which a VM or NBD export has the volume open and can serve the requested snapshot, or why
+    /// there is none.
     fn opened_by(&self, state: &PoolState) -> OwnerStatus {
         let volume = state.volumes.get(&self.volume).filter(|_| self.snapshot.is_some());
         let Some((volume, owner)) = volume.and_then(|volume| Some((volume, volume.owner?))) else {
@@ -347,7 +349,7 @@ impl ReadSource {
 /// Whether and where a VM or NBD export has a volume open.
 enum OwnerStatus {
     Absent,
-    /// The owner's process is starting.
+    /// The VM or NBD export process that will own the volume is starting.
     Starting,
     At(HostId),
 }
@@ -364,8 +366,8 @@ fn end_part() -> ExportVolumePart {
     ExportVolumePart { part: Some(export_volume_part::Part::End(VolumeEnd {})) }
 }
 
-/// Runs `forward`, which feeds chunks to a process, together with that process's `write` call. If the write ends early,
-/// returns without waiting for the next chunk, which may take long while a client skips gigabytes of zeros.
+/// Runs a volume process's streaming `write` call concurrently with `forward`, which feeds it chunks. If the write ends
+/// early, returns at once: the next chunk may be long in coming while a client skips gigabytes of zeros.
 pub(super) async fn forward_and_write<T>(
     forward: impl Future<Output = Result<(), Status>>,
     write: impl Future<Output = Result<T, MachineError>>,
@@ -394,8 +396,8 @@ async fn send_all(
     let part = |part| ExportVolumePart { part: Some(part) };
     parts.send(Ok(part(export_volume_part::Part::Header(header)))).await.map_err(|_| gone())?;
     loop {
-        // Also watch for a disconnect while no data flows (rate limit or hole), so that the volume is released
-        // promptly.
+        // Watch for a client disconnect while waiting for the next chunk, so that the volume is released promptly even
+        // if a rate limit or a hole delays that chunk.
         let piece = tokio::select! {
             piece = pieces.next() => piece,
             () = parts.closed() => return Err(gone()),

@@ -41,7 +41,8 @@ impl VolumeTransfers {
         self.import_detached(principal, header, parts, None).await
     }
 
-    /// Imports a template from a client's stream. Returns its task and a state that contains it.
+    /// Imports a template from a client's stream. Returns the import task and a pool state that already contains the
+    /// task.
     pub async fn import_template(
         &self,
         principal: &Principal,
@@ -52,7 +53,7 @@ impl VolumeTransfers {
             return Err(Status::invalid_argument("the header names no template"));
         };
         let state = self.context.read().await?;
-        // Validate the template up front, so that it isn't refused only after all data was sent.
+        // Validate the template's settings now, so that an invalid import fails before the client uploads the image.
         let template = new_template(&state, state.new_spec(), *named)?;
         found(state.check_new_template(&template))?;
         self.import_detached(principal, header, parts, Some(template)).await
@@ -126,7 +127,8 @@ impl VolumeTransfers {
         Ok(Imported { boot: filled?, outcome, state: ended? })
     }
 
-    /// Ends the import and creates the template in one Raft entry, so that the volume is never left orphaned.
+    /// Ends the volume's import and creates the template in a single Raft entry, so that a failure can't leave the
+    /// volume without its template.
     async fn begin_template(
         &self,
         (volume, key): (VolumeId, TransferKey),
@@ -141,7 +143,8 @@ impl VolumeTransfers {
         self.context.change(principal, None, command.into()).await
     }
 
-    /// Fills a volume from the stream, then inspects whether it boots with `cmdline` appended.
+    /// Writes the uploaded image to a volume, then checks that it is bootable with the extra kernel arguments
+    /// `cmdline`.
     pub(super) async fn fill(
         &self,
         (volume, key): (VolumeId, TransferKey),
@@ -155,7 +158,8 @@ impl VolumeTransfers {
         let forward = async move {
             loop {
                 let part = parts.next().await.transpose().map_err(|status| match status.code() {
-                    // Pass on meaningful errors: an oversized message, an incomplete image, or revoked access.
+                    // Keep the status of a stream error that has a specific cause: an oversized message, an incomplete
+                    // image or revoked access. Report any other error as an import that the client aborted.
                     Code::OutOfRange
                     | Code::FailedPrecondition
                     | Code::Unauthenticated
@@ -166,8 +170,8 @@ impl VolumeTransfers {
                     Some(Part::Piece(piece)) => {
                         progress.reached(end_of(&piece));
                         if pieces.send(piece).await.is_err() {
-                            // The volume's process has stopped accepting data; the `volume_write` call returns its
-                            // error.
+                            // The volume's process has stopped accepting data. End the forwarding without an error,
+                            // since the `volume_write` call reports the cause.
                             return Ok(());
                         }
                     }
@@ -181,7 +185,7 @@ impl VolumeTransfers {
         };
         forward_and_write(forward, machine.volume_write(ReceiverStream::new(queue))).await?;
         let boot = machine.volume_inspect(cmdline).await;
-        // A failed boot inspection doesn't fail the import, since the volume is already complete.
+        // If the check whether the volume is bootable fails, only warn: the volume's data is already imported.
         Ok(boot
             .inspect_err(|error| tracing::warn!(%volume, %error, "can't inspect whether the volume boots"))
             .ok())
@@ -196,7 +200,7 @@ pub(super) async fn header_of(parts: &mut Streaming<ImportVolumePart>) -> Result
     }
 }
 
-/// Builds a template from a request. Unset fields are taken from `present`.
+/// Builds a template from an API request. VM settings that the request omits are taken from `present`.
 ///
 /// # Errors
 /// Fails if the request refers to a missing object or has an invalid setting.

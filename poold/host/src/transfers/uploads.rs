@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum size of a chunk, which limits how much is resent after a broken connection.
+/// Maximum size of one upload chunk in bytes, which limits how much is resent after a broken connection.
 pub const PIECE_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of concurrent uploads.
@@ -59,13 +59,13 @@ pub enum UploadError {
     /// The chunk extends beyond the upload's announced size.
     #[error("the chunk extends beyond the end of the file, which has {size} bytes")]
     Long {
-        /// The file size that the upload announced.
+        /// Total size of the file, as announced when the upload began.
         size: u64,
     },
-    /// An upload with this ID exists and has another size.
+    /// An upload with the requested ID already exists, but announced a different file size.
     #[error("this upload is a file of {size} bytes; use another ID for another file")]
     Other {
-        /// The file size that the existing upload with this ID announced.
+        /// The file size that was announced when the existing upload was created.
         size: u64,
     },
     /// Too many uploads are in progress.
@@ -79,7 +79,7 @@ pub enum UploadError {
     NoSpace {
         /// Disk space that the upload needs, in bytes.
         needed: u64,
-        /// Free bytes that are not reserved for other uploads.
+        /// Free disk space in bytes, less what other uploads have reserved.
         free: u64,
     },
     /// The upload is busy: another chunk is being written, or its image is being read.
@@ -96,12 +96,11 @@ pub enum UploadError {
         /// The upload's total size in bytes, as the client announced it.
         size: u64,
     },
-    /// A file system error.
+    /// Accessing an upload's file or directory failed.
     #[error("{path}: {source}")]
     Io {
-        /// The affected file or directory.
+        /// The upload's file or directory that could not be accessed.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -137,10 +136,11 @@ impl Uploads {
         Self { folder: Arc::new(folder), admission: Arc::default() }
     }
 
-    /// Appends a chunk and returns the number of bytes received so far. The first chunk creates the upload. Blocks.
+    /// Appends a chunk to an upload and returns the number of bytes received so far. The first chunk creates the
+    /// upload. This call blocks.
     ///
     /// # Errors
-    /// See [`UploadError`]. No part of the chunk is kept then.
+    /// See [`UploadError`]. On an error, no part of the chunk is kept.
     pub fn add(&self, id: &str, size: u64, offset: u64, piece: &[u8]) -> Result<u64, UploadError> {
         let folder = self.folder_of(id)?;
         if size == 0 || size > IMAGE_BYTES_MAX {
@@ -163,8 +163,8 @@ impl Uploads {
         }
         let written = file.write_all_at(piece, offset).and_then(|()| file.sync_data());
         if let Err(error) = written {
-            // Truncate to the previous length for the retry. If that fails too, the file's length tells the client
-            // where to resume.
+            // Undo the partial write, so that the client can retry at the same offset. If that fails too, the file's
+            // length tells the client where to resume.
             let _ = file.set_len(have);
             return Err(match error.kind() {
                 io::ErrorKind::StorageFull => UploadError::NoSpace { needed: size - have, free: 0 },
@@ -219,8 +219,8 @@ impl Uploads {
     fn remove_idle(&self, now: SystemTime) -> Result<(), UploadError> {
         let _turn = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         for upload in self.all()? {
-            // A future timestamp means that the clock was set back; the upload's idle time then counts from that
-            // timestamp.
+            // An upload whose modification time is in the future, because the clock was set back, is not idle. Its idle
+            // time counts from that modification time.
             let is_idle = now.duration_since(upload.changed).is_ok_and(|age| age > IDLE_MAX);
             if is_idle && let Ok(_lock) = locked(&upload.path) {
                 fs::remove_dir_all(&upload.folder).map_err(at(&upload.folder))?;
@@ -279,7 +279,8 @@ impl Uploads {
     }
 }
 
-/// Finds the upload in a directory: the file named by its size, among any files that its parser has left.
+/// Finds the uploaded file in an upload directory. Its name is its announced size, which distinguishes it from files
+/// that the image parser has left there.
 fn find_upload(folder: &Path) -> Result<Option<UploadFile>, UploadError> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -319,7 +320,7 @@ pub struct CompleteUpload {
 }
 
 impl CompleteUpload {
-    /// Returns the upload's directory.
+    /// Returns the directory that holds the uploaded file.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder

@@ -166,9 +166,9 @@ fn nic_config(state: &PoolState, vm: &Vm, nic: &NicSpec, defaults: &HostDefaults
         let here = defaults.mtus.get(&nic.network).copied();
         config.mtu = state.network_mtu(nic.network).into_iter().chain(here).min().unwrap_or(0);
     }
-    // The lookup always succeeds, since a network that a NIC uses can't be deleted.
+    // The NIC's network always exists, since a network can't be deleted while a NIC uses it.
     let network = state.networks.get(&nic.network);
-    // Pass on the IPv6 mode, except for a NAT network, which has no IPv6 router.
+    // Give the NIC its network's IPv6 mode, except on a NAT network, which has no IPv6 router.
     if let Some(network) = network.filter(|network| network.link != NetworkLink::Nat) {
         config.ipv6 = network.ipv6.as_str().to_owned();
     }
@@ -199,7 +199,8 @@ fn socket_name(disk: StoreId) -> String {
     format!("replica-{}.sock", disk.0)
 }
 
-/// Returns the directory of the stores' sockets. VM processes can see it, so it must contain nothing else.
+/// Returns the directory that holds the Unix sockets of this host's block stores. VM processes can see it, so it must
+/// contain nothing else.
 pub fn replica_dir(data_dir: &Path) -> std::path::PathBuf {
     data_dir.join("run")
 }

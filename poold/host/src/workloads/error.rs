@@ -19,7 +19,7 @@ pub enum ActionError {
     /// The pool state has changed since the action was planned.
     #[error("{0}")]
     Outdated(#[from] Rejection),
-    /// The process could not be started.
+    /// The VM or volume process could not be started.
     #[error(transparent)]
     Process(#[from] ProcessError),
     /// The VM or volume process refused a request, failed or did not answer.
@@ -37,12 +37,12 @@ pub enum ActionError {
     /// The process did not accept the tap of a hot-plugged NIC.
     #[error("{key} did not accept the hot-plugged NIC: {source}")]
     Tap {
-        /// The VM process that refused the tap.
+        /// The VM process that did not accept the NIC's tap device.
         key: ProcessKey,
-        /// The underlying I/O error.
+        /// The I/O error from passing the tap to the VM process.
         source: io::Error,
     },
-    /// The pool did not accept this host's report of the action's result.
+    /// The pool did not accept the command with which this host reported an action's result.
     #[error(transparent)]
     Report(#[from] ReportError),
     /// The linearizable read that confirms the placement has failed.
@@ -51,10 +51,10 @@ pub enum ActionError {
     /// The pool no longer places the workload on this host.
     #[error("{key} is no longer placed on this host")]
     NotPlaced {
-        /// The process of the workload that is no longer placed on this host.
+        /// Identifies the workload's process.
         key: ProcessKey,
     },
-    /// A copy into a volume was interrupted by a transient read or write error.
+    /// Copying data into a volume was interrupted by a transient read or write error.
     #[error("the copy into {volume} was interrupted: {cause}")]
     Copy {
         /// The volume that was being copied into.
@@ -65,30 +65,31 @@ pub enum ActionError {
     /// No replica of a volume is reachable; its process starts when one returns.
     #[error("volume {volume} can't be opened: {problem}")]
     Unavailable {
-        /// The volume's name.
+        /// Name of the volume that can't be opened.
         volume: String,
-        /// Description of the missing hosts or disks that hold the volume's replicas.
+        /// Description of the unreachable hosts or missing disks that hold the volume's replicas, for the error
+        /// message.
         problem: String,
     },
-    /// The action's process does not exist.
+    /// A reconciler action needs a VM or volume process that does not exist on this host.
     #[error("{key} has no process")]
     NoProcess {
-        /// Key of the process that the action needs.
+        /// Key of the missing process.
         key: ProcessKey,
     },
     /// The VM can run neither here nor on any other host, so it waits.
     #[error("{key} is waiting for a host that can run it: {problem}")]
     NotHere {
-        /// The process that the waiting VM would run in.
+        /// Identifies the waiting VM and its epoch.
         key: ProcessKey,
         /// The reason why the VM can't run on this host.
         problem: String,
     },
-    /// The migration lacks a value that an earlier step should have recorded.
+    /// The migration's record in the pool state lacks a value that an earlier phase should have set.
     #[error("{migration} has no {what} yet")]
     NotReady {
         migration: MigrationId,
-        /// Name of the value that the migration lacks, for the message.
+        /// Name of the missing value, as it appears in the error message.
         what: &'static str,
     },
 }
@@ -104,8 +105,8 @@ impl ActionError {
         )
     }
 
-    /// Returns whether a start has failed permanently and must be reported to the pool. A process that fails after
-    /// starting reports that in its own status.
+    /// Returns whether this error means that a process can't be started at all, which the daemon must report to the
+    /// pool. A process that fails after it has started reports that in its own status.
     pub(super) fn ends_start(&self) -> bool {
         match self {
             Self::Process(error) => {

@@ -98,10 +98,10 @@ impl Executor {
         statuses.flat_map(|status| status.volumes).filter_map(|volume| observe::scrub(&volume)).collect()
     }
 
-    /// Executes one action.
+    /// Executes one action that the reconciler has planned for this host.
     ///
     /// # Errors
-    /// See [`ActionError`]; the next pass plans again.
+    /// See [`ActionError`]. The next reconciler pass plans the work again.
     pub async fn execute(&self, action: &HostAction) -> Result<(), ActionError> {
         let state = self.context.consensus.local();
         match action {
@@ -166,7 +166,7 @@ impl Executor {
         }
     }
 
-    /// Starts a process. A permanent error is reported to the pool as the workload's failure.
+    /// Starts a VM or volume process. If that fails permanently, reports the VM or volume to the pool as failed.
     async fn start(&self, key: ProcessKey) -> Result<(), ActionError> {
         let started = self.begin(key).await;
         let Some(problem) =
@@ -191,8 +191,9 @@ impl Executor {
         started
     }
 
-    /// Handles a start that failed because a network is missing here, as the pool state confirms. Returns the command
-    /// that places the VM elsewhere, `Some(None)` if the VM must wait, or `None` for any other failure.
+    /// Handles a VM start that failed because the pool state shows one of the VM's networks missing on this host.
+    /// Returns the command that places the VM elsewhere, `Some(None)` if the VM must wait, or `None` for any other
+    /// result.
     fn relocate_for_network(&self, vm: VmId, started: &Result<(), ActionError>) -> Option<Option<Command>> {
         let is_missing =
             matches!(started, Err(ActionError::Network(crate::network::NetworkError::NotReady { .. })));
@@ -202,7 +203,8 @@ impl Executor {
     }
 
     async fn begin(&self, key: ProcessKey) -> Result<(), ActionError> {
-        // A new process accepts its first lease unconditionally, so confirm its placement before spawning it.
+        // Confirm with a linearizable read that the process may run on this host. Once spawned, it accepts its first
+        // lease unconditionally.
         let state = self.context.consensus.read_linearizable().await?;
         if !state.may_run(self.context.host, key) {
             return Err(ActionError::NotPlaced { key });
@@ -214,7 +216,7 @@ impl Executor {
             None => BootFiles::default(),
         };
         let machine = self.spawn(&state, &workload, key, None).await?;
-        // Probe the VM's IP addresses for conflicts, now that its bridges exist.
+        // Check whether other machines use the VM's IP addresses. This needs the bridges, which `spawn` has set up.
         let state = self.networks.settle_addresses(state.clone(), key).await?;
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
         let files = self.give_files(key, files).await?;
@@ -286,7 +288,8 @@ impl Executor {
         self.trim_memory_cache(&self.context.consensus.local());
     }
 
-    /// Evicts cached memory that this host's VMs need, or that belongs to deleted VMs.
+    /// Evicts cached memory images of VMs that migrated away, if this host's own VMs need the space or the VM was
+    /// deleted.
     pub fn trim_memory_cache(&self, state: &PoolState) {
         if self.memory_cache.is_empty() {
             return;
@@ -360,11 +363,11 @@ impl Executor {
     }
 
     fn devices(&self) -> MutexGuard<'_, BTreeMap<ProcessKey, DevicesDigest>> {
-        // The map is only changed by single insertions, so it is consistent even if the lock is poisoned.
+        // Ignore lock poisoning: the map is changed only by single insertions, so it stays consistent after a panic.
         self.devices.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the client of a process, or an error if the process does not exist.
+    /// Returns the gRPC client for a VM or volume process, or an error if the process does not exist.
     pub(super) fn machine(&self, key: ProcessKey) -> Result<Machine, ActionError> {
         self.supervisor.machine(key).ok_or(ActionError::NoProcess { key })
     }

@@ -22,7 +22,7 @@ impl Drop for Followers {
 }
 
 impl Followers {
-    /// Starts following each running migration that is not followed yet.
+    /// Spawns a task that watches the status of each running migration that has no such task yet.
     pub fn keep(&mut self, supervisor: &Supervisor) {
         self.tasks.retain(|_, task| !task.is_finished());
         for process in supervisor.processes() {

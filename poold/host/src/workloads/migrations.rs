@@ -38,8 +38,8 @@ fn features(host: &Host) -> Option<ProcessorFeatures> {
 }
 
 impl Executor {
-    /// On the target: creates the process that receives the VM. A failure aborts the migration, and the VM keeps
-    /// running on the source.
+    /// Creates the process that receives a migrating VM on the target host. A failure aborts the migration, and the VM
+    /// keeps running on the source.
     pub(super) async fn prepare_incoming(
         &self,
         state: &PoolState,
@@ -47,7 +47,8 @@ impl Executor {
     ) -> Result<(), ActionError> {
         let command = match self.prepare(state, migration).await {
             Ok(endpoint) => MigrationCommand::MigrationPrepared { migration: migration.id, endpoint },
-            // A process of an earlier attempt is still being removed; retry later instead of aborting.
+            // The target process of an earlier migration attempt is still being removed; retry later instead of
+            // aborting.
             Err(error @ ActionError::Process(ProcessError::Exists { .. })) => return Err(error),
             Err(error) => {
                 let reason = format!("{} could not prepare: {error}", state.host_name(self.context.host));
@@ -63,7 +64,8 @@ impl Executor {
         let workload = migrating_workload(state, migration)?;
         let source = migration.source_fingerprint.ok_or_else(|| not_ready("certificate of the source"))?;
         let machine = self.spawn(state, &workload, key, self.memory_cache.take(migration.vm).await).await?;
-        // The guest's memory comes from the source, so no boot files are needed.
+        // Configure the target process without a kernel or initrd: the guest's memory comes from the source, so it
+        // doesn't boot.
         self.configure(state, &workload, key, &machine, BootFiles::default()).await?;
         self.lease.pass_on(&self.supervisor, key).await;
         let answer = machine.prepare_incoming(migration.id, source).await?;
@@ -105,16 +107,16 @@ impl Executor {
         self.record_status(key, started)
     }
 
-    /// Proposes a migration's commit, on the source during the downtime. Once the source process has agreed, that
-    /// process waits for the pool's decision.
+    /// Proposes a migration's commit from the source host during the downtime. The source VM process must first agree
+    /// to stay paused until the pool has decided.
     pub(super) async fn propose_commit(
         &self,
         migration: &Migration,
         last_sequences: &[LastSequence],
     ) -> Result<(), ActionError> {
         let key = migration.source_key();
-        // Ask the source process to stay paused. If it refuses, it has already resumed the VM, which its next status
-        // shows.
+        // Ask the source process to keep the VM paused. The process refuses if it has already resumed the VM, which its
+        // next status report then shows.
         let agreed = self.machine(key)?.commit_proposed(migration.id).await;
         if agreed.is_err() {
             self.supervisor.poke(key);
@@ -155,7 +157,7 @@ impl Executor {
         self.record_status(key, self.machine(key)?.migration_outcome(request).await)
     }
 
-    /// On the source: takes the VM back after the target died following the commit.
+    /// Resumes the VM on the migration's source, because the target died after the commit.
     pub(super) async fn take_back(
         &self,
         state: &PoolState,

@@ -159,7 +159,8 @@ impl Drop for SlotGuard {
 }
 
 fn lock(schedule: &Mutex<Schedule>) -> MutexGuard<'_, Schedule> {
-    // Each change completes under the lock, so the schedule is consistent even if the lock is poisoned.
+    // Ignore lock poisoning: every change to the schedule is completed under the lock, so the schedule stays
+    // consistent.
     schedule.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -12,7 +12,7 @@ use proto::{
 };
 use std::net::IpAddr;
 
-/// State string of a volume that its process has released.
+/// The state that a process reports for a volume that it has closed.
 const CLOSED: &str = "closed";
 
 /// Describes a running process. One that has not answered yet counts as starting, so that it is not started again.

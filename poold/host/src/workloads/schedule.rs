@@ -16,35 +16,35 @@ use tokio::{task::AbortHandle, time::Instant};
 /// Back-off after the first failure; it doubles with each further one.
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 
-/// Maximum back-off, kept short so that an operator's fix takes effect soon.
+/// Maximum delay before a failed reconciler action is retried; short, so that an operator's fix takes effect soon.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Delay before repeating a successful action whose effect is not visible yet, so that the reconciler does not spin.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the failure count of a reconciler action's `Slot` is kept after its last back-off.
+/// How long the scheduler remembers the failure count of a `Slot` after that slot's last back-off.
 const BACKOFF_RETENTION: Duration = Duration::from_secs(60);
 
 /// The resource that an action occupies while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Slot {
-    /// A VM or volume process, occupied by any action on it.
+    /// A VM or volume process. Only one action on a process runs at a time.
     Process(ProcessKey),
-    /// An operation that is ordered with a volume's writes. It can block on slow replicas, so it has a slot separate
-    /// from the process's and never delays a migration step.
+    /// A volume operation that is ordered with the volume's writes. It can block on slow replicas, so it does not
+    /// occupy the `Process` slot, where it would delay migration steps.
     Volume(VolumeId),
-    /// A snapshot of all disks of a VM, ordered with their writes. It may take long because of the guest's freeze
-    /// hooks.
+    /// Taking a snapshot of all disks of a VM, ordered with their writes. The guest's file system freeze hooks can make
+    /// it slow.
     Disks(ProcessKey),
-    /// A volume's scrub.
+    /// The scrub of a volume, occupied while an action starts or cancels it.
     Scrub(VolumeId),
-    /// A snapshot copy into a volume by the volume's process of the given epoch; it may take arbitrarily long.
+    /// Copying a snapshot into a volume, done by the volume's process at the given epoch. It may take arbitrarily long.
     Copy(VolumeId, Epoch),
-    /// A report to the pool, identified by the hash of its command.
+    /// Submission of a report to the pool, identified by the hash of the report's command.
     Report([u8; 32]),
 }
 
-/// Priority of an action; a higher rank preempts a lower one.
+/// Priority of an action on a VM or volume process; a higher-ranked action preempts a lower-ranked one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Ordinary,
@@ -52,7 +52,7 @@ enum Rank {
     ForcedEnd,
 }
 
-/// Identifies a host action that the scheduler has allowed to start.
+/// Handle for a reconciler action that this host's scheduler has allowed to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticket {
     number: u64,
@@ -64,18 +64,18 @@ pub struct Ticket {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finish {
     Succeeded,
-    /// The action has failed or panicked.
+    /// The reconciliation action returned an error or panicked.
     Failed,
 }
 
 /// The scheduler's decision on whether an action may begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The action may begin; the ticket must be returned through [`Schedule::finish`].
+    /// The action may begin. When it ends, the caller must pass the ticket to [`Schedule::finish`].
     Go(Ticket),
     /// Another action is already running in the same scheduler slot.
     Busy,
-    /// The action is in backoff and must not be retried before the given time.
+    /// The action failed earlier and is backing off; it must not be retried before the given time.
     NotBefore(Instant),
 }
 
@@ -90,7 +90,7 @@ struct Wait {
     not_before: Instant,
 }
 
-/// The running actions and back-offs of all slots.
+/// Tracks which of the host's reconciler actions are running, and which are backing off after a failure.
 #[derive(Default)]
 pub struct Schedule {
     next: u64,
@@ -99,7 +99,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Decides whether an action may begin and, if so, takes its slot. A preempted action is aborted.
+    /// Decides whether a reconciler action may start. If so, occupies `slot` and aborts any lower-ranked action in it.
     pub fn admit(&mut self, now: Instant, slot: Slot, action: &HostAction) -> Verdict {
         let (rank, kind) = (rank(action), discriminant(action));
         if self.at_work.get(&slot).is_some_and(|at_work| at_work.rank >= rank) {
@@ -129,7 +129,7 @@ impl Schedule {
         }
     }
 
-    /// Marks an action as no longer running and updates its retry back-off, unless the action was preempted.
+    /// Marks a reconciler action as finished and updates its retry back-off. Does nothing if the action was preempted.
     pub fn finish(&mut self, now: Instant, ticket: Ticket, result: Finish) {
         if self.at_work.get(&ticket.slot).is_none_or(|at_work| at_work.number != ticket.number) {
             return;
@@ -179,7 +179,8 @@ fn rank(action: &HostAction) -> Rank {
     }
 }
 
-/// Returns the scheduler slot in which an action runs, or `None` if its migration is no longer in the pool state.
+/// Returns the scheduler slot that an action occupies while it runs. Returns `None` for an action of a migration that
+/// is no longer in the pool state.
 pub fn slot_of(state: &PoolState, action: &HostAction) -> Option<Slot> {
     Some(match action {
         HostAction::Start { process }
@@ -249,7 +250,8 @@ mod tests {
         let starting = go(&mut schedule, now, &start());
         go(&mut schedule, now, &stop(StopMode::Shutdown));
         assert_eq!(schedule.admit(now, SLOT, &stop(StopMode::Shutdown)), Verdict::Busy);
-        // The preempted start completes late; new actions must still be refused while the stop is running.
+        // The start action that the stop preempted finishes late. New actions must still be refused, because the stop
+        // is running.
         schedule.finish(now, starting, Finish::Failed);
         assert_eq!(schedule.admit(now, SLOT, &start()), Verdict::Busy);
         go(&mut schedule, now, &stop(StopMode::Kill));
@@ -266,7 +268,7 @@ mod tests {
             schedule.finish(now, ticket, Finish::Failed);
             let Verdict::NotBefore(at) = schedule.admit(now, SLOT, &start()) else { panic!("no wait") };
             waits.push(at - now);
-            // Advance to the end of the back-off.
+            // Advance the test's clock to the end of the retry back-off.
             now = at;
         }
         assert_eq!(waits[0], BACKOFF_FIRST);

@@ -1,5 +1,5 @@
-//! The reconciler's steps of a suspend, on the VM's host. A resume is an ordinary start, followed by one call once the
-//! pool has committed it.
+//! Reconciler actions that suspend and resume a VM on its host. A resume is an ordinary start, plus one call that
+//! unpauses the guest once the pool has committed the resume.
 
 use super::{attach::attachments, error::ActionError, execute::Executor};
 use crate::supervisor::{MachineError, ProcessKey, Subject};

@@ -7,7 +7,7 @@ use pool_state::{
 };
 use proto::{MigrationId, Subject, TaskId, VmId, VolumeId};
 
-/// Returns the span in which an action runs, so that all its log lines carry these ids.
+/// Returns the tracing span for a reconciler action, which tags its log lines with the VM, task and request ids.
 pub fn span_of(state: &PoolState, action: &HostAction) -> tracing::Span {
     let (vm, task) = subject(state, action);
     let request = task.and_then(|task| state.tasks.get(&task)).map(|task| task.request_id.as_str());

@@ -20,7 +20,7 @@ use proto::{
 use tonic::{Code, Status};
 
 impl Executor {
-    /// Returns the process on this host that owns a volume at this epoch.
+    /// Returns the process on this host that owns the given volume at the given epoch.
     fn owner_of(
         &self,
         state: &PoolState,
@@ -34,8 +34,8 @@ impl Executor {
         VolumeTransfers { context: self.context.clone(), supervisor: self.supervisor.clone() }
     }
 
-    /// Proposes a report from this host to the pool. A scrub's completion is reported only after the blocks that it
-    /// could not repair are recorded.
+    /// Proposes `command`, which reports the result of this host's work, to the pool. Before reporting a completed
+    /// scrub, records the blocks that the scrub could not repair.
     pub(super) async fn report(&self, command: &Command) -> Result<(), ActionError> {
         if let Command::Volume(VolumeCommand::VolumeScrubbed {
             volume,

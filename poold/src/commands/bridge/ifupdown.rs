@@ -1,9 +1,9 @@
 //! Plans a bridge for ifupdown (interfaces(5)). The uplink's stanzas are split: the uplink keeps a `manual` stanza with
 //! the link settings (bond, VLAN, MTU), and the bridge gets the addresses, plus lines that create it.
 //!
-//! The new stanzas need no additional package. During the trial they are in a separate file that only `ifup -i` reads.
-//! The trial takes the uplink down, which deletes a bond or VLAN, and brings it up from that file, so it runs the same
-//! stanzas as the next boot.
+//! The new stanzas need no additional package. Before they are persisted, they are tested from a separate file that
+//! only `ifup -i` reads. The test takes the uplink down, which deletes a bond or VLAN, and brings it up from that file,
+//! so it runs the same stanzas as the next boot.
 
 use super::interfaces::{Source, Stanza, stanzas, words};
 use super::{MTU_DEFAULT, Plan, Step};
@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 const TRIAL: &str = "/run/poold-bridge/interfaces";
 const LEASES: &str = "/var/lib/dhcp";
 
-/// Directory for backups. A backup beside an included file could be read as configuration.
+/// Directory for backups of the ifupdown files. They aren't kept next to an included file, where ifupdown might read
+/// them as configuration.
 const BACKUP_DIR: &str = "/etc/network";
 
 /// Prefixes of the options that configure a link: those of the packages ifenslave, vlan, ethtool and wpasupplicant.
@@ -32,7 +33,7 @@ const LINK_OPTIONS: [&str; 10] = [
 /// ifupdown options that run a shell command.
 const HOOKS: [&str; 6] = ["pre-up", "up", "post-up", "pre-down", "down", "post-down"];
 
-/// Programs that configure a link, besides `ip link`.
+/// Programs other than `ip link` that an ifupdown hook may run to configure a network link.
 const LINK_PROGRAMS: [&str; 4] = ["ethtool", "ifenslave", "vconfig", "modprobe"];
 
 /// The uplink's current ifupdown configuration.
@@ -85,7 +86,8 @@ pub fn plan(present: &UplinkConfig<'_>, bridge: &str) -> Result<Plan, String> {
     let switch =
         switch.chain([trial("ifup", uplink)]).chain(members_up.clone()).chain([trial("ifup", bridge)]);
     let back = [trial("ifdown", bridge)].into_iter().chain(down).chain([trial("ifdown", uplink)]);
-    // Don't use `--force` here: it would reconfigure the bond below a VLAN, which leaves its members down.
+    // Bring the original uplink back up without `--force`. If it is a VLAN on a bond, `--force` would reconfigure the
+    // bond too and leave the bond's members down.
     let back = back.chain(as_before(&["ifup", uplink])).chain(members_up).chain(vlans_up.clone());
     let removed = present.leases.iter().map(|(name, _)| lease(name)).chain([TRIAL.into()]);
     let note = |line: String| {
@@ -162,9 +164,9 @@ fn dependents(present: &UplinkConfig<'_>) -> Dependents {
 struct RewrittenConfig {
     /// The whole rewritten interfaces(5) file.
     whole: String,
-    /// The part of the rewritten file that configures the uplink and the bridge.
+    /// The part of the rewritten `interfaces` file that configures the uplink and the bridge.
     own: String,
-    /// Lines in the bridge's stanzas that still mention the uplink.
+    /// Lines in the bridge's interfaces(5) stanzas that still name the uplink interface after the rewrite.
     naming: Vec<String>,
 }
 
@@ -183,7 +185,8 @@ fn change(text: &str, present: &UplinkConfig<'_>, bridge: &str) -> RewrittenConf
         let (mut before, mut head) =
             (String::new(), format!("iface {bridge} {}\n", words(stanza.head)[2..].join(" ")));
         if std::mem::take(&mut is_first) {
-            // List the uplink first, since a bond or VLAN must exist before it becomes a port.
+            // List the uplink before the bridge in the `auto` line, since a bond or VLAN must exist before it becomes a
+            // bridge port.
             before = format!("{}\nauto {uplink} {bridge}\n", port(&of_uplink, present));
             head += &format!(
                 "    pre-up ip link show dev {bridge} >/dev/null 2>&1 || ip link add name {bridge} address {mac} type bridge\n    \
@@ -201,10 +204,11 @@ fn change(text: &str, present: &UplinkConfig<'_>, bridge: &str) -> RewrittenConf
     changed
 }
 
-/// Returns the `manual` stanza that remains for the uplink.
+/// Builds the `inet manual` stanza that replaces the uplink's old stanzas once it is a port of the bridge.
 fn port(old: &[&Stanza<'_>], present: &UplinkConfig<'_>) -> String {
     let mut text = format!("iface {} inet manual\n", present.uplink);
-    // Skip `dhcp` stanzas, which ignore `mtu`, and include the current MTU, which the DHCP server may have set.
+    // Give the uplink the largest of its current MTU, which a DHCP server may have set, and the `mtu` values in its old
+    // stanzas. Skip `dhcp` stanzas, in which ifupdown ignores `mtu`.
     let written = old
         .iter()
         .filter(|stanza| !words(stanza.head).contains(&"dhcp"))
@@ -263,7 +267,8 @@ mod tests {
         content.unwrap_or_else(|| panic!("{at} is not in {steps:?}"))
     }
 
-    /// Returns the persisted file, with a placeholder for the lines that create the bridge.
+    /// Returns the `/etc/network/interfaces` that the plan writes, with the lines that create the bridge replaced by
+    /// `BRIDGE`.
     fn kept(plan: &Plan, uplink: &str) -> String {
         written(&plan.persist, "/etc/network/interfaces")
             .replace(&MAKES_BRIDGE.replace("UPLINK", uplink), "BRIDGE\n")

@@ -12,13 +12,13 @@ impl Section {
         Self { name: name.to_owned(), lines: lines.iter().map(ToString::to_string).collect() }
     }
 
-    /// Returns the last value of a key.
+    /// Returns the value of the last assignment to `key` in this section.
     pub fn value(&self, key: &str) -> Option<&str> {
         self.lines.iter().rev().find_map(|line| line.trim().strip_prefix(key)?.trim_start().strip_prefix('='))
     }
 }
 
-/// Parses a text into sections, dropping comments and anything before the first section.
+/// Parses INI text into sections, dropping comments and anything before the first section.
 pub fn parse(text: &str) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
     for line in text.lines().map(str::trim_end) {

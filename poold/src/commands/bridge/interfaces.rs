@@ -7,7 +7,7 @@ use std::process::Command;
 /// Maximum number of files read, since symlinks can make a configuration include itself endlessly.
 const FILES_MAX: usize = 1024;
 
-/// Keywords that begin a stanza, besides those with the prefix `allow-`.
+/// Keywords that begin a stanza in an ifupdown `interfaces` file, besides those with the prefix `allow-`.
 const KEYWORDS: [&str; 9] = [
     "iface",
     "auto",
@@ -27,8 +27,8 @@ pub struct Source {
     pub text: String,
 }
 
-/// A keyword line with the lines up to the next keyword, or the lines before the first keyword. A continued line counts
-/// as one.
+/// One stanza of an interfaces(5) file: a keyword line and the lines up to the next keyword. Lines before the first
+/// keyword form a stanza too. A line with continuations counts as one line.
 #[derive(Debug, Default)]
 pub struct Stanza<'a> {
     pub head: &'a str,
@@ -111,7 +111,8 @@ fn expand(folder: &Path, pattern: &str) -> Vec<PathBuf> {
     String::from_utf8_lossy(&names).split_terminator('\0').map(|name| folder.join(name)).collect()
 }
 
-/// Returns whether `source-directory` includes a file; it skips backups and other names with a dot.
+/// Returns whether the `source-directory` stanza of interfaces(5) would include this file. That stanza skips backups
+/// and other names that contain a dot.
 fn has_plain_name(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '-'))

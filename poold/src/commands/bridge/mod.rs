@@ -98,7 +98,7 @@ enum Step {
     Copy { from: PathBuf, to: PathBuf },
     /// Removes a file, if it exists.
     Remove(PathBuf),
-    /// Runs a program.
+    /// Runs an external command, given as the program and its arguments.
     Run(Vec<String>),
 }
 
@@ -129,7 +129,7 @@ fn without_secret(line: &str) -> &str {
     }
 }
 
-/// The steps to create, roll back and persist a bridge.
+/// The steps that create a bridge on the uplink, undo that change, and make it persist across reboots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Plan {
     /// The network manager that configures the uplink interface.

@@ -20,7 +20,8 @@ const PRIORITY_MAX: i32 = 999;
 /// NetworkManager's two names for the Ethernet connection type, which also name the section that holds its MTU.
 const ETHERNET: [&str; 2] = ["ethernet", "802-3-ethernet"];
 
-/// Sections that move to the bridge's profile; the others describe the link.
+/// Sections of the uplink's NetworkManager profile that move to the bridge's profile. All other sections describe the
+/// uplink itself.
 const BRIDGE_SECTIONS: [&str; 4] = ["ipv4", "ipv6", "proxy", "hostname"];
 
 /// The uplink's current NetworkManager configuration.
@@ -30,16 +31,17 @@ pub struct UplinkConfig<'a> {
     pub mtu: u32,
     /// UUID of the uplink's active profile, if it has one.
     pub uuid: Option<&'a str>,
-    /// Path of the active profile's file.
+    /// Path of the file that stores the uplink's active NetworkManager profile.
     pub file: Option<&'a str>,
-    /// Contents of the active profile.
+    /// Text of the uplink's active NetworkManager profile.
     pub text: &'a str,
-    /// UUIDs of the active profiles that go down with the uplink: first its members, then the VLANs on top of it.
+    /// UUIDs of the active NetworkManager profiles that go down with the uplink: first its member interfaces, then the
+    /// VLANs on top of it.
     pub dependents: &'a [String],
 }
 
-/// Plans the steps that move the uplink's addresses to a new bridge. The last argument holds the UUIDs for the new
-/// profiles.
+/// Plans the NetworkManager steps that move the uplink's addresses to a new bridge. `of_bridge` is the UUID for the
+/// bridge's profile, and `new` the UUID for the port's profile if it needs a new one.
 pub fn plan(present: &UplinkConfig<'_>, bridge: &str, [of_bridge, new]: [&str; 2]) -> Plan {
     let UplinkConfig { uplink, uuid, .. } = *present;
     let old = parse(present.text);
@@ -59,7 +61,8 @@ pub fn plan(present: &UplinkConfig<'_>, bridge: &str, [of_bridge, new]: [&str; 2
     let remove = || paths(TRIAL).into_iter().map(|path| Step::Remove(path.into()));
     let up = |uuid: &str| Step::run(&["nmcli", "--wait", "30", "connection", "up", "uuid", uuid]);
     let delete = |uuid| Step::run(&["nmcli", "connection", "delete", "uuid", uuid]);
-    // Roll back a replaced profile by reloading: it shares the original's UUID, so deleting it would delete both.
+    // If the port's profile replaces the uplink's, roll back by reloading the profiles. The two share a UUID, so
+    // deleting by UUID would remove both.
     let undo =
         if replaced.is_some() { Step::run(&["nmcli", "connection", "reload"]) } else { delete(of_port) };
     let (mut lasting, mut copy) = (paths(PERSISTENT), None);
@@ -72,8 +75,8 @@ pub fn plan(present: &UplinkConfig<'_>, bridge: &str, [of_bridge, new]: [&str; 2
         });
         file.clone_into(&mut lasting[1]);
     }
-    // Take a bond down first, since reactivating an active one may lose its members. Its VLANs must be brought up
-    // explicitly.
+    // Deactivate a bond before reactivating it, or it may lose its members. The VLANs on the bond must then be brought
+    // up explicitly.
     let down = || replaced.map(|uuid| Step::run(&["nmcli", "connection", "down", "uuid", uuid])).into_iter();
     let dependents_up = || present.dependents.iter().filter(|_| replaced.is_some()).map(|uuid| up(uuid));
     let back = down().chain([delete(of_bridge)]).chain(remove()).chain([undo]).chain(uuid.map(up));
@@ -139,7 +142,8 @@ fn port_profile(
         "slave-type=bridge".to_owned(),
         format!("autoconnect-priority={}", priority.saturating_add(1).clamp(1, PRIORITY_MAX)),
     ];
-    // Reactivating a bond or team takes its members down, so have them connect automatically.
+    // Reactivating a bond or team takes its member interfaces down, so make NetworkManager reconnect them
+    // automatically.
     if matches!(kind, "bond" | "team") {
         lines.push("autoconnect-slaves=1".to_owned());
     }

@@ -17,21 +17,22 @@ pub struct UplinkConfig<'a> {
     pub mtu: u32,
     /// Name of the `.network` file that configures the uplink, if any.
     pub file: Option<&'a str>,
-    /// Contents of the uplink's file and its drop-ins, concatenated.
+    /// Contents of the uplink's `.network` file and its drop-ins, concatenated.
     pub text: &'a str,
     /// The DHCP client identifier in hexadecimal, if the uplink has a lease.
     pub client: Option<&'a str>,
 }
 
-/// Keys that stay with the uplink: stacked devices and link-level settings. The file that creates a bond or VLAN is not
-/// touched.
+/// systemd-networkd keys that stay in the uplink's file instead of moving to the bridge: stacked devices and link-level
+/// settings. Files that create a bond or VLAN are left unchanged.
 const UPLINK_KEYS: [&str; 9] =
     ["VLAN", "MACVLAN", "MACVTAP", "IPVLAN", "IPVTAP", "MACsec", "LLDP", "EmitLLDP", "BindCarrier"];
 
-/// Plans the steps that move the uplink's addresses to a new bridge.
+/// Plans the systemd-networkd changes that move the uplink's addresses to a new bridge.
 ///
 /// # Errors
-/// Fails if no file name can sort before the uplink's current file.
+/// Fails if the new `.network` files can't be named so that they sort before, and thus override, the uplink's current
+/// one.
 pub fn plan(present: &UplinkConfig<'_>, bridge: &str) -> Result<Plan, String> {
     let UplinkConfig { uplink, file, .. } = present;
     // networkd uses the first matching file by name, regardless of its directory.
@@ -54,7 +55,8 @@ pub fn plan(present: &UplinkConfig<'_>, bridge: &str) -> Result<Plan, String> {
     Ok(Plan {
         manager: "systemd-networkd",
         switch: write(TRIAL).chain([reload]).collect(),
-        // Reconfigure the uplink before deleting the bridge, which would otherwise take it down.
+        // Reconfigure the uplink before deleting the bridge, because deleting the bridge would otherwise take the
+        // uplink down.
         rollback: remove().chain(back).chain([delete]).collect(),
         persist: write(PERSISTENT).chain(remove()).collect(),
         notes: Vec::new(),
@@ -86,8 +88,8 @@ fn files(present: &UplinkConfig<'_>, bridge: &str) -> [String; 3] {
             _ => of_bridge.push(section),
         }
     }
-    // Set the MTU explicitly: it may have come from DHCP, whose offers now go to the bridge. The bridge adopts its
-    // port's MTU.
+    // Set the uplink's MTU explicitly: it may have come from DHCP, which now runs on the bridge instead. The bridge
+    // inherits the uplink's MTU.
     if present.mtu != MTU_DEFAULT && of_port.iter().all(|section| section.value("MTUBytes").is_none()) {
         of_port.push(Section::new("Link", &[&format!("MTUBytes={}", present.mtu)]));
     }
@@ -95,8 +97,8 @@ fn files(present: &UplinkConfig<'_>, bridge: &str) -> [String; 3] {
     if present.file.is_none() {
         of_bridge.push(Section::new("Network", &["LinkLocalAddressing=no"]));
     }
-    // Keep the IAID, by which DHCP servers recognize the client and which would otherwise be derived from the new
-    // interface.
+    // Give the bridge the uplink's IAID, by which DHCP servers recognize the host. Otherwise networkd would derive a
+    // new one for the bridge.
     if let Some(identity) = client.and_then(iaid) {
         let line = format!("IAID={identity}");
         of_bridge.extend(["DHCPv4", "DHCPv6"].map(|name| Section::new(name, &[&line])));

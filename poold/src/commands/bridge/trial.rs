@@ -30,7 +30,8 @@ const STEP_TIME: Duration = Duration::from_secs(45);
 /// How long to wait for the bridge's address, if the uplink had one. Switches may block a new port for 30 s.
 const ADDRESS_TIME: Duration = Duration::from_secs(40);
 
-/// How long commands wait for a provisional bridge setup to change state; enough for all steps and the rollback.
+/// How long commands wait for an unconfirmed bridge setup to change state; long enough for all its steps and a
+/// rollback.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -38,13 +39,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The state of a new bridge, which is rolled back unless the operator confirms it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// The bridge is replacing the uplink.
+    /// The host's network configuration is being moved from the uplink to the new bridge.
     Switching,
-    /// The bridge is up with these addresses and awaits confirmation.
+    /// The new bridge is up with the IP addresses in `addresses`, and awaits the operator's confirmation.
     Trying { addresses: String },
     /// The operator confirmed the bridge, and its configuration is persistent.
     Kept,
-    /// The bridge was rolled back, and the uplink is restored.
+    /// The tentative bridge was rolled back, and the uplink has its previous configuration again.
     Undone { reason: String },
 }
 
@@ -120,12 +121,12 @@ impl Trial {
         }
     }
 
-    /// Returns the latest provisional bridge setup since boot, if any.
+    /// Returns the most recent attempt since boot to set up a bridge provisionally, if there was one.
     pub fn find() -> Option<Self> {
         Some(Self { bridge: read()?.0 })
     }
 
-    /// Returns the name of the provisionally created bridge.
+    /// Returns the name of the bridge that was set up provisionally, i.e. not yet persisted across reboots.
     pub fn bridge(&self) -> &str {
         &self.bridge
     }
@@ -141,8 +142,8 @@ impl Trial {
             if let Some((_, state)) = read().filter(|(_, state)| is_awaited(state)) {
                 return Ok(state);
             }
-            // A new process needs a moment to take the lock, so it counts as gone only if the lock is free twice in a
-            // row.
+            // The process that creates the bridge needs a moment to take its lock file, so treat it as exited only if
+            // the lock is free twice in a row.
             let is_alone = fs::File::open(LOCK).is_ok_and(|lock| lock.try_lock().is_ok());
             if is_alone && seen_alone {
                 let log = fs::read_to_string(LOG).unwrap_or_default();
@@ -175,7 +176,7 @@ fn set(bridge: &str, state: &State) -> io::Result<()> {
     write(Path::new(STATE), &format!("{bridge}\n{}", state.text()))
 }
 
-/// Takes the lock that shows waiting commands that the detached bridge setup process is alive.
+/// Takes the lock file by which other commands can tell that the detached bridge setup process is alive.
 ///
 /// # Errors
 /// Fails if the lock file can't be written.
@@ -223,8 +224,8 @@ fn try_out(plan: &Plan, uplink: &Uplink, bridge: &str, time: Duration) -> Result
     keep(&plan.persist)
 }
 
-/// Waits up to `time` for a file to appear. Uses elapsed time, since the operator's timeout could overflow an
-/// `Instant`.
+/// Waits up to `time` for a file to appear. Compares elapsed time, since adding an operator's timeout to an `Instant`
+/// could overflow.
 fn appears(path: &Path, time: Duration) -> bool {
     let begun = Instant::now();
     while !path.exists() {
@@ -278,7 +279,7 @@ fn write(path: &Path, content: &str) -> io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     let is_secret = folder.ends_with("system-connections");
     fs::create_dir_all(folder)?;
-    // Use a temporary name that none of the network managers reads.
+    // Write to a hidden temporary file, whose name every network manager ignores, and rename it into place.
     let draft: PathBuf = folder.join(format!(".{}~", path.file_name().unwrap_or_default().to_string_lossy()));
     let _ = fs::remove_file(&draft);
     let mode = if is_secret { 0o600 } else { 0o644 };

@@ -117,7 +117,7 @@ impl Uplink {
             None if sources.iter().any(|source| ifupdown::has_stanza(&source.text, name)) => {
                 self.by_ifupdown(bridge, &sources)
             }
-            // No network manager configures this interface, so use the manager of the other interfaces.
+            // Nothing configures the uplink yet, so use whichever network manager handles the host's other interfaces.
             None if link.is_some() => self.check_unconfigured().and_then(|()| self.by_networkd(bridge, None)),
             None if !sources.is_empty() => {
                 self.check_unconfigured().and_then(|()| self.by_ifupdown(bridge, &sources))
@@ -168,8 +168,8 @@ impl Uplink {
         Ok(Some(network_manager::plan(&present, bridge, [&ids[0], &ids[1]])))
     }
 
-    /// Returns the NetworkManager profiles of the uplink's members, then of the interfaces on top of it, except
-    /// externally created ones.
+    /// Returns the UUIDs of the NetworkManager profiles of the uplink's member interfaces (e.g. of a bond), followed by
+    /// those of the interfaces stacked on the uplink. Omits externally created interfaces.
     fn dependent_profiles(&self) -> Vec<String> {
         let entries = fs::read_dir(Path::new("/sys/class/net").join(&self.name)).into_iter().flatten();
         let links: Vec<String> =

@@ -141,7 +141,7 @@ async fn recover(args: &RecoverArgs, config: &HostConfig, backup: Option<&[u8]>)
     Ok(())
 }
 
-/// Returns the instructions for the other survivors, or an empty string if there are none.
+/// Returns the text that tells the operator what to run on the other surviving hosts; empty if there are none.
 fn follow_instructions(leader: HostId, survivors: &[HostId]) -> &'static str {
     let has_others = survivors.iter().any(|survivor| *survivor != leader);
     if has_others {
@@ -159,15 +159,15 @@ async fn ask_others(config: &HostConfig, data: &Path, state: &PoolState) -> Roun
     let others = state.members().filter(|host| host.id != config.host());
     let others = others.map(|host| (host.id, host.address.clone())).collect();
     let options = AskOptions::before_start(SharedIdentity::new(identity), others, ASK_TIMEOUT);
-    // Ignore an error, which means that this host was removed or that the pool was recovered without it.
+    // Treat a refusal like no answer. It means that this host was removed, or that the pool was recovered without it.
     ask(&options, OwnStarts::Unknown).await.unwrap_or_default()
 }
 
 /// Fails if this host is a voter in a working pool, i.e. the pool was not recovered or this host already follows it.
 /// Discarding its log would make it forget acknowledged entries, which the pool might then lose.
 async fn check_has_no_vote(config: &HostConfig, place: HostStores<'_>) -> Result<(), Failure> {
-    // A host that already follows the recovered pool but has not started since holds no pool state, and so knows no
-    // hosts to ask.
+    // Fall back to an empty state, with no hosts to ask: a host holds no pool state if it already follows the recovered
+    // pool but has not started since.
     let state = held_state(place).await.unwrap_or_default();
     let Some(host) = ask_others(config, place.data_dir, &state).await.votes_with else { return Ok(()) };
     Err(Failure::blocked(format!(
@@ -195,8 +195,8 @@ fn refused(error: RecoverError) -> Failure {
     Failure::blocked(chain(&error))
 }
 
-/// Prepares a data directory for a recovered state: records that its store may hold newer data, and resets its start
-/// counter.
+/// Prepares a data directory after a pool recovery: records that its block store may be newer than the recovered pool
+/// state, and resets the daemon's start counter.
 fn mark_recovered(data: &Path) -> io::Result<()> {
     poold_host::replica::note_recovery(data)?;
     Starts::reset_own_count(data)
@@ -230,7 +230,8 @@ fn check_losses(args: &RecoverArgs, lost: &[(String, String)]) -> Result<(), Fai
     )))
 }
 
-/// Requires the operator's confirmation: `--the-majority-is-gone`, and at a terminal also a "yes".
+/// Requires the operator to confirm the recovery with `--the-majority-is-gone`, and also by typing "yes" if on a
+/// terminal.
 fn confirm(args: &RecoverArgs) -> Result<(), Failure> {
     if !args.the_majority_is_gone {
         return Err(Failure::usage(
@@ -266,7 +267,8 @@ mod tests {
     #[test]
     fn only_others_are_told_to_follow() {
         assert_eq!(follow_instructions(HostId(1), &[HostId(1), HostId(1)]), "");
-        // When recovering on a new machine, every named survivor is another host and must be told to follow.
+        // If the pool is recovered on a new machine, every surviving host differs from it and must be told to use
+        // `--follow`.
         assert!(follow_instructions(HostId(9), &[HostId(2)]).contains("--follow"));
     }
 }

@@ -71,7 +71,7 @@ pub async fn run(args: &RecoverArgs, place: (&str, SocketAddr), backup: &[u8]) -
     let config = HostConfig::new(settings.pool_id, (planned.leader, name), listen, vm_memory_bytes, timing);
     let leader = planned.leader;
     planned.execute(data, features::NEWEST, &mark_recovered).await.map_err(refused)?;
-    // Save the configuration last, since its presence marks the directory as initialized.
+    // Save the host's configuration file last, since its presence marks the data directory as initialized.
     config.save(data).map_err(|error| failed(&error))?;
     eprintln!("The pool is recovered; host {name} is its first member.");
     if has_admin {

@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 /// Maximum number of listed objects of each kind; the rest are only counted.
 const LISTED_MAX: usize = 100;
 
-/// How the recovery plan refers to its source when `--from` is given.
+/// The words that name the source in the printed recovery plan when the pool is recovered from a backup (`--from`).
 const BACKUP: &str = "the backup";
 
-/// Formats the plan, with one line for each affected object.
+/// Formats the pool recovery plan, with one line for each affected object.
 pub fn describe(found: &RecoverySource, planned: &PlannedRecovery) -> String {
     let (state, losses) = (&planned.state, &planned.losses);
     let source = match found.newest.is_some() || found.unreadable.is_some() || planned.is_new_machine {

@@ -19,8 +19,8 @@ pub(super) fn of_lost_host(state: &PoolState, host: &Host, now_ms: u64) -> Optio
         if state.has_feature(Feature::AccurateStatus) {
             return Some(condition(AlertKind::HostMaintenance, message));
         }
-        // Older hosts can't decode the `HostMaintenance` alert, so raise `HostLost` instead, after `HostMaintenance`'s
-        // delay.
+        // Older hosts can't decode the `HostMaintenance` alert. Raise `HostLost` instead, but only after the delay
+        // configured for `HostMaintenance`.
         let due_ms = host.lost_ms?.saturating_add(AlertKind::HostMaintenance.rule().after_s * 1000);
         return (now_ms >= due_ms).then(|| condition(AlertKind::HostLost, message));
     }

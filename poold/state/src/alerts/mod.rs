@@ -32,9 +32,9 @@ use types::{HostId, process::MEMORY_DIFFERS};
 /// The urgency of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
-    /// The problem has taken a service down, or soon will.
+    /// The alert's problem has caused an outage, or soon will.
     Critical,
-    /// The alert's problem can wait until working hours.
+    /// The problem is not urgent and can wait until working hours.
     Warning,
 }
 
@@ -60,7 +60,7 @@ pub struct Rule {
     pub after_s: u64,
     /// Description of the problem that the alert reports, for the manual.
     pub meaning: &'static str,
-    /// Recommended action for the operator.
+    /// The action that the operator should take when this alert is raised.
     pub remedy: &'static str,
 }
 
@@ -246,11 +246,12 @@ impl AlertKind {
 const FILLING_PERCENT: u64 = 75;
 const FULL_PERCENT: u64 = 90;
 
-/// Free snapshot slots of a volume at which `snapshots-full` is raised: about two weeks of nightly snapshots.
+/// The `snapshots-full` alert is raised when a volume can take only this many more snapshots: about two weeks of
+/// nightly ones.
 const SNAPSHOTS_LEFT_MAX: usize = 16;
 
-/// Largest tolerated clock skew between hosts. It is far below the skew that keeps a host from joining, since even half
-/// of that would be too much for certificates and logs.
+/// Largest clock skew between hosts that raises no alert. It is far below the limit for joining a pool, since even half
+/// of that limit is too much for certificates and logs.
 pub const CLOCK_MS_MAX: u64 = 10_000;
 
 /// How long the alert for a migration that failed memory verification stays raised.
@@ -259,7 +260,7 @@ const MEMORY_MS: u64 = 24 * 3_600_000;
 /// Maximum number of individual alerts of one kind; further objects share one summary alert.
 const EACH_MAX: usize = 50;
 
-/// The leader's unreplicated knowledge that alert evaluation needs besides the state.
+/// Inputs to alert evaluation that are not in the pool state, and that only the leader knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AlertView {
     /// Current Unix time in milliseconds.
@@ -268,7 +269,7 @@ pub struct AlertView {
     pub voters: Vec<HostId>,
     /// How far the clock of each host is ahead of the leader's, in milliseconds.
     pub clocks_ms: BTreeMap<HostId, i64>,
-    /// Obstacles reported by volume owners.
+    /// The volume owners' reports of what blocks their writes and resyncs.
     pub owners: explain::OwnerReports,
 }
 
@@ -277,16 +278,16 @@ pub struct AlertView {
 pub struct Condition {
     /// The kind of alert that the condition raises.
     pub kind: AlertKind,
-    /// Stable id of the affected object.
+    /// Stable id of the object that has the problem.
     pub subject: String,
-    /// Display name of the affected object.
+    /// Display name of the object that the alert is about.
     pub object: String,
-    /// One-sentence description of the problem.
+    /// One-sentence description of the problem that raises the alert.
     pub message: String,
 }
 
 impl Condition {
-    /// Creates a condition for an object, truncating its texts to the length that the state stores.
+    /// Creates an alert condition, truncating `object` and `message` to the length that the pool state can store.
     pub fn new(
         kind: AlertKind,
         subject: impl ToString,
@@ -304,7 +305,7 @@ impl Condition {
     }
 }
 
-/// Truncates a text to the stored length, so that it compares equal to its stored copy.
+/// Truncates an alert's text to the length that the pool state stores, so that it compares equal to the stored text.
 fn truncated(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
     text
@@ -394,8 +395,8 @@ fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Con
     }
     let in_sync = state.serving_members(volume).count();
     let wanted = volume.replicas_wanted as usize;
-    // Raise no volume alert if a replica's host is down or its disk has failed: that has its own alert, which covers
-    // the volume until the replica is replaced.
+    // Don't alert on too few in-sync replicas while a replica's host is down or its disk has failed. The host or disk
+    // has its own alert, which covers the volume until that replica is replaced.
     let is_covered = volume.replicas.iter().any(|id| state.store(*id).is_some_and(|store| !store.is_up()));
     (in_sync < wanted && !is_covered).then(|| {
         let stall = state.stalled_resync(volume, &view.owners).map(|text| format!("; {text}"));
@@ -404,7 +405,7 @@ fn of_volume(state: &PoolState, volume: &Volume, view: &AlertView) -> Option<Con
     })
 }
 
-/// Warns before a volume reaches its snapshot limit, where a script that never deletes its snapshots would start to
+/// Returns an alert condition if a volume is near its snapshot limit, at which scripts that never delete snapshots
 /// fail.
 fn of_snapshots(volume: &Volume) -> Option<Condition> {
     let count = volume.snapshots.len();
@@ -414,7 +415,8 @@ fn of_snapshots(volume: &Volume) -> Option<Condition> {
     })
 }
 
-/// Warns before lost-found data is deleted: it may be the only copy, and last week's event is easily missed.
+/// Raises an alert for lost-found data that will soon be deleted. The data may be the only copy, and the event that
+/// announced the deletion a week earlier is easily missed.
 fn of_unclaimed(state: &PoolState, data: &UnclaimedData) -> Option<Condition> {
     let ends = data.copies.iter().filter(|copy| copy.announced_ms.is_some() && !copy.leaves);
     let ends: Vec<&UnclaimedCopy> = ends.collect();
@@ -461,7 +463,7 @@ fn of_migrations(state: &PoolState, now_ms: u64) -> impl Iterator<Item = Conditi
         })
 }
 
-/// Keeps the first [`EACH_MAX`] conditions of each kind and replaces the rest with one summary condition.
+/// Keeps the first [`EACH_MAX`] alert conditions of each kind, and replaces the others of that kind with one summary.
 fn cap_per_kind(found: Vec<Condition>) -> Vec<Condition> {
     let mut counts: BTreeMap<AlertKind, usize> = BTreeMap::new();
     let mut kept = Vec::new();
@@ -480,9 +482,9 @@ fn cap_per_kind(found: Vec<Condition>) -> Vec<Condition> {
     kept
 }
 
-/// Returns the changes to the alert table that the leader should propose, given the current conditions and the time
-/// each was first seen. `tells` means that an event command is configured; an ended alert is then kept until the
-/// command has been notified of its end.
+/// Returns the changes to the alert table that the leader should propose. `present` lists the current alert conditions,
+/// each with the time it was first seen. If `tells` is set, an alert program is configured, and an ended alert is kept
+/// until that program has been notified.
 #[must_use]
 pub fn next(
     known: &Table<String, Alert>,
@@ -504,11 +506,11 @@ pub fn next(
             ended_ms: None,
             is_notified: false,
         });
-        // Refresh the alert's text, which can change while it lasts: an emptied disk may now be unmounted, which has
-        // another remedy.
+        // Refresh the alert's text, which can change while the alert is active. For example, a disk that was empty may
+        // now be unmounted, which needs a different remedy.
         alert.object.clone_from(&condition.object);
         alert.message.clone_from(&condition.message);
-        // Reopen the alert if its condition returned before its end was notified.
+        // Reopen the alert if its condition has recurred before the notification of its end was sent.
         alert.ended_ms = None;
         let is_due = now_ms >= alert.since_ms.saturating_add(condition.kind.rule().after_s * 1000);
         if alert.raised_ms.is_none() && is_due {

@@ -13,8 +13,8 @@ fn expression(rule: &Rule) -> String {
     }
 }
 
-/// Returns the Prometheus rule file. The pool applies each alert's delay itself, so only `no-quorum`, which it can't
-/// evaluate, waits in Prometheus.
+/// Returns the Prometheus alerting rules. The pool delays its alerts itself, so the rules fire at once. The exception
+/// is `no-quorum`, which the pool can't evaluate, so Prometheus applies its delay.
 #[must_use]
 pub fn prometheus_rules() -> String {
     let mut text = "# Rules for Prometheus, as `poold config alerts` prints them. Made from the pool's table of alerts.\n\

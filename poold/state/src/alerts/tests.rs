@@ -60,7 +60,7 @@ fn what_does_not_start_is_told_and_so_are_full_disks_and_wrong_clocks() {
         assert_eq!(kinds(&pool, &AlertView::default()).first().copied(), kind, "{percent} %");
     }
     pool.accept(fill(10));
-    // If the leader's clock differs from both other hosts', the alert names the leader.
+    // If the two other hosts agree on the time and the leader's clock differs, the alert must blame the leader.
     let clocks_ms = BTreeMap::from([(hosts[0], 0), (hosts[1], 60_000), (hosts[2], 61_000)]);
     let found = conditions(&pool.state, &AlertView { clocks_ms, ..AlertView::default() });
     assert_eq!(found.len(), 1);
@@ -155,13 +155,13 @@ fn an_alert_is_raised_after_its_time_and_its_end_is_kept_until_it_was_told() {
     let short = || vec![(Condition::new(AlertKind::VolumeShort, 9, "volume data", "2 of 3"), 1_000)];
     let after_ms = AlertKind::VolumeShort.rule().after_s * 1000;
     assert_eq!(apply(&mut known, next(&Table::default(), &short(), 5_000, true)), 1);
-    // An alert condition that has not changed causes no Raft log entry.
+    // An alert condition that has not changed must produce no change, and so no Raft log entry.
     assert!(next(&known, &short(), 900_000, true).is_empty());
     let changes = next(&known, &short(), 1_000 + after_ms, true);
     apply(&mut known, changes);
     let alert = known.values().next().unwrap().clone();
     assert_eq!((alert.since_ms, alert.raised_ms), (1_000, Some(1_000 + after_ms)));
-    // An alert that was never notified is simply removed.
+    // Check that an alert that ends before the alert program was notified of it is removed at once.
     assert_eq!(next(&known, &[], 2_000_000, true).values().next(), Some(&None));
     let key = known.iter().next().unwrap().0.clone();
     known.insert(key, Alert { is_notified: true, ..alert });
@@ -190,7 +190,8 @@ fn an_alert_says_what_is_wrong_now_and_under_which_name() {
         [("disk h1:/b", "it is empty"), ("disk h1:/b", "nothing is mounted"), ("disk h2:/b", long.as_str())]
     {
         let present = found(object, message);
-        // Check the alert's object and message both before and after it is raised.
+        // Check that the alert shows the current object and message, both while it is pending and after it has been
+        // raised.
         for now_ms in [2_000, 900_000] {
             let changes = next(&known, &present, now_ms, true);
             apply(&mut known, changes);

@@ -22,7 +22,8 @@ pub(super) fn is_user_request(entry: &crate::Entry) -> bool {
 /// Builds the audit record of an accepted change, using object names from the state before the change. Returns `None`
 /// for a host's report.
 pub(super) fn record(before: &PoolState, index: u64, entry: &crate::Entry) -> Option<AuditRecord> {
-    // Also audit user changes that a host proposes: only root on that host makes them, e.g. to create an administrator.
+    // Also audit changes to user accounts that a host proposes. They come only from root on that host, e.g. to create
+    // an administrator.
     let is_of_root =
         matches!(entry.command, Command::User(_)) && before.has_feature(Feature::CertificateEnds);
     if !is_user_request(entry) && !is_of_root {

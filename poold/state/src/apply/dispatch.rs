@@ -40,7 +40,8 @@ impl Change<'_> {
 }
 
 impl Command {
-    /// Returns the feature that introduced the command. A test fails if a command that a release lacks has none.
+    /// Returns the feature that the pool must have enabled before it accepts this command. A test checks that every
+    /// command that an older release doesn't know has such a feature.
     #[must_use]
     pub fn feature(&self) -> Feature {
         match self {

@@ -5,8 +5,9 @@
 //! applied to a clone of the state (cheap: see [`Table`](crate::state::Table)), which replaces the state only if the
 //! entry is accepted, so a rejection never leaves a partial change.
 //!
-//! Each subject has a folder, whose `commands` module lists its handlers, features and audit actions: `vm`,
-//! `placement`, `migration`, `volume`, `host`, `network`, `template` and `admin`. These modules serve all subjects:
+//! Each subject has a directory, whose `commands` module lists its handlers, features and audit actions: `vm`,
+//! `placement`, `migration`, `volume`, `host`, `network`, `template` and `admin`. The following modules serve all
+//! subjects:
 //!
 //! - `dispatch` routes each family of commands to its subject.
 //! - `ownership` changes placements and epochs, which always change together.

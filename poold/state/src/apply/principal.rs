@@ -1,4 +1,4 @@
-//! The principal to whom the effects of an entry are attributed.
+//! Determines the principal (user or host) to whom the effects of a Raft log entry are attributed.
 
 use crate::{
     command::{Command, TemplateCommand, VmCommand},

@@ -16,12 +16,12 @@ use crate::{
     state::PoolState,
 };
 
-/// Returns whether an entry's rejection is recorded, which applies to requests by users.
+/// Returns whether the rejection of a log entry is recorded under its request ID. Only requests by users qualify.
 ///
-/// Rejected host reports are not recorded: they carry their epoch and are repeated as long as they are true. Nor are
-/// joins, because a caller with a join token is not authenticated yet and must not evict the records of others; the
-/// token itself records its use. A request that conflicts with a concurrent settings change is retried by the receiving
-/// host under the same ID.
+/// Rejected host reports are not recorded, because they carry their epoch and are resent for as long as they hold.
+/// Rejected joins are not recorded either: a caller with a join token is not authenticated yet and must not evict other
+/// callers' records, and the token already records its own use. A conflict with a concurrent settings change is not
+/// recorded, because the receiving host retries the request under the same ID.
 pub(super) fn is_rejection_recorded(state: &PoolState, entry: &Entry, refusal: &Rejection) -> bool {
     let joins = matches!(
         entry.command,
@@ -34,8 +34,8 @@ pub(super) fn is_rejection_recorded(state: &PoolState, entry: &Entry, refusal: &
 }
 
 impl PoolState {
-    /// Rejects a retry of a rejected request. Returns the current reason, which is usually the original one, or
-    /// `RefusedBefore` if the request would now succeed.
+    /// Rejects a retry of a request that was rejected before. The error is the reason that applies now (usually the
+    /// original one), or `RefusedBefore` if the request would now succeed.
     pub(super) fn refuse_again(&self, index: u64, entry: &Entry) -> Applied {
         if entry.command == Command::Govern(Govern::RefuseRequest) {
             return Ok(Outcome::Done);

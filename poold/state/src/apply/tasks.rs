@@ -1,5 +1,5 @@
-//! Tasks: creation, cancellation, expiry and completion of long-running operations. A VM's running task is its `task`
-//! or the task of its `intent`, so code that clears either must also end the task.
+//! Tasks: creation, cancellation, expiry and completion of long-running operations. A VM refers to its running task
+//! through its `task` field or its migration `intent`, so code that clears either must also end the task.
 
 use super::{Applied, Change, truncate_text};
 use crate::{
@@ -24,13 +24,14 @@ impl Change<'_> {
         self.add_task(kind, Some(vm), format!("vm {vm_name}"), executor, duration_ms)
     }
 
-    /// Creates the task of the current log entry, for an operation that the leader drives.
+    /// Creates a task for an operation that the leader drives, rather than a particular host. The task belongs to the
+    /// Raft entry being applied.
     pub(super) fn create_pool_task(&mut self, kind: TaskKind, object: String, duration_ms: u64) -> TaskId {
         self.add_task(kind, None, object, None, duration_ms)
     }
 
-    /// Creates this entry's task for a volume's dedicated process on `host`. The caller must store its ID in the
-    /// service.
+    /// Creates the task of the current log entry, for an operation by a volume's dedicated process on `host`. The
+    /// caller must store the task's ID in the volume's service record.
     pub(super) fn create_volume_task(
         &mut self,
         kind: TaskKind,
@@ -155,8 +156,8 @@ impl Change<'_> {
             ) => {
                 return Err(Rejection::TaskNotCancellable { task: id });
             }
-            // VMs and replicas that were already relocated stay where they are, and migrations in progress run to
-            // completion.
+            // Cancelling a drain or host removal undoes nothing: relocated VMs and replicas stay where they are, and
+            // running migrations complete.
             (TaskKind::HostDrain { host } | TaskKind::HostRemove { host, .. }, _) => {
                 self.abort_drain(host, HostMaintenance::Active, TaskState::Cancelled)?;
             }

@@ -24,7 +24,7 @@ const SETS_MAX: usize = 200;
 pub struct WorstCase {
     /// The hosts that fail in this scenario.
     pub hosts: Vec<HostId>,
-    /// Number of VMs that need a restart.
+    /// Number of VMs that would have to be restarted if these hosts failed.
     pub restarts: usize,
     /// The VMs that need a restart after these hosts fail, but can't be placed on another host.
     pub unplaced: Vec<VmId>,
@@ -130,7 +130,8 @@ fn simulate_failure(state: &PoolState, voters: &[HostId], hosts: Vec<HostId>) ->
 }
 
 fn advance(draft: &mut PoolState, command: Command) {
-    // Ignore a rejected command: the VM that it would have recovered shows up as down in the failure plan.
+    // Ignore a rejected command: the VM that it would have restarted is then reported as down in the simulated host
+    // failure.
     if let Ok((next, _)) = draft.rehearse(command, 0) {
         *draft = next;
     }

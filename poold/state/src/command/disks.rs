@@ -30,7 +30,7 @@ pub enum DiskCommand {
     /// Relocates a disk's replicas and then removes the disk from the pool. Returns `Outcome::Task`.
     RemoveDisk {
         disk: StoreId,
-        /// Whether volumes may end up with fewer replicas.
+        /// Whether the disk may be removed even if that leaves volumes with fewer replicas.
         copies: Copies,
     },
     /// Puts a disk that was drained, or is being drained, back into service. Returns `Outcome::Disk`.

@@ -46,7 +46,7 @@ pub enum Govern {
         secret_hash: [u8; 32],
         /// Lifetime of the token in milliseconds, counted from the entry's timestamp.
         ttl_ms: u64,
-        /// Whether the token is barred from calls that grant lasting access.
+        /// Whether the access token is barred from API calls that would grant access beyond its own lifetime.
         #[serde(default, skip_serializing_if = "is_default")]
         restricted: bool,
     },
@@ -57,12 +57,12 @@ pub enum Govern {
         host: HostId,
         /// BLAKE3 hash of the token's secret.
         secret_hash: [u8; 32],
-        /// Lifetime of the token in milliseconds, counted from the entry's timestamp.
+        /// Lifetime of the token in milliseconds, counted from the timestamp of this command's log entry.
         ttl_ms: u64,
     },
     /// Redeems a key token and replaces a host's key. Idempotent for the same key. Returns `Outcome::Host`.
     ReplaceHostKey {
-        /// The host whose key is replaced; must be the host that the token was created for.
+        /// The host whose key is replaced. It must be the host for which the key token was created.
         host: HostId,
         /// BLAKE3 hash of the token's secret.
         secret_hash: [u8; 32],
@@ -80,7 +80,7 @@ pub enum Govern {
         /// Expiry of the certificate, in Unix milliseconds.
         ends_ms: u64,
     },
-    /// Revokes an access token, if it still exists, and all access that was granted through it.
+    /// Revokes an access token, if it still exists, and undoes every grant of access that was made using that token.
     RevokeWithGrants { token: TokenId },
     /// Records that the entry's principal downloads a backup of the pool.
     #[serde(rename = "NoteBackup")]

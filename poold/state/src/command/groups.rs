@@ -55,7 +55,7 @@ pub struct ChangeGroup {
     pub add_vms: Vec<VmId>,
     /// VMs to remove from the group.
     pub remove_vms: Vec<VmId>,
-    /// Hosts to add to the group.
+    /// Hosts to add to the placement group's host list.
     pub add_hosts: Vec<HostId>,
     /// Hosts to remove from the group.
     pub remove_hosts: Vec<HostId>,

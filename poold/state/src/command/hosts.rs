@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{ByteCount, HostCpu, HostId, Incarnation};
 
-/// A change to a host, or a host's report about itself.
+/// A command that changes a host, or by which a host reports on itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum HostCommand {
     /// Redeems a join token and adds the host to the pool. Idempotent for the same key. Returns `Outcome::Host`.
@@ -22,13 +22,13 @@ pub enum HostCommand {
     /// Removes a host from the pool immediately.
     RemoveHost {
         host: HostId,
-        /// Whether the host's VMs may be abandoned, which requires the host to be down.
+        /// Whether the removal may abandon the VMs placed on the host, which is allowed only if the host is down.
         mode: RemoveMode,
     },
     /// Relocates a host's VMs and replicas and then removes the host from the pool. Returns `Outcome::Task`.
     RetireHost {
         host: HostId,
-        /// Whether volumes may end up with fewer replicas.
+        /// Whether the host's removal may leave volumes with fewer replicas.
         copies: Copies,
     },
     /// Reports the space usage of a host's block store.
@@ -68,8 +68,8 @@ pub enum HostCommand {
     RestoreHost { host: HostId },
     /// Records an operator's confirmation that a host that is down is powered off.
     ConfirmDead { host: HostId },
-    /// Records, for the next leader, that a host has stopped renewing its lease. The host gets no new lease until
-    /// `HostResponded` clears the record.
+    /// Records that a host has stopped renewing its lease, so that a new leader knows since when. The host gets no new
+    /// lease until `HostResponded` clears the record.
     HostSilent {
         host: HostId,
         /// Time since the host was last granted a lease.
@@ -81,10 +81,10 @@ pub enum HostCommand {
     /// Reports that a host's daemon has started.
     CountStart {
         host: HostId,
-        /// The daemon's start counter, beginning at 1.
+        /// Number of times the host's daemon has started, including this start.
         start: u64,
-        /// A random number chosen by the starting daemon, which distinguishes two copies of a data directory that
-        /// report the same start. 0 if not reported.
+        /// A random number that the daemon picks at startup; 0 if not reported. It tells apart two daemons that run
+        /// from copies of one data directory and so report the same start counter.
         #[serde(default, skip_serializing_if = "is_default")]
         attempt: u64,
     },
@@ -126,7 +126,7 @@ pub struct JoinHost {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateHost {
     pub host: HostId,
-    /// Incarnation of the host's block store.
+    /// Incarnation of the host's block store, which rises each time the store is opened.
     pub incarnation: Incarnation,
     /// Certificate fingerprint of the host's block store server.
     pub replica_fingerprint: CertificateFingerprint,
@@ -134,7 +134,7 @@ pub struct UpdateHost {
     pub boot_id: String,
     /// The host's address as `IP:PORT`.
     pub address: String,
-    /// Host memory available to VMs. A value below the current reservations is raised to match them.
+    /// Host memory available to VMs. A value below what the host's VMs already reserve is raised to that amount.
     pub vm_memory: ByteCount,
 }
 
@@ -143,6 +143,7 @@ pub struct UpdateHost {
 pub enum RemoveMode {
     /// The removal is rejected if the host still has VMs.
     Drained,
-    /// The operator confirms that the host is dead. Its VMs are marked as failed and can be started elsewhere.
+    /// The operator confirms that the host is dead, so it is removed despite its VMs. They are marked as failed and can
+    /// be started elsewhere.
     ConfirmDead,
 }

@@ -7,7 +7,7 @@ use types::{ByteCount, HostId, ImageId};
 /// A command that registers, replicates or deletes a boot image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ImageCommand {
-    /// Registers an imported file as an image. Returns `Outcome::Image`.
+    /// Registers an imported file as a boot image. Returns `Outcome::Image`.
     CreateImage {
         name: String,
         /// BLAKE3 hash of the image file.

@@ -1,4 +1,4 @@
-//! Reports for the replica inventory, which follows a pool recovery.
+//! Commands with which block stores report their replicas after a pool recovery.
 
 use crate::state::{CopyCondition, Position};
 use serde::{Deserialize, Serialize};
@@ -9,9 +9,10 @@ use types::{ByteCount, Epoch, Incarnation, StoreId, VolumeId};
 #[serde(rename = "ReportCopies")]
 pub struct ReportInventory {
     pub store: StoreId,
-    /// The store's current incarnation.
+    /// The reporting store's current incarnation, which identifies its host's boot and its log.
     pub incarnation: Incarnation,
-    /// A batch of the store's replicas; a log entry may be too small for all of them.
+    /// The next batch of the store's replicas. They are reported in batches because they may not all fit into one Raft
+    /// entry.
     pub copies: Vec<ReportedReplica>,
     /// Whether this is the last batch of replicas that the store reports.
     pub is_last: bool,

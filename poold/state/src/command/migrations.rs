@@ -25,10 +25,10 @@ pub enum MigrationCommand {
     /// Reports that the target's VM process is listening for the migration.
     MigrationPrepared {
         migration: MigrationId,
-        /// The target's address and certificate.
+        /// Address and certificate of the VM process that listens on the migration target.
         endpoint: TargetEndpoint,
     },
-    /// Reports that the source has started copying memory.
+    /// Reports that the migration's source has started the pre-copy of guest memory.
     MigrationCopying { migration: MigrationId },
     /// Reports that the source has paused the vCPUs. Optional; used only for display.
     MigrationPaused { migration: MigrationId },
@@ -38,12 +38,12 @@ pub enum MigrationCommand {
         /// The last sequence number that the source wrote to each of the VM's disks.
         last_sequences: Vec<LastSequence>,
     },
-    /// Returns a VM to the source of a committed migration whose target died before the VM ran there.
+    /// Gives a VM back to its source host when the migration has committed but the target died before running the VM.
     MigrationReclaim { migration: MigrationId },
     /// Aborts a migration that has not committed.
     MigrationAbort {
         migration: MigrationId,
-        /// The reason for the abort, shown to the operator.
+        /// The reason why the migration is aborted, shown to the operator.
         reason: String,
     },
     /// Completes a migration whose VM is running on the target.
@@ -62,7 +62,7 @@ pub enum MigrationCommand {
     QueueMigration {
         vm: VmId,
         target: HostId,
-        /// The kind of task that the migration serves.
+        /// The reason for the migration, such as a host drain or a rebalance.
         cause: MigrationCause,
     },
 }

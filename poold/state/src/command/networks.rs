@@ -27,10 +27,11 @@ pub enum NetworkCommand {
     /// addresses.
     AddressInUse {
         vm: VmId,
-        /// The epoch of the VM's placement.
+        /// The epoch at which the VM is about to boot.
         epoch: Epoch,
         network: NetworkId,
-        /// The machines outside the pool that the host found on the network, including those that use other addresses.
+        /// All machines outside the pool that the host found on the network, whether or not they use the VM's
+        /// addresses.
         found: Vec<Neighbour>,
     },
 }
@@ -55,7 +56,7 @@ pub struct SetNetwork {
     pub network: NetworkId,
     /// The network's new name.
     pub name: Option<String>,
-    /// The network's new link (bridge or VLAN).
+    /// The bridge or VLAN to which the network is to be attached from now on.
     pub link: Option<NetworkLink>,
     /// The subnet from which the pool allocates addresses.
     pub subnet: Option<NewSubnet>,
@@ -63,7 +64,7 @@ pub struct SetNetwork {
     pub gateway: Option<NewGateway>,
     /// The DNS servers announced to guests.
     pub dns: Option<Vec<Ipv4Addr>>,
-    /// The address range for new NICs.
+    /// The range from which new NICs are assigned their IP addresses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub range: Option<NewRange>,
     /// Address ranges that are never allocated to VMs.
@@ -79,7 +80,7 @@ pub struct SetNetwork {
 }
 
 impl SetNetwork {
-    /// Returns an empty change for `network`.
+    /// Returns a `SetNetwork` command for `network` that changes no setting.
     #[must_use]
     pub fn of(network: NetworkId) -> Self {
         Self {
@@ -100,16 +101,16 @@ impl SetNetwork {
 /// A network's new address range for NICs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewRange {
-    /// Allocate addresses from this part of the subnet.
+    /// Allocate NIC addresses from the given range within the subnet.
     Of(Ipv4Range),
-    /// Allocate addresses from the whole subnet.
+    /// Allocate NIC addresses from the network's whole subnet.
     Whole,
 }
 
 /// A network's new subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewSubnet {
-    /// The pool allocates addresses from this subnet.
+    /// The pool allocates the guests' IP addresses from this subnet.
     Of(Ipv4Subnet),
     /// The pool allocates no addresses; the network has its own DHCP server.
     Nothing,
@@ -118,9 +119,9 @@ pub enum NewSubnet {
 /// A network's new default gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewGateway {
-    /// Announce this gateway address to guests.
+    /// Announce this address to guests as their default gateway.
     At(Ipv4Addr),
-    /// Announce no gateway to guests.
+    /// Guests are not given a default gateway.
     Nothing,
 }
 

@@ -5,7 +5,7 @@ use crate::timing::Timing;
 use serde::{Deserialize, Serialize};
 use types::{TaskId, TokenId};
 
-/// A change to the pool as a whole, its join tokens or its tasks.
+/// A command that changes the pool as a whole, its join tokens or its tasks.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PoolCommand {
     /// Creates the pool. Accepted only once.
@@ -45,7 +45,7 @@ pub enum PoolCommand {
     },
 }
 
-/// Content of [`PoolCommand::InitPool`].
+/// The settings and first host with which [`PoolCommand::InitPool`] creates a new pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitPool {
     /// Random id of the pool.
@@ -55,7 +55,7 @@ pub struct InitPool {
     pub timing: Timing,
     /// Certificate of the pool's CA.
     pub ca_cert_pem: String,
-    /// Private key of the pool's CA.
+    /// Private key of the pool's certificate authority, in PEM format.
     pub ca_key_pem: String,
     /// The pool's initial feature level, which all daemons must support.
     pub feature_level: u32,

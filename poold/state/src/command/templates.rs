@@ -25,7 +25,7 @@ pub enum TemplateCommand {
     /// Creates a VM from a template. Returns `Outcome::Task`.
     CreateFromTemplate {
         template: TemplateId,
-        /// The template's version number.
+        /// The template version from which to create the VM.
         version: u32,
         /// Name and settings of the new VM.
         vm: Box<NewVm>,
@@ -47,7 +47,7 @@ pub enum TemplateCommand {
         /// Whether the pool updates the template automatically.
         updates: Updates,
     },
-    /// Reports the leader's progress with a template update that is due.
+    /// Records a step of a scheduled template update, which the leader carries out.
     UpdateTemplate { template: TemplateId, step: UpdateStep },
     /// Copies a template version to more hosts. Proposed by the leader. Returns `Outcome::Task`.
     CopyTemplate {
@@ -77,13 +77,13 @@ pub enum Updates {
 /// A step of an automatic template update, which the leader performs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpdateStep {
-    /// The leader has started to check for a newer image.
+    /// The leader has started to check whether the distributor has published a newer image for the template.
     Begun,
     /// The template's newest version matches the distributor's current image.
     Current,
-    /// The image could not be fetched.
+    /// The template's update failed, because the distributor's image could not be fetched.
     Failed {
-        /// The reason for the failure, including the download address.
+        /// Why the image could not be fetched, including the download address.
         problem: String,
     },
 }

@@ -26,15 +26,16 @@ pub enum UnclaimedCommand {
         volume: VolumeId,
         store: StoreId,
     },
-    /// Asks a store to free a volume's lost-found data.
+    /// Asks a store to delete a volume's lost-found data: replica data that the pool state does not account for.
     DeleteUnclaimed {
         /// ID of the volume that the data belonged to.
         volume: VolumeId,
         store: StoreId,
     },
-    /// Announces the deletion of lost-found data or starts it, whichever is due. Proposed by the leader.
+    /// Advances the expiry of lost-found data: announces its deletion or starts deleting it, whichever is due. Proposed
+    /// by the leader.
     ExpireUnclaimed {
-        /// ID of the volume that the data belonged to.
+        /// ID of the volume to which the lost-found data belonged.
         volume: VolumeId,
         store: StoreId,
     },
@@ -44,12 +45,11 @@ pub enum UnclaimedCommand {
     /// suspended VM's memory.
     ReportSnapshots {
         volume: VolumeId,
-        /// The volume's epoch in the pool state revision that the host compared the replica with (`seen`).
+        /// The volume's epoch as of pool state revision `seen`.
         epoch: Epoch,
-        /// The version of the volume's in-sync set in the pool state revision that the host compared the replica with
-        /// (`seen`).
+        /// The version of the volume's in-sync set as of pool state revision `seen`.
         isr_version: IsrVersion,
-        /// The replica's contents, which the host read after it had applied pool state revision `seen`.
+        /// The replica's contents, as its host read them after applying revision `seen` of the pool state.
         contents: CopyContents,
         /// The revision of the pool state that the host compared the replica with.
         seen: u64,
@@ -61,13 +61,13 @@ pub enum UnclaimedCommand {
 pub struct RestoreVolume {
     /// The replica from which the volume is restored.
     pub copy: ChosenCopy,
-    /// Name of the volume.
+    /// Name to give the restored volume.
     pub name: String,
     /// Size of the restored volume.
     pub size: ByteCount,
     /// Replica count; `None` means the pool's default.
     pub replicas: Option<u32>,
-    /// Stores with partial replicas whose missing data the operator accepts as lost.
+    /// Stores with only a partial replica of the volume. The operator accepts that the data missing from them is lost.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up: Vec<StoreId>,
 }
@@ -77,10 +77,10 @@ pub struct RestoreVolume {
 pub struct RecoverVolume {
     /// The replica from which the volume is recovered.
     pub copy: ChosenCopy,
-    /// Version of the in-sync set that the operator was shown.
+    /// Version of the volume's in-sync set at the time when the operator was shown the replicas to choose from.
     pub isr_version: IsrVersion,
-    /// Stores whose data the operator accepts as lost: unreachable ones that may have a newer replica, and the chosen
-    /// replica's own store if that replica is partial.
+    /// Stores whose data the operator accepts as lost. These are the unreachable stores that may hold a newer replica
+    /// and, if the chosen replica is partial, its own store.
     pub given_up: Vec<StoreId>,
 }
 
@@ -89,7 +89,7 @@ pub struct RecoverVolume {
 pub struct ChosenCopy {
     pub volume: VolumeId,
     pub store: StoreId,
-    /// Incarnation of the store when the replica was inspected.
+    /// Incarnation of `store` at the time its host inspected the replica.
     pub incarnation: Incarnation,
     /// The highest epoch that any store has promised for the volume.
     pub promised: Epoch,

@@ -24,7 +24,7 @@ pub enum UserCommand {
     },
     /// Deletes a user.
     DeleteUser { name: String },
-    /// Reports a user certificate that expires later than any known one.
+    /// Records the expiry of a user's certificate that is valid for longer than any recorded for that user.
     UserCertificate {
         name: String,
         /// Expiry of the certificate, in Unix milliseconds.
@@ -35,7 +35,7 @@ pub enum UserCommand {
         name: String,
         /// The password hash as `$argon2id$…`; `None` disables password login.
         hash: Option<Secret<String>>,
-        /// The session in which the password was changed, which stays open.
+        /// The login session that requested the change, if any. It is the only one that stays open.
         keep: Option<TokenId>,
     },
     /// Enables or disables TOTP as a second factor for a user's logins.

@@ -15,9 +15,8 @@ pub enum VmCommand {
     CreateVm(Box<CreateVm>),
     /// Clones a VM, with linked or full clones of its disks. Returns `Outcome::Task`.
     CloneVm {
-        /// The VM to clone.
         vm: VmId,
-        /// Name of the clone.
+        /// Name of the new VM.
         name: String,
         /// Whether the disks are linked or full clones.
         disks: DiskCloning,
@@ -60,16 +59,16 @@ pub enum VmCommand {
     /// Reports that a VM's process has ended and must not be restarted automatically.
     VmStopped {
         vm: VmId,
-        /// The epoch of the VM's process.
+        /// The VM epoch at which the ended process ran.
         epoch: Epoch,
         reason: StopReason,
     },
     /// Reports that a VM can't be started.
     VmFailed {
         vm: VmId,
-        /// The epoch of the VM's process.
+        /// Placement epoch of the VM process that failed to start.
         epoch: Epoch,
-        /// The reason for the failure, shown to the operator.
+        /// The reason why the VM can't be started, shown to the operator.
         problem: String,
     },
     /// Reports that a VM's process has ended, and restarts the VM on the same host at the next epoch.
@@ -83,7 +82,7 @@ pub enum VmCommand {
     /// HA recovery: restarts a VM whose host is down on another host, at the next epoch.
     RecoverVm {
         vm: VmId,
-        /// The VM's epoch on the host that is down.
+        /// The epoch at which the VM ran on the host that is down.
         expect_epoch: Epoch,
         /// The host on which the VM is restarted.
         host: HostId,
@@ -105,14 +104,13 @@ pub enum VmCommand {
     /// Reports that a guest has read its cloud-init seed disk.
     VmSeedRead {
         vm: VmId,
-        /// The epoch of the VM's placement.
+        /// The VM's epoch, which identifies the placement that this report is about.
         epoch: Epoch,
     },
     /// Requests a snapshot of all disks of a VM at one instant. Returns `Outcome::Task`; the snapshot has the same
     /// numeric ID as the task.
     SnapshotVm {
         vm: VmId,
-        /// Name of the snapshot.
         name: String,
         /// Whether to freeze the guest's file systems for the snapshot, if the VM's settings allow it.
         freeze: bool,
@@ -149,7 +147,8 @@ pub enum VmCommand {
     /// `Outcome::Task`.
     #[serde(rename = "StartVmInTurn")]
     StartVmInOrder { vm: VmId },
-    /// Shuts a VM down cleanly, after its successors in its start order group. Returns `Outcome::Task`.
+    /// Shuts a VM down cleanly, once the VMs that follow it in its start-order group have stopped. Returns
+    /// `Outcome::Task`.
     #[serde(rename = "StopVmInTurn")]
     StopVmInOrder { vm: VmId },
     /// Reports that a VM's guest agent is responding.
@@ -195,7 +194,7 @@ pub enum VmCommand {
     /// Starts the hot-plug of a configured NIC.
     PlugVmNic {
         vm: VmId,
-        /// The epoch of the VM's placement.
+        /// The VM's epoch, which identifies the placement that this command applies to.
         epoch: Epoch,
         /// MAC address of the NIC.
         mac: MacAddress,
@@ -211,7 +210,7 @@ pub enum VmCommand {
     /// Reports a guest's memory size after a requested memory hot-plug or hot-unplug.
     VmMemory {
         vm: VmId,
-        /// The epoch of the VM's placement.
+        /// Placement epoch of the VM process that reports the memory size.
         epoch: Epoch,
         /// The guest's total memory.
         memory: ByteCount,
@@ -232,9 +231,9 @@ pub enum VmCommand {
     /// Clones a VM or a VM snapshot and gives the clone different cloud-init settings. Returns `Outcome::Task`.
     CloneVmWithSeed {
         source: CloneSource,
-        /// Name of the clone.
+        /// Name of the new VM.
         name: String,
-        /// Whether the disks are linked or full clones.
+        /// Whether the clone's disks are linked or full clones of the source's.
         disks: DiskCloning,
         /// The clone's cloud-init settings that differ from the source VM's.
         seed: Box<SeedChange>,
@@ -245,23 +244,23 @@ pub enum VmCommand {
         vm: VmId,
         /// The guest user and the SSH keys installed for that user.
         keys: UserKeys,
-        /// Whether the guest agent has removed the user's other keys.
+        /// Whether `keys` replaced the guest user's previous SSH keys, rather than being added to them.
         replace: bool,
     },
     /// Deletes a stopped VM and the disks that were created with it. Returns `Outcome::Vm`.
     DeleteVmWithDisks { vm: VmId },
 }
 
-/// The source of a VM clone.
+/// The VM or snapshot that a new VM is cloned from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloneSource {
-    /// The current state of a VM.
+    /// Clone a VM as it is now, rather than from an existing snapshot.
     Vm(VmId),
     /// A snapshot of a VM.
     Snapshot(VmSnapshotId),
 }
 
-/// A volume that a host's daemon has filled in an import.
+/// A volume into which a host's daemon has imported a disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedDisk {
     pub volume: VolumeId,
@@ -273,7 +272,7 @@ pub struct ImportedDisk {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmMemoryMoved {
     pub vm: VmId,
-    /// The epoch of the VM's placement.
+    /// Placement epoch of the VM process that reports the step.
     pub epoch: Epoch,
     /// The volume that holds the VM's saved memory.
     pub volume: VolumeId,
@@ -283,27 +282,27 @@ pub struct VmMemoryMoved {
 /// Progress of a VM's process in saving or loading guest memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemoryStep {
-    /// All memory is durable and the guest is paused, waiting for the pool to commit the suspend.
+    /// The guest's memory is durably saved, and the guest stays paused until the pool commits the suspend.
     Saved {
-        /// The last write to each of the VM's disks.
+        /// Sequence number of the last write to each of the VM's disks.
         disks: Vec<StoredDisk>,
     },
     /// Saving the VM's memory failed, and the guest keeps running.
     NotSaved { problem: String },
-    /// The VM's state is restored. The guest stays paused until this report is committed, which marks the saved memory
-    /// as used.
+    /// The suspended VM's state is loaded. The guest stays paused until the pool commits this step, which marks the
+    /// saved memory as used.
     Loaded,
     /// All saved memory has been read, so its volume is no longer needed.
     Read,
 }
 
-/// Content of [`VmCommand::VmSnapshotTaken`].
+/// A host's report on the disk snapshots that it took for a VM snapshot; see [`VmCommand::VmSnapshotTaken`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSnapshotTaken {
     pub snapshot: VmSnapshotId,
     /// The epoch of the VM's placement.
     pub epoch: Epoch,
-    /// The position of each disk's snapshot; empty if the snapshots failed.
+    /// The write position at which each disk's snapshot was taken; empty if the snapshots failed.
     pub disks: Vec<TakenDisk>,
     /// Whether the guest's file systems were frozen during the snapshot.
     pub was_frozen: bool,
@@ -323,7 +322,7 @@ pub struct TakenDisk {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateVm {
     pub name: String,
-    /// The VM's settings. NIC addresses are newly allocated.
+    /// The new VM's settings. Its NICs are given newly allocated addresses.
     pub spec: VmSpec,
 }
 
@@ -333,7 +332,7 @@ pub struct SetVm {
     pub vm: VmId,
     /// The VM's new name; `None` leaves it unchanged.
     pub name: Option<String>,
-    /// The settings that the change is based on. The command is rejected if the VM's settings have changed since.
+    /// The VM settings from which `to` was derived. The command is rejected if the VM's current settings differ.
     pub from: VmSpec,
     /// The VM's complete new settings. Existing NICs keep their addresses.
     pub to: VmSpec,
@@ -349,7 +348,7 @@ pub enum StopReason {
     Requested,
     /// The guest powered off.
     Poweroff,
-    /// The guest crashed.
+    /// The VM stopped because its guest crashed.
     Crash,
     /// The VM's process died.
     ProcessDied,

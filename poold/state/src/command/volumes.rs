@@ -53,7 +53,7 @@ pub enum VolumeCommand {
     /// Reports that a volume's dedicated process has opened the volume.
     VolumeServing {
         volume: VolumeId,
-        /// The epoch of the volume's process.
+        /// The volume epoch at which the reporting process opened the volume.
         epoch: Epoch,
         /// The NBD URI; empty if the process only does background work for the pool.
         uri: String,
@@ -61,7 +61,7 @@ pub enum VolumeCommand {
     /// Reports that a volume's dedicated process has ended.
     VolumeServiceEnded {
         volume: VolumeId,
-        /// The epoch of the volume's process.
+        /// The volume epoch at which the ended process ran.
         epoch: Epoch,
         end: ServiceEnd,
     },
@@ -89,7 +89,7 @@ pub enum VolumeCommand {
     #[serde(rename = "EndLoan")]
     EndTransferSession {
         volume: VolumeId,
-        /// Key of the transfer session.
+        /// Key that identifies the transfer session to end.
         key: TransferKey,
         end: TransferEnd,
     },
@@ -103,7 +103,7 @@ pub enum VolumeCommand {
     /// has the same numeric ID as the task.
     CloneVolume {
         snapshot: SnapshotId,
-        /// Name of the new volume.
+        /// Name of the volume that the clone operation creates.
         name: String,
     },
     /// Creates a volume as a full copy of a snapshot. If the copying host fails, another one starts over. Returns
@@ -127,7 +127,7 @@ pub enum VolumeCommand {
     /// Reports that a volume's owner has ended a scrub.
     VolumeScrubbed {
         volume: VolumeId,
-        /// The epoch of the volume's owner.
+        /// Epoch of the volume owner that ran the scrub.
         epoch: Epoch,
         /// The task that tracks the scrub.
         task: TaskId,
@@ -138,7 +138,7 @@ pub enum VolumeCommand {
     /// clone.
     VolumeWorkDone {
         volume: VolumeId,
-        /// The epoch of the volume's owner.
+        /// Epoch of the volume owner that completed the operation.
         epoch: Epoch,
         /// The volume operation that the owner has completed.
         work: VolumeWork,
@@ -157,10 +157,11 @@ pub enum VolumeCommand {
     /// Places a new replica on a store. Proposed by the leader. Returns `Outcome::Volume`.
     PlaceReplica {
         volume: VolumeId,
-        /// The store that receives the replica.
+        /// The store on which the new replica is placed.
         #[serde(rename = "host")]
         store: StoreId,
-        /// The store of the permanently lost replica that is replaced; `None` adds a missing replica.
+        /// The store of the permanently lost replica that the new one replaces, or `None` if the volume simply has too
+        /// few replicas.
         replaces: Option<StoreId>,
     },
     /// Drops a surplus replica. Proposed by the leader. Returns `Outcome::Volume`.
@@ -175,7 +176,8 @@ pub enum VolumeCommand {
         /// The host that is to run the process that opens the volume.
         host: HostId,
     },
-    /// Closes a volume whose background work is done. Proposed by the leader. Returns `Outcome::Volume`.
+    /// Closes a volume that `WorkOnVolume` opened, once its background work is done. Proposed by the leader. Returns
+    /// `Outcome::Volume`.
     FinishVolumeWork { volume: VolumeId },
     /// Changes a volume's settings, even while it is in use. Returns `Outcome::Volume`.
     SetVolume(SetVolume),
@@ -185,8 +187,8 @@ pub enum VolumeCommand {
     /// Reports a store's replicas to the replica inventory after a pool recovery.
     #[serde(rename = "ReportCopies")]
     ReportInventory(ReportInventory),
-    /// Stops waiting for the inventory report of a store that has been down for too long. Volumes that list the store
-    /// still wait. Proposed by the leader.
+    /// Stops waiting for the inventory report of a store that has been down for too long, except for volumes that have
+    /// a replica on it. Proposed by the leader.
     #[serde(rename = "GiveReportUp")]
     SkipInventoryReport { store: StoreId },
     /// Raises all volumes to the default replica count, except those whose count an operator chose. Returns
@@ -210,7 +212,7 @@ pub struct SetVolume {
     pub bytes_per_s: Option<u64>,
 }
 
-/// Content of [`VolumeCommand::RecordDamage`].
+/// Arguments of [`VolumeCommand::RecordDamage`]: an owner's report of a volume's unreadable blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDamage {
     pub volume: VolumeId,
@@ -218,9 +220,10 @@ pub struct RecordDamage {
     pub epoch: Epoch,
     /// The result of the owner's check for unreadable blocks.
     pub findings: DamageFindings,
-    /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) before the owner checked for unreadable blocks.
+    /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) at the time its owner started checking for
+    /// unreadable blocks.
     pub stamp: u64,
-    /// The scrub that this owner has just completed, if any.
+    /// The task of the scrub that the volume's owner has just completed, if any.
     pub scrub: Option<TaskId>,
 }
 
@@ -233,7 +236,7 @@ pub enum ScrubEnd {
     Failed { problem: String },
 }
 
-/// The result of a transfer session.
+/// How the import or export of a volume's data ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "LoanEnd")]
 pub enum TransferEnd {
@@ -248,27 +251,27 @@ pub enum TransferEnd {
 pub enum ServiceEnd {
     /// The process closed the volume cleanly.
     Closed,
-    /// The process was killed, or its host lost power.
+    /// The volume's process was killed, or its host lost power.
     Died {
-        /// Available details about the process's death.
+        /// Whatever is known about why the process died.
         problem: String,
     },
-    /// The process reported that it can't serve the volume.
+    /// The volume process reported that it can't serve its volume.
     Failed { problem: String },
 }
 
-/// A change of an in-sync set, made against the epoch and version that the proposer saw.
+/// A proposed change of a volume's in-sync set, valid only for the epoch and in-sync set version that the proposer saw.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrChange {
     pub volume: VolumeId,
-    /// The volume's epoch as the proposer saw it.
+    /// The volume epoch on which the proposed change is based.
     pub epoch: Epoch,
     /// The version of the in-sync set that the proposer saw.
     pub isr_version: IsrVersion,
     /// The store that leaves or enters the in-sync set.
     #[serde(rename = "host")]
     pub store: StoreId,
-    /// The store's incarnation that leaves or enters the in-sync set.
+    /// Incarnation of the store that leaves or enters the in-sync set.
     pub incarnation: Incarnation,
 }
 

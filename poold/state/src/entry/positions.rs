@@ -19,7 +19,7 @@ const UNNAMED: &str = "";
 /// Type descriptions by type name, in the format of the serde-reflection crate.
 pub type Registry = BTreeMap<String, ContainerFormat>;
 
-/// Description of a value's wire format.
+/// The serialised layout of a value, as described by serde-reflection.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Format {
@@ -47,7 +47,7 @@ pub enum Format {
     },
 }
 
-/// Description of a named type's wire format.
+/// The serialised layout of a named struct or enum.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ContainerFormat {
@@ -83,7 +83,7 @@ impl<T> TryFrom<BTreeMap<String, T>> for Named<T> {
     }
 }
 
-/// Serialises a named value positionally, according to `format`.
+/// Adapter that serialises a value with named fields in the positional encoding that `format` describes.
 #[derive(Clone, Copy)]
 pub struct PositionalValue<'a> {
     pub registry: &'a Registry,
@@ -91,7 +91,7 @@ pub struct PositionalValue<'a> {
     pub value: &'a Value,
 }
 
-/// Deserialises a positional value into a named one, according to `format`.
+/// Deserialises a value whose fields are identified by position into one with field names, taken from `format`.
 #[derive(Clone, Copy)]
 pub struct PositionalReader<'a> {
     pub registry: &'a Registry,
@@ -127,8 +127,8 @@ fn container<'a>(registry: &'a Registry, name: &str) -> Result<&'a ContainerForm
     registry.get(name).ok_or_else(|| format!("{name} is not described"))
 }
 
-/// Returns the fields of a named value in the order of the description. Fails if the value lacks a described field or
-/// has an undescribed one.
+/// Returns the field values of a struct that is encoded by name, in the order of the format description `fields`. Fails
+/// if the struct lacks one of those fields or has any other.
 fn ordered<'v>(fields: &[Named<Format>], value: &'v Value) -> Result<Vec<&'v Value>, String> {
     let map = value.as_map().ok_or("a struct without names")?;
     if let Some((name, _)) =

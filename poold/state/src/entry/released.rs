@@ -98,7 +98,7 @@ const MOVED: [(&str, &[&str]); 9] = [
     ("User", &["CreateUser", "SetUserRole", "RotateUser", "DeleteUser"]),
 ];
 
-/// Name of the only command whose payload had a different structure at feature level 4.
+/// Name of the only command whose payload layout has changed since feature level 4.
 const CREATE_VM: &str = "CreateVm";
 
 /// Converts a `CreateVm` payload to the level 4 layout: all settings, including defaults, next to the name, and NICs as
@@ -154,7 +154,7 @@ struct CommandSchema {
 }
 
 impl CommandSchema {
-    /// Returns whether a command was a top-level variant at feature level 4.
+    /// Returns whether the named command was a direct variant of `Command` at feature level 4.
     fn was_top_level(&self, name: &str) -> bool {
         match self.registry.get("Command") {
             Some(ContainerFormat::Enum(variants)) => variants.values().any(|variant| variant.name == name),
@@ -173,7 +173,7 @@ impl Level4Command {
     pub fn of(command: &Command) -> Result<Self, String> {
         let bytes = named_bytes(command)?;
         let value = rmpv::decode::read_value(&mut bytes.as_slice()).map_err(|error| error.to_string())?;
-        // A serialised command is `{family: command}`, where `command` is a name or `{name: content}`.
+        // A serialised command is the map `{family: variant}`, where `variant` is either a name or `{name: content}`.
         let Value::Map(family) = &value else { return Err("a command without a family".to_owned()) };
         let [(_, inner)] = family.as_slice() else { return Err("a command without a family".to_owned()) };
         let (name, content) = variant_of(inner).ok_or("a family without a command")?;

@@ -75,7 +75,7 @@ fn refusals_are_sent_as_released_hosts_read_them() {
     }
 }
 
-/// Checks that `words` are the first variants of their enum, in this order.
+/// Checks that the enum values in `words` serialise as variant indices 0, 1, 2 and so on.
 fn come_first<T: Serialize + std::fmt::Debug>(words: &[T]) {
     for (place, word) in (0_u8..).zip(words) {
         assert_eq!(postcard::to_stdvec(word).unwrap(), [place], "{word:?}");
@@ -139,7 +139,7 @@ fn words_of_refusals_stay_where_hosts_of_level_4_look_for_them() {
     come_first(&[CpuProfile::HostCommon, CpuProfile::Level2, CpuProfile::Level3, CpuProfile::Host]);
 }
 
-/// Returns one sample of each command in a family.
+/// Returns one sample value of each variant of the command enum `T`.
 fn samples<T: DeserializeOwned + Into<Command>>() -> impl Iterator<Item = Command> {
     let config = TracerConfig::default().is_human_readable(false);
     let traced =
@@ -147,13 +147,13 @@ fn samples<T: DeserializeOwned + Into<Command>>() -> impl Iterator<Item = Comman
     traced.1.into_iter().map(Into::into)
 }
 
-/// Returns a command's name without its family.
+/// Returns a command's inner variant name, such as `StopVm` for `Command::Vm(StopVm { .. })`.
 fn name(command: &Command) -> String {
     let text = format!("{command:?}");
     text.split(|letter: char| !letter.is_alphanumeric()).nth(1).unwrap_or_default().to_owned()
 }
 
-/// Returns one sample of every command.
+/// Returns one sample value of every Raft command.
 fn all_commands() -> impl Iterator<Item = Command> {
     samples::<PoolCommand>()
         .chain(samples::<HostCommand>())

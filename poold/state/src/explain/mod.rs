@@ -22,16 +22,16 @@ mod tests;
 /// Number of consecutive quick reboots that is reported as a boot loop. Installers and updates reboot once or twice.
 const BOOT_LOOP_REBOOTS: u32 = 3;
 
-/// The explanation of a VM's state and placement.
+/// Explains why a VM is in its current state, and which hosts could run it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Sentences that explain the VM's state, as opposed to the verdicts on individual hosts.
+    /// Sentences that explain why the VM is in its current state. Reasons specific to one host are in `hosts`.
     pub reasons: Vec<String>,
-    /// A verdict for each member host, the best candidate first.
+    /// Each member host's suitability for running the VM, best candidate first.
     pub hosts: Vec<Verdict>,
 }
 
-/// The suitability of one host for the explained VM.
+/// How suitable one host is for the VM whose placement is being explained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     pub host: HostId,

@@ -1,6 +1,6 @@
-//! Obstacles to the work of a volume's owner: resyncs, snapshots, copies and scrubs.
+//! Explains what blocks the work of a volume's owner, such as a resync, snapshot, copy or scrub.
 //!
-//! Some obstacles follow from the state. Others are known only to the owner; these change by the second and are not
+//! Some obstacles can be derived from the pool state. Others are known only to the owner; they change too quickly to be
 //! replicated, so callers pass them in.
 
 use crate::{
@@ -13,10 +13,10 @@ use types::{StoreId, VolumeId};
 /// Usage in percent at which a store stops accepting resync data.
 const RESYNC_PERCENT_MAX: u64 = 90;
 
-/// Obstacle reports by volume, from the owners that answered.
+/// For each volume whose owner answered: the owner's report on what blocks its writes or resyncs.
 pub type OwnerReports = BTreeMap<VolumeId, OwnerReport>;
 
-/// The obstacles that a volume's owner currently observes.
+/// A volume owner's report of what currently blocks its writes and resyncs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OwnerReport {
     /// Whether writes are blocked because a replica's disk is full.
@@ -28,9 +28,9 @@ pub struct OwnerReport {
 /// The cause of a stalled resync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stall {
-    /// The owner has no connection to the target replica.
+    /// The volume's owner has no connection to the replica that is being resynced.
     Unreachable,
-    /// The target replica refuses the volume's owner.
+    /// The replica being resynced refuses to let the volume's owner attach.
     Refused,
     /// The target replica's disk is full.
     NoSpace,
@@ -38,17 +38,18 @@ pub enum Stall {
     NoSource,
     /// The resync of a linked clone waits until the clone's origin is on the target store.
     AwaitsOrigin,
-    /// The target replica could not keep up with the writes.
+    /// The replica being resynced could not keep up with the volume's live writes.
     TooSlow,
     /// A block is damaged on every in-sync replica, and the pool's feature level does not allow a resync to continue
     /// past it.
     NeedsUpgrade,
-    /// The target replica failed a resync step, or the cause is known only to a newer release.
+    /// A resync step failed on the target replica, or a newer release reported a cause that this one doesn't know.
     Failed,
 }
 
 impl Stall {
-    /// Returns the cause of the stalled resync as a message clause about the replica being resynced.
+    /// Returns the cause of the stalled resync as a clause for a message whose subject is the replica, e.g. "its disk
+    /// is full".
     #[must_use]
     pub fn cause(self) -> &'static str {
         match self {
@@ -65,7 +66,7 @@ impl Stall {
         }
     }
 
-    /// Returns the remedy for a target replica on `disk` of `host`, or `None` if waiting is enough.
+    /// Returns the operator's remedy for a stalled resync to `disk` of `host`, or `None` if waiting is enough.
     pub(super) fn remedy(self, host: &str, disk: &str) -> Option<String> {
         Some(match self {
             Self::Unreachable => format!("check the network to host {host}: `poolctl host check {host}`"),
@@ -82,8 +83,8 @@ impl Stall {
 }
 
 impl PoolState {
-    /// Returns the cause if a replica's resync is stalled. Without a report from the owner, only a full disk is
-    /// recognised.
+    /// Returns the reason why a replica's resync is stalled, if it is. If the volume's owner has sent no status report,
+    /// only a full disk can be detected.
     #[must_use]
     pub fn stall_of(&self, volume: &Volume, store: StoreId, reports: &OwnerReports) -> Option<Stall> {
         if !self.is_behind(volume, store) {

@@ -42,7 +42,8 @@ fn a_vm_that_is_down_says_what_would_help() {
     assert!(text(&pool, web).contains("no other host"));
 }
 
-/// A test case: the expected reason, and a setup that keeps a VM on h1 from migrating to another host.
+/// A test case: the reason that the explanation must give, and a setup function that prevents the VM from migrating off
+/// host h1.
 type Case = (&'static str, fn(&mut Pool, VmId, HostId));
 
 fn cpu(tsc_khz: u32, machine_version: u32) -> HostCpu {

@@ -12,7 +12,7 @@ use types::StoreId;
 pub struct VolumeExplanation {
     /// One sentence for each of the volume's problems, the worst first.
     pub reasons: Vec<String>,
-    /// The pool's next automatic repair step.
+    /// The next step that the pool will take on its own to repair the volume.
     pub next: Option<NextStep>,
     /// Actions that an operator can take to fix the volume's problems.
     pub remedies: Vec<String>,
@@ -21,9 +21,9 @@ pub struct VolumeExplanation {
 /// An automatic repair step that the pool will take for a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NextStep {
-    /// One-sentence description of the step, without its start time.
+    /// One-sentence description of the repair step, without its start time.
     pub text: String,
-    /// Unix time at which the repair step starts; `None` if it is in progress or does not wait for a fixed time.
+    /// Unix time at which the repair step will start; `None` if it has already started or has no scheduled time.
     pub at_ms: Option<u64>,
 }
 
@@ -78,7 +78,7 @@ pub fn explain_volume(state: &PoolState, volume: &Volume, reports: &OwnerReports
     answer
 }
 
-/// Returns the operator's options for blocks that no replica can read, which the pool can't repair.
+/// Returns the remedies to suggest to the operator for blocks that no replica can read, which the pool can't repair.
 fn damage_remedies(state: &PoolState, volume: &Volume, damage: &Damage) -> Vec<String> {
     let name = &volume.name;
     let mut remedies = Vec::new();
@@ -118,7 +118,8 @@ fn explain_replicas(state: &PoolState, volume: &Volume, reports: &OwnerReports) 
     for (id, fault) in &faults {
         let name = state.store_name(*id);
         match fault {
-            // Skip a replica that the reason for the volume's unavailability already names.
+            // If the volume is unavailable, the reason added above already covers every replica fault except being
+            // behind.
             _ if unavailable.is_some() && !matches!(fault, Fault::Behind) => {}
             Fault::HostLost { .. }
                 if state
@@ -179,8 +180,8 @@ fn explain_replicas(state: &PoolState, volume: &Volume, reports: &OwnerReports) 
     answer
 }
 
-/// Returns the pool's next repair step for an available volume. Anything that prevents a new replica is added to
-/// `held`, with its remedy.
+/// Returns the pool's next repair step for an available volume. Appends any obstacle to creating a new replica, with
+/// its remedy, to `held`.
 fn next(
     state: &PoolState,
     volume: &Volume,

@@ -51,14 +51,14 @@ pub enum FormError {
          install a newer poold on this host"
     )]
     TooNew {
-        /// The feature level of the state.
+        /// The feature level of the serialised pool state, which this daemon does not support.
         level: u32,
         /// The highest feature level that this daemon supports.
         supported: u32,
-        /// Version of the daemon that wrote the state.
+        /// Version of the daemon that serialised this pool state.
         writer: String,
     },
-    /// The state uses an unknown frame version.
+    /// The serialised pool state has an unknown format version.
     #[error(
         "the state has format version {frame}, and this poold supports only version {FRAME}: install a newer poold on this host"
     )]
@@ -66,7 +66,8 @@ pub enum FormError {
         /// The unknown format version found in the serialised state.
         frame: u8,
     },
-    /// The state is intact and its feature level is supported, but it has parts that this version doesn't know.
+    /// The serialised pool state is intact and its feature level is supported, but it has fields or values that this
+    /// release doesn't know.
     #[error(
         "the state of feature level {level} can't be read by this poold ({cause}): install poold {writer}, which wrote it"
     )]
@@ -81,13 +82,14 @@ pub enum FormError {
     /// The state is truncated or corrupted.
     #[error("the state is damaged: {cause}")]
     Damaged { cause: String },
-    /// The state can't be serialised.
+    /// The pool state can't be serialised.
     #[error("the state can't be written")]
     Write(#[source] rmp_serde::encode::Error),
 }
 
 impl FormError {
-    /// Returns whether a newer daemon would be able to read the state.
+    /// Returns whether the error means that a newer release wrote the pool state, so that upgrading the daemon would
+    /// fix it.
     #[must_use]
     pub fn is_too_new(&self) -> bool {
         matches!(self, Self::TooNew { .. } | Self::UnknownFrame { .. } | Self::Unknown { .. })
@@ -127,7 +129,7 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8], supported: u32) -> Result<T, Form
     let framed = bytes.strip_prefix(MAGIC).ok_or(FormError::NotAState)?;
     let short = || FormError::Damaged { cause: "it is truncated".to_owned() };
     let (&frame, rest) = framed.split_first().ok_or_else(short)?;
-    // Check the frame version first, because another version may store the checksum elsewhere.
+    // Check the format version before the checksum, because another version may store the checksum elsewhere.
     if frame != FRAME {
         return Err(FormError::UnknownFrame { frame });
     }

@@ -32,14 +32,14 @@ use std::{
 };
 use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages};
 
-/// The traced wire formats of a set of types, and the round-trip failures found so far.
+/// Collects the serialisation formats of a set of types, and any values that fail to round-trip.
 pub struct Shapes {
     tracer: Tracer,
     misread: Vec<String>,
 }
 
-/// Adds several types to a `Shapes`. The tracer sees one enum variant at a time, so every enum must be listed; the
-/// registry reports any that is missing.
+/// Adds several types to a `Shapes`. Every enum must be listed explicitly, even a nested one, because the serde tracer
+/// sees only one variant at a time. The registry reports any enum that is missing.
 macro_rules! add {
     ($shapes:expr, $($name:ty),* $(,)?) => {
         $($shapes.add::<$name>();)*
@@ -51,8 +51,8 @@ impl Shapes {
         Self { tracer: Tracer::new(TracerConfig::default().is_human_readable(false)), misread: Vec::new() }
     }
 
-    /// Traces a type and round-trips sample values of it. When the tracer first sees a type, it populates every option,
-    /// list and map.
+    /// Records the serde format of `T`, and checks that sample values survive encoding and decoding. The first sample
+    /// of each type has every option, list and map populated.
     fn add<T: Serialize + DeserializeOwned + PartialEq>(&mut self) {
         let samples = Samples::new();
         loop {
@@ -67,7 +67,7 @@ impl Shapes {
         }
     }
 
-    /// Returns the descriptions of all added types.
+    /// Returns the serde formats of all types that were traced.
     pub fn registry(self) -> Registry {
         self.tracer.registry().unwrap_or_else(|error| panic!("{error}"))
     }
@@ -87,7 +87,7 @@ impl Shapes {
     }
 }
 
-/// Returns why a value doesn't survive a round trip, or `None` if it does.
+/// Encodes and decodes a value, and returns what went wrong, or `None` if it came back unchanged.
 fn misread<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
     let mut bytes = Vec::new();
     if let Err(error) = named::append(&mut bytes, value) {
@@ -99,7 +99,7 @@ fn misread<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<Str
     }
 }
 
-/// Returns a description if values of this format can be written but not always read back.
+/// Checks whether values of this serde format can be serialised but not always deserialised, and if so describes why.
 fn problem(format: &Format, registry: &Registry) -> Option<&'static str> {
     match format {
         Format::Map { key, .. } if !is_key(key, registry) => {
@@ -196,7 +196,7 @@ pub fn of_states() -> Shapes {
     shapes
 }
 
-/// Returns all traced types of serialised log entries.
+/// Returns the traced serde layouts of all types that occur in Raft log entries.
 pub fn of_entries() -> Shapes {
     let mut shapes = shared();
     add!(

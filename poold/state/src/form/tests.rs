@@ -73,7 +73,8 @@ fn every_level_is_read_and_written_as_was_promised() {
         let state: PoolState = read(&promised, NEWEST).unwrap();
         assert_eq!(state.settings.feature_level, level);
         assert_eq!((state.vms.len(), state.hosts.len()), (2, 3));
-        // The bytes must be identical, so that an old daemon receives exactly what it would have written itself.
+        // Writing the state back must reproduce the recorded bytes, so that an old daemon receives exactly what it
+        // would have written itself.
         assert_eq!(write(&state, level, WRITER).unwrap(), promised, "level {level}");
     }
 }
@@ -161,8 +162,8 @@ fn keeps_names(promised: &ContainerFormat, now: &ContainerFormat) -> bool {
     }
 }
 
-/// Returns whether a released enum variant is unchanged except for added fields. `entry/tests.rs` checks that such
-/// fields are omitted at their default.
+/// Returns whether an enum variant still has its released format, apart from appended fields. `entry/tests.rs` checks
+/// that those are not serialized when they have their default value.
 fn keeps_variant(promised: &Named<VariantFormat>, now: &Named<VariantFormat>) -> bool {
     promised.name == now.name
         && match (&promised.value, &now.value) {
@@ -176,8 +177,8 @@ fn no_name_that_was_promised_has_changed() {
     let (state, entry) = (shapes::of_states().registry(), shapes::of_entries().registry());
     let now = Promise { state, entry };
     let text = serde_json::to_string_pretty(&now).unwrap();
-    // Level 4 identifies replicas by `HostId`, later levels by `StoreId`. Both are integers, and a host's first store
-    // has the host's ID.
+    // Treat `StoreId` as `HostId` in the comparison. Feature level 4 identifies replicas by `HostId` and later levels
+    // by `StoreId`, but both are integers, and a host's first store has the host's ID.
     let parse =
         |text: &str| serde_json::from_str::<Promise>(&text.replace("\"StoreId\"", "\"HostId\"")).unwrap();
     let now = parse(&text);

@@ -28,8 +28,8 @@ pub enum Violation {
     /// A placed VM must own its volumes, and an unplaced one must not.
     #[error("{volume} of {vm} is not owned as the placement of the VM says")]
     OwnerDiffersFromPlacement { vm: VmId, volume: VolumeId },
-    /// A VM keeps separate boot-time settings only while it is placed or suspended, and only if they differ from its
-    /// desired settings.
+    /// A VM may record the settings that it booted with only while it is placed or suspended, and only if they differ
+    /// from its configured settings.
     #[error("{vm} keeps settings of a machine that has none, or the same")]
     SettingsOfNoMachine { vm: VmId },
     /// A volume and the VM that it is attached to must refer to each other.
@@ -50,7 +50,7 @@ pub enum Violation {
         host: HostId,
         /// The amount of memory that the host provides for VMs.
         memory: ByteCount,
-        /// The memory reserved on the host.
+        /// The total memory that VMs have reserved on the host.
         reserved: ByteCount,
     },
     /// The incrementally updated index must equal an index rebuilt from the state.
@@ -62,21 +62,22 @@ pub enum Violation {
     /// A volume's epoch history must ascend and end with the current epoch.
     #[error("{volume} has a history of epochs that does not ascend to its epoch")]
     BadHistory { volume: VolumeId },
-    /// A VM's intent must refer to a running migration of that VM, and every running migration must have an intent.
+    /// A VM's `intent` field must name a running migration of that VM, and every running migration must be named by its
+    /// VM's `intent`.
     #[error("{migration} and its VM disagree about whether it runs")]
     IntentDiffers { migration: MigrationId },
     /// The placement of a migrating VM must match the phase of its migration.
     #[error("{migration} is in a phase that does not fit the placement of its VM")]
     PhaseDiffersFromPlacement { migration: MigrationId },
-    /// A task is still running, but its operation is no longer in progress.
+    /// A task is marked as running, but the operation that it tracks has ended, so nothing will complete the task.
     #[error("{task} runs, but nothing will end it")]
     OrphanedTask { task: TaskId },
     /// A bounded collection exceeds its limit.
     #[error("{collection} holds {count}, more than its bound")]
     OverBound {
-        /// Name of the collection.
+        /// Name of the pool state's collection that exceeds its limit.
         collection: &'static str,
-        /// Number of items in the collection.
+        /// Number of items in the collection that exceeds its limit.
         count: usize,
     },
     /// The epoch of a VM or volume decreased.
@@ -84,15 +85,15 @@ pub enum Violation {
     EpochWentBack {
         /// Id of the VM or volume.
         object: String,
-        /// The epoch before the state change that violated the invariant.
+        /// The object's epoch before it decreased.
         before: Epoch,
-        /// The epoch after the state change that violated the invariant.
+        /// The object's epoch after it decreased.
         after: Epoch,
     },
     /// A VM changed its host without a new epoch.
     #[error("{vm} moved without a new epoch")]
     MovedWithoutEpoch { vm: VmId },
-    /// A volume's owner, or the epoch of its VM, changed although the volume's own epoch did not.
+    /// A volume kept its epoch although its owner changed or its VM got a new epoch.
     #[error("{volume} changed owner without a new epoch")]
     OwnerChangedWithoutEpoch { volume: VolumeId },
     /// Two replicas of a volume, neither of them being removed, are on the same host.
@@ -101,7 +102,7 @@ pub enum Violation {
     /// A volume's in-sync set or replicas changed without a new in-sync set version.
     #[error("the replicas of {volume} changed without a new version")]
     IsrChangedWithoutVersion { volume: VolumeId },
-    /// A committed migration became uncommitted without a later epoch.
+    /// A migration that had committed is no longer committed, although the VM's epoch has not advanced.
     #[error("{migration} was committed and is not any more")]
     CommitTakenBack { migration: MigrationId },
     /// A volume must list exactly its own snapshots, oldest first.
@@ -113,14 +114,14 @@ pub enum Violation {
     /// A template must have one to three versions, in order, stored on its own volumes.
     #[error("the versions of {template} are not in order, or not its own")]
     BadTemplate { template: TemplateId },
-    /// Every cloud-init text that a VM refers to must be stored.
+    /// A VM refers to cloud-init data that is missing from the pool state.
     #[error("a text for cloud-init is gone that a VM has")]
     TextLost,
     /// Names must be unique among the objects of one kind.
     #[error("two objects of kind {kind} are called {name}")]
     SameName {
         kind: ObjectKind,
-        /// The name that two objects share.
+        /// The duplicated name.
         name: String,
     },
     /// Two networks use the same link, so their frames would mix.
@@ -132,7 +133,8 @@ pub enum Violation {
     /// A group's members must exist and be unique, and only host affinity rules may list hosts.
     #[error("{group} has members that don't exist, are repeated, or have no meaning")]
     BadGroup { group: GroupId },
-    /// Adding a replica raised the required in-sync count, so the guest's writes are blocked.
+    /// Adding a replica must not block the guest's writes by raising the number of in-sync replicas that a write
+    /// requires.
     #[error("writes to {volume} wait since a replica was added")]
     AddedReplicaStalls { volume: VolumeId },
 }
@@ -154,7 +156,8 @@ pub fn check(state: &PoolState) -> Result<(), Violation> {
     check_listed(state)?;
     check_templates(state)?;
     check_bounds(state)?;
-    // Update a clone's index before comparing it, because a freshly decoded state has no index yet.
+    // Bring the index up to date, in a copy of the state, before comparing it with a rebuilt one: a freshly decoded
+    // state has no index yet.
     let caught_up = {
         let mut state = state.clone();
         state.update_index();
@@ -178,7 +181,8 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
         let volume = volume.filter(|volume| volume.attached_to == Some(vm.id));
         let volume = volume.ok_or(Violation::AttachmentDiffers { vm: vm.id, volume: disk })?;
         let owner = volume.owner.and_then(|owner| Some((owner.vm()?, owner.host)));
-        // A disk that was added to a running VM may not be open until the next boot.
+        // Only open disks must be owned by the VM; a disk added to a running VM might not be opened until the next
+        // boot.
         let is_open = vm.open_volumes().any(|open| open == disk);
         if owner != vm.placement.filter(|_| is_open).map(|host| (vm.id, host)) {
             return Err(Violation::OwnerDiffersFromPlacement { vm: vm.id, volume: disk });
@@ -196,7 +200,8 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
 fn check_nics(state: &PoolState) -> Result<(), Violation> {
     let (mut macs, mut addresses) = (BTreeMap::new(), BTreeMap::new());
     for vm in state.vms.values() {
-        // An address belongs to one VM. While a NIC is being changed, its old and new settings may share an address.
+        // No two VMs may share a MAC or IP address. A VM's desired and running NICs may share one while a NIC is being
+        // changed.
         let (wanted, machine) = (&vm.spec.nics, &vm.running_spec().nics);
         let pairs = |at| (0..at).map(move |before| (before, at));
         let collide = (0..wanted.len()).flat_map(pairs).any(|(a, b)| wanted[a].collides_with(&wanted[b]));
@@ -280,13 +285,14 @@ fn check_volume(state: &PoolState, volume: &Volume) -> Result<(), Violation> {
     if !distinct || !known || members.is_empty() || !members.is_subset(&replicas) {
         return Err(Violation::BadIsr { volume: id });
     }
-    // The replicas that stay must be on distinct hosts, so that one host failure costs at most one replica.
+    // Replicas that are not being removed must be on distinct hosts, so that one host failure costs at most one
+    // replica.
     let stay = state.staying_replicas(volume);
     if state.hosts_of(&stay).len() != stay.len() {
         return Err(Violation::SharedHost { volume: id });
     }
-    // Every store in `left_out` must be a replica outside the in-sync set, and no store with unclaimed data may be a
-    // replica.
+    // Each store in `left_out` must be one of the volume's replicas but not in its in-sync set. No store that holds
+    // lost-found data of the volume may be one of its replicas.
     let is_out = |store: &StoreId| replicas.contains(store) && !members.contains(store);
     if !volume.left_out.iter().all(|member| is_out(&member.store))
         || volume.unclaimed_at.iter().any(|store| replicas.contains(store))
@@ -336,7 +342,8 @@ fn check_templates(state: &PoolState) -> Result<(), Violation> {
     for template in state.templates.values() {
         let numbers = template.versions.iter().map(|version| version.number);
         let is_own = |id: &SnapshotId| {
-            // Tolerate a missing snapshot: it may have been lost together with the replicas of its volume.
+            // A template's disk snapshot may be missing without violating the invariant: it can be lost together with
+            // all replicas of its volume.
             state.snapshots.get(id).is_none_or(|snapshot| state.template_disks.contains(&snapshot.volume))
         };
         let owns = template.versions.iter().flat_map(TemplateVersion::sets).flatten().all(is_own);

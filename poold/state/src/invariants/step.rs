@@ -52,7 +52,7 @@ fn check_disks_follow(before: &PoolState, after: &PoolState, old: &Vm, new: &Vm)
     if old.epoch == new.epoch {
         return Ok(());
     }
-    // Check the disks that were open before the epoch change and those that are open after it.
+    // When a VM's epoch changes, the volume epoch must rise for every disk that was open before or is open afterwards.
     let open = |vm: &Vm| vm.placement.map(|_| vm.running_spec().volumes().collect::<Vec<_>>());
     for disk in [old, new].into_iter().filter_map(open).flatten() {
         let epoch = |state: &PoolState| state.volumes.get(&disk).map(|volume| volume.epoch);

@@ -53,7 +53,7 @@ impl HostLease {
         }
     }
 
-    /// Handles an event and returns the actions to perform.
+    /// Feeds an event to the host's lease state machine, and returns the commands that the caller must perform.
     pub fn handle(&mut self, now_ns: u64, event: HostLeaseEvent) -> Vec<HostLeaseCommand> {
         match event {
             HostLeaseEvent::Tick => {
@@ -64,8 +64,8 @@ impl HostLease {
                 vec![HostLeaseCommand::SendRenewal]
             }
             HostLeaseEvent::Answered { sent_ns, ttl_ms } => {
-                // Ignore a response that grants nothing or predates its request, and cap the grant at the pool's lease
-                // TTL.
+                // Ignore a renewal response that grants no lease or whose request's send time lies in the future. Cap
+                // the lease at the pool's TTL.
                 if ttl_ms == 0 || sent_ns > now_ns {
                     return Vec::new();
                 }
@@ -86,7 +86,7 @@ impl HostLease {
         self.deadline_ns
     }
 
-    /// Makes the next tick renew the lease however recent the last renewal is, for callers that time the interval
+    /// Forces a lease renewal on the next tick, even if the last one was recent. For callers that schedule renewals
     /// themselves.
     pub fn renew_on_next_tick(&mut self) {
         self.next_send_ns = None;

@@ -1,4 +1,5 @@
-//! Tracks silent hosts across leader changes, so that an election does not restart the failure detection timer.
+//! Tracks hosts that have stopped renewing their leases across leader changes, so that an election does not restart the
+//! failure detection timer.
 //!
 //! ```text
 //!  leader    silent for 3 renewals ─▶ HostSilent ──▶ state ──▶ heard again ─▶ HostResponded ─▶ leases again
@@ -19,20 +20,20 @@ pub(super) struct Silences {
     /// Whether the pool's feature level supports recording unresponsive hosts in the pool state.
     is_enabled: bool,
     noted: BTreeMap<HostId, RecordedSilence>,
-    /// Time since which each host is unresponsive, as this host proposed it while leader and has not yet seen it in the
-    /// pool state.
+    /// Unresponsive hosts that this host, as leader, has proposed to record but that the pool state doesn't show yet.
+    /// The value is the time since which the host has been unresponsive.
     proposed: BTreeMap<HostId, u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct RecordedSilence {
     entry: u64,
-    /// Time after which the unresponsive host is known to have been granted no lease.
+    /// Start of the period in which the unresponsive host has certainly received no lease.
     since_ms: u64,
 }
 
 impl Silences {
-    /// Synchronises with the silences currently recorded in the state.
+    /// Updates this table from the pool state's records of hosts that have stopped renewing their lease.
     pub(super) fn observe(&mut self, now_ms: u64, state: &[(HostId, Silence)]) {
         self.is_enabled = true;
         let known = std::mem::take(&mut self.noted);
@@ -54,17 +55,18 @@ impl Silences {
         self.noted.contains_key(&host)
     }
 
-    /// Returns whether any host is recorded or proposed as silent.
+    /// Returns whether any host is recorded as having stopped renewing its lease, or such a record has been proposed.
     pub(super) fn are_any(&self) -> bool {
         !self.noted.is_empty() || !self.proposed.is_empty()
     }
 
-    /// Returns the start time of a host's recorded silence.
+    /// Returns the time since which a host is recorded as not renewing its lease, if it is.
     pub(super) fn since_ms(&self, host: HostId) -> Option<u64> {
         self.noted.get(&host).map(|noted| noted.since_ms)
     }
 
-    /// Returns how long a host has missed its lease renewals, if that must still be recorded in the pool state.
+    /// Returns how long a host has missed its lease renewals, or `None` if there is no outage left to record in the
+    /// pool state.
     pub(super) fn unrecorded(
         &mut self,
         now_ms: u64,
@@ -80,14 +82,15 @@ impl Silences {
         self.proposed.get(&host).map(|since_ms| now_ms.saturating_sub(*since_ms))
     }
 
-    /// Postpones the time since which each host counts as unresponsive, to exclude a period in which the leader was
-    /// stalled.
+    /// Shifts the start of each host's unresponsive period forward, so that time in which the leader itself was stalled
+    /// doesn't count against the hosts.
     pub(super) fn shift(&mut self, later: impl Fn(u64) -> u64) {
         self.noted.values_mut().for_each(|noted| noted.since_ms = later(noted.since_ms));
         self.proposed.values_mut().for_each(|since_ms| *since_ms = later(*since_ms));
     }
 
-    /// Forgets the missed lease renewals that this leader has proposed to record, except for hosts that satisfy `keep`.
+    /// Forgets this leader's proposals to record a host as silent (missing its lease renewals), except for hosts that
+    /// satisfy `keep`.
     pub(super) fn retain(&mut self, keep: impl Fn(HostId) -> bool) {
         self.proposed.retain(|host, _| keep(*host));
     }

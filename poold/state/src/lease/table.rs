@@ -16,8 +16,8 @@ use crate::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::HostId;
 
-/// Number of missed renewals after which a host counts as suspect for the recovery hold and its silence is recorded. A
-/// leader that misses ticks for as long counts as stalled.
+/// Number of missed lease renewals after which a host is suspected of failure. It then counts toward the recovery hold
+/// and is recorded as unresponsive. A leader that misses its own ticks for as long counts as stalled.
 const SUSPECT_RENEWALS: u64 = 3;
 
 /// The leader's record of each host's lease renewals. Times are milliseconds on the leader's monotonic clock.
@@ -25,7 +25,7 @@ const SUSPECT_RENEWALS: u64 = 3;
 pub struct LeaseTable {
     timing: Timing,
     leading_since_ms: Option<u64>,
-    /// Time of the last tick in the current leadership term.
+    /// Time at which the lease table last handled a tick in this host's current term as leader.
     ticked_ms: Option<u64>,
     heard_ms: BTreeMap<HostId, u64>,
     /// Hosts for which `HostLost` was proposed but is not yet applied; they are denied leases.
@@ -36,32 +36,32 @@ pub struct LeaseTable {
 /// An input of the [`LeaseTable`] state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseEvent {
-    /// This host became leader and has applied an entry of its own term, so the state includes all of its predecessor's
-    /// decisions.
+    /// This host has become the Raft leader and has applied an entry of its own term, so its pool state includes all
+    /// decisions of the previous leader.
     BecameLeader,
     /// This host is no longer the leader.
     LostLeadership,
     /// A host asks to renew its lease.
     Renewal {
         host: HostId,
-        /// The host's state as applied on the leader; `None` if the host is unknown.
+        /// The renewing host's state in the leader's applied pool state; `None` if the host is unknown.
         state: Option<HostState>,
         /// Age of the last confirmation that a quorum follows this leader.
         quorum_age_ms: u64,
     },
-    /// The state's records of hosts that stopped renewing their leases. Sent on every host before each tick and before
-    /// `BecameLeader`, unless some host of the pool can't decode such records.
+    /// The pool state's records of hosts that stopped renewing their leases. Every host feeds this event to its lease
+    /// table before each tick and before `BecameLeader`, unless some host of the pool can't decode such records.
     Silences(Vec<(HostId, Silence)>),
     /// A periodic timer tick.
     Tick {
-        /// All members and their states as applied at the leader.
+        /// All pool members and their states, according to the leader's applied pool state.
         members: Vec<(HostId, HostState)>,
         /// Whether the recovery hold is set in the leader's applied state.
         recovery_on_hold: bool,
     },
 }
 
-/// An action that the task driving [`LeaseTable`] must perform.
+/// An output of [`LeaseTable`]: an action that its caller must perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LeaseCommand {
     /// Answer a host's request to renew its lease.
@@ -70,7 +70,8 @@ pub enum LeaseCommand {
         /// Duration of the lease, measured from when the renewal was sent; 0 if no lease is granted.
         ttl_ms: u64,
     },
-    /// Propose the command, keeping the order of proposals. It is emitted again until the state reflects it.
+    /// Propose this command to Raft, in order with earlier ones. The lease table emits it again until the pool state
+    /// reflects it.
     Propose(Command),
 }
 
@@ -88,7 +89,7 @@ impl LeaseTable {
         }
     }
 
-    /// Handles an event and returns the actions to perform.
+    /// Feeds an event to the leader's lease table, and returns the replies and proposals that the caller must send.
     pub fn handle(&mut self, now_ms: u64, event: LeaseEvent) -> Vec<LeaseCommand> {
         match event {
             LeaseEvent::BecameLeader => {
@@ -120,8 +121,9 @@ impl LeaseTable {
         self.heard_ms.get(&host).map(|heard| now_ms.saturating_sub(*heard))
     }
 
-    /// Returns how long the caller may skip ticks, unless the state changes: no host is missing or can become suspect
-    /// before then. Never exceeds the renewal interval, so that a leader stall is still detected.
+    /// Returns how long the caller can go without sending a `Tick` while the pool state is unchanged: until some host
+    /// could become suspect, or 0 if one is already missing. The delay never exceeds the lease renewal interval, so
+    /// that a stall of the leader is still detected.
     #[must_use]
     pub fn tick_delay_ms(&self, now_ms: u64, members: &[(HostId, HostState)], recovery_on_hold: bool) -> u64 {
         if recovery_on_hold || !self.declared.is_empty() || self.silences.are_any() {
@@ -151,12 +153,13 @@ impl LeaseTable {
         self.silences.retain(|_| false);
     }
 
-    /// Records a tick and returns the start of this host's leadership, shifted to exclude stalls.
+    /// Records a timer tick and returns when this host became leader, moved later by any time that it was stalled.
     fn awake_since(&mut self, now_ms: u64) -> Option<u64> {
         let since_ms = self.leading_since_ms?;
         let idle_ms = self.ticked_ms.map_or(0, |ticked_ms| now_ms.saturating_sub(ticked_ms));
         self.ticked_ms = Some(now_ms);
-        // A slightly late tick is not a leader stall: lease renewals were still received since the previous tick.
+        // Don't treat a slightly late tick as a leader stall: the leader kept receiving lease renewals between the
+        // ticks.
         if idle_ms <= self.suspicion_ms() {
             return Some(since_ms);
         }
@@ -197,10 +200,12 @@ impl LeaseTable {
         recovery_on_hold: bool,
     ) -> Vec<LeaseCommand> {
         self.heard_ms.retain(|host, _| members.iter().any(|(member, _)| member == host));
-        // Forget the hosts proposed as down once the pool state no longer lists them as up.
+        // Remove a host from `declared` once the pool state no longer lists it as up, so its `HostLost` proposal is not
+        // pending any more.
         self.declared.retain(|host| members.contains(&(*host, HostState::Up)));
         let mut commands = Vec::new();
-        // Declare no further host down until this leader has led long enough for every live host to find it.
+        // A new leader declares no more hosts down until it has been leader long enough for every live host to have
+        // contacted it.
         let is_settled = now_ms.saturating_sub(since_ms) >= self.suspicion_ms();
         let due: Vec<HostId> = members
             .iter()
@@ -226,7 +231,8 @@ impl LeaseTable {
         commands
     }
 
-    /// Returns when `host` was last heard from, according to this leader or the pool state; defaults to `since_ms`.
+    /// Returns the time of the last contact with `host`, as known to this leader or else recorded in the pool state.
+    /// Returns `since_ms` if neither knows.
     fn silent_since(&self, host: HostId, since_ms: u64) -> u64 {
         self.heard_ms.get(&host).copied().or_else(|| self.silences.since_ms(host)).unwrap_or(since_ms)
     }
@@ -274,7 +280,8 @@ impl LeaseTable {
         members: &[(HostId, HostState)],
         due: &[HostId],
     ) -> bool {
-        // Count only this leader's term: a host that was already down before it is not part of the same outage.
+        // Count a down host only if it has renewed its lease during this leader's term. One that was down earlier is
+        // not part of the same outage.
         let vanished_near = |around_ms: u64| {
             members.iter().filter(move |(host, state)| {
                 let counts = match state {

@@ -72,12 +72,13 @@ impl Draft {
                 // A disk removal needs no steps here: the general replica planning relocates the disk's replicas.
                 TaskKind::DiskRemove { .. } => {}
             }
-            // Always propose `FinishTask`; it is rejected until the task has nothing left to do.
+            // Always try `FinishTask`; the draft state rejects it until the task has nothing left to do.
             self.propose(Command::Pool(PoolCommand::FinishTask { task }));
         }
     }
 
-    /// Proposes `step` until it is rejected, which advances a task as far as possible without waiting for a host.
+    /// Proposes the command `step` repeatedly until it is rejected, advancing its task as far as possible without
+    /// waiting for a host.
     fn propose_repeatedly(&mut self, step: Command) {
         let mut before = self.commands.len();
         self.propose(step.clone());
@@ -94,7 +95,8 @@ impl Draft {
         }
     }
 
-    /// Drops surplus template copies and copies templates to more hosts, one at a time since it is not urgent.
+    /// Drops surplus copies of templates and creates missing ones. Starts only one copy per pass, since this is not
+    /// urgent.
     pub(super) fn copy_templates(&mut self) {
         for (template, version) in self.state.surplus_copies() {
             self.propose(Command::Template(TemplateCommand::DropTemplateCopy { template, version }));
@@ -122,11 +124,13 @@ impl Draft {
         }
     }
 
-    /// Fails a drain when none of the remaining VMs can be migrated, even if a host returns, so that the caller learns
-    /// the obstacle at once. A shutdown drain is exempt: the host itself decides what happens to its VMs.
+    /// Fails a host drain if none of its remaining VMs can be migrated and the obstacles are permanent, so that the
+    /// caller learns of them at once. A drain for a host shutdown is exempt, since the host itself decides what happens
+    /// to its VMs.
     fn give_up_stuck_drain(&mut self, task: TaskId, host: HostId) {
         let is_own = self.state.tasks.get(&task).is_none_or(is_shutdown_drain);
-        // A running migration reserves capacity on two hosts, so its end may unblock the drain.
+        // Don't give up while any migration is running: it reserves capacity on two hosts, so its end may unblock the
+        // drain.
         let is_busy = self.running_migrations().next().is_some();
         if is_own || is_busy || !self.state.has_feature(Feature::NamedObstacles) {
             return;

@@ -25,7 +25,7 @@ use crate::{
 use std::{cmp::Reverse, collections::BTreeSet};
 use types::{HostId, VmId};
 
-/// The leader's unreplicated knowledge that the planner needs besides the state.
+/// Inputs to the planner that only the leader has, since they are not part of the replicated pool state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderView {
     /// Current Unix time.
@@ -35,14 +35,14 @@ pub struct LeaderView {
 }
 
 impl LeaderView {
-    /// Returns a view in which no host is suspect.
+    /// Returns the leader's view at `now_ms`, with no host suspected of failure.
     #[must_use]
     pub const fn at(now_ms: u64) -> Self {
         Self { now_ms, suspects: BTreeSet::new() }
     }
 }
 
-/// Returns the commands to propose, in order; at most [`PLAN_COMMANDS_MAX`]. Each is idempotent.
+/// Returns the commands that the leader should propose, in order; at most [`PLAN_COMMANDS_MAX`]. Each is idempotent.
 #[must_use]
 pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     let mut draft = Draft { state: state.clone(), now_ms: view.now_ms, commands: Vec::new() };
@@ -73,12 +73,12 @@ struct Draft {
 impl Draft {
     /// Adds a command to the plan if the draft state accepts it.
     fn propose(&mut self, command: Command) {
-        // Ignore a rejection: it means that the command is not due yet.
+        // Ignore a rejection by the draft state: it only means that the command is not due yet.
         let _ = self.try_propose(command);
     }
 
-    /// Adds a command to the plan if the draft state accepts it. Fails with the rejection, or with `None` if the plan
-    /// is full.
+    /// Applies a command to the planner's draft state and, if that accepts it, adds it to the plan. Fails with the
+    /// rejection, or with `None` if the plan is full.
     fn try_propose(&mut self, command: Command) -> Result<(), Option<Rejection>> {
         if self.commands.len() >= PLAN_COMMANDS_MAX {
             return Err(None);
@@ -93,8 +93,8 @@ impl Draft {
         };
         let index = self.state.revision + 1;
         if let Err(refused) = self.state.apply(index, &entry) {
-            // Roll the revision back: the rejected command is not proposed, so the next command must get its log index,
-            // from which ids are derived.
+            // Roll back the draft state's revision. The rejected command won't be proposed, so the next command takes
+            // its log index; this matters because object IDs derive from log indexes.
             self.state.revision = index - 1;
             return Err(Some(refused));
         }
@@ -136,7 +136,8 @@ impl Draft {
     }
 
     /// Ends migrations whose source daemon makes no progress although its host is alive, for example because its log is
-    /// full. The awaited steps take milliseconds, so the host failure timeout applies instead of the full step timeout.
+    /// full. The steps expected of the source take only milliseconds, so the shorter host failure timeout is used
+    /// instead of the migration step timeout.
     fn end_stalled_migrations(&mut self) {
         let timing = self.state.settings.timing;
         let stalled = |since_ms: u64| self.now_ms >= since_ms.saturating_add(timing.host_lost_ms);
@@ -150,7 +151,8 @@ impl Draft {
                 _ => false,
             };
             let vm = self.state.vms.get(&migration.vm);
-            // Don't time out a post-copy migration: it may take longer, and its source ends it.
+            // Don't time out a post-copy migration here: fetching its remaining pages may take longer, and the source
+            // host reports when it ends.
             let may_end = migration.is_committed() && !migration.options.policy.is_post_copy();
             let arrived = vm.filter(|vm| may_end && vm.is_reported_running());
             if waits_for_source && stalled(entered_ms) {
@@ -159,7 +161,8 @@ impl Draft {
                     format!("host {host} makes no progress with the migration; check its disk and its log");
                 ends.push(Command::Migration(MigrationCommand::MigrationAbort { migration: id, reason }));
             } else if arrived.is_some() && stalled(entered_ms) {
-                // Complete the migration without its statistics record, which the source may still submit later.
+                // The VM runs on the target but the source has not reported, so complete the migration without
+                // statistics. The source may still submit them later.
                 ends.push(Command::Migration(MigrationCommand::MigrationDone {
                     migration: id,
                     record: None,
@@ -169,9 +172,9 @@ impl Draft {
         ends.into_iter().for_each(|command| self.propose(command));
     }
 
-    /// Restarts the VMs of failed hosts elsewhere, by priority. Hosts that fail together are declared down one after
-    /// another, so suspect hosts count as down here: they get no VMs, and capacity is set aside for their VMs before
-    /// lower-priority VMs take it.
+    /// Restarts the VMs of failed hosts on other hosts, in order of priority. Hosts that fail together are declared
+    /// down one after another, so the plan treats the `suspects` as down too. They receive no VMs, and capacity is
+    /// reserved for their own VMs ahead of VMs with lower priority.
     fn recover_vms(&mut self, suspects: &BTreeSet<HostId>) {
         if self.state.settings.ha_braked || self.state.settings.ha_disarmed {
             return;
@@ -195,7 +198,7 @@ impl Draft {
                 return;
             }
             let Some(vm) = foreseen.state.vms.get(&id) else { continue };
-            // A large VM that fits nowhere must not keep smaller ones of lower priority down.
+            // Skip a VM that fits on no host, so that it doesn't block the restart of smaller VMs with lower priority.
             let Ok(host) = foreseen.state.host_for(vm) else { continue };
             let is_due = vm.placement.is_some_and(|placement| lost.contains(&placement));
             let recovery = Command::Vm(VmCommand::RecoverVm { vm: id, expect_epoch: vm.epoch, host });
@@ -213,8 +216,8 @@ impl Draft {
     /// Restarts running VMs that have a disk whose in-sync replicas all lost power and came back. Unflushed writes may
     /// be lost, which only a rebooted guest can tolerate; without the restart its writes would block forever.
     fn restart_cut_off_owners(&mut self) {
-        // Skip VMs with a committed migration, which are handled once they run on the target. A VM with an uncommitted
-        // migration is blocked like any other and is restarted.
+        // Skip VMs whose migration is committed; they are handled once they run on the target. A VM whose migration is
+        // not committed is restarted like any other VM with blocked writes.
         let committed = |vm: &&Vm| {
             let migration = vm.intent.and_then(|intent| self.state.migrations.get(&intent.migration));
             migration.is_some_and(|migration| migration.is_committed())

@@ -24,15 +24,17 @@ impl Draft {
         self.work_on_volumes();
     }
 
-    /// Reopens volumes whose epoch began before their last in-sync host reported its current store, or before a store
-    /// came back. Their processes would otherwise wait for replica incarnations from before a power loss.
+    /// Reopens, at a new epoch, volumes whose current epoch began before their last in-sync host reported its current
+    /// store, or before a store came back. Their processes would otherwise keep waiting for store incarnations that a
+    /// power loss has ended.
     fn reopen_volumes(&mut self) {
         let reopen = |volume: &Volume| {
             let Some(vm) = volume.owner?.vm() else {
                 let host = self.state.stuck_service_host(volume)?;
                 return Some(Command::Volume(VolumeCommand::WorkOnVolume { volume: volume.id, host }));
             };
-            // A running VM is restarted by `restart_cut_off_owners` instead, with a reason that the operator sees.
+            // Restart only a VM that is still booting. `restart_cut_off_owners` restarts a running VM, with a reason
+            // that the operator sees.
             let boots =
                 |vm: &&Vm| !vm.is_reported_running() && !vm.start_cause.is_live() && vm.intent.is_none();
             let vm = self.state.vms.get(&vm).filter(boots)?;
@@ -44,8 +46,8 @@ impl Draft {
         due.into_iter().for_each(|command| self.propose(command));
     }
 
-    /// Stops waiting for the replica inventory of permanently lost stores. After a recovery, volumes wait for all
-    /// stores, but not forever for a store that the state does not list as their replica.
+    /// Stops waiting for the inventory reports of permanently lost stores. After a pool recovery, a volume waits for
+    /// every store's report; this ends that wait unless the store is listed as one of its replicas.
     fn abandon_inventory_reports(&mut self) {
         let silent = self.state.inventory.stores.iter();
         let silent = silent.filter(|(_, store)| store.incarnation.is_none() && !store.is_given_up);
@@ -67,7 +69,7 @@ impl Draft {
             volume.replicas.len() == volume.replicas_wanted as usize
                 && !volume.replicas.iter().any(|store| going.contains(store))
         };
-        // During a replica inventory, any replica may be the newest and must stay in place.
+        // Skip volumes that await the replica inventory after a pool recovery: any of their replicas may be the newest.
         let may_change = |volume: &&Volume| !in_place(volume) && !self.state.awaits_inventory(volume.id);
         self.unsettled().filter(may_change).map(|volume| volume.id).collect()
     }
@@ -114,14 +116,14 @@ impl Draft {
     }
 
     fn work_on_volumes(&mut self) {
-        // Scanning only unsettled volumes suffices, since they include every volume that needs its own process.
+        // Every volume that needs a volume process counts as unsettled, so the settled ones need not be scanned.
         let volumes: Vec<VolumeId> = self.unsettled().map(|volume| volume.id).collect();
         let mut working: BTreeMap<HostId, usize> = BTreeMap::new();
         for service in self.unsettled().filter_map(|volume| volume.service.as_ref()) {
             *working.entry(service.host).or_default() += usize::from(service.is_work());
         }
-        // Per host, only one clone may wait for a related volume, and it gets a full copy if that volume is stuck. More
-        // waiting clones would starve other work.
+        // Limit each host to one clone that waits for a related volume to share blocks with; more would starve other
+        // work. If the related volume is stuck, the clone gets a full copy instead.
         let host_of_waiting = |volume: &Volume| {
             let service = volume.service.as_ref().filter(|service| service.is_work())?;
             self.state.only_awaits_relatives(volume).then_some(service.host)

@@ -19,7 +19,8 @@ impl Draft {
     fn drop_automatic_vm_snapshots(&mut self) {
         let is_automatic = |snapshot: &&VmSnapshot| snapshot.delete_ms != 0;
         let automatic = || self.state.vm_snapshots.values().filter(is_automatic);
-        // A VM's newest automatic snapshot can undo the last revert, so it stays until it expires.
+        // Find each VM's newest automatic snapshot. It is kept until it expires, because it is needed to undo the last
+        // revert.
         let newest: BTreeMap<VmId, VmSnapshotId> =
             automatic().filter(|it| it.is_ready()).map(|it| (it.vm, it.id)).collect();
         for id in automatic().map(|snapshot| snapshot.id).collect::<Vec<_>>() {

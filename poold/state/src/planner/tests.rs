@@ -211,7 +211,8 @@ fn a_move_does_not_wait_for_a_source_that_lives_and_does_nothing() {
     pool.runs(moved);
     let patience_ms = pool.state.settings.timing.host_lost_ms;
     pool.now_ms += patience_ms - 100;
-    // Start a migration that waits for its target to prepare. It has a longer timeout, so it must not be aborted.
+    // Start a third migration, which waits for its target to prepare. That phase has a longer timeout, so the planner
+    // must not abort it.
     let slow = pool.running_vm("slow", hosts[2], HaPolicy::Restart);
     let (prepares, _) = pool.start_migration(slow, Some(hosts[0]));
     let fingerprint = crate::state::CertificateFingerprint([3; 32]);
@@ -238,7 +239,7 @@ fn a_move_does_not_wait_for_a_source_that_lives_and_does_nothing() {
         pool.accept(command);
     }
     assert_eq!((pool.vm_state(deaf), pool.vm_state(moved)), ("running", "running"));
-    // A migration record that the source submits late is still stored.
+    // The pool must still store a migration's record if the source submits it after the migration has ended.
     let record = crate::state::MigrationRecord { blackout_ms: 3.0, ..Default::default() };
     let record = Some(Box::new(record));
     pool.accept(Command::Migration(MigrationCommand::MigrationDone { migration: arrived, record }));
@@ -268,7 +269,7 @@ fn ids(hosts: &[HostId]) -> BTreeSet<HostId> {
     hosts.iter().copied().collect()
 }
 
-/// Returns the next voters, assuming that the first voter leads and that all hosts have caught up.
+/// Returns the Raft voters that the planner wants, assuming that `voters[0]` leads and all hosts have caught up.
 fn next(pool: &Pool, voters: &[HostId]) -> BTreeSet<HostId> {
     let view = VoterView {
         now_ms: pool.now_ms,

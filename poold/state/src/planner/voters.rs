@@ -7,7 +7,7 @@ use crate::state::{Host, HostState, PoolState};
 use std::collections::BTreeSet;
 use types::HostId;
 
-/// The consensus information that voter selection needs besides the state.
+/// The information from Raft that voter selection needs in addition to the pool state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterView {
     /// Current Unix time in milliseconds.
@@ -37,7 +37,7 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
         .map(|host| host.id)
         .collect::<Vec<_>>();
     let mut next = view.voters.clone();
-    // A witness gives up its vote when a regular host can take it over.
+    // Remove a witness from the Raft voters if a regular host is ready to replace it.
     let is_witness = |id: &HostId| state.hosts.get(id).is_some_and(Host::is_witness);
     let can_take = next.len() >= target && candidates.iter().any(|id| !is_witness(id));
     let relieved = next.iter().copied().find(|id| can_take && is_witness(id) && *id != view.leader);
@@ -70,8 +70,8 @@ pub fn desired_voters(state: &PoolState, view: &VoterView) -> BTreeSet<HostId> {
     next
 }
 
-/// Returns a voter that must be removed: a non-member, or else a host that has been down for long and is replaceable or
-/// surplus.
+/// Returns a Raft voter to remove: one that is no longer a pool member, or else one that has been down too long and is
+/// surplus or can be replaced.
 fn voter_to_remove(state: &PoolState, view: &VoterView, target: usize, candidates: usize) -> Option<HostId> {
     let host = |id: &HostId| state.hosts.get(id);
     let removed = view.voters.iter().find(|id| host(id).is_none_or(|host| !host.is_member()));

@@ -12,25 +12,27 @@ use types::{Epoch, MigrationId, ProcessKey, StopMode, VmSnapshotId, VolumeId};
 pub enum HostAction {
     /// Spawn the process if it does not exist, then configure and start it.
     Start { process: ProcessKey },
-    /// Stop the process. Its directory stays until the state records the stop.
+    /// Stop the VM or volume process. Its directory is kept until the pool state records that it has stopped.
     Stop {
         process: ProcessKey,
         /// Whether to stop cleanly or by force.
         mode: StopMode,
     },
-    /// Kill the process without closing its volumes, and remove its directory.
+    /// Kill a VM or volume process without letting it close its volumes, and remove the process's directory.
     Destroy { process: ProcessKey, reason: DestroyReason },
     /// Pause the VM's vCPUs.
     Pause { process: ProcessKey },
     /// Resume the VM's vCPUs.
     Resume { process: ProcessKey },
-    /// Send the current replica sets to the process, and remember the digest once it has accepted them.
+    /// Send the current replica sets of its volumes to the process, and record `digest` once the process has accepted
+    /// them.
     UpdateVolumes {
         process: ProcessKey,
-        /// Digest of the replica sets to send to the process.
+        /// Digest that identifies the replica sets being sent to the process.
         digest: VolumesDigest,
     },
-    /// Send the desired device set to the VM process, and remember the digest once it has accepted it.
+    /// Tell the VM process which devices it should have. Once it has accepted them, remember `digest` to avoid
+    /// resending.
     SetDevices {
         process: ProcessKey,
         /// Digest of the desired device set.
@@ -46,7 +48,7 @@ pub enum HostAction {
         /// The source's last write sequence number for each disk.
         last_sequences: Vec<LastSequence>,
     },
-    /// Tell the source process that the migration's commit is applied.
+    /// Tell the source VM process that the pool has committed the migration.
     ReportCommitted { migration: MigrationId },
     /// Tell the target process that the commit is applied, so that it activates the volumes and resumes the guest.
     ActivateIncoming { migration: MigrationId },
@@ -54,7 +56,8 @@ pub enum HostAction {
     ResumeAfterAbort { migration: MigrationId },
     /// Tell the source process that the VM was returned to it, so that it reattaches its volumes and resumes the guest.
     TakeBack { migration: MigrationId },
-    /// Have a volume's owner perform the next pending operation, and report the result.
+    /// Have a volume's owner perform the volume's next pending snapshot, clone or revert operation, and report the
+    /// result to the pool.
     Work {
         volume: VolumeId,
         /// The volume epoch whose owner is to perform the operation.
@@ -65,20 +68,22 @@ pub enum HostAction {
     SaveMemory { process: ProcessKey },
     /// Cancel an abandoned memory save and resume the guest.
     EndSave { process: ProcessKey },
-    /// Resume the guest from the saved memory that its process loaded, now that the state marks that memory as used.
+    /// Have a VM process resume its guest from the saved memory that it has loaded. Issued once the pool state marks
+    /// that memory as used.
     UseMemory { process: ProcessKey },
     /// Have a VM process snapshot all its disks at one instant, and report the result.
     SnapshotVm { process: ProcessKey, snapshot: VmSnapshotId },
-    /// Copy a snapshot's content into a volume and report the result. The copy always starts from the beginning.
+    /// Copy a snapshot's content into a volume and report the result to the pool. An interrupted copy restarts from the
+    /// beginning.
     CopySnapshot {
-        /// The volume that the snapshot is copied into.
+        /// The destination volume, into which the snapshot's content is copied.
         volume: VolumeId,
-        /// The destination volume's epoch.
+        /// Current epoch of `volume`, the destination of the copy.
         epoch: Epoch,
         /// The transfer session that identifies the snapshot to copy from.
         transfer_session: TransferSession,
     },
-    /// Have a volume's owner start a scrub. If the scrub is already running, it continues.
+    /// Have a volume's owner start a scrub. Has no effect if that scrub is already running.
     Scrub {
         volume: VolumeId,
         /// The volume's epoch.
@@ -88,7 +93,7 @@ pub enum HostAction {
     /// Have a volume's owner cancel a running scrub that is no longer requested.
     EndScrub {
         volume: VolumeId,
-        /// The volume's epoch.
+        /// Epoch of the volume's owner that runs the scrub.
         epoch: Epoch,
     },
     /// Propose a command that reports an observation to the pool.
@@ -98,9 +103,9 @@ pub enum HostAction {
 /// The reason why a process must be destroyed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DestroyReason {
-    /// The process's VM or volume was deleted.
+    /// The VM or volume that the process serves was deleted.
     Deleted,
-    /// The workload is placed on another host or has another epoch.
+    /// The process's VM or volume is now placed on another host or has a different epoch.
     NotPlacedHere,
     /// The migration that the process was to receive was aborted.
     MigrationEnded,

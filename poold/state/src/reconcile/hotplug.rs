@@ -18,17 +18,18 @@ pub(super) fn has_current_devices(vm: &Vm, process: &ObservedProcess) -> bool {
     vm.running_spec().pci.is_none() || process.devices == Some(DevicesDigest::of(vm))
 }
 
-/// Returns the next hot-plug step for a VM running here. The process gets the desired device set first; only then does
-/// a missing device mean that it was released.
+/// Returns the next hot-plug action for a VM on this host. The VM process is sent the desired device set first; only
+/// after that does a device's absence from the process mean that it was released.
 pub(super) fn next(vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
     vm.running_spec().pci.as_ref()?;
-    // A process that is already migrating refuses device changes, and trying them must not block its next migration
-    // step.
+    // Skip hot-plug while the VM process is migrating: it refuses device changes, and failing attempts must not hold up
+    // the migration.
     let moves = |id| process.migration.as_ref().is_some_and(|seen| seen.id() == id);
     if vm.intent.is_some_and(|intent| moves(intent.migration)) {
         return None;
     }
-    // A process also refuses device changes while it saves or restores its memory, or has just done so.
+    // Defer hot-plug while the VM process is saving or restoring guest memory, or has just done so: it would refuse
+    // device changes.
     let stays = |phase| {
         matches!(phase, MemoryPhase::Saving | MemoryPhase::Saved | MemoryPhase::Loading | MemoryPhase::Loaded)
     };

@@ -23,8 +23,8 @@ impl HostReconciler<'_> {
         self.state.migrations.get(&vm.intent?.migration)
     }
 
-    /// Returns whether a migration needs a process that does not match its VM's placement: the target before the
-    /// commit, or the source after it.
+    /// Returns whether `process` is needed by a running migration although the VM is not placed here: it is the target
+    /// before the commit, or the source after it.
     pub(super) fn is_part_of_migration(&self, process: ProcessKey) -> bool {
         let Subject::Vm(vm) = process.subject else { return false };
         let migration = self.state.vms.get(&vm).and_then(|vm| self.migration_of(vm));
@@ -34,13 +34,13 @@ impl HostReconciler<'_> {
         })
     }
 
-    /// Returns the uncommitted migration of which this host's process of the workload is the source.
+    /// Returns the VM's outgoing migration from this host, if one is under way and not yet committed.
     pub(super) fn outgoing_migration(&self, workload: &Workload<'_>) -> Option<&Migration> {
         let migration = self.migration_of(workload.vm()?)?;
         (migration.is_under_way() && !migration.is_committed()).then_some(migration)
     }
 
-    /// Returns the target's next action before the commit.
+    /// Returns this host's next action as the target of a migration that is not committed yet.
     pub(super) fn incoming(&self, migration: &Migration) -> Option<HostAction> {
         let id = migration.id;
         let preparing = migration.phase == MigrationPhase::Intent;
@@ -53,7 +53,7 @@ impl HostReconciler<'_> {
         };
         let of_another = process.migration.as_ref().is_some_and(|seen| seen.id() != id);
         match &process.migration {
-            // Clear a process that is left over from an earlier migration attempt with the same epochs.
+            // Remove a target process left over from an earlier migration attempt that used the same epochs.
             _ if of_another || (preparing && !process.is_live()) => Some(clear(process)),
             _ if !process.is_live() => Some(abort(id, "the target's process ended".to_owned())),
             Some(ObservedMigration::Target { phase: TargetPhase::Failed, error, .. }) => {
@@ -86,15 +86,16 @@ impl HostReconciler<'_> {
             SourcePhase::Aborted | SourcePhase::Lost => {
                 actions.push(abort(id, format!("the source gave up: {error}")));
             }
-            // Wait for the disks' last write sequences, which an older VM process reports shortly after its phase.
+            // Don't propose the commit until the disks' last sequence numbers are known. A VM process of an older
+            // release reports them shortly after it reports the pause.
             SourcePhase::Paused | SourcePhase::CommitProposed
                 if last_sequences.is_empty() && self.has_disks(migration.vm) => {}
             SourcePhase::Paused | SourcePhase::CommitProposed => {
                 let last_sequences = last_sequences.clone();
                 actions.push(HostAction::ProposeCommit { migration: id, last_sequences });
             }
-            // Nothing to do. `Committed` and `Done` imply an applied commit, which this host's pool state will show
-            // soon.
+            // No action is needed in these phases. `Committed` and `Done` mean that the migration is committed, which
+            // this host's copy of the pool state will show soon.
             SourcePhase::Copying | SourcePhase::Committed | SourcePhase::Done | SourcePhase::Unknown => {}
         }
     }
@@ -103,13 +104,13 @@ impl HostReconciler<'_> {
         self.state.vms.get(&vm).is_some_and(|vm| vm.running_spec().volumes().next().is_some())
     }
 
-    /// Returns the source's next action after the commit.
+    /// Returns the source host's next action for a migration that the pool has committed.
     pub(super) fn sent(&self, migration: &Migration) -> Option<HostAction> {
         let id = migration.id;
         let process = self.process(migration.source_key()).filter(|process| process.is_live());
         let Some(process) = process else {
-            // The migration's statistics were lost with the source process; finish without them once the VM runs on the
-            // target.
+            // The source process is gone, and the migration's statistics with it. Finish the migration without them
+            // once the VM runs on the target.
             let arrived = self.state.vms.get(&migration.vm).is_some_and(Vm::is_reported_running);
             return arrived.then(|| report(MigrationCommand::MigrationDone { migration: id, record: None }));
         };
@@ -119,8 +120,8 @@ impl HostReconciler<'_> {
                     SourcePhase::Done => {
                         let mut record = record.clone();
                         if let Some(record) = &mut record {
-                            // Clear `memory_proved_fully` until all hosts support it, because older hosts can't decode
-                            // it.
+                            // Leave `memory_proved_fully` unset until all hosts support the field, because older hosts
+                            // can't decode it.
                             record.memory_proved_fully &= self.state.has_feature(Feature::AccurateStatus);
                         }
                         Some(report(MigrationCommand::MigrationDone { migration: id, record }))
@@ -157,8 +158,8 @@ impl HostReconciler<'_> {
         }
         let under_way = vm.intent.is_some_and(|intent| intent.migration == *migration);
         let resolved = gave_up || matches!(phase, SourcePhase::Done | SourcePhase::Unknown);
-        // The VM is still placed here at the same epoch, so the migration was not committed, even if the state no
-        // longer lists it.
+        // The VM is still placed on this host at the same epoch, so the migration was not committed. This holds even if
+        // the pool state no longer lists the migration.
         (!under_way && !resolved).then_some(HostAction::ResumeAfterAbort { migration: *migration })
     }
 
@@ -212,8 +213,8 @@ impl HostReconciler<'_> {
         };
         let is_over = !self.state.migrations.get(migration).is_some_and(Migration::is_running);
         match phase {
-            // Give up on missing pages only after the migration has ended; until then the source is kept, however long
-            // post-copy takes.
+            // Treat missing pages as lost only after the migration has ended. Until then the source process stays
+            // alive, however long post-copy takes.
             TargetPhase::Starved if is_over => {
                 Some("the source of its migration ended before all of its memory was transferred".to_owned())
             }

@@ -12,9 +12,9 @@ use types::{
 /// The status of one process, or of the directory that a dead process left behind.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedProcess {
-    /// The process's workload and epoch.
+    /// The VM or volume that the process runs, and its epoch.
     pub key: ProcessKey,
-    /// State of the process; `None` if only its directory is left.
+    /// State of the process; `None` if it has exited and left only its directory behind.
     pub state: Option<ProcessState>,
     /// How the guest exited.
     pub guest_exit: GuestExit,
@@ -22,7 +22,7 @@ pub struct ObservedProcess {
     pub error: String,
     /// Fingerprint of the certificate that the process presents to a migration peer.
     pub certificate: Option<CertificateFingerprint>,
-    /// The last migration that the process took part in.
+    /// The most recent migration in which this VM process was the source or the target.
     pub migration: Option<ObservedMigration>,
     /// URI at which the process serves a volume over NBD; empty if it serves none.
     pub uri: String,
@@ -57,9 +57,9 @@ pub struct ObservedMemory {
     pub volume: VolumeId,
     /// Phase of the save or restore.
     pub phase: MemoryPhase,
-    /// Error message if the operation was abandoned; otherwise empty.
+    /// Error message if the save or restore was abandoned; otherwise empty.
     pub error: String,
-    /// The last write to each disk, set once the save is complete.
+    /// The last write to each of the VM's disks, set once the guest's memory is completely saved.
     pub disks: Vec<StoredDisk>,
 }
 
@@ -90,7 +90,7 @@ pub enum ObservedMigration {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedScrub {
     pub volume: VolumeId,
-    /// The owner's epoch.
+    /// Epoch of the volume owner that reports the scrub.
     pub epoch: Epoch,
     /// The task that requested the scrub.
     pub task: TaskId,
@@ -115,7 +115,7 @@ pub enum ObservedScrubState {
 pub struct VolumesDigest(pub u64);
 
 impl VolumesDigest {
-    /// Computes the digest of the given volumes from the current state.
+    /// Hashes the pool state that `UpdateVolumes` would send for `volumes`, such as sizes, epochs and I/O limits.
     #[must_use]
     pub fn of(state: &PoolState, volumes: &[VolumeId]) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -185,7 +185,7 @@ impl ObservedMigration {
 }
 
 impl ObservedProcess {
-    /// Creates an observation that holds only the process's state.
+    /// Creates an observation of a process with the given key and state, and all other fields empty.
     #[must_use]
     pub fn new(key: ProcessKey, state: Option<ProcessState>) -> Self {
         Self {

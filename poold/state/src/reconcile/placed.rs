@@ -45,7 +45,8 @@ impl HostReconciler<'_> {
         if !process.is_new() && process.volumes != Some(digest) {
             actions.push(HostAction::UpdateVolumes { process: process.key, digest });
         }
-        // Hot-plug steps come before a migration starts, because the target builds the devices that the state lists.
+        // Plan hot-plug steps before any migration step, because a migration's target builds the devices that the pool
+        // state lists.
         if let WorkloadKind::Vm(vm) = workload.kind
             && workload.is_reported
             && !process.is_new()
@@ -78,8 +79,8 @@ impl HostReconciler<'_> {
         }
     }
 
-    /// Handles a workload with no live process at its current epoch. If a process may have run, its end is reported,
-    /// because an epoch is never started twice.
+    /// Returns the next action for a workload that has no live process at its current epoch. If a process may already
+    /// have run at that epoch, reports that it has ended, because an epoch is never started twice.
     fn without_process(&self, workload: &Workload<'_>, left: Option<&ObservedProcess>) -> Option<HostAction> {
         if left.is_none() && !workload.has_begun() && !matches!(workload.wanted, DesiredRunState::Ended(_)) {
             return self.start(workload);
@@ -90,7 +91,8 @@ impl HostReconciler<'_> {
 
     fn start(&self, workload: &Workload<'_>) -> Option<HostAction> {
         let key = workload.process;
-        // A local process of an older epoch must end first, regardless of its lease.
+        // Don't start while this workload still has a local process from an older epoch, whatever the state of that
+        // process's lease.
         let is_older =
             |it: &ObservedProcess| it.is_live() && it.key.subject == key.subject && it.key.epoch < key.epoch;
         let may_start = self.is_up()
@@ -100,7 +102,7 @@ impl HostReconciler<'_> {
         may_start.then_some(HostAction::Start { process: key })
     }
 
-    /// Returns whether the start order of a VM's group makes it wait for other VMs to start or stop.
+    /// Returns whether a VM must wait for other VMs to start or stop, because of its group's start order.
     fn waits_for_start_order(&self, workload: &Workload<'_>) -> bool {
         workload.vm().is_some_and(|vm| self.state.start_order_blocker(vm, self.now_ms).is_some())
     }
@@ -111,7 +113,8 @@ impl HostReconciler<'_> {
             _ if process.is_new() => self.start(workload),
             (ProcessState::Running, DesiredRunState::Paused) => Some(HostAction::Pause { process: key }),
             (ProcessState::Running, DesiredRunState::Running) => copy(workload),
-            // A guest blocked in post-copy resumes by itself when the connection to its source is back.
+            // Don't resume a guest that is paused for missing post-copy pages; it resumes by itself once it reconnects
+            // to its source.
             (ProcessState::Paused, DesiredRunState::Running) if process.is_starved() => None,
             (ProcessState::Paused, DesiredRunState::Running) if self.is_up() => {
                 Some(HostAction::Resume { process: key })
@@ -147,9 +150,9 @@ fn copy(workload: &Workload<'_>) -> Option<HostAction> {
     workload.is_reported.then_some(HostAction::CopySnapshot { volume, epoch, transfer_session })
 }
 
-/// Returns whether the process has completed its start or incoming migration. A paused VM stays paused on the target,
-/// as does a post-copy VM that lost its source. The pool must still learn that it has arrived, because only then does
-/// the source's exit finish the migration and let the VM restart.
+/// Returns whether the process has completed its start or incoming migration. This includes a VM that stays paused on
+/// the target, either on request or because post-copy lost its source. The pool must learn that such a VM has arrived;
+/// only then does the source's exit finish the migration and let the VM restart.
 fn runs(workload: &Workload<'_>, process: &ObservedProcess) -> bool {
     let stands_still = workload.wanted == DesiredRunState::Paused || process.is_starved();
     let is_paused = process.state == Some(ProcessState::Paused) && stands_still;

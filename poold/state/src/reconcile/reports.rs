@@ -10,7 +10,7 @@ use crate::{
 };
 use types::{GuestExit, ProcessState};
 
-/// Returns the report that a workload's process is running.
+/// Returns the command that tells the pool that a VM's or volume's process is running.
 pub(super) fn running(workload: &Workload<'_>, process: &ObservedProcess) -> Command {
     match workload.kind {
         WorkloadKind::Vm(vm) => Command::Vm(VmCommand::VmRunning { vm: vm.id, epoch: vm.epoch }),
@@ -22,8 +22,8 @@ pub(super) fn running(workload: &Workload<'_>, process: &ObservedProcess) -> Com
     }
 }
 
-/// Returns a report of which of a VM's disks are out of space, if that changed. A guest may have compromised the
-/// process, so volumes that are not the VM's are ignored; they would otherwise be reported forever.
+/// Returns a command that reports which of a VM's disks are out of space, if that has changed. The VM process is
+/// untrusted, so other volumes that it names are ignored; they would otherwise be reported forever.
 pub(super) fn short_of_space(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
     let full = vm.disks_among(&process.full);
     let is_new = full != vm.short_of_space;
@@ -37,13 +37,15 @@ pub(super) fn seed_read(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
     is_new.then_some(Command::Vm(VmCommand::VmSeedRead { vm: vm.id, epoch: vm.epoch }))
 }
 
-/// Returns a report that the guest's file systems may still be frozen, unless the state already records it.
+/// Returns the command that reports that a guest's file systems may still be frozen, unless the pool state already
+/// records that.
 pub(super) fn stays_frozen(vm: &Vm, process: &ObservedProcess) -> Option<Command> {
     let is_new = process.stays_frozen && !vm.spec.no_freeze;
     is_new.then_some(Command::Vm(VmCommand::VmStaysFrozen { vm: vm.id, epoch: vm.epoch }))
 }
 
-/// Returns a report that the guest agent responds, if the VM is in a group with a start order.
+/// Returns the command that records the guest agent's first response since the VM started. Only VMs in a group with a
+/// start order need it.
 pub(super) fn answers(state: &PoolState, vm: &Vm, process: &ObservedProcess) -> Option<Command> {
     let is_new = process.answers && vm.answered_ms < vm.running_since_ms && state.is_in_order(vm.id);
     is_new.then_some(Command::Vm(VmCommand::GuestAgentResponded { vm: vm.id, epoch: vm.epoch }))
@@ -61,8 +63,8 @@ pub(super) fn ended(
     }
 }
 
-/// Returns the report that a VM has failed. A failed first start is final, so that the operator learns of it at once;
-/// later failures cause a restart if HA is enabled.
+/// Returns the command that reports a VM's failure. A failed first start is final, so that the operator learns of it at
+/// once; later failures cause a restart if HA is enabled.
 pub(super) fn failed(workload: &Workload<'_>, vm: &Vm, problem: String) -> Command {
     if workload.is_at_first_start() || vm.ha() == HaPolicy::None {
         Command::Vm(VmCommand::VmFailed { vm: vm.id, epoch: vm.epoch, problem })
@@ -86,7 +88,7 @@ fn vm_ended(
     if process.is_some_and(|process| process.went_with_host) {
         return restart(vm, RestartCause::Requested);
     }
-    // During a requested reboot, restart the VM however its process exited.
+    // If a reboot was requested, restart the VM regardless of how its process exited.
     if vm.reboot.is_some() {
         return restart(vm, RestartCause::Requested);
     }

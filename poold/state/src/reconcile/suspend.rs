@@ -9,8 +9,8 @@ use crate::{
 use types::process::MemoryPhase;
 
 impl HostReconciler<'_> {
-    /// Adds the next action for saving or restoring a VM's memory. Returns whether other actions on its process must
-    /// wait.
+    /// Adds the next action for saving or restoring a VM's memory to `actions`. Returns whether all other actions on
+    /// the VM's process must wait.
     pub(super) fn advance_stored_memory(
         &self,
         vm: &Vm,
@@ -22,8 +22,9 @@ impl HostReconciler<'_> {
         let is_known = |volume| vm.memory.as_ref().is_some_and(|memory| memory.volume == volume);
         let is_saving = |phase| matches!(phase, MemoryPhase::Saving | MemoryPhase::Saved);
         if seen.is_some_and(|seen| is_saving(seen.phase) && !is_known(seen.volume)) {
-            // End a save whose volume is missing from the pool state. This host has already applied the entry that
-            // started the save, so the pool must have abandoned it.
+            // The process is saving memory to a volume that the pool state doesn't list for the VM. This host has
+            // already applied the entry that started the save, so the pool must have abandoned it since. Tell the
+            // process to stop saving.
             actions.push(HostAction::EndSave { process: key });
             return true;
         }
@@ -31,7 +32,8 @@ impl HostReconciler<'_> {
         let seen = seen.filter(|seen| seen.volume == memory.volume);
         let step = match (memory.stage, seen.map(|seen| seen.phase)) {
             (MemoryStage::Saving, None) => {
-                // Wait for pending hot-plug changes, so that the saved machine matches the devices in the state.
+                // Save the memory only once pending hot-plug changes are done, so that the saved VM has the devices
+                // that the pool state lists.
                 if hotplug::has_current_devices(vm, process) {
                     actions.push(HostAction::SaveMemory { process: key });
                 }
@@ -57,7 +59,7 @@ impl HostReconciler<'_> {
             let report = VmMemoryMoved { vm: vm.id, epoch: vm.epoch, volume: memory.volume, step };
             actions.push(Command::Vm(VmCommand::VmMemoryMoved(report)).into());
         }
-        // Return `false` for a process that has not been started yet, so that it takes the normal start path.
+        // Return `false` for a VM process that has not been started yet, so that the caller starts it as usual.
         memory.stage != MemoryStage::Used && !process.is_new()
     }
 }

@@ -73,8 +73,8 @@ pub fn reconcile_scrubs(state: &PoolState, me: HostId, observed: &[ObservedScrub
     owned_by(state, me).filter_map(action).collect()
 }
 
-/// Fails this host's import and export sessions that are not in `known`, because the daemon was restarted since they
-/// began. A snapshot copy is not tied to a daemon run and simply starts again.
+/// Reports this host's import and export sessions as failed if they are not in `known`, which means that the daemon has
+/// restarted since they began. Snapshot copies are exempt, because they simply start again.
 #[must_use]
 pub fn reconcile_transfer_sessions(
     state: &PoolState,

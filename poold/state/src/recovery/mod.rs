@@ -36,18 +36,20 @@ mod newest;
 #[cfg(test)]
 mod tests;
 
-/// Minimum jump of ids (log indices) and epochs in a recovery. It exceeds any log growth while a host is away, so a
-/// host recognises a recovered pool by the distance.
+/// Minimum amount by which a pool recovery advances ids (log indices) and epochs. The log never grows this much while a
+/// host is offline, so a returning host can detect a recovery from the size of the gap.
 pub const JUMP: u64 = 1 << 29;
 
-/// Log indices that a pool recovery reserves per second of wall-clock time; more than any Raft log uses.
+/// Number of ids (Raft log indices) reserved per second when a recovery derives its first id from the wall clock; more
+/// than any pool uses in a second.
 const IDS_PER_S: u64 = 1 << 20;
 
-/// Unix time at which clock-derived ids start: 2026. They reach 2^53, the limit of exact JSON numbers, in 2298.
+/// Unix time (the start of 2026) from which a recovery derives new ids from the clock. Such ids stay below 2^53, the
+/// limit of exact JSON numbers, until 2298.
 const MARKS_FROM_S: u64 = 1_767_225_600;
 
-/// Returns the first revision of a pool recovered at `now_ms`. `newest` is the highest revision known to have been
-/// used.
+/// Returns the state revision at which a pool recovered at `now_ms` starts. `newest` is the highest revision known to
+/// have been used before the recovery.
 fn first_revision(newest: u64, now_ms: u64, seed: &Seed) -> u64 {
     let mark = (now_ms / 1000).saturating_sub(MARKS_FROM_S).saturating_mul(IDS_PER_S);
     // Add a random offset, so that two independent recoveries within the same second get different revisions.
@@ -56,8 +58,8 @@ fn first_revision(newest: u64, now_ms: u64, seed: &Seed) -> u64 {
     mark.max(newest + JUMP) + u64::from_le_bytes(bytes) % IDS_PER_S
 }
 
-/// Returns whether the revision or id `now` comes from a different Raft log than `before`: it is lower, or higher by
-/// more than one log can grow.
+/// Returns whether the revision or id `now` comes from a different Raft log than `before`. That is so if it is lower
+/// than `before`, or higher by more than a single log can grow.
 #[must_use]
 pub fn is_another_log(before: u64, now: u64) -> bool {
     now.checked_sub(before).is_none_or(|distance| distance >= LOG_MAX)
@@ -67,18 +69,19 @@ pub fn is_another_log(before: u64, now: u64) -> bool {
 /// revisions too close to tell apart, so the event log is checked too.
 #[must_use]
 pub fn is_recovered_since(state: &PoolState, seen: u64) -> bool {
-    // Ignore revisions up to `JUMP`: creating the pool logs the same event kind as a recovery, but at a lower revision.
+    // Look for a `PoolCreated` event after `seen`, which a recovery logs. Skip revisions up to `JUMP`, where that event
+    // means the pool's original creation.
     let mut newer = state.events.iter().rev().take_while(|event| event.revision > seen.max(JUMP));
     is_another_log(seen, state.revision) || newer.any(|event| event.kind == EventKind::PoolCreated)
 }
 
-/// Upper bound on the entries that a log gets while a host is away: sixty per second for fifty days. If it is exceeded,
-/// the host merely keeps data that it could free.
+/// Assumed maximum number of entries appended to the Raft log while a host is offline: sixty per second for fifty days.
+/// If there are more, the host merely keeps data that it could free.
 const LOG_MAX: u64 = 1 << 28;
 
 const _: () = assert!(LOG_MAX < JUMP);
 
-/// The parameters of a disaster recovery.
+/// The parameters for recovering a pool that has permanently lost quorum.
 #[derive(Debug, Clone, Copy)]
 pub struct Recovery<'a> {
     /// Hosts that stay in the pool; all others are removed.
@@ -89,7 +92,8 @@ pub struct Recovery<'a> {
     pub seed: Seed,
     /// The newest known pool state, if an older state is being recovered.
     pub newest: Option<&'a PoolState>,
-    /// A new host that leads the recovery and joins the pool as part of it.
+    /// Set if the recovery is led by a machine that is not yet a member. The recovery adds it to the pool as a new
+    /// host.
     pub newcomer: Option<&'a HostFacts>,
     /// Inventory of the recovering host's block stores, used when an older pool state is recovered.
     pub stores: &'a [StoreInventory],
@@ -107,16 +111,18 @@ pub struct Losses {
     pub lost_images: Vec<String>,
     /// Volumes whose surviving replicas were not in sync, so that recently acknowledged writes may be missing.
     pub stale_volumes: Vec<String>,
-    /// Volumes whose replicas were on disks that the survivors no longer have, and what is missing. They can't be
-    /// opened until the disks are back.
+    /// Volumes whose replicas are on disks missing from the surviving hosts, each with a description of what is
+    /// missing. These volumes can't be opened until the disks are back.
     pub unavailable_volumes: Vec<(String, String)>,
     /// VMs that were on removed hosts; they are stopped and may be started.
     pub stopped_vms: Vec<String>,
-    /// Volumes created after the recovered state, and the location of their data, which is left in place.
+    /// Volumes that are missing from the recovered pool state because they were created later, each with the location
+    /// of its data. The data is left in place.
     pub unknown_volumes: Vec<(String, String)>,
-    /// VMs created after the recovered state, which no longer exist.
+    /// VMs that were created after the state being recovered, and so are missing from the recovered pool.
     pub unknown_vms: Vec<String>,
-    /// Operations that were in progress in the recovered state, or happened after it.
+    /// Operations whose effect the recovered pool state lacks: they were in progress when it was saved, or happened
+    /// later.
     pub differences: Differences,
 }
 
@@ -126,10 +132,10 @@ const NEWCOMER_TTL_MS: u64 = 60_000;
 /// Placeholder address of the new host until it gets its real address.
 const NO_ADDRESS: &str = "0.0.0.0:0";
 
-/// The pool can't be recovered with these survivors.
+/// The reason why the pool can't be recovered with the given surviving hosts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// A named survivor is not a member of the pool.
+    /// A host that the operator named as a survivor is not a member of the pool.
     #[error("{host} is not a member of the pool as this host knows it")]
     NoMember { host: HostId },
     /// A surviving host already has the name or address of the new host.
@@ -138,13 +144,13 @@ pub enum RecoveryError {
         /// Name of the surviving host whose name or address conflicts.
         host: String,
     },
-    /// No host would be left in the pool.
+    /// The recovery names no surviving host, so the pool would be empty.
     #[error("no host would be left: name a survivor")]
     NoSurvivor,
     /// The state machine rejected a recovery step.
     #[error("the state does not allow it: {0}")]
     Refused(#[from] Rejection),
-    /// The recovered state would violate an invariant.
+    /// The pool state produced by the recovery would violate an invariant.
     #[error("the recovered state would be inconsistent: {0}")]
     Unsound(#[from] invariants::Violation),
 }
@@ -207,9 +213,9 @@ struct RecoveryRun<'a> {
     state: PoolState,
     recovery: &'a Recovery<'a>,
     losses: Losses,
-    /// Volumes with no surviving replica.
+    /// Volumes that have no replica on the hosts that survive the recovery.
     lost: BTreeSet<VolumeId>,
-    /// Volumes whose surviving replicas were all out of sync.
+    /// Volumes for which only out-of-sync replicas have survived.
     stale: BTreeSet<VolumeId>,
     /// The first host of the recovered pool.
     home: HostId,
@@ -227,8 +233,8 @@ impl RecoveryRun<'_> {
         self.state.apply(index, &entry).map(drop)
     }
 
-    /// Joins the new host under a placeholder name and address. Its real ones may belong to a host that it replaces, so
-    /// it gets them only after that host is removed.
+    /// Adds the new host under a placeholder name and address. Its real name and address may still belong to a host
+    /// that it replaces, so they are assigned only after that host is removed.
     fn admit_newcomer(&mut self, facts: &HostFacts) -> Result<HostId, RecoveryError> {
         let secret_hash = *blake3::keyed_hash(&self.recovery.seed.0, b"token of a newcomer").as_bytes();
         let now_ms = self.recovery.now_ms;
@@ -268,8 +274,8 @@ impl RecoveryRun<'_> {
                 let incarnation = store.incarnation()?.clone();
                 self.survives(store.host.id).then_some(IsrMember { store: *id, incarnation })
             };
-            // Prefer replicas that have every flushed write; stale replicas added beside them would count as equally
-            // valid.
+            // Use only replicas that have every flushed write, if any: stale replicas added to the in-sync set would
+            // count as equally valid.
             let flushed = |member: &IsrMember| member.after_power_loss(&current(&member.store)?.incarnation);
             let admitted = self.state.admissible_members(volume);
             let mut isr: Vec<IsrMember> = admitted.iter().filter_map(flushed).collect();
@@ -277,7 +283,7 @@ impl RecoveryRun<'_> {
                 isr = volume.replicas.iter().filter_map(current).collect();
             }
             if isr.is_empty() {
-                // The pool was recovered before, and these stores have not reported their contents since.
+                // Fall back to members whose stores have not reported their contents since an earlier pool recovery.
                 let is_silent = |member: &&IsrMember| {
                     let store = self.state.store(member.store);
                     store.is_some_and(|store| self.survives(store.host.id) && store.incarnation().is_none())
@@ -285,13 +291,14 @@ impl RecoveryRun<'_> {
                 isr = admitted.iter().filter(is_silent).cloned().collect();
             }
             let stay = volume.isr.iter().all(|member| self.survives(self.state.host_of_store(member.store)));
-            // If all in-sync hosts survive, don't fall back to other replicas: the in-sync disk may return to its host,
-            // and replicas that were being resynced may still be empty, so an operator must choose.
+            // If the hosts of all in-sync replicas survive, don't fall back to other replicas, but let an operator
+            // choose. A missing in-sync disk may still be reconnected, and a replica that was being resynced may still
+            // be empty.
             let may_return = stay && self.state.has_feature(Feature::ChosenCopies);
             let is_stale = isr.is_empty() && !may_return;
             if is_stale {
-                // Fall back to the out-of-sync replicas, except in stores that were recreated since and are therefore
-                // empty.
+                // No in-sync replica survives, so fall back to out-of-sync replicas. Skip stores that have been
+                // recreated, because they are empty.
                 let behind = volume.replicas.iter().filter(|id| !admitted.iter().any(|it| it.store == **id));
                 isr = behind.filter_map(current).collect();
             }
@@ -322,8 +329,8 @@ impl RecoveryRun<'_> {
         Ok(())
     }
 
-    /// Keeps a volume that has no replica left, so that its VMs can report what is missing and data found later can
-    /// restore it.
+    /// Keeps a volume in the pool state although it has no replica left. Its VMs can then report which disk is missing,
+    /// and data found later can restore it.
     fn keep_lost(&mut self, id: VolumeId) {
         let Some(volume) = self.state.volumes.get_mut(&id) else { return };
         let stores: Vec<StoreId> = volume.replicas.clone();
@@ -341,8 +348,8 @@ impl RecoveryRun<'_> {
         self.losses.lost_volumes.push((name, places.join(", ")));
     }
 
-    /// Replaces a template version's lost primary disks with a surviving set of copies, because a smaller pool drops
-    /// its extra copies.
+    /// For each template version whose primary disks are lost, promotes a surviving copy to primary. Otherwise the
+    /// recovered pool, being smaller, might drop that copy as surplus.
     fn keep_templates(&mut self) {
         let snapshots = &self.state.snapshots;
         let is_left = |disks: &[SnapshotId]| {
@@ -358,13 +365,15 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Ends all running migrations, which have lost their peer or soon will. Every VM is restarted.
+    /// Ends all migrations that were running in the recovered state, since each has lost its peer or soon will: the
+    /// recovery restarts every VM.
     fn end_migrations(&mut self) {
         let running: Vec<_> = self.state.running_migrations().map(|it| (it.id, it.task)).collect();
         for (migration, task) in running {
             let reason = "the pool was recovered after the loss of its quorum".to_owned();
             let now_ms = self.recovery.now_ms;
-            // A committed migration can't be aborted; expiring its task ends it instead.
+            // Abort the migration. That is rejected if it is already committed; in that case end it by expiring its
+            // task.
             if self
                 .apply(Command::Migration(MigrationCommand::MigrationAbort { migration, reason }), now_ms)
                 .is_err()
@@ -399,11 +408,11 @@ impl RecoveryRun<'_> {
         Ok(())
     }
 
-    /// Forgets the stores' incarnations, so that hosts must report their contents before the pool relies on them or
-    /// writes there. They may hold newer data than this state knows of, or none.
+    /// Clears the recorded store incarnations, so that each host must report its stores before the pool uses them. A
+    /// store may hold newer data than the recovered state knows of, or no data at all.
     fn forget_stores(&mut self, before: &PoolState) {
-        // A host that was down in the recovered state may be about to start, so restart the timers after which hosts
-        // and disks count as permanently lost.
+        // Also restart the timers after which down hosts and failed disks count as permanently lost: a host that was
+        // down in the recovered state may be about to start.
         let now_ms = self.recovery.now_ms;
         for id in self.recovery.survivors {
             if let Some(host) = self.state.hosts.get_mut(id) {
@@ -417,8 +426,8 @@ impl RecoveryRun<'_> {
                 disk.problem.iter_mut().for_each(|problem| problem.since_ms = now_ms);
             }
         }
-        // Drop replicas that were assigned to replace removed hosts, since they could overwrite newer data on those
-        // stores.
+        // Drop the replicas that this recovery assigned in place of those on removed hosts: they could overwrite newer
+        // data in their stores.
         for old in before.volumes.values() {
             let is_lost = self.lost.contains(&old.id);
             let home = StoreId::from(self.home);
@@ -432,7 +441,8 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Raises the revision beyond every id that can have been issued, and returns the size of the jump.
+    /// Raises the recovered state's revision above every object id that the old pool may have issued. Returns the
+    /// increase.
     fn jump(&mut self) -> u64 {
         let before = self.state.revision;
         let newest = self.recovery.newest.map_or(before, |newest| newest.revision.max(before));
@@ -443,9 +453,9 @@ impl RecoveryRun<'_> {
         self.state.revision - before
     }
 
-    /// Raises all VM and volume epochs by `jump`, the increase of the revision. Stores have accepted epochs from the
-    /// newest state and from earlier recoveries; no epoch exceeds its state's revision, so the new epochs are above all
-    /// of those.
+    /// Raises all VM and volume epochs by `jump`, the amount by which the recovery raised the revision. No epoch
+    /// exceeds the revision of its pool state, so the new epochs are above any that a store has accepted from the
+    /// newest state or an earlier recovery.
     fn raise_epochs(&mut self, jump: u64) {
         for id in self.state.vms.keys().copied().collect::<Vec<_>>() {
             let Some(vm) = self.state.vms.get_mut(&id) else { continue };

@@ -1,5 +1,5 @@
-//! Facts that a recovered state takes over from a newer one and from the local stores: where replicas are, how large volumes have become,
-//! and which objects it does not know.
+//! Information that a recovered pool state adopts from a newer state and from the local stores: replica locations,
+//! volume sizes, and objects that are missing from the recovered state.
 
 use super::{Recovery, RecoveryRun, is_recovered_since};
 use crate::{
@@ -13,15 +13,16 @@ use crate::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::{StoreId, VolumeId, limits::BLOCK_BYTES};
 
-/// Maximum number of events about volumes unknown to the recovered state; further volumes appear only in the hosts'
-/// lists.
+/// Maximum number of events that a pool recovery logs for volumes missing from the recovered state. Further volumes
+/// appear only in the hosts' own lists.
 const UNKNOWN_EVENTS_MAX: usize = 256;
 
-/// Collects the recovery's evidence of changes after `state`: a newer pool state and the known stores' inventories.
+/// Collects what the recovery knows about changes made after `state`: a newer pool state, if any, and the inventories
+/// of the stores that belong to this pool.
 pub(super) fn evidence<'a>(state: &PoolState, recovery: &Recovery<'a>) -> Evidence<'a> {
     let newer = recovery.newest.filter(|newest| newest.revision >= state.revision);
-    // Use only stores whose log the pool knows: a different disk at the same path may belong to another pool, whose ids
-    // refer to other volumes.
+    // Use only the inventories of stores whose log ID is in the pool state. An unknown disk at the same path may belong
+    // to another pool, where the same volume ids mean other volumes.
     let is_known = |found: &&StoreInventory| {
         let mut known = recovery.newest.into_iter().chain([state]);
         known.any(|state| {
@@ -40,8 +41,8 @@ pub(super) fn evidence<'a>(state: &PoolState, recovery: &Recovery<'a>) -> Eviden
 }
 
 impl RecoveryRun<'_> {
-    /// Keeps the disks that survivors added after the recovered state, since replicas may have moved there. Returns
-    /// lines for the recovery plan.
+    /// Keeps the disks that surviving hosts added after the backup was taken, since replicas may have moved to them.
+    /// Returns the lines that describe this in the recovery plan.
     pub(super) fn keep_disks(&mut self, evidence: &Evidence<'_>) -> Vec<(String, String)> {
         let mut lines = Vec::new();
         let Some(newer) = evidence.newer else { return lines };
@@ -64,8 +65,8 @@ impl RecoveryRun<'_> {
         lines
     }
 
-    /// Takes the replica and in-sync sets from the newest state. An older state lists replicas that have missed later
-    /// writes, or were freed when the volume was relocated.
+    /// Copies each volume's replica set and in-sync set from the newest known pool state into the state being
+    /// recovered. The older state may list replicas that have since missed writes, or were freed by a relocation.
     pub(super) fn keep_replica_sets(&mut self) {
         let before = self.state.revision;
         let Some(newest) = self.recovery.newest.filter(|newest| newest.revision > before) else { return };
@@ -80,8 +81,8 @@ impl RecoveryRun<'_> {
             }
         }
         for now in newest.volumes.values() {
-            // Omit hosts that joined later, and keep one replica per host, which cancels any relocation between a
-            // host's disks.
+            // Omit replicas on hosts that the recovered state doesn't list as members. Keep one replica per host, which
+            // cancels any relocation between a host's disks.
             let mut hosts = BTreeSet::new();
             let members = now.isr.iter().map(|member| member.store);
             let mut replicas: Vec<StoreId> = members.chain(now.replicas.iter().copied()).collect();
@@ -112,8 +113,8 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Keeps the larger size of volumes that were resized after the recovered state; data beyond their old end would
-    /// otherwise be cut off silently.
+    /// Raises each volume's size to the largest that a store or a newer pool state records. Otherwise a volume that
+    /// grew after the recovered state was saved would silently lose the data beyond its old end.
     pub(super) fn keep_sizes(&mut self, evidence: &Evidence<'_>) {
         let known = self.recovery.newest.into_iter().flat_map(|newest| newest.volumes.values());
         let stored = evidence.stores.iter().flat_map(|store| &store.volumes).map(|(id, it)| (*id, it.size));
@@ -126,8 +127,9 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Copies the epoch history of volumes from the newest known state into the recovered one. A volume that was opened
-    /// in between has data, so an empty store has lost its replica and must not count as a valid blank replica.
+    /// Copies each volume's epoch history from the newest known pool state into the recovered state. The history shows
+    /// that a volume opened after the backup has data, so that an empty store isn't mistaken for a valid replica of a
+    /// blank volume.
     pub(super) fn keep_epoch_histories(&mut self) {
         let Some(newest) = self.recovery.newest else { return };
         for opened in newest.volumes.values() {
@@ -143,7 +145,8 @@ impl RecoveryRun<'_> {
         }
     }
 
-    /// Lists the known objects that were created, resized or deleted since `before`, the pool state being recovered.
+    /// Records in the recovery's report the objects known to have been created, resized or deleted since `before`, the
+    /// pool state being recovered.
     pub(super) fn list_changed_objects(&mut self, before: &PoolState, evidence: &Evidence<'_>) {
         let mut note =
             |object: String, message: String| self.losses.differences.operations.push((object, message));

@@ -38,10 +38,10 @@ pub enum ClusterRejection {
     #[error("host {host} and host {other} of cluster {cluster} have different CPUs: {difference}")]
     CpuDiffers {
         host: String,
-        /// The cluster's host whose CPU differs.
+        /// Name of the host already in the cluster whose CPU differs from that of `host`.
         other: String,
         cluster: String,
-        /// Description of the difference between the CPUs.
+        /// Description of how the two hosts' CPUs differ.
         difference: String,
     },
     /// The VM and the host are in different clusters.
@@ -61,26 +61,26 @@ pub enum ClusterRejection {
         /// The host's reported reason why it can't run VMs.
         problem: String,
     },
-    /// The zone name is nearly identical to an existing one, so replicas would be spread over what is really one zone.
+    /// The zone name is nearly identical to an existing one, so the pool would mistake one failure domain for two.
     #[error("zone `{zone}` differs from zone `{other}` of host {host} only in case or white space")]
     ZoneAlike {
-        /// The requested zone name.
+        /// The zone name that the operator tried to assign to the host.
         zone: String,
         /// Name of the existing zone that the requested name resembles.
         other: String,
         /// Name of a host that is in the existing, similarly named zone.
         host: String,
     },
-    /// The label's name resembles `zone` but would not set the host's zone.
+    /// The label's name looks like a misspelling of `zone`, and so would not set the host's zone.
     #[error("label `{label}` does not set the zone of the host; the label `zone` does")]
     NotTheZone { label: String },
     /// A label has no value.
     #[error("label `{label}` has no value")]
     EmptyLabel { label: String },
-    /// Several labels were written as one argument.
+    /// The operator appears to have joined several labels in one argument, which would set only the first.
     #[error("`{label}={value}` would set one label to the value `{value}`")]
     JoinedLabels {
-        /// Name of the first label in the argument.
+        /// Name of the first of the labels that were joined into one argument.
         label: String,
         /// The text after the first `=`, which would become the first label's value.
         value: String,
@@ -101,7 +101,7 @@ impl ClusterRejection {
             Self::HostUnable { .. } => "HOST_UNABLE",
             Self::ZoneAlike { .. } => "ZONE_ALIKE",
             Self::NotTheZone { .. } => "NOT_THE_ZONE",
-            // An empty label keeps the reason code of the general length check, for compatibility.
+            // For compatibility, an empty label has the same reason code as any other label of invalid length.
             Self::EmptyLabel { .. } => "OUT_OF_RANGE",
             Self::JoinedLabels { .. } => "JOINED_LABELS",
         }
@@ -120,7 +120,8 @@ impl ClusterRejection {
         }
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the kind and name of the object that the rejection is about, such as `host h1`, or an empty string if
+    /// there is none.
     #[must_use]
     pub fn object(&self) -> String {
         match self {

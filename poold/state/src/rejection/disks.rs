@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 /// The reason why a host disk can't be added, removed or used. String fields hold object names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum DiskRejection {
-    /// The directory can't hold a block store.
+    /// The directory requested for a new host disk is not suitable for a block store.
     #[error("`{path}` can't be the directory of a disk: {problem}")]
     BadPath {
         path: String,
-        /// The reason why the path is unsuitable.
+        /// The reason why `path` can't hold a block store.
         problem: String,
     },
     /// The host already uses this directory, a parent of it, or a subdirectory.
@@ -20,7 +20,7 @@ pub enum DiskRejection {
         host: String,
         /// The path requested for the new disk.
         path: String,
-        /// The path that is already in use.
+        /// The host's existing directory that equals or overlaps `path`.
         other: String,
     },
     /// The host has reached its limit of disks.
@@ -38,18 +38,18 @@ pub enum DiskRejection {
     )]
     #[serde(rename = "CopiesWouldBeFewer")]
     ReplicasWouldBeFewer {
-        /// One of the volumes that would have too few replicas.
+        /// Name of one of the volumes that would have too few replicas without this disk.
         volume: String,
         disk: String,
         /// Number of replicas that the volume needs.
         wanted: u64,
-        /// Number of hosts that could still store a replica.
+        /// Number of hosts that could still store a replica of the volume without this disk.
         others: u64,
     },
-    /// The disk can't be put back into service, because it is already in use and has not been drained.
+    /// The request asks to return a host disk to service, but the disk is still in service: it has not been drained.
     #[error("disk {disk} is already in use")]
     InUse { disk: String },
-    /// The disk is already being removed, or has been drained.
+    /// The request names a host disk that is already being removed or has been drained.
     #[error("disk {disk} is being removed or was emptied")]
     Leaving { disk: String },
     /// The disk is unusable and holds a volume's last replica, which therefore can't be relocated.
@@ -86,7 +86,7 @@ impl DiskRejection {
         }
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the disk or host that the rejection is about, as shown in error messages.
     #[must_use]
     pub fn object(&self) -> String {
         match self {
@@ -99,7 +99,7 @@ impl DiskRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how the operator can resolve this rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

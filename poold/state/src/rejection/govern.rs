@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 /// The reason why an administrative change to the pool was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum GovernRejection {
-    /// The command needs a higher feature level, because some daemon might not understand it.
+    /// The pool's feature level is too low for the command, so some hosts' daemons might not understand it.
     #[error("this needs feature level {needed}, but the pool is at level {present}")]
     LevelTooLow {
         /// The feature level that the command requires.
         needed: u32,
-        /// The pool's current feature level.
+        /// Feature level at which the pool currently runs, which is below `needed`.
         present: u32,
     },
     /// A member host does not support the requested feature level.
@@ -20,7 +20,7 @@ pub enum GovernRejection {
         host: String,
         /// Highest feature level that the host supports.
         supported: u32,
-        /// The requested feature level.
+        /// The feature level that the pool was asked to move to.
         level: u32,
     },
     /// The pool is already at or above the requested feature level, which can only rise.
@@ -116,7 +116,7 @@ impl GovernRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how to resolve this rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -117,7 +117,7 @@ impl Rejection {
         }
     }
 
-    /// Returns the class of the rejection.
+    /// Returns the rejection's broad category, such as `NotFound` or `Invalid`.
     #[must_use]
     pub fn class(&self) -> RejectionClass {
         match self {
@@ -466,7 +466,8 @@ mod tests {
             remedy(2048),
             format!("{range}; add a unit, for example 2048MiB: a number alone means bytes")
         );
-        // These sizes had a unit: `1.500MiB` (with the point meant as a thousands separator) and `64KiB`.
+        // No unit is suggested for sizes that were evidently typed with one: `1.500MiB` (the point meant as a thousands
+        // separator) and `64KiB`.
         assert_eq!([remedy(1_572_864), remedy(64 << 10)], [range, range]);
     }
 }

@@ -62,7 +62,7 @@ impl MemoryRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how the operator can resolve this rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

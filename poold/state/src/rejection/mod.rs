@@ -102,9 +102,9 @@ pub enum Rejection {
     OutOfRange {
         /// The setting that is out of range.
         field: Field,
-        /// The rejected value.
+        /// The value that is out of range.
         value: u64,
-        /// Smallest allowed value.
+        /// Smallest value allowed for the setting.
         min: u64,
         /// Largest value allowed for the setting.
         max: u64,
@@ -112,7 +112,7 @@ pub enum Rejection {
     /// A size is not a multiple of the block size.
     #[error("{field} of {value} bytes is not a multiple of 4 KiB")]
     NotAligned {
-        /// The field whose value is not a multiple of the block size.
+        /// The request field that holds the misaligned size.
         field: Field,
         /// The rejected size in bytes.
         value: u64,
@@ -152,7 +152,7 @@ pub enum Rejection {
     /// The operation requires a host that was declared down.
     #[error("host {host} is {state}, not lost")]
     HostNotLost { host: String, state: HostState },
-    /// VMs are still placed on the host.
+    /// The operation requires an empty host, but VMs are still placed on it.
     #[error("host {host} still has VMs ({count} in total), for example {example}")]
     HostHasVms {
         host: String,
@@ -161,7 +161,7 @@ pub enum Rejection {
         /// Name of one of the host's VMs, as an example for the message.
         example: String,
     },
-    /// The host has the only in-sync replica of a volume.
+    /// The request would remove a volume's only in-sync replica, or the host that stores it.
     #[error("host {host} has the only in-sync replica of volume {volume}")]
     LastInSyncReplica { host: String, volume: String },
     /// The host has the only copy of an image.
@@ -173,7 +173,7 @@ pub enum Rejection {
     /// The image is in use: a VM boots from it.
     #[error("image {image} is used by vm {vm}")]
     ImageInUse { image: String, vm: String },
-    /// At least one host must have a copy of the image.
+    /// The image can't be used, because no host has a copy of it.
     #[error("no host has a copy of image {image}")]
     ImageWithoutHolder { image: String },
     /// Fewer hosts are available than replicas were requested.
@@ -194,27 +194,26 @@ pub enum Rejection {
     #[error("volume {volume} has changed meanwhile: it is at epoch {epoch}, version {isr_version}")]
     StaleVolume {
         volume: String,
-        /// The volume's current epoch.
         epoch: Epoch,
         /// Current version of the volume's in-sync set.
         isr_version: IsrVersion,
     },
-    /// A different start sequence is already recorded for the epoch.
+    /// The volume's epoch already has a starting sequence number, and it differs from the proposed one.
     #[error("epoch {epoch} of volume {volume} already starts at another sequence")]
     StartAlreadyRecorded { volume: String, epoch: Epoch },
     /// The change would leave no in-sync replica.
     #[error("volume {volume} would have no in-sync replica")]
     IsrWouldBeEmpty { volume: String },
-    /// The store is not in the in-sync set with this incarnation.
+    /// The store is not in the volume's in-sync set, or is in it with another incarnation than the command names.
     #[error("host {host} is not an in-sync replica of volume {volume} in that incarnation")]
     NotInIsr { volume: String, host: String },
     /// The host has no replica of the volume.
     #[error("host {host} has no replica of volume {volume}")]
     NotAReplica { volume: String, host: String },
-    /// The host's block store has a newer incarnation than the command names.
+    /// The command names an outdated incarnation of the host's block store.
     #[error("the block store of host {host} has a new incarnation")]
     StaleIncarnation { host: String },
-    /// The VM is already placed on a host.
+    /// The VM is already running or starting on a host.
     #[error("vm {vm} is already running or starting")]
     VmAlreadyPlaced { vm: String },
     /// The operation requires a stopped VM.
@@ -275,7 +274,7 @@ pub enum Rejection {
     #[serde(rename = "TooManyMoves")]
     HostMigrationLimit {
         host: String,
-        /// Whether the outgoing or the incoming limit is reached.
+        /// Which of the host's migration limits was reached: outgoing or incoming.
         direction: MigrationDirection,
         max: u64,
     },
@@ -301,7 +300,7 @@ pub enum Rejection {
     #[error("host {host} has {free} of free memory, but {needed} is needed")]
     NotEnoughMemory {
         host: String,
-        /// Memory that the VM needs.
+        /// Amount of memory that the VM to be placed on `host` needs.
         needed: ByteCount,
         /// Unreserved memory on the host.
         free: ByteCount,
@@ -361,10 +360,10 @@ pub enum Rejection {
     /// The command is not valid in the migration's current phase.
     #[error("{migration} is in phase {phase}")]
     WrongPhase { migration: MigrationId, phase: MigrationPhase },
-    /// The migration has ended.
+    /// The command needs a running migration, but this one has already ended.
     #[error("{migration} has already ended")]
     MigrationEnded { migration: MigrationId },
-    /// The VM may already have run on the target, so it can't return to the source.
+    /// A committed migration can't be rolled back to the source, because the VM may already have run on the target.
     #[error("vm {vm} may already run on the target of {migration}")]
     MayHaveArrived { migration: MigrationId, vm: String },
     /// The migration is committed, so the VM already belongs to the target.
@@ -374,16 +373,16 @@ pub enum Rejection {
     #[error("{migration} gives no single last sequence for {volume}")]
     LastSequenceMismatch {
         migration: MigrationId,
-        /// The volume that is missing from the commit, is listed twice, or is not a disk of the VM.
+        /// The volume that the migration's commit omits or lists twice, or that is not a disk of the VM.
         volume: VolumeId,
     },
-    /// The task has already ended.
+    /// The command needs a running task, but the task has already ended.
     #[error("{task} has already ended")]
     TaskEnded { task: TaskId },
     /// A task that is stopping a VM can't be cancelled.
     #[error("{task} can't be cancelled: the VM is already stopping")]
     TaskNotCancellable { task: TaskId },
-    /// The task's deadline has not passed yet.
+    /// A task can't be failed for a timeout before its deadline has passed.
     #[error("{task} is not past its deadline")]
     TaskNotExpired { task: TaskId },
     /// A rejection concerning volumes or their snapshots.

@@ -27,19 +27,19 @@ pub enum NetworkRejection {
     /// More name servers were given than fit into a DHCP reply.
     #[error("{count} DNS servers are too many; the limit is {max}")]
     TooManyDns { count: u64, max: u64 },
-    /// Another network already uses the same link.
+    /// Another network already uses the requested bridge, VLAN or other host link.
     #[error("network {network} already uses {link}")]
     LinkTaken {
-        /// The existing network that already uses the requested link.
+        /// Name of the network that already uses the requested bridge, VLAN or other link.
         network: String,
-        /// The bridge, VLAN or other link that is already in use, as shown in the message.
+        /// Description of the bridge, VLAN or other link that both networks would use.
         link: String,
     },
     /// VMs still have NICs on the network.
     #[error("vm {vm} uses network {network}")]
     InUse {
         network: String,
-        /// One VM that uses the network.
+        /// Name of one of the VMs that use the network.
         vm: String,
     },
     /// All of the network's addresses are assigned.
@@ -52,7 +52,7 @@ pub enum NetworkRejection {
     /// The subnet overlaps another network's, so hosts could not tell their guests apart.
     #[error("{subnet} overlaps with {taken}, the subnet of network {network}")]
     SubnetTaken {
-        /// The requested subnet.
+        /// The subnet requested for the network.
         subnet: Ipv4Subnet,
         /// The existing subnet that the requested one overlaps.
         taken: Ipv4Subnet,
@@ -71,14 +71,16 @@ pub enum NetworkRejection {
     #[error("vm {vm} is running and would be disconnected from network {network}")]
     WouldCutOff {
         network: String,
-        /// One running VM on the network.
+        /// Name of one of the running VMs that would be disconnected.
         vm: String,
     },
-    /// A network can't be changed to or from NAT, because hosts take part in a NAT network and in no other kind.
+    /// A network can't be changed to or from NAT, because only in a NAT network do the hosts themselves have an
+    /// address.
     #[error("network {network} can't be changed to or from NAT")]
     #[serde(rename = "NatIsForGood")]
     NatIsPermanent { network: String },
-    /// The pool announces a gateway and name servers only on networks where it assigns addresses.
+    /// A gateway or DNS servers were given for a network on which the pool assigns no addresses, so it can't announce
+    /// them.
     #[error(
         "the pool assigns no addresses on network {network}, so it can't announce a gateway or DNS servers"
     )]
@@ -93,11 +95,7 @@ pub enum NetworkRejection {
     },
     /// An address range must lie within the network's subnet.
     #[error("{range} is not in {subnet}")]
-    RangeOutside {
-        range: Ipv4Range,
-        /// The network's subnet.
-        subnet: Ipv4Subnet,
-    },
+    RangeOutside { range: Ipv4Range, subnet: Ipv4Subnet },
     /// The network would exceed its limit of excluded ranges.
     #[error("{count} excluded ranges are too many; the limit is {max}")]
     TooManyExclusions { count: u64, max: u64 },
@@ -106,13 +104,13 @@ pub enum NetworkRejection {
     Missing {
         network: String,
         host: String,
-        /// The cause and remedy that the host reported.
+        /// The host's own explanation of why it can't provide the network, with a remedy.
         reason: String,
     },
-    /// Addresses were to be opened on a network without NAT, but only NAT networks block addresses.
+    /// The request lists blocked addresses to open to guests, but the network has no NAT and therefore blocks none.
     #[error("only a NAT network has blocked addresses that can be opened")]
     OpenWithoutNat,
-    /// The network would exceed its limit of opened ranges.
+    /// The NAT network would exceed its limit on opened address ranges, which are exempt from blocking.
     #[error("{count} opened addresses and ranges are too many; the limit is {max}")]
     TooManyOpen { count: u64, max: u64 },
 }

@@ -14,7 +14,7 @@ pub enum PlacementRejection {
         moves: bool,
         /// Why each of the first few hosts can't run the VM, starting with the host that has the fewest obstacles.
         obstacles: Vec<String>,
-        /// Advice on how to resolve the first entry of `obstacles`.
+        /// Advice on how to resolve the first problem in `obstacles`.
         remedy: String,
     },
     /// The host can't be drained, because at least one VM can't be migrated away.
@@ -23,7 +23,7 @@ pub enum PlacementRejection {
         host: String,
         /// The reasons why the first few VMs can't be migrated.
         reasons: Vec<String>,
-        /// Suggested remedy for the first entry of `reasons`.
+        /// Advice on how the operator can resolve the first entry of `reasons`.
         remedy: String,
     },
     /// The VM can't start on any host, because no in-sync replica of one of its disks is reachable.
@@ -52,7 +52,7 @@ impl PlacementRejection {
         RejectionClass::Precondition
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the kind and name of the object that the rejection is about, such as `vm web1`.
     #[must_use]
     pub fn object(&self) -> String {
         match self {

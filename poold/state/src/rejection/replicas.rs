@@ -10,7 +10,7 @@ pub enum CopyRejection {
     /// The volume is available and needs no recovery.
     #[error("volume {volume} is available; there is nothing to recover")]
     NotLost { volume: String },
-    /// A host that is down may hold a newer replica of the volume.
+    /// The volume can't be recovered from the chosen replica yet, because a host that is down may hold a newer one.
     #[error("host {host} is down and may have a newer replica of volume {volume}")]
     MayReturn { volume: String, host: String },
     /// The block store is unreachable or has not reported yet.
@@ -20,7 +20,7 @@ pub enum CopyRejection {
     #[error("host {host} has no replica of volume {volume}")]
     #[serde(rename = "NoCopy")]
     NoReplica { volume: String, host: String },
-    /// The chosen replica is incomplete.
+    /// The replica chosen for the volume's recovery is missing some of its data.
     #[error("a part of the replica of {volume} on host {host} is missing")]
     #[serde(rename = "HalfMade")]
     IncompleteReplica {
@@ -28,7 +28,7 @@ pub enum CopyRejection {
         volume: String,
         host: String,
     },
-    /// The store has no such lost-found data, or has not reported it.
+    /// The store has no lost-found data of the requested volume, or has not reported any.
     #[error("host {host} stores no unclaimed data of {volume}")]
     NotUnclaimed {
         /// The id of the volume whose lost-found data was requested.
@@ -46,7 +46,7 @@ pub enum CopyRejection {
     #[error("{id} is volume {volume}, which exists; host {host} stores other data of it")]
     VolumeExists {
         id: String,
-        /// The name of the existing volume that has this id.
+        /// Name of the existing volume whose ID the lost-found data has.
         volume: String,
         host: String,
     },
@@ -57,7 +57,7 @@ pub enum CopyRejection {
         volume: String,
         host: String,
     },
-    /// Too few disks have free space, but deleting lost-found data would free enough.
+    /// Too few disks have free space for the requested replicas, but deleting lost-found data would free enough.
     #[error(
         "{wanted} replicas need {wanted} hosts with free space, but only {with_space} have it; on the full disks, data that no \
          volume claims takes {unclaimed}"
@@ -65,15 +65,15 @@ pub enum CopyRejection {
     UnclaimedFillsDisks {
         /// Number of replicas requested, each of which needs its own host.
         wanted: u64,
-        /// Number of hosts with free space.
+        /// Number of hosts that have free space for a replica.
         with_space: u64,
-        /// Size of the lost-found data on the full disks.
+        /// Total size of the lost-found data on the disks that are too full for a replica.
         unclaimed: ByteCount,
     },
 }
 
 impl CopyRejection {
-    /// Returns the stable upper-case reason code.
+    /// Returns the rejection's stable, machine-readable code, such as `NO_COPY`.
     #[must_use]
     pub fn reason_code(&self) -> &'static str {
         match self {
@@ -86,7 +86,7 @@ impl CopyRejection {
             Self::Leaves { .. } => "UNCLAIMED_DATA_LEAVES",
             Self::VolumeExists { .. } => "VOLUME_EXISTS",
             Self::NotDue { .. } => "NOT_DUE",
-            // Use the same reason code as for full disks that hold no lost-found data.
+            // Report the ordinary out-of-space code, whether or not lost-found data is what fills the disks.
             Self::UnclaimedFillsDisks { .. } => "NO_HOST_HAS_SPACE",
         }
     }
@@ -100,7 +100,7 @@ impl CopyRejection {
         }
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the object that the rejection is about, as shown to the operator, such as `volume data`.
     #[must_use]
     pub fn object(&self) -> String {
         match self {

@@ -30,7 +30,8 @@ pub enum TemplateRejection {
         /// Names of the hosts that store the template's disks.
         hosts: String,
     },
-    /// No copy of the template is due: it has enough copies, or no host can take another.
+    /// A request to copy a template to another host is rejected: the template has enough copies, or no host can take
+    /// one.
     #[error("template {template} is not to be copied now")]
     CopyNotDue { template: String },
     /// A check for a newer image is already running or was done recently.
@@ -42,10 +43,10 @@ pub enum TemplateRejection {
     /// The cloud-init texts of all VMs would exceed their total size limit.
     #[error("the user data of all VMs takes {max} already, which is the limit")]
     TextsFull { max: ByteCount },
-    /// The command refers to a cloud-init text that it does not include.
+    /// The command refers to a cloud-init text, such as user data, without including the text itself.
     #[error("a text for cloud-init is missing")]
     TextMissing,
-    /// The volume is still needed, or is not a template's disk.
+    /// The volume can't be deleted as an unused template disk: it is still needed, or is not a template's disk.
     #[error("volume {volume} is not to be deleted")]
     DiskNeeded { volume: String },
     /// A VM's disk can't be smaller than the template disk that it is created from.
@@ -55,7 +56,7 @@ pub enum TemplateRejection {
         version: u32,
         /// Size of the template's first disk.
         size: ByteCount,
-        /// The requested disk size.
+        /// The size requested for the first disk, which is smaller than the template's.
         wanted: ByteCount,
     },
 }
@@ -101,7 +102,7 @@ impl TemplateRejection {
         }
     }
 
-    /// Returns the object that the rejection concerns.
+    /// Returns the kind and name of the object that the rejection is about, such as `volume data`.
     #[must_use]
     pub fn object(&self) -> String {
         match self {

@@ -30,9 +30,9 @@ pub enum VmRejection {
     #[error("vm {vm} has other disks than at snapshot {snapshot}: {}", disks.join(", "))]
     DisksChanged {
         vm: String,
-        /// The snapshot as `VM@NAME`.
+        /// Name of the VM snapshot, in the form `VM@NAME`.
         snapshot: String,
-        /// The disks that were added or removed since the snapshot.
+        /// Names of the disks that were added to or removed from the VM since the snapshot.
         disks: Vec<String>,
     },
     /// A VM is being cloned from the snapshot.
@@ -51,7 +51,7 @@ pub enum VmRejection {
         /// The task that is reverting the VM to the snapshot.
         task: TaskId,
     },
-    /// The VM is suspended, and its saved memory depends on the content of its disks.
+    /// The operation is not allowed while the VM is suspended; its saved memory depends on the content of its disks.
     #[error("vm {vm} is suspended")]
     Suspended { vm: String },
     /// The VM has no saved memory to resume from.
@@ -67,10 +67,11 @@ pub enum VmRejection {
     #[error("vm {vm} starts in the order of group {group}")]
     HasOrder {
         vm: String,
-        /// The group that already orders the VM's start.
+        /// Name of the group whose start order already includes the VM.
         group: String,
     },
-    /// A forced hot-unplug is refused, because the guest can't be notified of it in the VM's current state.
+    /// A disk can't be force-unplugged in the VM's current state, because the guest couldn't be notified of the
+    /// removal.
     #[error(
         "disks can't be hot-unplugged from vm {vm} now: it has no PCI bus, is not running, is migrating, or is being suspended"
     )]
@@ -123,7 +124,7 @@ pub enum VmRejection {
         /// Another host that has enough free memory for the VM.
         other: String,
     },
-    /// The VM is about to reboot, so its memory is not worth saving.
+    /// The VM's memory can't be saved, because the VM is about to reboot.
     #[error("vm {vm} is about to reboot")]
     Rebooting { vm: String },
     /// The VM should be running but has failed.
@@ -226,7 +227,7 @@ impl VmRejection {
         }
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns what the operator can do about the rejection, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

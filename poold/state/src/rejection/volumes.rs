@@ -15,15 +15,15 @@ pub enum VolumeRejection {
     #[error("volume {volume} has {size} and can't shrink to {wanted}")]
     VolumeWouldShrink {
         volume: String,
-        /// The volume's current size.
         size: ByteCount,
         /// The requested size, which is smaller than the current one.
         wanted: ByteCount,
     },
-    /// The volume already has its wanted replicas, or a repair is in progress.
+    /// A new replica is refused, because the volume already has its desired number of replicas or a repair is in
+    /// progress.
     #[error("volume {volume} does not need another replica now")]
     ReplicaNotWanted { volume: String },
-    /// A host in a zone with fewer replicas of the volume could take the new replica.
+    /// The chosen host's zone already has more of the volume's replicas than another zone that could take the new one.
     #[error(
         "host {host} is in zone {zone}, which already has more replicas of volume {volume} than other zones"
     )]
@@ -41,7 +41,7 @@ pub enum VolumeRejection {
     #[serde(rename = "VolumeLent")]
     VolumeInTransfer {
         volume: String,
-        /// The import or export task.
+        /// The task that is importing or exporting the volume.
         task: TaskId,
     },
     /// The volume's transfer session has ended.
@@ -54,14 +54,14 @@ pub enum VolumeRejection {
         volume: String,
         /// Number of snapshots that the volume has.
         count: u64,
-        /// Name of one of the volume's snapshots, as an example.
+        /// Name of one of the volume's snapshots, to show as an example in the error message.
         example: String,
     },
     /// A revert or clone is replacing the volume's whole content.
     #[error("volume {volume} is being reverted or cloned ({task})")]
     VolumeRewriting {
         volume: String,
-        /// The revert or clone task.
+        /// The task that is reverting or cloning the volume.
         task: TaskId,
     },
     /// The snapshot is still being taken or is being deleted.
@@ -72,7 +72,7 @@ pub enum VolumeRejection {
         /// The snapshot's current state, as shown in the error message.
         state: String,
     },
-    /// A volume is being cloned from the snapshot.
+    /// The snapshot is in use, because a volume is being cloned from it.
     #[error("snapshot {snapshot} is being cloned to volume {volume}")]
     SnapshotInUse {
         /// The snapshot as `VOLUME@NAME`.
@@ -80,7 +80,7 @@ pub enum VolumeRejection {
         /// Name of the volume that is being cloned from the snapshot.
         volume: String,
     },
-    /// A running VM's disks can't be cloned one by one, because the clones would be from different points in time.
+    /// The VM is running and has several disks. Cloning them one by one would capture different points in time.
     #[error("vm {vm} is running with {disks} disks, which can't be copied at the same moment")]
     #[serde(rename = "DisksInMotion")]
     DisksNotQuiescent {
@@ -91,7 +91,7 @@ pub enum VolumeRejection {
     /// The volume has reached its limit of snapshots. Below feature level 5, the snapshots of its origins count too.
     #[error("volume {volume} has reached the limit of {max} snapshots")]
     TooManySnapshots { volume: String, max: u64 },
-    /// The reported operation is already done or is no longer requested.
+    /// A host reported on a volume operation that is already done or is no longer requested.
     #[error("this operation on volume {volume} is no longer needed")]
     WorkNotWanted { volume: String },
     /// Too few hosts have free disk space for the replicas.
@@ -101,9 +101,9 @@ pub enum VolumeRejection {
         agreeing(*with_space, "has", "have")
     )]
     NoHostHasSpace {
-        /// Number of hosts with free space that the volume's replicas need.
+        /// Number of replicas that the volume needs, each on a different host with free space.
         wanted: u64,
-        /// Number of hosts with free space.
+        /// Number of hosts that actually have free space for a replica.
         with_space: u64,
     },
     /// The host's disk is too full for one more replica.
@@ -113,7 +113,7 @@ pub enum VolumeRejection {
         /// Usage of the host's disk, in percent.
         percent: u64,
     },
-    /// The host still stores replicas.
+    /// The operation requires a host without replicas, but the host still stores some.
     #[error("host {host} has replicas of {}, for example {example}", counted(*count, "volume"))]
     HostHasReplicas {
         host: String,
@@ -137,7 +137,7 @@ pub enum VolumeRejection {
         /// Number of hosts that could still store a replica.
         others: u64,
     },
-    /// The replica is still needed and can't be dropped.
+    /// The request would drop a replica that its volume still needs.
     #[error("the replica of volume {volume} on host {host} is still needed")]
     ReplicaNeeded { volume: String, host: String },
     /// The replica is not in the in-sync set.

@@ -17,7 +17,7 @@ pub enum ObjectKind {
     Token,
     Group,
     User,
-    /// The pool itself.
+    /// The pool as a whole, rather than an object in it.
     Pool,
     Network,
     Cluster,
@@ -70,7 +70,7 @@ pub enum Field {
     Cmdline,
     /// Number of disks of a VM or template.
     Disks,
-    /// Number of replicas.
+    /// Number of replicas of a volume.
     Replicas,
     /// IOPS limit.
     Operations,
@@ -82,7 +82,7 @@ pub enum Field {
     Address,
     /// Length of a public key in bytes.
     PublicKey,
-    /// Length of a PEM text in bytes.
+    /// Length in bytes of a PEM-encoded certificate or key.
     Pem,
     /// Lifetime of a token in milliseconds.
     TokenTtl,
@@ -96,7 +96,7 @@ pub enum Field {
     Labels,
     /// Number of VMs in a group.
     GroupVms,
-    /// Number of hosts of a group.
+    /// Number of hosts in a group.
     GroupHosts,
     /// CPU overcommit ratio, in vCPUs per logical CPU.
     CpuOvercommit,
@@ -106,7 +106,7 @@ pub enum Field {
     UnclaimedKeep,
     /// Length of a guest user name in bytes.
     Login,
-    /// Size in bytes of the description of a template image's source.
+    /// Size in bytes of the record of where a template's image was downloaded from.
     TemplateSource,
     /// Total size of SSH keys in bytes.
     SshKeys,
@@ -151,7 +151,7 @@ impl Field {
         }
     }
 
-    /// Returns the field's name as shown to operators.
+    /// Returns the name of the limited field, as shown to operators in a rejection message.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -196,7 +196,7 @@ impl std::fmt::Display for Field {
     }
 }
 
-/// Returns "3 replicas need 3 hosts" for `replicas` = 3.
+/// Formats the phrase that says how many hosts a replica count needs, such as "3 replicas need 3 hosts".
 pub(super) fn hosts_needed(replicas: u64) -> String {
     format!(
         "{} {} {}",

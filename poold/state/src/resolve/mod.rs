@@ -29,7 +29,7 @@ const TEXT_SHOWN: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unresolved(Box<ResolveFailure>);
 
-/// A rejection with a message tailored to the reference that was typed.
+/// The rejection for a name or id that can't be resolved, with a message that is specific to what the user typed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ResolveFailure {
     rejection: Rejection,
@@ -45,7 +45,7 @@ impl Unresolved {
         self.0.rejection.reason_code()
     }
 
-    /// Returns the class of the rejection.
+    /// Returns the broad category of the lookup failure, such as `NotFound` or `Invalid`.
     #[must_use]
     pub fn class(&self) -> RejectionClass {
         self.0.rejection.class()
@@ -57,7 +57,7 @@ impl Unresolved {
         self.0.rejection.object()
     }
 
-    /// Returns the remedy, as one sentence or a command.
+    /// Returns advice on how the operator can fix the unresolved reference, as one sentence or a command.
     #[must_use]
     pub fn remedy(&self) -> String {
         self.0.remedy.clone().unwrap_or_else(|| self.0.rejection.remedy())
@@ -95,26 +95,26 @@ impl From<Unresolved> for Rejection {
     }
 }
 
-/// How much of a name or id a reference must match.
+/// Whether a typed reference must be an object's full name or id, or may be a prefix of it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MatchMode {
-    /// Only an object's full name or id matches.
+    /// The input must be an object's full name or id.
     Exact,
-    /// A unique prefix of the name or id is enough.
+    /// A unique prefix of an object's name or ID also matches.
     Prefix,
 }
 
-/// An object that a reference may name.
+/// A pool object against whose name and ID a user's reference is matched.
 struct Candidate<'a, V> {
     id: String,
     name: &'a str,
     value: &'a V,
 }
 
-/// Defines the `resolve_*` and `find_*` methods for one kind of object.
+/// Defines the methods that look up one kind of object by name or id: `resolve_*` (exact) and `find_*` (by prefix).
 macro_rules! references {
     ($resolve:ident, $find:ident, $kind:ident, $table:ident, $type:ty) => {
-        #[doc = concat!("The ", stringify!($kind), " of this whole name or id, to be changed.")]
+        #[doc = concat!("Returns the ", stringify!($kind), " with exactly this name or id. Changes use this.")]
         ///
         /// # Errors
         /// Fails if no object or several objects have this name or id.
@@ -122,7 +122,7 @@ macro_rules! references {
             choose(ObjectKind::$kind, text, &named(&self.$table, |it| &it.name), MatchMode::Exact)
         }
 
-        #[doc = concat!("The ", stringify!($kind), " whose name or id is this or begins so, to be shown.")]
+        #[doc = concat!("Returns the ", stringify!($kind), " whose name or id starts with `text`. Reads use this.")]
         ///
         /// # Errors
         /// Fails if no object or several objects match.
@@ -367,7 +367,7 @@ impl PoolState {
     }
 }
 
-/// Rewrites a "snapshot not found" error so that it names the volume.
+/// Rewrites a "snapshot not found" error so that it names the volume that was searched.
 fn of_volume(unresolved: Unresolved, volume: &Volume, name: &str) -> Unresolved {
     if unresolved.class() != RejectionClass::NotFound {
         return unresolved;
@@ -407,7 +407,8 @@ fn choose<'a, V>(
         [only] => Ok(only.value),
         [] => Err(suggestions::not_found(kind, text, candidates)),
         several => {
-            // If an object's name equals the ambiguous reference, suggest its ID instead of its name.
+            // In the list of matches, show an object's ID if its name is exactly the ambiguous text that the user
+            // typed.
             let word =
                 |it: &&Candidate<'a, V>| if it.name == text { it.id.clone() } else { it.name.to_owned() };
             let matches: Vec<String> = several.iter().take(NAMES_SHOWN).map(word).collect();

@@ -4,7 +4,7 @@ use super::{Candidate, NAMES_SHOWN, TEXT_SHOWN, Unresolved};
 use crate::rejection::{ObjectKind, Rejection};
 use types::units::name::{latin_homoglyph, normalised};
 
-/// Shortest reference that is checked for typos; all two-letter names are close to each other.
+/// Minimum length of user input for which typo corrections are suggested; any two-letter name resembles all others.
 const TYPO_LENGTH_MIN: usize = 3;
 
 /// Builds the error for a reference that matches no object, and suggests similar names.
@@ -25,9 +25,9 @@ pub(super) fn not_found<V>(kind: ObjectKind, text: &str, candidates: &[Candidate
 /// How closely an object's name resembles the text that the user typed, closest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Likeness {
-    /// The name equals the reference except for case, surrounding spaces or quotes, or look-alike letters.
+    /// The name equals the user's input except for case, surrounding spaces or quotes, or look-alike letters.
     Same,
-    /// The name and the reference differ by one typo.
+    /// The object's name and the user's input differ by one typo.
     Typo,
     /// The user's input is a prefix of the object's name.
     Prefix,
@@ -60,8 +60,8 @@ fn is_typing_error(one: &[u8], other: &[u8]) -> bool {
     is_error && !one.iter().chain(other).any(u8::is_ascii_digit)
 }
 
-/// Escapes a reference for display. Invisible characters are spelled out, as are non-Latin letters if the whole text
-/// looks Latin.
+/// Escapes a user-supplied object name or id for display. Invisible characters are escaped, as are non-Latin look-alike
+/// letters in text that otherwise appears Latin.
 pub(super) fn shown(text: &str) -> String {
     let looks_latin = text.chars().all(|letter| letter.is_ascii() || latin_homoglyph(letter).is_some());
     let mut shown = String::new();

@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{MacAddress, VolumeId};
 
-/// Numbers of PCI slots for disks and for NICs; these match the slots of the virtual machine.
+/// Number of PCI slots that a VM has for disks, and for NICs. Both must match the VMM's PCI bus.
 const DISK_SLOTS: u8 = 16;
 const NIC_SLOTS: u8 = 8;
 
 /// A VM's PCI bus: the slot assigned to each device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PciBus {
-    /// Slots of the disks, by volume.
+    /// The PCI slot of each disk, by volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disks: BTreeMap<VolumeId, u8>,
-    /// Slots of the NICs, by MAC address.
+    /// PCI slot of each NIC, by MAC address.
     #[serde(default, skip_serializing_if = "is_default", with = "pairs")]
     pub nics: BTreeMap<MacAddress, u8>,
 }
@@ -45,8 +45,8 @@ mod pairs {
 }
 
 impl PciBus {
-    /// Returns a bus with exactly these devices. Each keeps its slot from the running VM (`machine`) or from this bus;
-    /// new devices get slots that are free in both, if possible.
+    /// Returns a PCI bus with exactly `disks` and `nics`. An existing device keeps its slot on the running VM's bus
+    /// (`machine`) or on `self`. A new device gets a slot that is free on both, if possible.
     pub(crate) fn with(
         &self,
         disks: impl Iterator<Item = VolumeId>,
@@ -59,12 +59,14 @@ impl PciBus {
         }
     }
 
-    /// Returns the slot into which a disk is hot-plugged, or `None` if the running VM still has another disk there.
+    /// Returns the PCI slot configured for hot-plugging `disk`, or `None` if the running VM still has another disk in
+    /// that slot.
     pub(crate) fn disk_slot_in(&self, machine: &Self, disk: VolumeId) -> Option<u8> {
         free_slot(&self.disks, &machine.disks, disk)
     }
 
-    /// Returns the slot into which a NIC is hot-plugged, or `None` if the running VM still has another NIC there.
+    /// Returns the PCI slot to hot-plug a NIC into, or `None` if another NIC still occupies that slot in the running
+    /// VM.
     pub(crate) fn nic_slot_in(&self, machine: &Self, nic: MacAddress) -> Option<u8> {
         free_slot(&self.nics, &machine.nics, nic)
     }
@@ -96,7 +98,7 @@ fn assign_slots<K: Copy + Ord>(
         }
         let is_free = |place: &u8| !given.values().any(|other| other == place);
         let free = (0..max).find(|place| is_free(place) && !in_use.contains(place));
-        // If no slot is unused, take one that only the running VM occupies; it will be free at the next boot.
+        // If every PCI slot is taken, use one that only a device of the running VM occupies: the next boot frees it.
         if let Some(place) = free.or_else(|| (0..max).find(is_free)) {
             given.insert(key, place);
         }
@@ -123,9 +125,9 @@ mod tests {
         assert_eq!(first, bus(&[(7, 0), (5, 1)]));
         let second = with(&first, &[5, 9], None);
         assert_eq!(second, bus(&[(5, 1), (9, 0)]));
-        // Disk 7 is still plugged into the running VM, so the new disk must not get its PCI slot.
+        // Disk 7 is still plugged into the running VM, so the new disk 9 must not take its PCI slot.
         assert_eq!(with(&first, &[5, 9], Some(&first)), bus(&[(5, 1), (9, 2)]));
-        // Disks that the running VM still has get the slots that they occupy in it.
+        // Disks that are still plugged into the running VM get their current PCI slots again.
         assert_eq!(with(&second, &[7, 5], Some(&first)), first);
     }
 

@@ -38,12 +38,12 @@ pub struct GuestSeed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedKeys {
     pub user: String,
-    /// The user's new SSH keys, plus those that the guest agent has added since.
+    /// The SSH keys that replaced the user's old ones, plus any that the guest agent has added since.
     pub keys: Vec<String>,
     /// Index of the Raft entry that replaced the user's SSH keys.
     pub replaced: u64,
-    /// Index of the last log entry after which the guest's disk may hold SSH keys other than `keys`, or 0 if there is
-    /// none. The guest resets its keys once for each value.
+    /// Raft index of the last change that may have left SSH keys other than `keys` on the guest's disk; 0 if there was
+    /// none. The guest resets its keys once whenever this value changes.
     pub reset: u64,
 }
 
@@ -52,7 +52,7 @@ pub struct ReplacedKeys {
 pub struct SeedChange {
     /// Replaces all SSH keys of a user.
     pub keys: Option<UserKeys>,
-    /// Replaces the network configuration.
+    /// If set, replaces the guest's cloud-init network configuration.
     pub network: Option<NetworkConfig>,
 }
 
@@ -82,7 +82,8 @@ impl GuestSeed {
         let keys: usize = self.ssh_keys.iter().map(String::len).sum();
         check_range(Field::Login, self.user.len() as u64, 0, LOGIN_BYTES_MAX)?;
         check_range(Field::SshKeys, keys as u64, 0, SEED_TEXT_BYTES_MAX)?;
-        // Count user names towards the size of the replaced SSH keys, which also bounds the number of users.
+        // Include the user names in the size limit for replaced SSH keys, so that the limit also bounds the number of
+        // users.
         let texts = self.replaced_keys.iter().flat_map(|it| it.keys.iter().chain([&it.user]));
         check_range(Field::SshKeys, texts.map(|text| text.len() as u64).sum(), 0, REPLACED_KEYS_BYTES_MAX)
     }
@@ -94,13 +95,13 @@ impl GuestSeed {
         self.network_changed || !self.replaced_keys.is_empty()
     }
 
-    /// Records that the log entry at `index` replaced all SSH keys of a user.
+    /// Records that the Raft log entry at `index` replaced all SSH keys of a guest user.
     pub fn replace_keys(&mut self, UserKeys { user, keys }: &UserKeys, index: u64) -> &mut ReplacedKeys {
         if *user == self.user {
             self.ssh_keys.clone_from(keys);
         } else if self.user.is_empty() {
-            // `user` may be the guest's default user, whose name only the guest knows, so drop the replaced keys there
-            // too.
+            // The seed's keys belong to the guest's default user, whose name is unknown here and may be `user`. So
+            // remove the replaced keys from the seed's keys too.
             self.ssh_keys.retain(|key| keys.contains(key));
         }
         let position = self.replaced_keys.iter().position(|it| it.user == *user).unwrap_or_else(|| {
@@ -114,7 +115,7 @@ impl GuestSeed {
         record
     }
 
-    /// Records additional SSH keys of a user, so that a key reset keeps them.
+    /// Adds SSH keys to a guest user's pending key reset, if there is one, so that the reset doesn't remove them.
     pub(crate) fn add_keys(&mut self, UserKeys { user, keys }: &UserKeys) {
         let Some(record) = self.replaced_keys.iter_mut().find(|it| it.user == *user) else { return };
         for key in keys {
@@ -132,14 +133,14 @@ impl GuestSeed {
         }
     }
 
-    /// Returns the hashes of the seed texts that this seed refers to.
+    /// Returns the content hashes of the user data and network configuration that this cloud-init seed uses.
     pub fn texts(&self) -> impl Iterator<Item = ContentHash> {
         self.user_data.into_iter().chain(self.network_config)
     }
 
-    /// Returns the seed for a clone created by the log entry at `index`. A new instance writes its network
-    /// configuration anyway. Replaced keys are always reset, because the disk may predate the replacement and user data
-    /// that adds keys runs again.
+    /// Returns the cloud-init seed for a clone created by the Raft entry at `index`. `network_changed` is cleared,
+    /// because a new instance always writes its network configuration. Replaced SSH keys are always reset: the disk may
+    /// predate the replacement, and user data that adds keys runs again.
     #[must_use]
     pub fn of_copy(&self, index: u64) -> Self {
         let mut copy = Self { instance_id: String::new(), network_changed: false, ..self.clone() };
@@ -160,7 +161,7 @@ impl SeedText {
         &self.0
     }
 
-    /// Returns the hash by which VMs refer to this text.
+    /// Returns the content hash by which VMs refer to this cloud-init text.
     #[must_use]
     pub fn hash(&self) -> ContentHash {
         ContentHash(*blake3::hash(&self.0).as_bytes())
@@ -179,7 +180,7 @@ impl fmt::Debug for SeedText {
     }
 }
 
-/// Serialises the text as a byte string; a list of integers would take up to twice the space.
+/// Serialises the cloud-init text as a byte string; a list of integers would take up to twice the space.
 impl Serialize for SeedText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)

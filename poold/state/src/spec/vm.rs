@@ -120,7 +120,7 @@ mod chosen {
 /// A VM's high availability (HA) policy, which applies when its host goes down or its process dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HaPolicy {
-    /// The pool restarts the VM automatically.
+    /// The pool restarts the VM automatically after its host or its process fails.
     Restart,
     /// The VM is restarted only by an operator, never automatically, so it needs no lease to run.
     None,
@@ -147,7 +147,7 @@ pub enum Setting {
     HaPriority,
     /// The VM's NICs, [`VmSpec::nics`].
     Nics,
-    /// The CPU profile, [`VmSpec::cpu_profile`].
+    /// The VM's CPU profile, which determines the CPU features that its guest sees: [`VmSpec::cpu_profile`].
     CpuProfile,
     /// The VM's CPU level, [`VmSpec::cpu_level`].
     CpuLevel,
@@ -161,7 +161,7 @@ pub enum Setting {
     Seed,
     /// The guest's shutdown timeout, [`VmSpec::stop_timeout_s`].
     StopTimeout,
-    /// Whether the guest's file systems are frozen for snapshots, [`VmSpec::no_freeze`].
+    /// The setting that controls whether the guest's file systems are frozen for snapshots, [`VmSpec::no_freeze`].
     Freeze,
     /// Whether the VM has a PCI bus, [`VmSpec::pci`].
     Bus,
@@ -172,7 +172,7 @@ pub enum Setting {
 /// The time at which a change to a VM setting takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TakesEffect {
-    /// The change applies immediately, whatever the VM's state.
+    /// The new value of the VM setting applies immediately, whatever the VM's state.
     Now,
     /// The change applies at the guest's next boot.
     NextBoot,
@@ -351,8 +351,8 @@ impl VmSpec {
             return Err(MemoryRejection::NotWholeHugePages { memory: *memory }.into());
         }
         if let Some(max) = memory_max {
-            // Limit the maximum to a multiple of the boot memory, where the guest kernel keeps its own data, including
-            // the metadata of hot-plugged memory.
+            // Limit the maximum memory to a multiple of the boot memory, because the guest kernel keeps its own data in
+            // boot memory, including the metadata of hot-plugged pages.
             let most = memory.0.saturating_mul(MEMORY_GROWTH_MAX).min(VM_MEMORY_BYTES_MAX);
             check_range(Field::MemoryMax, max.0, memory.0, most)?;
             if pages.is_huge() || pci.is_none() {
@@ -379,7 +379,8 @@ impl VmSpec {
     /// Returns the feature level that these settings need, or `None` if every supported level has them.
     #[must_use]
     pub fn level(&self) -> Option<u32> {
-        // A setting that was added later requires its feature level only if it differs from its default.
+        // A setting that was introduced at a higher feature level requires that level only if it has a non-default
+        // value.
         let Self {
             vcpus: _,
             memory: _,
@@ -432,8 +433,8 @@ impl VmSpec {
             pci,
             memory_max,
         } = self;
-        // Enabling HA waits for the next boot, because a VM that runs without a lease may keep running on a host that
-        // the pool considers down.
+        // Enabling HA takes effect only at the next boot: a VM that was started without a lease might keep running on a
+        // host that the pool considers down.
         let of_ha = if to.ha == HaPolicy::Restart { TakesEffect::NextBoot } else { TakesEffect::Now };
         let all = [
             (*vcpus != to.vcpus, Setting::Vcpus, TakesEffect::NextBoot),

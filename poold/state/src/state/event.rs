@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct Event {
     /// Log index of the entry that caused the event.
     pub revision: u64,
-    /// Position of the event among those of its entry, starting at 0.
+    /// Position of the event among those caused by the same Raft entry, starting at 0.
     pub ordinal: u32,
-    /// Proposer's timestamp of the entry, in Unix milliseconds.
+    /// Time of the log entry that caused the event, in Unix milliseconds by the proposing host's clock.
     pub time_ms: u64,
     pub kind: EventKind,
-    /// The affected object, such as `vm web1`.
+    /// The object that the event concerns, such as `vm web1`.
     pub object: String,
     /// One-sentence description of the event, for operators.
     pub message: String,
@@ -38,7 +38,7 @@ pub enum EventKind {
     HostLost,
     /// A host that was down came back.
     HostReturned,
-    /// A host was removed.
+    /// A host was removed from the pool.
     HostRemoved,
     /// An image was created, deleted or copied to another host.
     Image,
@@ -157,7 +157,7 @@ impl FromIterator<Event> for EventLog {
 }
 
 impl EventLog {
-    /// Returns the oldest revision from which on the log has all events.
+    /// Returns the oldest revision since which the event log is complete.
     #[must_use]
     pub fn oldest_revision(&self) -> u64 {
         self.oldest_revision

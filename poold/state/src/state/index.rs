@@ -40,7 +40,7 @@ struct IndexedTables {
     migrations: Table<MigrationId, Migration>,
 }
 
-/// All indexes compare equal, because an index is derived from the rest of the state.
+/// Any two `Index` values compare equal, because they only hold data derived from the rest of the pool state.
 impl PartialEq for Index {
     fn eq(&self, _other: &Self) -> bool {
         true
@@ -74,14 +74,14 @@ impl Index {
         self.vms_at.get(&host).into_iter().flatten().copied()
     }
 
-    /// Returns the volumes that need action now or may need it as time passes. Every other volume has its wanted
-    /// replicas, all in sync on hosts that are up and not being removed, and has no process of its own, pending
-    /// operation or scrub. A snapshot that a VM process must take counts as a pending operation.
+    /// Returns the volumes that need action now or may need it later. A volume is omitted only if it has its wanted
+    /// replicas, all in sync on hosts that are up and not being removed, and has no volume process, pending operation
+    /// or scrub. A snapshot that a VM process must take counts as a pending operation.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = VolumeId> {
         self.unsettled.iter().copied()
     }
 
-    /// Returns the volumes with the start time of their scrub interval, least recently scrubbed first.
+    /// Returns (start time of the current scrub interval, volume) pairs, least recently scrubbed volume first.
     pub(crate) fn by_scrub(&self) -> impl Iterator<Item = (u64, VolumeId)> {
         self.by_scrub.iter().copied()
     }
@@ -92,7 +92,7 @@ impl Index {
     }
 }
 
-/// Adds `value` to the set under `key` or removes it, as `wanted` says.
+/// Inserts `value` into the set `index[key]` or removes it, depending on `wanted`. A set that becomes empty is dropped.
 fn place<K: Ord + Clone, V: Ord + Clone>(
     index: &mut OrdMap<K, OrdSet<V>>,
     key: K,
@@ -125,7 +125,7 @@ fn is_pending(snapshot: &Snapshot) -> bool {
     !matches!(snapshot.state, SnapshotState::Ready { .. })
 }
 
-/// Whether an object belongs in one of the index's sets.
+/// Whether an object belongs in a given set of the pool state's index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Membership {
     In,
@@ -139,7 +139,7 @@ impl From<bool> for Membership {
 }
 
 impl PoolState {
-    /// Builds an index from scratch.
+    /// Rebuilds the pool state's lookup index from scratch and returns it, leaving the state unchanged.
     pub(crate) fn rebuilt_index(&self) -> Index {
         let mut state = Self { index: Index::default(), ..self.clone() };
         state.update_index();
@@ -178,14 +178,15 @@ impl PoolState {
             && volume.service.is_none()
             && volume.scrub.is_none()
             && volume.rewriting.is_none()
-            // A pending snapshot keeps its volume unsettled: which process takes it depends on the VM, which can change
-            // while the volume does not.
+            // A volume with a pending snapshot is never settled. The process that must take the snapshot depends on the
+            // state of the volume's VM, which can change without any change to the volume.
             && self.snapshots_of(volume.id).all(|snapshot| !is_pending(snapshot))
     }
 }
 
 impl Index {
-    /// Indexes changes to tasks, migrations and VM placements, and collects the hosts whose removal task changed.
+    /// Updates the index with the changes to tasks, migrations and VM placements. Adds to `concerned` each host whose
+    /// removal task changed.
     fn follow_work(&mut self, state: &PoolState, concerned: &mut BTreeSet<HostId>) {
         let tasks = std::mem::replace(&mut self.seen.tasks, state.tasks.clone());
         tasks.changes(&state.tasks, |id, old, new| {
@@ -219,7 +220,8 @@ impl Index {
         });
     }
 
-    /// Collects the additional disks with changes that affect the health of their replicas.
+    /// Adds to `concerned` each additional host disk whose maintenance state, problem or incarnation has changed, since
+    /// these affect the health of its replicas.
     fn follow_disks(&mut self, state: &PoolState, concerned: &mut BTreeSet<StoreId>) {
         let disks = std::mem::replace(&mut self.seen.disks, state.disks.clone());
         let facts = |disk: &HostDisk| (disk.duty, disk.problem.clone(), disk.incarnation.clone());
@@ -230,7 +232,8 @@ impl Index {
         });
     }
 
-    /// Indexes changes to volumes and snapshots, and collects the affected volumes.
+    /// Updates the index for the volumes and snapshots that changed in `state`, and adds the affected volumes to
+    /// `changed`.
     fn follow_volumes(&mut self, state: &PoolState, changed: &mut BTreeSet<VolumeId>) {
         let volumes = std::mem::replace(&mut self.seen.volumes, state.volumes.clone());
         volumes.changes(&state.volumes, |id, old, new| {

@@ -93,10 +93,10 @@ pub struct PoolState {
     /// Additional disks of hosts; each host's first disk is described by its [`Host`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub disks: Table<StoreId, HostDisk>,
-    /// Hosts that have stopped renewing their leases, recorded for the next leader.
+    /// Hosts that have stopped renewing their leases. They are replicated so that a newly elected leader knows of them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub silences: Table<HostId, Silence>,
-    /// Join tokens.
+    /// Tokens that authorise a host to join the pool or to replace its key.
     pub tokens: Table<TokenId, Token>,
     pub vms: Table<VmId, Vm>,
     pub volumes: Table<VolumeId, Volume>,
@@ -117,10 +117,11 @@ pub struct PoolState {
     pub clonings: Table<TaskId, VmCloning>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub templates: Table<TemplateId, Template>,
-    /// Volumes that belong to templates or await deletion after their template, with the template's name.
+    /// Template disk volumes, each with its template's name. Includes those of deleted templates that are still
+    /// awaiting deletion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub template_disks: Table<VolumeId, String>,
-    /// Templates and VMs from templates that are being provisioned, by task.
+    /// Provisioning in progress, keyed by task: new templates, and new VMs created from a template.
     #[serde(rename = "makings", default, skip_serializing_if = "is_default")]
     pub provisionings: Table<TaskId, Provisioning>,
     /// Cloud-init texts, deduplicated by content hash.
@@ -141,7 +142,8 @@ pub struct PoolState {
     pub users: Table<String, User>,
     /// Access tokens of users.
     pub access_tokens: Table<TokenId, AccessToken>,
-    /// Access that was granted with an access token and can outlive it, by the log index of the granting entry.
+    /// Records of access that was granted using an access token and can outlive that token, keyed by the log index of
+    /// the granting entry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grants: Table<u64, Grant>,
     /// Audit log of recent changes by users.
@@ -158,14 +160,15 @@ pub struct PoolState {
     pub index: Index,
 }
 
-// Without explicit `Send` and `Sync` impls, the compiler walks through all of `PoolState`'s types for each async method
-// that holds one, which is a third of the time of a debug build of `poold-api`. The test build leaves them out, so
-// there the compiler has to derive both traits for the assertion below.
+// Implement `Send` and `Sync` explicitly to save compile time. Otherwise the compiler checks all of `PoolState`'s field
+// types for each async method that holds one, which takes a third of a debug build of `poold-api`. Test builds omit
+// these impls, so that the assertion below proves that both traits really hold.
 #[cfg(not(test))]
-// SAFETY: all fields are `Send`, as the assertion proves.
+// SAFETY: all fields of `PoolState` are `Send`. The test build omits this impl and checks that with
+// `assert_send_and_sync`.
 unsafe impl Send for PoolState {}
 #[cfg(not(test))]
-// SAFETY: all fields are `Sync`, as the assertion proves.
+// SAFETY: all fields are `Sync`, as the compile-time assertion below proves in test builds.
 unsafe impl Sync for PoolState {}
 
 const _: () = {
@@ -207,7 +210,7 @@ pub struct Settings {
     /// Retention of lost-found data; 0 keeps it forever, and `None` selects the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclaimed_keep_ms: Option<u64>,
-    /// Expiry time of the signing CA's certificate, once a warning about it has been issued.
+    /// Expiry time of the signing CA's certificate; set once the pool has warned about that expiry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ca_end_warned_ms: Option<u64>,
     /// Whether the pool was created before VMs had a PCI bus, so that its disks, kernels and scripts may expect
@@ -229,7 +232,7 @@ pub struct OldCa {
 }
 
 impl std::fmt::Debug for Settings {
-    /// Omits the CA's key, so that it can't reach a log.
+    /// Formats the settings without the CA's private key, so that the key can't end up in a log.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Settings")
             .field("pool_id", &self.pool_id)

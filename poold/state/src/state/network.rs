@@ -38,7 +38,7 @@ pub struct Network {
 /// The IPv6 connectivity of a network's guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Ipv6Mode {
-    /// Guests use the LAN's router advertisements and SLAAC.
+    /// Guests configure IPv6 by SLAAC, from the LAN's router advertisements.
     #[default]
     Lan,
     /// IPv6 is disabled.
@@ -76,7 +76,7 @@ pub enum NetworkLink {
     Vlan {
         /// Name of the host interface that carries the VLAN.
         uplink: String,
-        /// The VLAN ID.
+        /// The 802.1Q VLAN ID on the uplink.
         vlan: u16,
     },
     /// A bridge that the pool creates on each host, with the gateway on it and NAT to the host's address. Meant for
@@ -179,7 +179,7 @@ pub enum NetworkFault {
 }
 
 impl NetworkFault {
-    /// Returns the name shown to operators.
+    /// Returns the name of this network fault as shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

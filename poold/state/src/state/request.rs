@@ -30,7 +30,7 @@ pub struct RequestTable {
 /// The stored result of an accepted request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// blake3 hash of the request's command.
+    /// BLAKE3 hash of the command that was submitted under this request ID.
     pub command_hash: [u8; 32],
     /// Outcome of the request's first execution, which is returned again on a retry.
     pub outcome: Outcome,
@@ -69,7 +69,7 @@ impl RequestTable {
         self.refused.ids.contains(request_id)
     }
 
-    /// Returns the number of stored results.
+    /// Returns the number of accepted requests whose results are stored.
     #[must_use]
     pub fn len(&self) -> usize {
         self.answers.len()
@@ -81,7 +81,7 @@ impl RequestTable {
         self.refused.order.len()
     }
 
-    /// Returns whether the table holds no request results.
+    /// Returns whether the table has no recorded outcome of any client request.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.answers.is_empty()

@@ -64,8 +64,8 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.iter().map(|(_, value)| value.as_ref())
     }
 
-    /// Calls `change` with the id, this table's object and `other`'s object for each difference. Parts still shared
-    /// since a clone are skipped.
+    /// For each ID whose object differs between this table and `other`, calls `change` with the ID and both objects.
+    /// Subtrees that the two tables still share are skipped.
     pub(crate) fn changes(&self, other: &Self, mut change: impl FnMut(&K, Option<&V>, Option<&V>))
     where
         V: PartialEq,

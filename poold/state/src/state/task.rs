@@ -48,10 +48,10 @@ pub enum TaskKind {
     /// Moves all VMs and replicas off a host and removes it from the pool.
     HostRemove {
         host: HostId,
-        /// Whether volumes may end up with fewer replicas.
+        /// Whether the host's removal may leave volumes with fewer replicas.
         copies: Copies,
     },
-    /// Migrates back the VMs that a drain moved off a host.
+    /// Migrates VMs back to the host from which a drain moved them.
     HostRestore { host: HostId },
     /// Balances the load of the hosts.
     PoolBalance,
@@ -63,9 +63,9 @@ pub enum TaskKind {
     VolumeImport { volume: VolumeId },
     /// Exports a volume's data.
     VolumeExport { volume: VolumeId },
-    /// Takes a snapshot.
+    /// Takes a snapshot of a volume.
     SnapshotTake {
-        /// The new snapshot. Its id is numerically equal to the task's id.
+        /// The snapshot being taken. Its id has the same number as the task's id.
         snapshot: SnapshotId,
     },
     /// Deletes a snapshot.
@@ -88,7 +88,7 @@ pub enum TaskKind {
     /// Moves all replicas off a host's disk and removes it from the pool.
     DiskRemove {
         disk: StoreId,
-        /// Whether volumes may end up with fewer replicas.
+        /// Whether the disk's removal may leave volumes with fewer replicas.
         copies: Copies,
     },
     /// Creates a template or a new version of one.
@@ -111,12 +111,13 @@ pub enum TaskKind {
     },
 }
 
-/// How many replicas volumes must keep when a host or disk is removed. A greater value is a weaker guarantee.
+/// Whether volumes may end up with fewer replicas when a host or disk is removed. Variants are ordered from the
+/// strongest guarantee to the weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Copies {
     /// Every volume keeps its wanted number of replicas.
     AsMany,
-    /// A volume may keep fewer replicas if no other store can take one.
+    /// A volume may end up with fewer replicas than it wants, if no other store can take the one being removed.
     MayBeFewer,
 }
 
@@ -137,10 +138,7 @@ pub enum TaskState {
     /// The task succeeded.
     Done,
     /// The task failed.
-    Failed {
-        /// The cause of the failure.
-        problem: String,
-    },
+    Failed { problem: String },
     /// An operator cancelled the task.
     Cancelled,
 }

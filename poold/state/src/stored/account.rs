@@ -34,7 +34,8 @@ pub struct StoreContents {
     pub unclaimed: BTreeSet<VolumeId>,
 }
 
-/// A correction to a volume's in-sync set that a host must propose.
+/// A change to a volume's in-sync set that a host must propose, because the pool state doesn't match what its store
+/// holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrCorrection {
     pub change: IsrChange,
@@ -43,7 +44,8 @@ pub struct IsrCorrection {
 }
 
 impl StoreContents {
-    /// Returns the in-sync set corrections that this store's contents call for and the pool state still lacks.
+    /// Compares this store's contents with the pool state, and returns the corrections that the volumes' in-sync sets
+    /// still need.
     #[must_use]
     pub fn account(&self, state: &PoolState) -> Vec<IsrCorrection> {
         state.volumes.values().filter_map(|volume| self.account_of(state, volume)).collect()
@@ -69,11 +71,12 @@ impl StoreContents {
         if member.after_power_loss(&self.incarnation).is_none() {
             return if proves { None } else { say(member, true) };
         }
-        // An owner records its epoch's start only after every in-sync replica has stored its promise, so from then on
-        // the store must hold the volume.
+        // Determine whether the store must hold the volume. It must once any epoch has a recorded start, because an
+        // owner records that only after every in-sync replica has stored its promise.
         let has_begun = volume.epoch_history.iter().any(|epoch| epoch.start_seq.is_some())
             || volume.chosen == Some(self.store);
-        // An incomplete replica is useless only if it is the sole in-sync one; otherwise the owner resyncs it.
+        // Treat an incomplete replica as lost only if it is the sole member of the in-sync set; otherwise the owner
+        // resyncs it from another member.
         let is_useless = proves
             && self.half_made.contains(&volume.id)
             && volume.isr.len() == 1
@@ -109,7 +112,8 @@ mod tests {
         }
     }
 
-    /// Returns a state with one written volume that is in sync on this host with log `a`.
+    /// Returns a pool state with one volume that has been opened before. Its in-sync replica is on this host, in a
+    /// store whose log ID is `a`.
     fn state(level: u32) -> PoolState {
         let mut state = PoolState::default();
         state.settings.feature_level = level;

@@ -15,32 +15,33 @@ use crate::{PoolState, recovery::is_recovered_since, safety::Rule};
 use std::collections::BTreeSet;
 use types::{StoreId, VolumeId};
 
-/// How far a store's recorded revision may lag behind the pool state. It only has to distinguish the Raft logs from
-/// before and after a recovery.
+/// Maximum number of revisions by which a store's recorded revision may lag behind the pool state. It can be this
+/// coarse because it only serves to tell the Raft logs before and after a recovery apart.
 const REVISION_STEP: u64 = 1 << 20;
 
 /// A store's durable record of the pool state that it last saw and of its lost-found data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Claims {
-    /// Revision of the last pool state that the store saw, or of a slightly earlier one.
+    /// Revision of the last pool state that the store saw. The recorded value may lag slightly behind.
     pub revision: u64,
     /// Whether the next pool state that the store sees is the first after a pool recovery.
     pub is_recovered: bool,
-    /// Id of the store when this record of its data was written.
+    /// Id that the store had when it wrote this record.
     pub store: Option<StoreId>,
     /// Volumes whose data is kept although the pool lists no replica of them in this store.
     pub volumes: BTreeSet<VolumeId>,
 }
 
 impl Claims {
-    /// Returns a replacement for a store's lost record. It keeps all data that the next pool state does not list.
+    /// Returns the record to use when a store's own record is lost. With it, the store keeps as lost-found any data
+    /// that the next pool state does not list.
     #[must_use]
     pub fn unknown() -> Self {
         Self { is_recovered: true, ..Self::default() }
     }
 
-    /// Returns the unclaimed-data record updated for `state`, and the stored volumes that were deleted or relocated.
-    /// Free those volumes only after the record is saved.
+    /// Compares the store's volumes with `state`. Returns the updated record of unclaimed data, and the stored volumes
+    /// that the pool has deleted or relocated. Save the record before freeing those volumes.
     #[must_use]
     pub fn settle(&self, state: &PoolState, store: StoreId, stored: &[VolumeId]) -> (Self, Vec<VolumeId>) {
         let is_named =

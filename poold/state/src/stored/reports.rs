@@ -1,4 +1,5 @@
-//! A store's reports to a recovered pool: how far its replicas have advanced, and which snapshots they have.
+//! The reports that a block store sends after a pool recovery: the last write of each of its replicas, and their
+//! snapshots.
 
 use super::StoreContents;
 use crate::{
@@ -46,8 +47,8 @@ impl StoreContents {
         reports
     }
 
-    /// Returns reports of in-sync replicas whose snapshots differ from the state, in a pool that has ever been
-    /// recovered. `read` must read the store after the state was taken.
+    /// Returns a report for each in-sync replica whose snapshots differ from those in `state`; always empty for a pool
+    /// that has never been recovered. `read` must return store contents that are no older than `state`.
     pub fn snapshot_reports(
         &self,
         state: &PoolState,

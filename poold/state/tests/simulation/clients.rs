@@ -21,18 +21,18 @@ const NAMES: u64 = 3;
 const CALLS_PERCENT: u64 = 20;
 /// Probability in percent that a call is delivered twice.
 const REPEATED_PERCENT: u64 = 60;
-/// Longest delay of a call's duplicate delivery.
+/// Maximum delay in milliseconds before the duplicate of a client call is delivered.
 const REPEATED_MS: u64 = 3_000;
-/// Longest delay of a message.
+/// Maximum network delay of a simulated client message, in milliseconds.
 const MESSAGE_MS: u64 = 40;
 
-/// One client call and its observed effects.
+/// One API call of a simulated client, with its effects on the pool state and the response that the client saw.
 struct Call {
     name: String,
     deletes: bool,
     /// Number of times that this client call took effect in the pool state.
     effects: u32,
-    /// Whether the client saw the call succeed; `None` until it gets a response.
+    /// Whether the response reported success to the client; `None` until the client gets a response.
     told: Option<bool>,
 }
 
@@ -44,10 +44,10 @@ pub struct Clients {
     pub are_at_work: bool,
 }
 
-/// Distinguishes the two deliveries of a client's call that the simulation duplicates.
+/// When the simulation duplicates a client's call, identifies which of the two deliveries this is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// The delivery of the call whose response reaches the client.
+    /// The original delivery, whose response reaches the client.
     Heard,
     /// A duplicate delivery, whose answer the client no longer waits for.
     Unheard,
@@ -65,7 +65,7 @@ impl Clients {
 }
 
 impl World {
-    /// Makes a new client call with a fixed probability per tick.
+    /// With a fixed probability per tick, starts a simulated client request that creates or deletes an object.
     pub fn call(&mut self) {
         if !self.clients.are_at_work || !self.clients.rng.percent(CALLS_PERCENT) {
             return;
@@ -82,7 +82,8 @@ impl World {
         }
     }
 
-    /// Handles a call on a random host, which reads the state, decides on a command and proposes it.
+    /// Serves a simulated client request on a random host, which reads the pool state, builds a command and proposes
+    /// it.
     pub fn serve_call(&mut self, call: usize, delivery: Delivery) {
         let host = self.clients.rng.below(self.size.hosts as u64) as usize;
         // Without a quorum the host can't read the state, so the client's call gets no answer.
@@ -101,7 +102,8 @@ impl World {
         self.after(delay, Event::Decided { call, delivery, command });
     }
 
-    /// Commits the command that a host proposed for a call, and checks the call's effects.
+    /// Commits the command that a host proposed for a simulated client call, and checks how often the call has taken
+    /// effect.
     pub fn decide_call(&mut self, call: usize, delivery: Delivery, command: Command) {
         if !self.has_quorum() {
             return;

@@ -36,7 +36,7 @@ const WRITES_MAX: usize = 400;
 #[derive(Default)]
 struct Replica {
     promised: Epoch,
-    /// The replica's writes in order, each represented by the epoch of its owner.
+    /// The replica's writes in order, each recorded only as the epoch of the owner that issued it.
     writes: Vec<Epoch>,
     flushed: usize,
 }
@@ -49,20 +49,20 @@ struct Acknowledged {
     holders: Vec<IsrMember>,
 }
 
-/// All simulated disks of a history, and the records that the checks keep about them.
+/// All VM disks of one simulation run, and the records that the invariant checks keep about them.
 #[derive(Default)]
 pub struct Disks {
     replicas: BTreeMap<(VolumeId, StoreId), Replica>,
     acknowledged: BTreeMap<VolumeId, Vec<Acknowledged>>,
     /// The highest epoch that each replica ever promised, tracked independently of the replica.
     promises: BTreeMap<(VolumeId, StoreId), Epoch>,
-    /// Volumes of saved guest memory from which a guest has resumed.
+    /// The saved-memory volumes that a guest has already resumed from.
     used: BTreeSet<VolumeId>,
     pub writes: usize,
     pub fenced: usize,
 }
 
-/// The owner of a disk in a VM process.
+/// The simulated owner of a volume that a VM process uses as a disk.
 pub struct Owner {
     volume: VolumeId,
     epoch: Epoch,
@@ -71,7 +71,7 @@ pub struct Owner {
     writes: Vec<Epoch>,
     /// Number of writes acknowledged so far.
     acknowledged: usize,
-    /// A resynced replica proposed for the in-sync set; writes are no longer acknowledged without it.
+    /// A resynced replica that has been proposed for the in-sync set. Writes already wait for its acknowledgement.
     joining: Option<IsrMember>,
     away_since_ms: BTreeMap<StoreId, u64>,
     proposed_ms: u64,
@@ -80,7 +80,7 @@ pub struct Owner {
 /// A replica's response to a write.
 enum WriteResult {
     Yes,
-    /// The replica is unreachable or out of sync.
+    /// The write was not accepted: the replica is unreachable or out of sync.
     No,
     Fenced,
 }
@@ -111,8 +111,8 @@ impl World {
         }
     }
 
-    /// Takes over a VM's volumes at `epoch`. Returns `None` if that is not possible yet, and `Some(false)` if another
-    /// owner has them.
+    /// Attaches a VM's process to its volumes at `epoch`. Returns `None` if that is not possible yet, and `Some(false)`
+    /// if the volumes have another owner.
     pub fn volumes_accept(&mut self, host: usize, key: Key, epoch: Epoch) -> Option<bool> {
         let vm = key.0;
         if self.hosts[host].cut {
@@ -159,7 +159,8 @@ impl World {
             epoch: volume.epoch,
             isr: volume.isr.clone(),
             isr_version: volume.isr_version,
-            // Unacknowledged writes that the new owner finds count as acknowledged once every in-sync replica has them.
+            // Start from the writes that were acknowledged before. Any others that the new owner has found are
+            // acknowledged later, once every in-sync replica has them.
             acknowledged: self.disks.acknowledged.get(&volume.id).map_or(0, Vec::len),
             writes,
             joining: None,
@@ -171,8 +172,8 @@ impl World {
         Some(true)
     }
 
-    /// Records an epoch's start in the pool before anything is written in it. Replicas left out of the epoch then stay
-    /// out of the in-sync set.
+    /// Records the start of a volume's epoch in the pool state, before any write of that epoch. Replicas that the epoch
+    /// left out then stay out of the in-sync set.
     fn record_start(&mut self, volume: &Volume, writes: usize) -> bool {
         let start = VolumeStart { epoch: volume.epoch, start_seq: Sequence(writes as u64 + 1) };
         let record = VolumeCommand::RecordVolumeStart { volume: volume.id, start };
@@ -180,8 +181,8 @@ impl World {
         self.has_quorum() && is_known(self.try_commit(record.into()))
     }
 
-    /// Attaches to the reachable replicas whose hosts know the volume's current epoch, which each then promises. Fails
-    /// if one has seen a higher epoch.
+    /// Attaches an owner to the volume's reachable replicas whose hosts know its current epoch; those replicas then
+    /// refuse older epochs. Fails if a replica has seen a higher epoch.
     fn attach(&mut self, host: usize, volume: &Volume) -> Result<BTreeSet<StoreId>, ()> {
         let mut attached = BTreeSet::new();
         for replica in &volume.replicas {
@@ -209,7 +210,7 @@ impl World {
         let replica = self.disks.replicas.entry((volume, store)).or_default();
         if replica.writes != writes {
             replica.writes = writes.to_vec();
-            // A resync ends with a flush, so all copied writes are durable.
+            // Mark all copied writes as durable, because a real resync ends with a flush.
             replica.flushed = writes.len();
         }
     }
@@ -262,7 +263,8 @@ impl World {
         }
     }
 
-    /// Simulates one step of a volume owner's writes. Returns `false` if the owner was fenced.
+    /// Simulates one step of a volume owner: it may issue a write, and sends pending writes to the replicas. Returns
+    /// `false` if the owner was fenced.
     fn work(&mut self, host: usize, owner: &mut Owner, executes: bool) -> bool {
         self.learn(host, owner);
         if executes && owner.is_quiet() && owner.writes.len() < WRITES_MAX && self.rng.percent(60) {
@@ -329,7 +331,8 @@ impl World {
         Some(StoredDisk { volume: owner.volume, last: Sequence(owner.writes.len() as u64) })
     }
 
-    /// Flushes all of a process's writes. Returns its disk once every in-sync replica has flushed.
+    /// Flushes a simulated process's writes. Returns its volume and last sequence number if every in-sync replica has
+    /// flushed.
     pub fn flush(&mut self, host: usize, key: Key) -> Option<StoredDisk> {
         let disk = self.disk_of(host, key)?;
         let owner = self.owners.remove(&(host, key))?;
@@ -342,7 +345,8 @@ impl World {
         is_flushed.then_some(disk)
     }
 
-    /// Updates the owner's in-sync set from the newest state on its own host or on any reachable host.
+    /// Refreshes a simulated volume owner's in-sync set from the newest pool state among the hosts that `host` can
+    /// reach, including itself.
     fn learn(&mut self, host: usize, owner: &mut Owner) {
         let sources = (0..self.hosts.len()).filter(|at| self.reaches(host, self.hosts[*at].id.into()));
         let newest = sources.map(|at| &self.hosts[at].state).max_by_key(|state| state.revision);
@@ -354,8 +358,8 @@ impl World {
             owner.isr_version = volume.isr_version;
             owner.isr = volume.isr.clone();
         }
-        // Stop tracking the joining replica once it is in sync, or can't join any more because it lost power or was
-        // replaced.
+        // Forget the replica that was joining the in-sync set once it is a member, or once it can't join because it
+        // lost power or was replaced.
         let may_join = |joining: &IsrMember| {
             let is_replica = volume.replicas.contains(&joining.store);
             !volume.isr.contains(joining) && is_replica && state.is_current(joining)
@@ -395,7 +399,8 @@ impl World {
         }
     }
 
-    /// Resyncs a replica outside the in-sync set. From then on, writes are acknowledged only once it has them too.
+    /// Simulates the resync of a random replica that is not in the in-sync set. Afterwards the owner acknowledges a
+    /// write only once that replica has it too.
     fn resync(&mut self, host: usize, owner: &mut Owner) {
         let state = self.hosts[host].state.clone();
         let Some(volume) = state.volumes.get(&owner.volume).filter(|it| it.epoch == owner.epoch) else {
@@ -414,7 +419,7 @@ impl World {
         let promise = self.disks.promises.entry((owner.volume, next)).or_default();
         *promise = (*promise).max(owner.epoch);
         self.copy(owner.volume, next, &owner.writes);
-        // The resync also flushes the writes that the replica already had.
+        // Mark all writes as flushed on the resynced replica, including those it already had, as a real resync does.
         self.disks.replicas.entry((owner.volume, next)).or_default().flushed = owner.writes.len();
         owner.joining = Some(IsrMember { store: next, incarnation: self.store_incarnation(next) });
     }
@@ -428,7 +433,8 @@ impl Owner {
 }
 
 impl Disks {
-    /// Records that a guest resumed from this memory volume. Returns `false` if it was used before.
+    /// Records that a guest resumed from the saved memory in volume `memory`. Returns `false` if a guest already
+    /// resumed from it.
     pub fn use_up(&mut self, memory: VolumeId) -> bool {
         self.used.insert(memory)
     }
@@ -444,12 +450,13 @@ impl Disks {
             acknowledged.push(Acknowledged { epoch: *epoch, flushed: false, holders: holders.to_vec() });
         }
         if flushed {
-            // A flush also covers all earlier writes.
+            // A flush makes all previously acknowledged writes durable too.
             acknowledged.iter_mut().for_each(|write| write.flushed = true);
         }
     }
 
-    /// Returns a disk of the VM that lacks a replica or an in-sync replica, for the final checks.
+    /// Returns a disk of the VM whose number of replicas or of in-sync replicas differs from the wanted count. Used by
+    /// the simulation's final checks.
     pub fn behind(state: &pool_state::PoolState, vm: VmId) -> Option<&Volume> {
         let disks = state.vms.get(&vm)?.running_spec().volumes();
         disks

@@ -15,7 +15,7 @@ const LARGE: usize = 8;
 const FAULTS_MS: u64 = 40_000;
 
 impl World {
-    /// Runs the fault injection phase of a history.
+    /// Runs the phase of a simulation that injects random faults and client requests.
     pub fn run_faults(&mut self) {
         self.has_faults = true;
         self.clients.are_at_work = true;
@@ -32,7 +32,8 @@ impl World {
         self.clients.are_at_work = false;
     }
 
-    /// Randomly kills a migration's target at the commit, when the VM belongs to the target but has not run there.
+    /// Randomly kills a migration's target right after the commit, when the VM is placed on the target but has not run
+    /// there yet.
     pub fn strike_arrival(&mut self, id: MigrationId) {
         if !self.has_faults || !self.rng.percent(25) {
             return;
@@ -95,7 +96,8 @@ impl World {
             return self.break_rack();
         }
         let host = self.rng.below(self.size.hosts as u64) as usize;
-        // In a large pool a random choice would rarely hit the leader, so pick it more often.
+        // In a large pool a random fault would rarely hit the Raft leader, so pick the leader deliberately in some
+        // cases.
         let host = match self.leader {
             Some(leader) if self.size.hosts > LARGE && self.rng.percent(25) => leader,
             _ => host,

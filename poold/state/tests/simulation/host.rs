@@ -17,14 +17,14 @@ pub type Key = (VmId, Epoch);
 
 /// A simulated VM process.
 pub struct Process {
-    /// State of the process; `None` if only its directory is left.
+    /// State of the VM process; `None` if the process is gone and only its directory remains.
     pub state: Option<ProcessState>,
     pub migration: Option<ObservedMigration>,
     pub digest: Option<VolumesDigest>,
-    /// Time at which the vCPUs are fenced: the lease's end plus the time that a vCPU takes to stop. Never for a
-    /// lease-exempt VM.
+    /// Time at which the vCPUs are fenced: the lease's end plus the time that a vCPU takes to stop. A lease-exempt VM
+    /// is never fenced.
     pub fence_ms: u64,
-    /// Whether the lease has expired; the process resumes only once its placement is confirmed.
+    /// Whether the process is fenced because its lease expired. It resumes only once the pool confirms its placement.
     pub fenced: bool,
     pub operator_paused: bool,
     /// Whether the vCPUs are paused for a migration.
@@ -87,10 +87,10 @@ pub struct Host {
     pub stalled_until_ms: u64,
     /// Time at which the host's current fault is repaired.
     pub repair_ms: u64,
-    /// The pool state that the host has applied.
+    /// The host's local pool state, built from the Raft entries that it has applied so far.
     pub state: Arc<PoolState>,
     pub lease: HostLease,
-    /// The host's lease table, used while it leads or believes that it does.
+    /// The table of all hosts' leases, which this host uses while it is leader or believes that it is.
     pub table: LeaseTable,
     pub leads: bool,
     /// Time at which a quorum last confirmed the host's leadership.

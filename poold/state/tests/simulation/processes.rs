@@ -51,7 +51,8 @@ impl World {
                 self.set_source(host, &state, migration, SourcePhase::Aborted);
             }
             HostAction::ActivateIncoming { migration } => self.activate(host, &state, migration),
-            // Not simulated: no VM has a PCI bus, and a VM's start preempts any work of a volume process.
+            // These actions are not simulated: no simulated VM has a PCI bus, and starting a VM preempts any work of a
+            // volume process.
             HostAction::SetDevices { .. }
             | HostAction::CopySnapshot { .. }
             | HostAction::Scrub { .. }
@@ -91,7 +92,8 @@ impl World {
         self.after(delay, Event::Booted { host, boot, key });
     }
 
-    /// Returns a VM's volumes to the migration's source, unless the target's epoch became active in between.
+    /// Simulates a migration's source taking its VM's volumes back, which fails if the VM has meanwhile been active at
+    /// the target's epoch.
     fn take_back(&mut self, host: usize, state: &PoolState, id: MigrationId) {
         let Some(migration) = state.migrations.get(&id) else { return };
         let (key, handed) = (vm_key(migration.source_key()), migration.to_epoch());
@@ -180,7 +182,7 @@ impl World {
         let Some(migration) = self.committed.migrations.get(&id).cloned() else { return };
         let target = self.index_of(migration.target);
         let there = vm_key(migration.target_key());
-        // All of the guest's writes must be acknowledged before the last pages are sent.
+        // Postpone sending the last memory pages until all of the guest's disk writes are acknowledged.
         if self.owners.get(&(host, key)).is_some_and(|owner| !owner.is_quiet()) {
             let boot = self.hosts[host].boot;
             return self.after(100, Event::Copied { host, boot, key });
@@ -212,7 +214,7 @@ impl World {
         }
     }
 
-    /// Returns the migration of a source process if it is in the given phase.
+    /// Returns the id of a VM process's outgoing migration, if that migration is in the `wanted` phase.
     fn phase_of(&self, host: usize, key: Key, wanted: SourcePhase) -> Option<MigrationId> {
         match &self.hosts[host].processes.get(&key)?.migration {
             Some(ObservedMigration::Source { migration, phase, .. }) if *phase == wanted => Some(*migration),
@@ -278,8 +280,8 @@ impl World {
 }
 
 fn source_of(migration: MigrationId, phase: SourcePhase) -> ObservedMigration {
-    // Placeholder: a non-empty list signals that the source is ready. The real write sequences are built with the
-    // migration's commit.
+    // Report a dummy write sequence, since only a non-empty list shows that the source is ready. The simulation builds
+    // the real list when it proposes the migration's commit.
     let last_sequences = vec![LastSequence { volume: types::VolumeId(0), sequence: Sequence(1) }];
     let (error, record) = (String::new(), None);
     ObservedMigration::Source { migration, phase, error, last_sequences, record }

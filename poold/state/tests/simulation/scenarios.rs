@@ -151,8 +151,8 @@ impl Case<'_> {
                 let vm = self.vm;
                 self.wait("every replica is in sync", |world| Disks::behind(&world.committed, vm).is_none())
             }
-            // A `load` step only lets time pass: clients are active only in random histories and while calls are
-            // duplicated.
+            // In this simulation, a `load` step only advances the clock. Clients run only in random histories and while
+            // calls are being duplicated.
             "load" => {
                 let seconds = value.get("seconds").and_then(Value::as_integer).unwrap_or(0);
                 self.run(u64::try_from(seconds).unwrap_or(0) * 1_000)
@@ -281,7 +281,8 @@ impl Case<'_> {
         let answer = self.ask(&command)?;
         let codes: Vec<i64> =
             value["codes"].as_array().into_iter().flatten().filter_map(Value::as_integer).collect();
-        // The simulation only distinguishes success from rejection; the exact exit code is the command line's concern.
+        // Check only whether the command should succeed or be rejected. Exact exit codes come from `poolctl`, which
+        // isn't simulated.
         match answer {
             Ok(()) if !codes.contains(&0) => wrong(format!("`{run}` was done")),
             Err(refused) if codes == [0] => wrong(format!("`{run}` was refused: {refused}")),
@@ -298,7 +299,7 @@ impl Case<'_> {
             "kill-host" | "cut-power" => InjectedFault::Power(vec![at]),
             "cold-boot" | "cut-all-power" => InjectedFault::Power(all()),
             "cut-host" => InjectedFault::Cut(at),
-            // A stalled host's VMs run until their leases expire.
+            // Treat a stopped daemon or host as a stalled host, whose VMs keep running until their leases expire.
             "stop-daemon" | "stop-host" => InjectedFault::Stalled(at),
             "kill-vm" => {
                 let key = self.world.committed.vms.get(&self.vm).map(|vm| (vm.id, vm.process_epoch()));
@@ -336,7 +337,8 @@ impl Case<'_> {
         Ok(())
     }
 
-    /// Clears the leadership if `host` has it: a restarted daemon always loses it, however quickly it returns.
+    /// Clears the pool's leader if it is `host`. A restarted daemon always loses its leadership, however quickly it
+    /// returns.
     fn lose_leader(&mut self, host: usize) {
         if self.world.leader == Some(host) {
             self.world.leader = None;
@@ -398,7 +400,7 @@ fn every_scenario_that_suits_holds_in_the_simulated_world() {
         let phases = scenario.get("phases").and_then(Value::as_array).cloned();
         for phase in phases.unwrap_or_else(|| vec![Value::String(String::new())]) {
             let phase = phase.as_str().unwrap_or_default();
-            // A large scenario is slow and its many VMs already vary the timing, so one seed is enough.
+            // Run a scenario with many VMs with only one seed: it is slow, and its VMs already vary the timing.
             let seeds = if scenario.contains_key("vms") { 1 } else { SEEDS };
             for seed in 0..seeds {
                 match play(&scenario, phase, seed) {

@@ -30,14 +30,14 @@ const PART: usize = 4;
 /// pool of 10,000 VMs far below the 128 MiB cap.
 const SNAPSHOT_BYTES_PER_VM_MAX: usize = 2_048;
 
-/// Allowed cost growth of an entry or a reconciler pass in a pool four times the size: linear, doubled to allow for a
-/// busy machine.
+/// Factor by which applying a log entry or running a reconciler pass may slow down in a pool four times the size:
+/// linear growth, doubled to allow for a busy machine.
 const GROWTH_MAX: f64 = 2.0 * PART as f64;
 
 /// The costs measured in one run of the scalability test.
 struct Measurements {
     vms: usize,
-    /// Number of log entries needed to start all VMs, and the time to apply them.
+    /// Number of Raft log entries needed to start all VMs, and the time taken to apply those entries.
     boot: (usize, Duration),
     /// Number of Raft entries caused by the injected faults, and the time to plan and apply them.
     faults: (usize, Duration),
@@ -52,7 +52,8 @@ struct Measurements {
     entry_bytes: usize,
 }
 
-/// Minimum number of timing samples per pass. The fastest is used, since other load on the machine adds noise.
+/// Minimum number of times that each measured pass is timed. The fastest time is used, since other load on the machine
+/// adds noise.
 const SAMPLES_MIN: usize = 9;
 const SAMPLING_TIME_MIN: Duration = Duration::from_millis(50);
 
@@ -69,7 +70,8 @@ fn shortest<T>(mut look: impl FnMut() -> T) -> (Duration, T) {
     };
     let mut best = once();
     let (mut looks, mut spent) = (1, best.0);
-    // Sample short operations many times, because other processes evict the CPU cache between samples.
+    // Repeat the measurement and keep the fastest run. Short operations get many runs, because other processes evict
+    // the CPU cache in between.
     while looks < SAMPLES_MIN || spent < SAMPLING_TIME_MIN {
         let next = once();
         (looks, spent) = (looks + 1, spent + next.0);
@@ -219,8 +221,8 @@ impl Storm {
         self.apply(Command::Vm(VmCommand::VmRunning { vm, epoch }));
     }
 
-    /// Runs the planner until recovery is complete. Leaders randomly die partway through their plan, and the next
-    /// starts from the state alone. Returns the number of leaders needed.
+    /// Runs the planner until recovery is complete, and returns the number of leaders that this took. A leader may die
+    /// at random partway through its plan; its successor plans again from the pool state alone.
     fn recover(&mut self) -> usize {
         let mut leaders = 1;
         loop {
@@ -263,7 +265,7 @@ impl Storm {
         }
     }
 
-    /// Takes hosts down one after another; each host's VMs are recovered elsewhere before it returns.
+    /// Takes hosts down one at a time. Each host's VMs are restarted elsewhere before that host comes back.
     fn rolling_restarts(&mut self, hosts: usize) {
         let ids: Vec<HostId> = self.state.hosts.keys().copied().collect();
         for host in ids.into_iter().rev().take(hosts) {
@@ -329,7 +331,8 @@ fn a_boot_storm_dying_leaders_and_rolling_restarts_cost_no_more_than_their_share
     let whole = play(HOSTS, VMS);
     part.print(HOSTS / PART);
     whole.print(HOSTS);
-    // Check snapshot bytes per VM only in the large pool: in a small one the event, request and audit logs dominate.
+    // Check the Raft snapshot's size per VM only in the large pool. In the small one, the event, request and audit logs
+    // make up most of the snapshot.
     let per_vm = whole.snapshot_bytes / whole.vms;
     assert!(per_vm <= SNAPSHOT_BYTES_PER_VM_MAX, "{per_vm} bytes for each VM");
     let entries = |figures: &Measurements| figures.faults.0 as f64 / figures.vms as f64;

@@ -11,7 +11,7 @@ use pool_state::{
 };
 use types::{ProcessState, VolumeId, process::MemoryPhase};
 
-/// Interval at which a saving process checks whether its disk is flushed.
+/// Interval at which a simulated VM process that is saving its memory checks whether the VM's disk is flushed.
 const DRAIN_MS: u64 = 50;
 
 impl Process {
@@ -39,7 +39,8 @@ impl World {
         }
     }
 
-    /// Finishes a memory save: pauses the guest, and completes once its disk is flushed.
+    /// Simulates the end of saving a VM's memory: pauses the guest, and marks the memory as saved once the guest's disk
+    /// is flushed.
     pub fn saved(&mut self, host: usize, key: Key) {
         let (boot, fails) = (self.hosts[host].boot, self.rng.percent(10));
         let Some(process) = self.hosts[host].processes.get_mut(&key) else { return };
@@ -67,7 +68,7 @@ impl World {
         }
     }
 
-    /// Completes the loading of saved memory, and checks that the disk matches it (I8).
+    /// Completes the simulated load of a VM's saved memory, and checks that the disk is unchanged since the save (I8).
     pub fn loaded(&mut self, host: usize, key: Key) {
         let found: Vec<StoredDisk> = self.disk_of(host, key).into_iter().collect();
         let Some(process) = self.hosts[host].processes.get_mut(&key) else { return };

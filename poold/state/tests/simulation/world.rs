@@ -43,7 +43,7 @@ const PASS_MS: u64 = 500;
 
 /// A scheduled event of the simulation.
 pub enum Event {
-    /// A proposal reaches the leader.
+    /// A command that a host has proposed reaches the Raft leader.
     Propose { from: usize, command: Command },
     /// A lease renewal reaches the leader.
     Renewal { from: usize, to: usize, sent_ms: u64 },
@@ -53,21 +53,21 @@ pub enum Event {
     Act { host: usize, boot: u32, slot: String, action: Box<HostAction> },
     /// A VM finishes booting, provided that it can take over its volumes.
     Booted { host: usize, boot: u32, key: Key },
-    /// A migration's source has sent everything but the last pages.
+    /// A migration's source has finished pre-copy; only the pages for the final round remain.
     Copied { host: usize, boot: u32, key: Key },
-    /// A migration's source, with its VM paused, times out waiting for the commit to be proposed.
+    /// The source of a migration has paused its VM and times out waiting for the migration's commit to be proposed.
     DowntimeExpired { host: usize, boot: u32, key: Key },
-    /// A VM process that is saving its guest's memory has only the last pages left to write.
+    /// A VM process that is saving its guest's memory has written all but the last pages.
     Saved { host: usize, boot: u32, key: Key },
-    /// A migration's target takes over its volumes.
+    /// A migration's target process takes over the VM's volumes.
     Activated { host: usize, boot: u32, key: Key },
     /// A client's API call arrives at a host.
     Call { call: usize, delivery: Delivery },
-    /// The command that a host derived from a call reaches the leader.
+    /// The command that a host built from a client's API call arrives at the Raft leader.
     Decided { call: usize, delivery: Delivery, command: Command },
 }
 
-/// The complete simulated environment of one history.
+/// The complete state of one simulation run: the hosts, the pool state and the scheduled events.
 pub struct World {
     pub rng: Random,
     pub size: Size,
@@ -81,11 +81,11 @@ pub struct World {
     /// Revision at which the planner last ran.
     planned: u64,
     agenda: Agenda<Event>,
-    /// The last epoch of each VM at which its volumes had an owner.
+    /// For each VM, the last epoch in which its volumes had an active owner.
     pub active: BTreeMap<VmId, Epoch>,
     /// Number of VMs that resumed on their migration's source after the target died.
     pub taken_back: usize,
-    /// The replicas of the VMs' disks.
+    /// The simulated replicas of all VM disks.
     pub disks: Disks,
     /// The simulated volume owners that run in the VM processes.
     pub owners: BTreeMap<(usize, Key), Owner>,
@@ -229,7 +229,7 @@ impl World {
         outcome
     }
 
-    /// Returns the first violation found, if any.
+    /// Returns the first invariant violation that the simulation has found, if any.
     pub fn broken(&self) -> Option<String> {
         self.violation.clone()
     }
@@ -276,7 +276,7 @@ impl World {
         leads && self.connected() * 2 > self.size.hosts
     }
 
-    /// Returns the newest state, if the host can perform a linearizable read.
+    /// Simulates a linearizable read: returns the committed pool state, or `None` if `host` can't reach a quorum.
     pub fn read(&self, host: usize) -> Option<Arc<PoolState>> {
         let may = self.has_quorum() && self.hosts[host].is_connected(self.now_ms);
         may.then(|| self.committed.clone())
@@ -400,7 +400,8 @@ impl World {
         }
     }
 
-    /// Gives a host's processes a new lease deadline. A fenced process first needs its placement confirmed.
+    /// Gives a host's processes a new lease deadline. A fenced process gets it only if the pool state confirms that it
+    /// may still run there.
     fn pass_lease_on(&mut self, host: usize, deadline_ms: u64) {
         let confirmed = self.read(host);
         let id = self.hosts[host].id;
@@ -534,7 +535,8 @@ impl World {
     fn lead(&mut self) {
         let Some(leader) = self.leader else { return };
         for host in 0..self.size.hosts {
-            // A former leader steps down when it hears from the current one.
+            // Make every former leader that is connected again step down, as it would on receiving a message from the
+            // current leader.
             if host != leader && self.hosts[host].leads && self.hosts[host].is_connected(self.now_ms) {
                 self.hosts[host].leads = false;
                 self.hosts[host].table.handle(self.now_ms, LeaseEvent::LostLeadership);
@@ -549,7 +551,7 @@ impl World {
                 self.commit(command);
             }
         }
-        // Like the daemon, plan after every change, and periodically for time-based work.
+        // Run the planner as the daemon does: after every state change, and periodically for time-based work.
         let changed = self.planned != self.committed.revision;
         if changed || self.now_ms.is_multiple_of(PASS_MS) {
             let members = self.committed.members().map(|host| host.id);

@@ -30,7 +30,7 @@ const SOCKET_KIND_MASK: u64 = 0xF;
 
 /// System calls that are allowed with any arguments.
 const ALWAYS_ALLOWED: &[c_long] = &[
-    // Synchronisation, polling and time.
+    // System calls for synchronisation, polling and time.
     libc::SYS_futex,
     libc::SYS_epoll_create1,
     libc::SYS_epoll_ctl,
@@ -58,9 +58,10 @@ const ALWAYS_ALLOWED: &[c_long] = &[
     libc::SYS_memfd_create,
     libc::SYS_mlock,
     libc::SYS_munlock,
-    // Allowing `userfaultfd` grants nothing extra, because the kernel checks privileges itself.
+    // Allowing `userfaultfd` gives the process no extra rights, because the kernel does its own privilege check for
+    // that call.
     libc::SYS_userfaultfd,
-    // File access: the process's own directory, guest memory and the log.
+    // System calls for file access, needed for the process's own directory, guest memory and the log file.
     libc::SYS_read,
     libc::SYS_readv,
     libc::SYS_pread64,

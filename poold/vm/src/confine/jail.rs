@@ -50,8 +50,8 @@ pub(super) fn enter(dir: &Path, replica_dir: Option<&Path>, uid: u32) -> Result<
     drop_privileges(uid)
 }
 
-/// Gives the process's group write access to the directory. Root stays the owner, so that the process can't remove the
-/// daemon's files.
+/// Gives the jailed process's group write access to its jail directory `dir`. Root stays the owner, so that the process
+/// can't remove the daemon's files.
 fn hand_over(dir: &Path, uid: u32) -> io::Result<()> {
     chown(dir, Some(0), Some(uid))?;
     fs::set_permissions(dir, fs::Permissions::from_mode(OWN_MODE))?;

@@ -6,8 +6,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// Maximum number of open files: eventfds of devices and vCPUs, one connection per replica of each disk, and headroom.
 const FILES_MAX: u64 = 4096;
 
-/// Maximum number of threads of the VM's user: 64 vCPUs, devices and 512 blocking threads of the runtime, doubled for
-/// two epochs of one VM.
+/// Thread limit (`RLIMIT_NPROC`) for the Unix user that a VM runs as. It covers 64 vCPUs, the device threads and the
+/// runtime's 512 blocking threads, twice over, since a VM can have processes of two epochs.
 const THREADS_MAX: u64 = 2048;
 
 /// Lowers the resource limits. Inherited hard limits that are already lower are kept.

@@ -82,7 +82,7 @@ pub struct SandboxPaths {
 }
 
 impl SandboxPaths {
-    /// Returns the path mapping of a jailed process.
+    /// Returns the mapping from host paths to the paths that a jailed process sees.
     pub(crate) fn jailed(dir: &Path, replica_dir: Option<&Path>) -> Self {
         let mut mapped = vec![(dir.to_owned(), PathBuf::from("/"))];
         mapped.extend(replica_dir.map(|outside| (outside.to_owned(), Path::new("/").join(REPLICA_DIR))));

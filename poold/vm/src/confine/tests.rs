@@ -11,7 +11,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Environment variables that pass the attempt's name and directory to the re-executed binary.
+/// Environment variables that tell the re-executed test binary which operation to attempt in the sandbox, and in which
+/// directory.
 const ATTEMPT: &str = "POOLD_VM_TEST_ATTEMPT";
 const DIRECTORY: &str = "POOLD_VM_TEST_DIRECTORY";
 
@@ -149,8 +150,8 @@ fn run(depth: Depth, attempt: &str) -> (Option<i32>, String) {
     program.args(["--exact", "confine::tests::attempt", "--nocapture", "--test-threads=1"]);
     program.env(ATTEMPT, format!("{depth:?} {attempt}")).env(DIRECTORY, world.root.path());
     let output = program.output().unwrap();
-    // The C library blocks all signals before it spawns a process, so SIGSYS then kills the child without running the
-    // handler.
+    // Map death by signal to 128 plus the signal number. SIGSYS can kill the child without running its handler, because
+    // the C library blocks all signals while it spawns a process.
     let code = output.status.code().or(output.status.signal().map(|signal| 128 + signal));
     (code, String::from_utf8_lossy(&output.stderr).into_owned())
 }
@@ -182,7 +183,8 @@ fn files_outside_of_its_directory_are_out_of_reach() {
 #[test]
 fn what_the_daemon_put_into_its_directory_stays_as_it_is() {
     if !nix::unistd::Uid::effective().is_root() {
-        // Skip unless root: only then does the jail get its own user; otherwise the child owns the daemon's files.
+        // Skip the test unless run as root. Only then does the sandbox switch to its own user; otherwise the sandboxed
+        // child owns the daemon's files.
         return;
     }
     for attempt in ["daemon's file", "image", "replica folder"] {

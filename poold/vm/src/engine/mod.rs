@@ -59,14 +59,14 @@ pub trait Engine: Vcpus<Error = EngineError> + Any + Send + Sync {
     /// Returns the positions of the disks whose writes are held back for lack of space.
     fn disks_without_space(&self) -> Vec<usize>;
 
-    /// Retries the writes that are held back for lack of space. Blocks.
+    /// Retries the guest's disk writes that are stalled for lack of space. This call blocks.
     fn retry_writes(&self);
 
     /// Stops the devices from taking requests and blocks until none is in flight. Returns `false` if the deadline passes
     /// first.
     fn drain(&self, deadline: Instant) -> bool;
 
-    /// Returns what the engine knows about the guest.
+    /// Returns the guest's status as reported by the VMM engine.
     fn status(&self) -> EngineStatus;
 
     /// Returns the guest's resource usage.
@@ -78,7 +78,7 @@ pub struct EngineConfig {
     pub version: MachineVersion,
     pub bus: MachineBus,
     pub vcpus: u32,
-    /// Size of guest memory at boot.
+    /// Size of guest memory at boot, before any hot-plug.
     pub memory: ByteCount,
     /// Maximum memory, up to which memory can be hot-plugged.
     pub memory_max: ByteCount,
@@ -101,7 +101,7 @@ pub struct EngineConfig {
 /// The cloud-init seed of a VM.
 #[derive(Debug, Clone)]
 pub struct SeedConfig {
-    /// Content of the read-only seed disk.
+    /// Content of the VM's read-only cloud-init seed disk.
     pub image: seed::Image,
     /// Machine UUID that the firmware reports.
     pub uuid: [u8; 16],
@@ -130,7 +130,8 @@ pub struct EngineStatus {
     /// Number of times that the guest has read its seed; `None` without a seed disk.
     pub seed_reads: Option<u64>,
     pub addresses: Vec<NicAddresses>,
-    /// Differences between the boot and the guest's boot configuration. They quote untrusted disk content.
+    /// Notes on where the guest's boot deviated from the boot loader configuration on its disk. They quote untrusted
+    /// disk content.
     pub boot_notes: Vec<String>,
 }
 
@@ -145,14 +146,14 @@ pub struct EngineStats {
     pub vcpus: Vec<VcpuStats>,
     /// Current guest memory, including hot-plugged memory.
     pub memory: ByteCount,
-    /// Guest memory that occupies host memory.
+    /// Amount of guest memory that is resident in host memory.
     pub resident: ByteCount,
 }
 
 /// Cumulative counters of one vCPU.
 pub struct VcpuStats {
     pub cpu: Duration,
-    /// Page faults that the host has resolved.
+    /// Number of this vCPU's page faults that the host has resolved.
     pub faults: u64,
 }
 
@@ -162,7 +163,7 @@ pub enum EngineError {
     /// The hypervisor reported an error.
     #[error(transparent)]
     Hypervisor(Box<dyn std::error::Error + Send + Sync>),
-    /// The thread for an operation could not be started, or panicked.
+    /// The thread that runs an engine operation could not be started, or panicked.
     #[error("{action}: {source}")]
     Thread {
         action: &'static str,

@@ -17,11 +17,11 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Maximum time between two clock checks. Channel timeouts use CLOCK_MONOTONIC, which stops while the host is
-/// suspended, but the lease keeps running.
+/// Maximum time that the fence thread sleeps before checking the lease deadline again. Its sleep uses CLOCK_MONOTONIC,
+/// which stops while the host is suspended, whereas the lease keeps expiring.
 const TICK_MAX: Duration = Duration::from_millis(250);
 
-/// Delay between attempts to lock the gate while another thread holds it.
+/// Delay between attempts to lock the vCPU run gate while another thread holds it.
 const GATE_RETRY: Duration = Duration::from_millis(5);
 
 /// Exit code of a process that fenced itself because a vCPU did not stop when the lease expired.
@@ -58,7 +58,8 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Starts the fence thread. The gate must already have [`Hold::Lease`], unless the guard is exempt.
+    /// Starts the thread that fences the workload when its lease expires. `gate` must already have [`Hold::Lease`],
+    /// unless the workload needs no lease.
     pub fn spawn<M>(guard: LeaseGuard, gate: SharedGate<M>) -> io::Result<Self>
     where
         M: Vcpus + ?Sized + Send + Sync + 'static,
@@ -91,7 +92,8 @@ impl Fence {
 
     /// Forwards a lease deadline from the daemon to the fence thread.
     pub fn extend(&self, deadline: BootTime, placement: Placement) {
-        // The fence thread lives as long as the process, so this send can't fail before exit.
+        // Ignore the result: the receiving fence thread lives as long as the process, so the send can't fail before
+        // exit.
         let _ = self.extensions.send(Extension { deadline, placement });
     }
 }

@@ -19,29 +19,30 @@ pub enum Hold {
     Lease,
     /// The VM is paused for an outgoing migration, from stop-and-copy onwards.
     Outgoing,
-    /// Incoming migration, until the VM's volumes are active.
+    /// The VM is arriving by migration, and its volumes are not active yet.
     Incoming,
     /// Incoming post-copy migration: pages are missing and the link to the source is down.
     Starved,
-    /// The VM's memory was restored from a volume that the pool has not yet marked as used.
+    /// The VM has been restored from saved memory, but the pool has not yet marked that saved memory as used.
     Stored,
-    /// Storage has no space for the guest's writes.
+    /// The guest is paused because the storage has no space for its writes.
     Space,
-    /// The VM's disks have an owner with a newer epoch.
+    /// Another process, with a newer epoch, has taken over the VM's disks.
     Superseded,
     /// The VM is being shut down.
     Shutdown,
 }
 
 impl Hold {
-    /// Returns whether pausing the VM for this reason must wait until every vCPU has stopped.
+    /// Returns whether a pause for this reason is complete only once every vCPU has stopped.
     fn is_strict(self) -> bool {
-        // A vCPU that waits for a page can't be stopped until the page arrives, and executes nothing in the meantime.
+        // Don't wait in the `Starved` case: a vCPU blocked on a missing page can't be stopped until the page arrives,
+        // and executes nothing meanwhile.
         self != Self::Starved
     }
 
-    /// Returns whether the NICs' links go down during this pause, because another instance of the VM may use its
-    /// addresses.
+    /// Returns whether a pause for this reason also takes the NICs' links down, because another instance of the VM may
+    /// be using the same addresses.
     fn takes_link_down(self) -> bool {
         match self {
             Self::Boot | Self::Lease | Self::Incoming | Self::Stored | Self::Superseded | Self::Shutdown => {
@@ -95,7 +96,7 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
         }
     }
 
-    /// Puts a paused VM under this gate's control. It starts running at once unless a `Hold` keeps it paused.
+    /// Puts a paused VM under this gate's control. The VM starts running at once, unless a `Hold` keeps it paused.
     pub fn install(&mut self, machine: Arc<M>) -> Result<(), M::Error> {
         self.machine = Some(machine);
         self.vcpus = VcpuState::Stopped;
@@ -103,14 +104,14 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
         self.settle()
     }
 
-    /// Pauses the VM for `reason`. When this returns `Ok`, no vCPU executes; only [`Hold::Starved`] does not wait for
-    /// that.
+    /// Pauses the VM for `reason`. On `Ok`, all vCPUs have stopped, except with [`Hold::Starved`], which doesn't wait
+    /// for them to stop.
     pub fn hold(&mut self, reason: Hold) -> Result<(), M::Error> {
         self.holds.insert(reason);
         self.settle()
     }
 
-    /// Removes a hold, and resumes the vCPUs if it was the last one.
+    /// Removes one reason for keeping the vCPUs paused, and resumes them if no other reason remains.
     pub fn release(&mut self, reason: Hold) -> Result<(), M::Error> {
         self.holds.remove(&reason);
         self.settle()
@@ -135,13 +136,14 @@ impl<M: Vcpus + ?Sized> RunGate<M> {
             LinkState::Up
         };
         let machine = machine.clone();
-        // Change the link state first: up before the vCPUs resume, so that no frame is lost; down before they pause,
-        // because a vCPU may fail to stop.
+        // Set the NICs' link state before touching the vCPUs. Links must be up before the vCPUs resume, so that no
+        // frame is lost. They go down before the vCPUs pause, because a vCPU may fail to stop.
         if self.link != link {
             machine.set_link(link);
             self.link = link;
         }
-        // Update `vcpus` only on success, so that the next hold retries a failed pause.
+        // Update `vcpus` only after a successful pause or resume, so that a failed pause is retried when the next hold
+        // is added.
         if self.holds.is_empty() {
             if self.vcpus != VcpuState::Running {
                 machine.resume()?;

@@ -17,8 +17,9 @@
 //! Time is CLOCK_BOOTTIME in nanoseconds, which keeps advancing while the host is suspended, as does the leader's
 //! timeout.
 
-/// Time in nanoseconds that the vCPUs get to stop if the process was suspended past its deadline. It is not zero
-/// because the VM's memory may be the only copy, and short because the pool may have started the VM elsewhere.
+/// Time in nanoseconds that the vCPUs get to stop if the process was suspended past its lease deadline. It is non-zero
+/// because exiting could destroy the only copy of the VM's memory, and short because the pool may have started the VM
+/// elsewhere.
 const LATE_GRACE_NS: u64 = 200_000_000;
 
 /// Upper limit in milliseconds on the time that a vCPU may be given to stop when the lease expires. The pool does not
@@ -32,7 +33,7 @@ pub struct BootTime(pub u64);
 /// State of the lease guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseState {
-    /// The workload may run without a lease.
+    /// The process is exempt from leases and may run without one.
     Exempt,
     /// No lease has been granted yet.
     Unleased,
@@ -58,7 +59,7 @@ pub enum LeaseEvent {
 /// Whether the daemon has confirmed the VM's placement along with a lease extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// A linearizable read has just shown that the VM is still placed in this process.
+    /// A linearizable read of the pool state has just confirmed that this process should still run the VM.
     Confirmed,
     /// The daemon extended the lease without confirming the VM's placement.
     Unknown,
@@ -83,12 +84,13 @@ pub struct LeaseGuard {
 }
 
 impl LeaseGuard {
-    /// Creates a guard without a lease. `fence_exit_ns` is the time that the vCPUs get to stop, in nanoseconds.
+    /// Creates a lease guard that holds no lease yet. `fence_exit_ns` is the time that the vCPUs get to stop when a
+    /// lease expires, in nanoseconds.
     pub fn new(fence_exit_ns: u64) -> Self {
         Self { state: LeaseState::Unleased, fence_exit_ns }
     }
 
-    /// Creates a guard that needs no lease and never fences.
+    /// Creates a lease guard for a process that needs no lease and so is never fenced.
     pub fn exempt() -> Self {
         Self { state: LeaseState::Exempt, fence_exit_ns: 0 }
     }
@@ -124,7 +126,8 @@ impl LeaseGuard {
             (LeaseState::Stopping { deadline, .. }, LeaseEvent::VcpusStopped) => {
                 (LeaseState::Fenced { deadline }, None)
             }
-            // An extension has no effect if it has already expired or, after fencing, does not confirm the placement.
+            // Ignore all other events. This includes a lease extension whose deadline has already passed, and one that
+            // arrives after fencing without confirming the VM's placement.
             (state, LeaseEvent::Extended { .. } | LeaseEvent::Tick | LeaseEvent::VcpusStopped) => {
                 (state, None)
             }
@@ -133,7 +136,8 @@ impl LeaseGuard {
         command.or(expired)
     }
 
-    /// Checks the deadlines against `now`, and returns a command if one has passed.
+    /// Checks the lease deadlines at `now`. Returns `HoldVcpus` if the lease has expired, or `ExitProcess` if the vCPUs
+    /// have not stopped in time.
     fn expire(&mut self, now: BootTime) -> Option<LeaseCommand> {
         match self.state {
             LeaseState::Held { deadline } if now >= deadline => {
@@ -182,7 +186,8 @@ mod tests {
     #[test]
     fn a_late_extension_does_not_undo_the_end_of_the_lease() {
         let mut guard = held(10_000);
-        // Extend the lease after its deadline but before any timer tick, as would happen in a suspended process.
+        // Extend the lease after its deadline but before any timer tick, as happens when a process continues after
+        // SIGSTOP.
         let command = guard.handle(BootTime(10_001), extended(20_000, Placement::Unknown));
         assert_eq!(command, Some(LeaseCommand::HoldVcpus));
         guard.handle(BootTime(10_002), LeaseEvent::VcpusStopped);

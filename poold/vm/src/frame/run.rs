@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 /// Interval for refreshing the status, because volume and client statistics change without an event.
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Life cycle of a process, implemented identically for every [`Workload`].
+/// The life cycle of a VM or volume process, implemented once for every [`Workload`].
 pub trait Run: Workload {
     /// Handles requests and events until the process may exit.
     async fn run(&mut self, mut requests: mpsc::Receiver<Request>) {
@@ -45,7 +45,8 @@ pub trait Run: Workload {
                 self.answer(reply, done);
             }
             Request::UpdateVolumes(volumes, reply) => self.take_volumes(&volumes, reply),
-            // A failed send is harmless: a caller that has disconnected repeats its request.
+            // Ignore a failure to send the reply: it means that the caller has disconnected, and it will repeat its
+            // request.
             Request::OpenVolume(volume, reply) => drop(reply.send(self.open_volume(volume))),
             Request::OpenContent(reply) => drop(reply.send(self.open_content())),
             Request::Vm(request) => self.vm_request(request),
@@ -58,7 +59,8 @@ pub trait Run: Workload {
             Event::Answered(reply, done) => self.answer(reply, done),
             Event::Started(started) => self.on_start_finished(started),
             Event::Quiesced => self.end(),
-            // The event only wakes the loop, which republishes the process's status after every event.
+            // Nothing to do: this event only wakes the main loop, which republishes the process's status after every
+            // event.
             Event::LeaseChanged => {}
         }
     }
@@ -83,7 +85,7 @@ pub trait Run: Workload {
     fn start(&mut self, reply: Reply) {
         match self.frame().phase() {
             ProcessPhase::Configured => {}
-            // The daemon missed the first reply and repeats its request.
+            // A repeated `Start` means that the daemon missed the first reply, so answer it like the original request.
             ProcessPhase::Starting => return self.frame_mut().start_waiters.push(reply),
             ProcessPhase::Live => return self.answer(reply, Ok(())),
             _ => return self.answer(reply, Err(self.wrong_state("Start"))),
@@ -166,7 +168,7 @@ pub trait Run: Workload {
         }
     }
 
-    /// Powers the workload off, and ends the process once its volumes are flushed and idle.
+    /// Powers the workload off, and exits the process once the workload's volumes are flushed and idle.
     fn take_down(&mut self) {
         let Some(rest) = self.quiesce() else { return self.end() };
         let next = match self.frame().phase() {
@@ -224,13 +226,13 @@ pub trait Run: Workload {
         });
     }
 
-    /// Replies to a request with the current status or the refusal.
+    /// Replies to a request with the process's current status, or with the error if the request was refused.
     fn answer(&self, reply: Reply, done: Result<(), Refusal>) {
         self.publish();
         if let Err(refusal) = &done {
             tracing::warn!(%refusal, "refused");
         }
-        // A failed send is harmless: a caller that has disconnected repeats its request.
+        // Ignore a send error: a daemon that has disconnected repeats its request.
         let _ = reply.send(done.map(|()| self.frame().status.borrow().clone()));
     }
 
@@ -255,7 +257,7 @@ pub trait Run: Workload {
         });
     }
 
-    /// Emits an event for every change of `watched`, until its sender is dropped.
+    /// Queues the event that `event` builds each time `watched` changes, until the watch channel's sender is dropped.
     fn forward<T: Send + Sync + 'static>(&self, mut watched: watch::Receiver<T>, event: fn() -> Self::Event) {
         let events = self.frame().events();
         tokio::spawn(async move {

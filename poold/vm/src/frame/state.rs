@@ -12,13 +12,13 @@ const EVENTS_MAX: usize = 64;
 
 /// An internal event that any kind of process can receive.
 pub enum Event<S> {
-    /// The background work for a request has finished.
+    /// The background job started for a request has finished, and its result can be sent as the reply.
     Answered(Reply, Result<(), Refusal>),
-    /// Starting the workload has succeeded or failed.
+    /// The process's attempt to start its VM or volume has finished, with this result.
     Started(Result<S, String>),
     /// The workload and its volumes are shut down, so the process may exit.
     Quiesced,
-    /// The lease state has changed.
+    /// The state of the process's lease has changed.
     LeaseChanged,
 }
 
@@ -81,8 +81,8 @@ impl<E> Frame<E> {
         }
     }
 
-    /// Records that the guest has ended and its volumes are idle, unless the process is already ending. Returns whether
-    /// the phase changed.
+    /// Enters the `Stopped` phase once the guest has exited and its volumes are idle. Returns `false` and changes
+    /// nothing if the process is already ending.
     pub fn guest_has_ended(&mut self, exit: GuestExit, cause: String) -> bool {
         let is_news = self.phase.may_become(ProcessPhase::Stopped);
         if is_news {
@@ -92,7 +92,7 @@ impl<E> Frame<E> {
         is_news
     }
 
-    /// Records that the guest failed to shut down, so that the process's exit is reported as a power cut.
+    /// Records that the guest failed to shut down, so that the VM process's exit is reported as a forced power-off.
     pub fn record_power_cut(&mut self, cause: String) {
         tracing::warn!(cause, "forcing the guest off");
         (self.guest_exit, self.error) = (GuestExit::PowerCut, cause);
@@ -108,7 +108,7 @@ impl<E> Frame<E> {
         self.events.clone()
     }
 
-    /// Returns the part of the status that follows from the phase, assuming no lease and no holds.
+    /// Returns the process's status as derived from its phase, ignoring the lease and any holds that pause the vCPUs.
     pub(super) fn status_now(&self) -> v1::MachineStatus {
         let mut status = v1::MachineStatus {
             pid: u64::from(std::process::id()),
@@ -124,8 +124,8 @@ impl<E> Frame<E> {
     }
 }
 
-/// Returns the state that the process reports. The daemon removes a process that reports `Stopped`, so a process that
-/// is still flushing must not.
+/// Returns the state that the process reports to the daemon. A process that is still flushing doesn't report `Stopped`
+/// yet, because the daemon would then remove it.
 pub(super) fn reported(phase: ProcessPhase, lease: LeaseState, holds: &BTreeSet<Hold>) -> ProcessState {
     match phase {
         ProcessPhase::Empty => ProcessState::Empty,
@@ -138,16 +138,16 @@ pub(super) fn reported(phase: ProcessPhase, lease: LeaseState, holds: &BTreeSet<
     }
 }
 
-/// Returns the state to report for a live process. Fenced takes precedence over paused, because the daemon must know
-/// that the VM resumes only after its placement is confirmed.
+/// Returns the state to report for a process whose workload has started. `Fenced` takes precedence over `Paused`,
+/// because the daemon must know that the VM can't resume until its placement is confirmed.
 fn live(lease: LeaseState, holds: &BTreeSet<Hold>) -> ProcessState {
     // A VM that waits for storage space is not reported as paused, because it resumes on its own.
     let pauses =
         [Hold::Operator, Hold::Outgoing, Hold::Incoming, Hold::Stored, Hold::Starved, Hold::Shutdown];
     match lease {
         LeaseState::Fenced { .. } | LeaseState::Stopping { .. } => ProcessState::Fenced,
-        // A migration source whose disks the target has taken over is paused, not fenced. Its daemon ends it when the
-        // migration is over.
+        // A process whose disks were taken over is fenced, unless it is a migration source. That counts as paused, and
+        // the daemon ends it when the migration is over.
         _ if holds.contains(&Hold::Superseded) && !holds.contains(&Hold::Outgoing) => ProcessState::Fenced,
         _ if pauses.iter().any(|hold| holds.contains(hold)) => ProcessState::Paused,
         LeaseState::Unleased => ProcessState::Starting,

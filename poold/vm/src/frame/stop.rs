@@ -10,7 +10,7 @@ pub const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing the replica connections cleanly. Replicas also detect a broken connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Stops accepting requests and waits, with a timeout, until all writes are durable.
+/// Stops the volumes from accepting I/O requests, and waits up to `QUIESCE_TIMEOUT` until all their writes are durable.
 pub async fn drain(volumes: &VolumeSet) {
     match tokio::time::timeout(QUIESCE_TIMEOUT, volumes.drain()).await {
         Ok(Ok(_)) => {}
@@ -19,7 +19,7 @@ pub async fn drain(volumes: &VolumeSet) {
     }
 }
 
-/// Closes the volumes, with a timeout.
+/// Closes the process's volumes before it exits, giving up after `CLOSE_TIMEOUT`.
 pub async fn close(volumes: &VolumeSet) {
     if tokio::time::timeout(CLOSE_TIMEOUT, volumes.close()).await.is_err() {
         tracing::debug!("closing the volumes timed out; the process exits anyway");

@@ -21,20 +21,20 @@ pub struct Configured<'a> {
     pub fence: &'a Fence,
 }
 
-/// The subject that a process serves: a VM, or a volume without a VM.
+/// The workload of a `poold-vm` process: a VM, or a volume without a VM.
 ///
 /// Only [`Run`](super::Run) calls these methods. They never wait for volumes, peers, devices or the guest: none is
 /// `async`, and work that may wait is returned as a future or spawned as a task.
 pub trait Workload: Sized {
-    /// The value that a successful start of the workload produces.
+    /// The result type of successfully starting the VM or volume.
     type Started: Send + 'static;
-    /// The workload's internal event type.
+    /// The events that this workload handles, including the `Event`s common to all workloads.
     type Event: From<Event<Self::Started>> + Send + 'static;
 
     fn frame(&self) -> &Frame<Self::Event>;
     fn frame_mut(&mut self) -> &mut Frame<Self::Event>;
 
-    /// Applies the first configuration, without starting anything.
+    /// Applies the workload's initial configuration, without starting the workload.
     ///
     /// # Errors
     /// A field is invalid, or the host lacks a required resource.
@@ -46,19 +46,21 @@ pub trait Workload: Sized {
     /// Adds the workload-specific fields to the status.
     fn describe(&self, status: &mut v1::MachineStatus);
 
-    /// Returns the holds that pause the workload, or `None` while another thread has the gate locked.
+    /// Returns the holds on the workload's gate, which keep it paused; `None` while another thread has the gate locked.
     fn holds(&self) -> Option<BTreeSet<Hold>>;
 
-    /// Returns the future that starts the workload: it activates the volumes and whatever runs on them.
+    /// Returns a future that starts the workload by activating its volumes and then starting the VM or service that
+    /// uses them.
     ///
     /// # Errors
-    /// The start can't be initiated.
+    /// The process refuses to begin the start.
     fn begin_start(&mut self) -> Result<BoxFuture<'static, Result<Self::Started, String>>, Refusal>;
 
-    /// Takes ownership of the result of `begin_start`, even if a stop has been requested in the meantime.
+    /// Hands the workload the output of the `begin_start` future. Called even if a stop was requested during the start.
     fn started(&mut self, started: Self::Started);
 
-    /// Returns the future that applies new replica sets and addresses, or `None` if the process is not configured.
+    /// Returns a future that passes updated replica sets and addresses to the process's volumes, or `None` if the
+    /// process is not configured.
     fn update_volumes(&mut self, volumes: Vec<Attachment>) -> Option<BoxFuture<'static, ()>>;
 
     /// Returns a handle for operations that are ordered with the volume's writes. Id 0 selects the process's only
@@ -80,13 +82,14 @@ pub trait Workload: Sized {
         false
     }
 
-    /// Returns the future that stops the workload and drains its volumes, or `None` if there is nothing to drain.
+    /// Returns a future that stops the guest or NBD export and completes the pending writes to its volumes. Returns
+    /// `None` if there is nothing to wait for.
     fn quiesce(&mut self) -> Option<BoxFuture<'static, ()>>;
 
-    /// Removes resources that would otherwise outlive the process.
+    /// Cleanup hook for workload resources that are not released automatically when the process exits.
     fn clean_up(&mut self) {}
 
-    /// Housekeeping hook, called after every request and event.
+    /// Lets the workload do housekeeping after each request or event that its process handles.
     fn follow_up(&mut self) {}
 
     /// Handles a request that applies only to VMs.

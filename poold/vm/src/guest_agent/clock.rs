@@ -8,16 +8,17 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const ATTEMPTS_MAX: u32 = 15;
 
 impl GuestAgent {
-    /// Sets the guest's clock as soon as its agent replies, which can take as long as the guest waits for its pages. A
-    /// guest without an agent must rely on NTP. A refusal stays in the [view](super::AgentView::clock_problem) until
-    /// the clock is correct.
+    /// Sets the guest's clock as soon as its agent replies, which may be delayed while the guest waits for missing
+    /// memory pages. A guest without an agent must rely on NTP. If the agent refuses, the
+    /// [view](super::AgentView::clock_problem) shows that until the clock is correct.
     pub async fn set_clock(mut self) {
         for _ in 0..ATTEMPTS_MAX {
             if self.view.wait_for(|view| view.state == AgentState::Connected).await.is_err() {
                 return;
             }
             match self.ask(Request::SetClock).await {
-                // Stop after a refusal: the agent task now retries setting the clock on every poll.
+                // Stop if the guest agent refuses: from now on, the task that polls the agent retries setting the
+                // clock.
                 Err(error @ AgentError::Refused { .. }) => {
                     return tracing::warn!(%error, "the guest's clock is behind");
                 }

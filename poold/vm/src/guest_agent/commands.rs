@@ -97,7 +97,7 @@ struct Address {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedNic {
     pub mac: [u8; 6],
-    /// At most one IPv4 and one IPv6 address.
+    /// The NIC's addresses: at most one for IPv4 and one for IPv6.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -159,7 +159,7 @@ impl Change {
         }
     }
 
-    /// Returns whether the agent replies to this command on success.
+    /// Returns whether the guest agent sends a reply when this command succeeds.
     pub fn is_answered(&self) -> bool {
         *self != Self::Shutdown
     }

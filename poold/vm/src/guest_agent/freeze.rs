@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 /// Known freeze state of the guest's file systems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FreezeState {
-    /// The guest agent has not been asked yet. Another process may have frozen the file systems before the VM migrated
-    /// here.
+    /// The guest agent has not been asked for the freeze state yet. If the VM migrated here, its previous process may
+    /// have frozen the file systems.
     #[default]
     Unknown,
     /// The guest's file systems are not frozen.
@@ -38,7 +38,7 @@ impl Frozen {
         (Self { released }, is_released)
     }
 
-    /// Returns whether the file systems are still frozen.
+    /// Returns whether the guest's file systems are still frozen.
     pub fn holds(&self) -> bool {
         !self.released.is_closed()
     }

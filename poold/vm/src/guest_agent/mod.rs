@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Capacity of the agent's request queue: enough for one snapshot and a few operators.
+/// Capacity of the queue of requests to the guest agent: enough for one VM snapshot and a few operators' commands.
 const REQUESTS_MAX: usize = 8;
 
 /// Byte stream to the guest agent. Tests supply their own implementation.
@@ -106,7 +106,8 @@ pub enum AgentError {
 /// Returns a remedy to append for agent errors whose usual cause the agent does not name.
 fn remedy(command: &str, cause: &str) -> &'static str {
     match command {
-        // Match on the path alone: SELinux hides `~/.ssh` from the agent, so the error may also be "File exists".
+        // Match any error that mentions `/.ssh`. SELinux hides that directory from the guest agent, so the error text
+        // varies and may even be "File exists".
         "guest-ssh-add-authorized-keys" if cause.contains("/.ssh") => {
             "; on a guest with SELinux (Rocky, AlmaLinux, Fedora) run `setsebool -P virt_qemu_ga_manage_ssh on` there"
         }
@@ -128,7 +129,7 @@ pub struct Limits {
     pub frozen: Duration,
     /// Interval between thaw attempts.
     pub thaw_interval: Duration,
-    /// Time without a confirmed thaw after which the operator is alerted.
+    /// Time after which the operator is alerted if the guest agent has not confirmed that the file systems are thawed.
     pub alarm: Duration,
     /// Initial and maximum interval between polls for guest information.
     pub poll_intervals: (Duration, Duration),
@@ -214,7 +215,7 @@ impl GuestAgent {
         self.view.borrow().clone()
     }
 
-    /// Returns whether the agent replied to the last command.
+    /// Returns whether the guest agent is connected, i.e. has replied to the last command.
     pub fn is_connected(&self) -> bool {
         self.view.borrow().state == AgentState::Connected
     }

@@ -18,7 +18,8 @@ pub const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// partial input.
 const MARK: u8 = 0xff;
 
-/// Maximum size of the resynchronisation reply after the sentinel: a JSON object with one number.
+/// Maximum size of the guest agent's reply to a resynchronisation, after the sentinel byte. The reply is a JSON object
+/// with one number.
 const NUMBER_BYTES_MAX: usize = 64;
 
 /// State machine of the guest agent protocol. It does no I/O.
@@ -34,9 +35,9 @@ enum State {
     /// The stream from the guest agent is out of sync, so all input is discarded.
     #[default]
     Lost,
-    /// Resynchronising: waiting for the sentinel byte.
+    /// Resynchronising with the guest agent: waiting for the sentinel byte that precedes its sync reply.
     Unmarked,
-    /// Resynchronising: the sentinel has arrived and the sync number follows.
+    /// Resynchronising with the guest agent: the sentinel byte has arrived, and the reply with the sync number follows.
     Marked,
     /// The session is synchronised, and no command to the guest agent is waiting for a reply.
     Idle,
@@ -51,7 +52,7 @@ pub enum AgentInput {
     Synchronised,
     /// The guest agent's complete reply to the outstanding command.
     Line(Vec<u8>),
-    /// The reply exceeds the size limit.
+    /// The guest agent's reply exceeds the size limit.
     TooLong,
 }
 
@@ -67,7 +68,7 @@ impl Conversation {
         self.line.clear();
     }
 
-    /// Starts a resynchronisation and returns the bytes to send.
+    /// Starts resynchronising the stream with the guest agent, and returns the `guest-sync-delimited` request to send.
     pub fn begin(&mut self) -> Vec<u8> {
         self.line.clear();
         self.state = State::Unmarked;
@@ -77,7 +78,7 @@ impl Conversation {
         bytes
     }
 
-    /// Marks a guest agent command as outstanding and returns its encoded request.
+    /// Encodes a guest agent command, and records that its reply is now awaited.
     pub fn ask(&mut self, command: &str, arguments: &impl Serialize) -> Vec<u8> {
         self.line.clear();
         self.state = State::Waiting;
@@ -116,7 +117,7 @@ impl Conversation {
         None
     }
 
-    /// Returns whether the line answers the latest resynchronisation rather than an earlier one.
+    /// Returns whether the line read from the guest agent answers the latest sync request, not an earlier one.
     fn is_our_number(&self) -> bool {
         let answer: Option<serde_json::Value> = serde_json::from_slice(&self.line).ok();
         answer.is_some_and(|answer| answer["return"] == json!(self.last_number))
@@ -133,7 +134,7 @@ fn question(command: &str, arguments: &impl Serialize) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Returns a synchronised conversation, checking the handshake on the way.
+    /// Returns a guest agent `Conversation` that has completed its synchronisation handshake, which is checked too.
     fn begun() -> Conversation {
         let mut talk = Conversation::default();
         assert!(talk.begin().starts_with(b"\xff{"));

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// Command that resynchronises both ends of the stream.
+/// Guest agent command that resynchronises the stream of requests and replies.
 const SYNCHRONISE: &str = "guest-sync-delimited";
 const FREEZE: &str = "guest-fsfreeze-freeze";
 const THAW: &str = "guest-fsfreeze-thaw";
@@ -41,7 +41,8 @@ pub struct Task<P> {
     limits: Limits,
     view: watch::Sender<AgentView>,
     talk: Conversation,
-    /// Identifies the guest's opening of the agent port to which the current conversation belongs.
+    /// Number that changes each time the guest opens the agent's port, as of the current conversation; `None` while the
+    /// port is closed.
     opening: Option<u64>,
     freeze_state: FreezeState,
     next_poll: Instant,
@@ -117,7 +118,7 @@ impl<P: Port> Task<P> {
         if self.freeze_state == FreezeState::Unknown {
             self.freeze_state = match self.ask::<String>(STATUS, &json!({}), self.limits.answer).await {
                 Ok(status) if status == "frozen" => FreezeState::Frozen,
-                // An agent that refuses the query can't freeze file systems at all.
+                // An agent that refuses the freeze status query can't freeze file systems at all, so they are thawed.
                 Ok(_) | Err(AgentError::Refused { .. }) => FreezeState::Thawed,
                 Err(_) => FreezeState::Unknown,
             };
@@ -133,7 +134,8 @@ impl<P: Port> Task<P> {
         self.poll_interval = (self.poll_interval * 2).min(self.limits.poll_intervals.1);
     }
 
-    /// Refreshes the guest information. `guest-info` is sent even to a silent agent, which may have recovered.
+    /// Queries the guest agent for the guest's details. `guest-info` is sent even to an unresponsive agent, to detect
+    /// its recovery.
     async fn refresh_guest_info(&mut self) {
         if let Ok(info) = self.ask::<Info>("guest-info", &json!({}), self.limits.answer).await {
             self.view.send_modify(|view| view.version = commands::name(&info.version));
@@ -184,7 +186,7 @@ impl<P: Port> Task<P> {
             }
             Err(error) => error,
         };
-        // Ignore send errors: the requester has gone away.
+        // Ignore a send error, which only means that the requester of the freeze has gone away.
         let _ = answer.send(Err(refused));
     }
 
@@ -198,7 +200,8 @@ impl<P: Port> Task<P> {
                 self.view.send_modify(|view| view.is_stuck = false);
                 return Handles::There;
             }
-            // Restart the alert timer while the guest is paused, because its agent can't confirm anything.
+            // Restart the timer for the stuck-freeze alert while the guest is paused, because its agent can't confirm a
+            // thaw then.
             if !(self.runs)() {
                 begun = Instant::now();
             }
@@ -210,7 +213,8 @@ impl<P: Port> Task<P> {
             }
             let next = Instant::now() + self.limits.thaw_interval;
             while let Ok(request) = timeout_at(next, inbox.recv()).await {
-                // Reject agent requests until the guest is thawed. A send error only means that the requester is gone.
+                // Until the next thaw attempt, reject all requests for the guest agent, since the guest may still be
+                // frozen. Send errors are ignored: they only mean that the requester is gone.
                 match request {
                     Some(Request::Freeze(answer)) => drop(answer.send(Err(AgentError::Frozen))),
                     Some(Request::Change(_, answer) | Request::SetClock(answer)) => {
@@ -251,12 +255,14 @@ impl<P: Port> Task<P> {
         }
     }
 
-    /// Sets the guest's clock. If the agent refuses and the clock is wrong, records the problem in the view.
+    /// Sets the guest's clock through the agent. If the agent refuses and the clock is wrong, publishes that as
+    /// `clock_problem`.
     async fn set_clock(&mut self) -> Result<(), AgentError> {
         let problem = match self.change(&Change::Time { ns: unix_ns() }).await {
             Ok(()) => None,
-            // Check the guest's time before recording a problem: the agent also fails if only the hardware clock could
-            // not be set, and NTP may already have corrected the time.
+            // The agent refused to set the time, but the guest's clock may be right anyway: the agent also fails if it
+            // can't set just the hardware clock, and NTP may have corrected the time. Record a problem only if the
+            // clock is wrong.
             Err(refusal @ AgentError::Refused { .. }) => {
                 let time = self.query_optional::<i64>("guest-get-time").await;
                 time.is_none_or(|ns| ns.abs_diff(unix_ns()) > CLOCK_TOLERANCE_NS).then_some(refusal)
@@ -306,10 +312,11 @@ impl<P: Port> Task<P> {
         }
     }
 
-    /// Resynchronises the guest agent's stream, unless the next reply is certain to belong to the next command.
+    /// Resynchronises the connection to the guest agent, unless requests and replies are known to be in step.
     async fn synchronise(&mut self) -> Result<(), AgentError> {
         self.follow_port();
-        // Unsolicited input from the guest agent means that the stream is out of sync.
+        // Input that arrived while no command was pending means that the guest agent's replies no longer line up with
+        // commands.
         if !self.port.receive().is_empty() {
             self.talk.lose();
         }
@@ -335,7 +342,8 @@ impl<P: Port> Task<P> {
         heard.map_err(|error| error.unwrap_or(AgentError::Silent { command, limit }))
     }
 
-    /// Sends `bytes` and waits for a reply. `Err(None)` means that no usable reply arrived in time.
+    /// Sends `bytes` to the guest agent and waits for its reply. `Err(None)` means that no usable reply arrived in
+    /// time.
     async fn send_and_receive(
         &mut self,
         bytes: &[u8],

@@ -35,7 +35,7 @@ impl Guest {
         self.inner.lock().unwrap()
     }
 
-    /// Simulates an agent with the given behaviour opening the port.
+    /// Simulates a guest agent that opens the port and answers each command with `behaviour`.
     fn open(&self, behaviour: impl FnMut(&str, &Value) -> Vec<u8> + Send + 'static) {
         let mut inner = self.inner();
         let (openings, asked) = (inner.openings + 1, std::mem::take(&mut inner.asked));
@@ -77,7 +77,7 @@ impl Port for Guest {
         inner.partial.extend(bytes);
         while let Some(end) = inner.partial.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = inner.partial.drain(..=end).collect();
-            // Like the real agent's parser, discard everything before the sentinel byte.
+            // Like the real guest agent, discard everything up to the last 0xff sentinel byte.
             let begin = line.iter().rposition(|byte| *byte == 0xff).map_or(0, |mark| mark + 1);
             let question: Value = serde_json::from_slice(&line[begin..]).unwrap();
             let command = question["execute"].as_str().unwrap().to_owned();
@@ -103,7 +103,7 @@ fn refusal(cause: &str) -> Vec<u8> {
     format!("{}\n", json!({ "error": { "class": "GenericError", "desc": cause } })).into_bytes()
 }
 
-/// Replies like `qemu-guest-agent`.
+/// Returns the reply that a working `qemu-guest-agent` would give to `command`.
 fn honest(command: &str, arguments: &Value) -> Vec<u8> {
     match command {
         "guest-sync-delimited" => [vec![0xff], value(&arguments["id"])].concat(),
@@ -141,7 +141,7 @@ fn start() -> (Arc<Guest>, GuestAgent) {
     (guest.clone(), GuestAgent::spawn(guest, Box::new(|| true), limits()))
 }
 
-/// Waits until `condition` holds for the agent's view.
+/// Waits until `condition` holds for what the VM process knows about its guest agent.
 async fn until(agent: &GuestAgent, what: &str, condition: impl Fn(&AgentView) -> bool) {
     let begun = Instant::now();
     while !condition(&agent.view()) {
@@ -190,7 +190,7 @@ async fn file_systems_stand_still_until_a_snapshot_is_taken_and_never_for_long()
 #[tokio::test]
 async fn a_thaw_is_repeated_until_it_is_confirmed_whoever_dies() {
     let (guest, agent) = start();
-    // The agent hangs during the freeze and then dies.
+    // Simulate a guest agent that hangs during the file system freeze and then dies.
     guest.open(|command, arguments| match command {
         "guest-fsfreeze-freeze" | "guest-fsfreeze-thaw" => Vec::new(),
         _ => honest(command, arguments),
@@ -226,7 +226,8 @@ async fn an_agent_is_not_blamed_for_a_guest_that_was_paused_while_it_was_frozen(
     drop(frozen);
     let attempts = || guest.times_asked("guest-sync-delimited");
     let before = attempts();
-    // Wait well past the alert timeout: each attempt to reach the agent takes half of it.
+    // Wait for enough failed attempts to pass the time after which the agent would be reported as stuck; each attempt
+    // takes half of that time.
     until(&agent, "many attempts", |_| attempts() > before + 6).await;
     assert!(!agent.view().is_stuck);
     runs.store(true, Ordering::SeqCst);
@@ -244,7 +245,7 @@ async fn a_guest_that_came_here_frozen_goes_on() {
             is_frozen = false;
             value(&json!(1))
         }
-        // The real agent refuses these commands while file systems are frozen.
+        // The real qemu guest agent refuses these two commands while the guest's file systems are frozen.
         "guest-info" | "guest-get-osinfo" if is_frozen => refusal("the command is disabled"),
         _ => honest(command, arguments),
     });
@@ -279,7 +280,8 @@ fn without_hwclock(behind_s: u64) -> impl FnMut(&str, &Value) -> Vec<u8> {
 #[tokio::test]
 async fn a_clock_that_the_agent_can_not_set_is_shown_until_it_is_right() {
     let (guest, agent) = start();
-    // The clock problem clears in both cases: the operator installs the missing tool, or NTP sets the guest's clock.
+    // The reported clock problem must clear with either fix: the operator installs `hwclock`, or NTP sets the guest's
+    // clock.
     let cures: [Behaviour; 2] = [Box::new(honest), Box::new(without_hwclock(0))];
     for cure in cures {
         guest.open(without_hwclock(3600));

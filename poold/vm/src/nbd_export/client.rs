@@ -29,7 +29,7 @@ pub struct Client<S> {
     back: Option<oneshot::Sender<S>>,
 }
 
-/// Receives a client's connection back once its NBD session has dropped it.
+/// Channel on which a client's connection is handed back once its NBD session has dropped it.
 pub struct ReturnedStream<S>(oneshot::Receiver<S>);
 
 impl<S> Client<S> {
@@ -51,7 +51,8 @@ impl<S: Unpin> Client<S> {
 impl<S> Drop for Client<S> {
     fn drop(&mut self) {
         if let (Some(stream), Some(back)) = (self.stream.take(), self.back.take()) {
-            // Hand the stream back. The send may fail, because the receiver waits for it only during a shutdown.
+            // Hand the client's stream back to its `ReturnedStream`. Ignore a send error: the receiver waits for the
+            // stream only during a shutdown.
             drop(back.send(stream));
         }
     }
@@ -72,7 +73,7 @@ impl<S: AsyncRead + Unpin> ReturnedStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Client<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let client = self.get_mut();
-        // Reading zero bytes signals end of input.
+        // Once the export is ending, return zero bytes, which the NBD session takes as the end of input.
         if client.is_over.is_cancelled() {
             return Poll::Ready(Ok(()));
         }

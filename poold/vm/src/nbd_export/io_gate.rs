@@ -21,11 +21,11 @@ use storage::owner::VolumeHandle;
 use storage::{BoxFuture, nbd};
 use tokio::sync::watch;
 
-/// Interval for rechecking an expired lease deadline while the gate is still open, since the lease may just have been
+/// Polling interval while the lease deadline has passed but the I/O gate is still open. The lease may just have been
 /// extended.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// I/O gate of a volume process, initially closed.
+/// The gate that blocks a volume process's NBD I/O while it is closed or the lease has expired. It starts closed.
 #[derive(Debug)]
 pub struct IoGate {
     is_open: watch::Sender<bool>,
@@ -40,17 +40,17 @@ impl Default for IoGate {
 }
 
 impl IoGate {
-    /// Sets the shared lease deadline, after which nothing passes even if the gate is still open.
+    /// Sets the shared lease deadline, after which no I/O passes even if the gate is still open.
     pub fn set_lease_deadline(&self, deadline_ns: Arc<AtomicU64>) {
-        // A process has only one lease, so the deadline is set only once.
+        // Ignore a repeated call: a process has only one lease, and so only one shared deadline.
         let _ = self.deadline_ns.set(deadline_ns);
     }
 
-    /// Waits until the gate is open and the lease is valid.
+    /// Waits until the I/O gate is open and the process's lease has not expired.
     async fn opened(&self) {
         let mut is_open = self.is_open.subscribe();
         loop {
-            // The wait can't fail, because `self` owns the sender.
+            // Ignore the result: `wait_for` fails only if the channel's sender is dropped, and `self` owns it.
             let _ = is_open.wait_for(|open| *open).await;
             if self.deadline_ns.get().is_none_or(|end| boot_time().0 < end.load(Ordering::SeqCst)) {
                 return;
@@ -101,7 +101,8 @@ pub fn guarded(volumes: &VolumeSet, io_gate: Arc<IoGate>) -> Arc<dyn nbd::Export
 }
 
 impl<E> GatedExport<E> {
-    /// Runs `work` once the rate limits and the I/O gate allow it, and returns its result only while the gate is open.
+    /// Runs the NBD request `work` once the rate limits and the I/O gate admit it. Its result is also held back while
+    /// the gate is closed.
     async fn limited<T>(
         &self,
         bytes: u64,
@@ -111,8 +112,8 @@ impl<E> GatedExport<E> {
         self.through(work).await
     }
 
-    /// Like [`Self::limited`], for a request that modifies the volume. It is inside the snapshot barrier only while it
-    /// runs, so that a request waiting at the I/O gate does not delay a snapshot.
+    /// Like [`Self::limited`], for a request that modifies the volume. The request enters the snapshot barrier only
+    /// when it actually runs, so that waiting at the I/O gate does not delay a snapshot.
     async fn modify(
         &self,
         bytes: u64,

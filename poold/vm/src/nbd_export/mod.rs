@@ -29,7 +29,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use storage::owner::VolumeHandle;
 
-/// The configured volume with its I/O gate and fence.
+/// The volume that this process serves, with its configuration, I/O gate and fence.
 struct Service {
     config: v1::MachineConfig,
     spec: VolumeSpec,
@@ -38,7 +38,7 @@ struct Service {
     fence: Fence,
 }
 
-/// The volume workload, which owns all state of a volume process.
+/// All state of a volume process, which serves a volume without running a VM.
 pub struct VolumeProcess {
     frame: Frame<Event<Option<Listener>>>,
     directory: PathBuf,
@@ -99,7 +99,7 @@ impl Workload for VolumeProcess {
         });
     }
 
-    /// Returns an empty set of pause reasons, because only the lease can pause a volume process.
+    /// Returns no holds: a volume process is paused only by the expiry of its lease.
     fn holds(&self) -> Option<BTreeSet<Hold>> {
         Some(BTreeSet::new())
     }
@@ -160,7 +160,7 @@ impl Workload for VolumeProcess {
         }))
     }
 
-    /// Drops the listener, which removes its socket file.
+    /// Closes the volume process's listener, which removes its socket file.
     fn clean_up(&mut self) {
         self.listener = None;
     }

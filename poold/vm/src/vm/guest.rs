@@ -20,8 +20,8 @@ use std::net::IpAddr;
 const USER_BYTES_MAX: usize = 255;
 const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// The most recent snapshot of all disks. A repeated request gets the same result, because a second attempt with the
-/// same ids would find some snapshots already taken at a different instant.
+/// The most recent request to snapshot all of a VM's disks, with its result. A retry gets this cached result: running
+/// it again with the same IDs would mix snapshots taken at different instants.
 #[derive(Clone)]
 pub(super) struct DiskSnapshots {
     request: v1::SnapshotDisksRequest,
@@ -57,7 +57,7 @@ impl Process {
         request: v1::SnapshotDisksRequest,
         answer: Answer<v1::SnapshotDisksResponse>,
     ) {
-        // Ignore send errors: a caller that has disconnected repeats its request.
+        // Ignore errors when sending the answer: if the daemon has disconnected, it repeats its request.
         match self.begin_snapshots(request) {
             Ok(taken) => {
                 // Finish the snapshot even if the caller disconnects, so that blocked writes and frozen file systems
@@ -90,8 +90,8 @@ impl Process {
         let (volumes, stands_still) = (vm.volumes.clone(), self.is_saving());
         let taken = async move {
             if stands_still {
-                // Resume the volumes, which accept no operations since the memory save drained them. This is safe
-                // because the VM's devices are idle.
+                // Saving the VM's memory drained its volumes, so resume them to let them accept the snapshots. This is
+                // safe because the VM's devices are idle.
                 volumes.resume().await;
             }
             take(volumes, wanted, freeze).await
@@ -110,7 +110,7 @@ enum Freeze {
     By(Option<GuestAgent>),
 }
 
-/// Returns the requested snapshot ids, after checking that there is exactly one for each disk.
+/// Returns the volume and snapshot id pairs in the request, after checking that each disk of the VM has exactly one.
 fn requested_snapshots(
     request: &v1::SnapshotDisksRequest,
     vm: &Vm,

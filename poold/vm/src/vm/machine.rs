@@ -1,4 +1,4 @@
-//! The configured VM, and helpers for building it and operating its gate.
+//! The VM of a configured VM process, and helpers that build it and pause or resume it through its run gate.
 
 use super::Event;
 use super::spec::{LeaseNeed, MachineSpec};
@@ -30,9 +30,9 @@ pub(super) enum ConfigureError {
     Fence(#[from] io::Error),
 }
 
-/// A configured VM with its volumes, run gate and fence.
+/// A configured VM with its volumes, the run gate that pauses its vCPUs, and the fence thread that enforces its lease.
 pub(super) struct Vm {
-    /// The configuration as received from the daemon.
+    /// The VM's configuration message, exactly as received from the daemon.
     pub(super) config: v1::MachineConfig,
     pub(super) spec: MachineSpec,
     /// Epoch of the VM's placement. It increases when an incoming migration is committed.

@@ -64,13 +64,13 @@ pub enum Event {
     MigrationProgressed,
     /// Saving memory to a volume, or loading it from one, has made progress.
     MemoryProgressed,
-    /// Result of letting the guest run with its restored memory.
+    /// Result of a request to resume the guest from the memory that was loaded from a volume.
     MemoryUsed(Reply, Result<(), Refusal>),
     /// Result of a hot-plug request.
     DevicesSet(PendingChanges, Reply, Result<(), Refusal>),
     /// Result of preparing the VM for an incoming migration.
     Prepared(Result<PreparedTarget, Refusal>),
-    /// The incoming migration was aborted and discarded, so the process ends.
+    /// The partly received VM of an aborted incoming migration has been discarded, so the process can end.
     IncomingDiscarded(Reply),
     /// Result of taking over the volumes and resuming the VM after an incoming migration.
     Activated(Result<(), String>),
@@ -86,7 +86,7 @@ impl From<frame::Event<Arc<dyn Engine>>> for Event {
     }
 }
 
-/// Resources that a VM process has from its start.
+/// Resources that are handed to a VM process at startup.
 pub struct StartupResources {
     /// Mapping from host paths to paths in the sandbox.
     pub views: SandboxPaths,
@@ -146,7 +146,8 @@ impl Process {
     }
 
     fn type_in(&mut self, request: &v1::MachineTypeRequest) -> Result<v1::MachineTypeResponse, Refusal> {
-        // Accept console input only while the VM is live here; during an incoming migration, it goes to the source.
+        // Accept console input only while the VM is live in this process. During an incoming migration, input must go
+        // to the source process.
         let engine = match (self.frame.phase(), &self.vm) {
             (ProcessPhase::Live, Some(vm)) => vm.engine.as_ref(),
             _ => None,
@@ -220,8 +221,8 @@ impl Workload for Process {
     }
 
     fn update_volumes(&mut self, volumes: Vec<Attachment>) -> Option<BoxFuture<'static, ()>> {
-        // Hide a disk resize from a guest that is migrating or being saved, because the target may know only the old
-        // size. The guest sees the new size once the migration has completed or been aborted.
+        // Don't announce a disk resize to a guest that is migrating or being saved, because the process that resumes it
+        // may know only the old size. The guest sees the new size once the migration has completed or been aborted.
         let is_leaving = self.is_leaving() || self.is_saving();
         let vm = self.vm.as_mut()?;
         let engine = vm.engine.clone().filter(|_| !is_leaving);
@@ -255,8 +256,8 @@ impl Workload for Process {
         self.switch_off()
     }
 
-    /// Announces the NICs whenever their link comes up: after a boot, an incoming migration or a renewed lease. Also
-    /// pauses the guest while storage has no space for its writes.
+    /// Announces the guest's MAC addresses to the network whenever its NICs' link comes up: after a boot, an incoming
+    /// migration or a renewed lease. Also pauses the guest while storage has no space for its writes.
     fn follow_up(&mut self) {
         self.release_disks();
         let Some(vm) = &self.vm else { return };
@@ -266,7 +267,7 @@ impl Workload for Process {
             }
             self.space.check_space(engine, &vm.gate);
         }
-        // If another thread has the gate locked, the next call picks up the link state.
+        // If another thread holds the run gate's lock, skip the NIC link check; the next call repeats it.
         let Ok(gate) = vm.gate.try_lock() else { return };
         let link = gate.link();
         drop(gate);
@@ -282,7 +283,7 @@ impl Workload for Process {
         match request {
             VmRequest::Pause(reply) => self.pause(reply),
             VmRequest::Resume(reply) => self.resume(reply),
-            // Ignore send errors: a caller that has disconnected repeats its request.
+            // Ignore errors when sending a reply: a caller that has disconnected will repeat its request.
             VmRequest::Type(request, answer) => drop(answer.send(self.type_in(&request))),
             VmRequest::Stats(answer) => drop(answer.send(self.stats())),
             VmRequest::PrepareIncoming(request, answer) => self.prepare_incoming(&request, answer),

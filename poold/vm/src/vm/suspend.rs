@@ -72,7 +72,8 @@ impl MemoryVolumeJob {
         }
     }
 
-    /// Applies a new replica set to the memory volume, if `volumes` contains one for it.
+    /// Updates the replica set of the volume that holds the VM's saved memory, if `volumes` has an attachment for it at
+    /// its current epoch.
     pub(super) fn update(
         &self,
         volumes: &[Attachment],
@@ -112,8 +113,8 @@ impl Process {
 
     pub(super) fn save_memory(&mut self, request: &v1::SaveMemoryRequest) -> Result<(), Refusal> {
         let volume = volume_of(request.volume.as_ref())?;
-        // A request for the volume that is already being saved to is a retry after a lost reply, because an abandoned
-        // save is never repeated on the same volume.
+        // A second request to save to the same volume is a retry after a lost reply, so report success. It can't be a
+        // new save, because the volume of an abandoned save is never reused.
         if matches!(&self.stored, Some(MemoryVolumeJob::Saving(saving)) if saving.volume == volume.volume) {
             return Ok(());
         }
@@ -141,7 +142,8 @@ impl Process {
         }
     }
 
-    /// Lets the restored guest run. The pool has marked the saved memory as used, so no other process can run with it.
+    /// Unpauses a guest whose memory was restored after a suspend. The pool has already marked the saved memory as
+    /// used, so no other process can resume from it.
     pub(super) fn use_memory(&self, reply: Reply) {
         let is_live = self.frame.phase() == ProcessPhase::Live;
         let (Some(MemoryVolumeJob::Loading(loading)), Some(vm), true) = (&self.stored, &self.vm, is_live)

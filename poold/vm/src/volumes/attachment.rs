@@ -43,8 +43,8 @@ struct Replica {
 
 #[derive(Debug, Clone)]
 enum ReplicaLocation {
-    /// A replica on this host, at the named socket in the host's socket directory; `None` selects the configured
-    /// default socket.
+    /// A replica on this host. `socket` names its store's socket in the host's socket directory; `None` selects the
+    /// configured default socket.
     Here {
         socket: Option<String>,
     },
@@ -163,7 +163,7 @@ fn socket(name: &str) -> Result<Option<String>, Refusal> {
     Ok((!name.is_empty()).then(|| name.to_owned()))
 }
 
-/// Converts a 32-byte SHA-256 certificate fingerprint.
+/// Converts the bytes of a request field to a SHA-256 certificate fingerprint. Fails unless there are exactly 32.
 pub fn fingerprint(field: &'static str, bytes: &[u8]) -> Result<CertificateFingerprint, Refusal> {
     let fingerprint = bytes.try_into().map_err(|_| Refusal::Invalid {
         field,

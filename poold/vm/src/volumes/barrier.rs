@@ -18,7 +18,8 @@ use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 /// snapshot is retried.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for taking all snapshots. It is longer than the time after which a hung replica is dropped.
+/// Timeout for snapshotting all of a VM's disks. It is longer than the time after which a hung replica leaves the
+/// in-sync set.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Barrier that all writes to a set of volumes pass, whether they come from a disk backend or an NBD export. A snapshot of
@@ -32,18 +33,18 @@ impl SnapshotBarrier {
         Self(Some(Arc::default()))
     }
 
-    /// Creates a barrier that never closes and takes no lock. A single volume needs none, because its snapshots are
-    /// ordered with its own writes.
+    /// Creates a no-op snapshot barrier for a single volume, whose snapshots are already ordered with its own writes.
     pub fn for_single_volume() -> Self {
         Self(None)
     }
 
-    /// Waits until writes may pass. The write counts as in flight until the result is dropped.
+    /// Waits until the snapshot barrier admits a write. The write counts as in flight until the returned guard is
+    /// dropped.
     pub async fn enter(&self) -> Option<RwLockReadGuard<'_, ()>> {
         Some(self.0.as_ref()?.read().await)
     }
 
-    /// Waits for the writes in flight, and blocks new ones until the result is dropped.
+    /// Waits for the VM's disk writes in flight, and blocks new ones until the returned guard is dropped.
     pub async fn close(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         Some(self.0.as_ref()?.write().await)
     }
@@ -55,7 +56,7 @@ pub enum GroupSnapshotError {
     /// In-flight writes did not finish in time.
     #[error("writes to its disks did not complete within {CLOSE_TIMEOUT:?}")]
     Busy,
-    /// The block store did not finish the snapshots in time.
+    /// The block store did not complete the snapshots of the VM's disks in time.
     #[error("the snapshots of its disks did not complete within {KEEP_TIMEOUT:?}")]
     Slow,
     /// The snapshot of one volume failed.
@@ -67,8 +68,8 @@ pub enum GroupSnapshotError {
     },
 }
 
-/// Takes the snapshots, which are durable on every in-sync replica when this returns. Returns their positions in the
-/// order of `volumes`.
+/// Snapshots all `volumes` at the same instant, and returns the snapshots' positions in the same order. On return, the
+/// snapshots are durable on every in-sync replica.
 ///
 /// # Errors
 /// A snapshot failed or timed out.

@@ -1,4 +1,4 @@
-//! Streams a volume's content in and out, several pieces at a time and without zeros.
+//! Imports and exports a volume's content as a stream of chunks, with several in flight and zero ranges skipped.
 
 use crate::request::Content;
 use crate::volumes::export_range::{self, OnDamage};
@@ -13,15 +13,15 @@ use tonic::Status;
 /// Maximum number of `VolumePiece` chunks in flight: enough to keep the disks busy, and at most 8 MiB.
 pub(super) const PIECES_MAX: usize = 8;
 
-/// Size of the volume part whose extents are queried at a time, which bounds the extent list.
+/// Initial size of the volume range whose extents are queried at once, which bounds the length of the extent list.
 pub(super) const PART_BYTES: u64 = 1 << 30;
 
-/// Maximum size of the volume range whose extents are queried at once; the range grows while it finds only holes. Its
-/// extent list takes 50 MiB if every other block is written.
+/// Upper limit on the range covered by one extent query; the range doubles while queries find only holes. At this size,
+/// the extent list takes 50 MiB if every other block is written.
 const PART_BYTES_MAX: u64 = 16 << 30;
 
-/// Returns the size of the next volume range to query for extents. It doubles after an empty range, to skip holes
-/// quickly.
+/// Returns the size of the next volume range to query for extents. The size doubles after a range without extents, to
+/// skip holes quickly.
 pub(super) fn next_part(part: u64, found: &[Range<u64>]) -> u64 {
     if found.is_empty() { (part * 2).min(PART_BYTES_MAX) } else { PART_BYTES }
 }
@@ -41,10 +41,10 @@ fn read_error_status(offset: u64, error: ExportError) -> Status {
     }
 }
 
-/// Writes all pieces, then makes them durable.
+/// Writes a stream of data pieces to the volume, then flushes it.
 ///
 /// # Errors
-/// The stream breaks, a piece is misaligned or outside of the volume, or a write fails.
+/// Fails if the stream breaks, a piece is misaligned or outside of the volume, or a write fails.
 pub async fn write(
     content: &Content,
     pieces: impl Stream<Item = Result<VolumePiece, Status>>,
@@ -105,7 +105,8 @@ async fn written(
     on_damage: OnDamage,
 ) -> Result<Vec<Range<u64>>, Status> {
     let extents = match volume.extents(offset, len).await {
-        // A page of the block map is damaged. Treat the whole range as data; reading it identifies the affected blocks.
+        // An I/O error means that a page of the block map is damaged. Treat the whole range as allocated; reading it
+        // then identifies the affected blocks.
         Err(ExportError::Io) if on_damage == OnDamage::Skip => vec![Extent { len, kind: ExtentKind::Data }],
         extents => extents.map_err(|error| read_error_status(offset, error))?,
     };

@@ -11,7 +11,8 @@ use storage::View;
 use storage::owner::{ResyncObstacle, StalledResync, VolumeError, VolumeFaults, VolumeHandle};
 use tonic::Status;
 
-/// Maximum number of blocks that one check reads per view: 32 MiB, twice as many blocks as an owner remembers.
+/// Maximum number of blocks (32 MiB) that a damage check reads from the live volume or from each snapshot. This is
+/// twice the number of unreadable blocks that an owner remembers.
 const SUSPECTS_MAX: usize = 8192;
 
 /// Maximum number of concurrent reads. A read of a damaged block tries all replicas in turn.
@@ -19,10 +20,11 @@ const READS_MAX: usize = 16;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// Reads the suspect blocks and those that the owner knows to be unreadable, and reports which are still damaged.
+/// Re-reads the blocks in `suspects` and those that the volume's owner knows to be unreadable, and reports which are
+/// still damaged.
 ///
 /// # Errors
-/// The volume is fenced or closed.
+/// Fails if the volume is fenced or closed.
 pub async fn check(volume: &VolumeHandle, suspects: &[BlockRange]) -> Result<VolumeChecked, Status> {
     let aborted = |error: VolumeError| Status::aborted(error.to_string());
     let end = volume.size_bytes().div_ceil(BLOCK);
@@ -30,7 +32,8 @@ pub async fn check(volume: &VolumeHandle, suspects: &[BlockRange]) -> Result<Vol
         suspects.iter().flat_map(|range| range.first..range.first.saturating_add(range.count).min(end));
     let known = volume.unreadable_blocks().await.map_err(aborted)?;
     let mut blocks = BTreeSet::new();
-    // The volume's `is_partial` flag may be one tick old, so also treat a long list of unreadable blocks as partial.
+    // The owner's `is_partial` flag may be one tick out of date, so also assume that a long list of unreadable blocks
+    // is incomplete.
     let mut partial = volume.faults().unreadable.is_partial || known.len() >= SUSPECTS_MAX / 2;
     for block in known.iter().map(|block| block.0).filter(|block| *block < end).chain(given) {
         if blocks.len() == SUSPECTS_MAX && !blocks.contains(&block) {

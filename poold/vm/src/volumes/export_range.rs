@@ -15,8 +15,8 @@ pub enum OnDamage {
     Skip,
 }
 
-/// Reads a range of at most one message and returns it as pieces. `read` must fail with `DataLoss` if the range
-/// contains a damaged block.
+/// Reads a byte range of a volume, no larger than one export message, and returns it as intact and damaged pieces. The
+/// `read` callback must fail with `DataLoss` if its range contains a damaged block.
 ///
 /// # Errors
 /// A read fails for another reason, or a block is damaged and may not be skipped.

@@ -40,7 +40,7 @@ pub async fn inspect(content: &Content, cmdline: String) -> Result<BootInspectio
     let (sender, answer) = oneshot::channel();
     let look = move || {
         let verdict = confine::enter_thread().map(|()| bootdisk::inspect(disk, &cmdline));
-        // Ignore send errors: the caller has gone away.
+        // Ignore a send error, which means that the caller no longer waits for the inspection's result.
         let _ = sender.send(verdict);
     };
     let failed = |cause: String| Status::internal(format!("the volume can't be inspected: {cause}"));

@@ -49,21 +49,21 @@ pub enum DiskError {
         #[source]
         source: ActivateError,
     },
-    /// A volume can't be flushed.
+    /// Flushing a volume failed.
     #[error("{volume} can't be flushed: {source}")]
     Flush {
         volume: VolumeId,
         #[source]
         source: VolumeError,
     },
-    /// A volume can't be drained.
+    /// Completing and flushing a volume's pending writes failed.
     #[error("{volume} can't be drained: {source}")]
     Drain {
         volume: VolumeId,
         #[source]
         source: VolumeError,
     },
-    /// The VM has no volume, so no replica can show whether it has run elsewhere.
+    /// The VM has no volumes, so there is no replica whose epoch could show whether the VM has run on another host.
     #[error("without a volume, it can't be determined whether the VM has run elsewhere")]
     NoEvidence,
     /// The migration's source sent no last sequence number for a volume.
@@ -125,14 +125,14 @@ impl VolumeSet {
 
     /// Opens one more volume without activating it, and returns a set that contains only that volume.
     pub fn add(&mut self, attachment: &Attachment) -> Self {
-        // Share the snapshot barrier, so that a snapshot of all disks includes this one.
+        // Give the new volume this set's snapshot barrier, so that a snapshot of all the VM's disks includes it.
         let barrier = self.snapshot_barrier.clone();
         let alone = Self::open_behind(barrier, std::slice::from_ref(attachment), self.replica_socket.clone());
         self.disks.extend(alone.disks.iter().cloned());
         alone
     }
 
-    /// Removes a volume from this set. Other holders of its handle can keep using it.
+    /// Removes a volume from this set without closing it, so other holders of the volume's handle can keep using it.
     pub fn remove(&mut self, volume: VolumeId) {
         self.disks.retain(|disk| disk.attachment.volume != volume);
     }
@@ -150,7 +150,7 @@ impl VolumeSet {
         self.disks.iter().all(|disk| is_active(disk.handle.status().state))
     }
 
-    /// Returns whether all volumes are closed.
+    /// Returns whether all of the process's volumes are closed.
     pub fn is_closed(&self) -> bool {
         self.disks.iter().all(|disk| disk.handle.status().state == VolumeState::Closed)
     }
@@ -199,15 +199,16 @@ impl VolumeSet {
         (disk.handle.clone(), disk.limiter.clone())
     }
 
-    /// Returns the barrier that every write to these volumes must pass.
+    /// Returns the snapshot barrier, which holds back writes to all volumes of the set while they are snapshotted
+    /// together.
     pub fn snapshot_barrier(&self) -> SnapshotBarrier {
         self.snapshot_barrier.clone()
     }
 
-    /// Calls `start` within the first volume's runtime, so that the tasks it spawns run there.
+    /// Calls `start` in the Tokio runtime of the set's first volume, so that any tasks that `start` spawns run there.
     ///
     /// # Panics
-    /// The set is empty.
+    /// Panics if the set has no volumes.
     pub fn on_first_runtime<R>(&self, start: impl FnOnce() -> R) -> R {
         let disk = self.disks.first().expect("a volume's process has one volume");
         let _there = disk.runtime.enter();
@@ -223,7 +224,8 @@ impl VolumeSet {
         self.activate(|_| Ok(ActivationStart::Recover)).await
     }
 
-    /// Takes over all volumes from a migration's source, whose writes ended at the given sequence numbers.
+    /// Takes over all volumes from a migration source. `last` has the sequence number of the source's last write to
+    /// each.
     ///
     /// # Errors
     /// A volume can't be activated; the first failure is returned.
@@ -237,11 +239,12 @@ impl VolumeSet {
         .map(drop)
     }
 
-    /// Takes back all volumes that were handed over at the given sequence numbers, provided that no other owner has
-    /// activated them since. The set's attachments must have the epoch after the one used for the handover.
+    /// Reactivates the volumes that were handed over at the sequence numbers in `last`, provided that no other owner
+    /// has activated them since. Each volume's attachment must have the epoch that follows the handover's epoch.
     ///
     /// # Errors
-    /// A volume can't be activated or may have been active elsewhere, or the set is empty and so proves nothing.
+    /// Fails if a volume can't be activated or may have been active elsewhere. Also fails without any volumes, since
+    /// nothing then proves that the guest did not run elsewhere.
     pub async fn take_back(&self, last: &LastSequences) -> Result<(), DiskError> {
         if self.disks.is_empty() {
             return Err(DiskError::NoEvidence);
@@ -273,8 +276,9 @@ impl VolumeSet {
         try_join_all(activations).await
     }
 
-    /// Returns the same volumes with their new owner's attachments, keeping this set's order. The pool's order may
-    /// differ, because it records hot-plugged disks one by one while the VM may receive several at once.
+    /// Returns this volume set with its attachments replaced by `attachments`, those of a new ownership epoch. The set
+    /// keeps its order, which may differ from the pool's: the pool records hot-plugged disks one by one, while the VM
+    /// may receive several at once.
     ///
     /// # Errors
     /// The attachments name different volumes, or an epoch decreases.
@@ -333,7 +337,7 @@ impl VolumeSet {
     /// Makes all writes so far durable, without stopping new requests.
     ///
     /// # Errors
-    /// A volume can't be flushed; the first failure is returned.
+    /// Fails with the first error if any volume can't be flushed.
     pub async fn flush(&self) -> Result<(), DiskError> {
         let flushes = self.disks.iter().map(|disk| async move {
             let volume = disk.attachment.volume;
@@ -345,7 +349,7 @@ impl VolumeSet {
     /// Waits until no request is in flight and all writes are durable. New requests are not accepted until `resume`.
     ///
     /// # Errors
-    /// A volume can't be drained; the first failure is returned.
+    /// Fails with the first error if any volume can't complete its pending writes.
     pub async fn drain(&self) -> Result<LastSequences, DiskError> {
         let drains = self.disks.iter().map(|disk| async move {
             let volume = disk.attachment.volume;

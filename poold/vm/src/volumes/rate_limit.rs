@@ -9,23 +9,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Maximum idle time for which a volume accumulates credit: too short for a person to notice, but long compared with a
-/// request.
+/// Maximum idle time for which the rate limiter lets a volume accumulate burst credit: too short for a person to
+/// notice, but much longer than one request.
 const BURST: Duration = Duration::from_millis(100);
 
 /// I/O limits of a volume; `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Limits {
-    /// IOPS limit.
+    /// Maximum number of I/O operations per second.
     pub operations_per_s: Option<u64>,
     /// Bandwidth limit in bytes read or written per second.
     pub bytes_per_s: Option<u64>,
 }
 
-/// The schedule of one rate limit, on which requests reserve time slots.
+/// State of one I/O rate limit: a timeline on which each admitted request reserves a time slot.
 #[derive(Debug, Clone, Copy, Default)]
 struct RateTimeline {
-    /// Time until which the rate limit is used up by the requests admitted so far.
+    /// End of the last time slot that a request has reserved.
     taken_until: Duration,
 }
 
@@ -40,7 +40,8 @@ impl RateTimeline {
     }
 }
 
-/// Rate limiter of one volume as a pure value. `now` is always the time since its creation.
+/// A volume's I/O rate limiter, with no clock of its own. Its methods take `now` as the time since the limiter was
+/// created.
 #[derive(Debug, Default)]
 pub struct Limiter {
     limits: Limits,
@@ -65,18 +66,18 @@ impl Limiter {
         begin - now
     }
 
-    /// Sets new limits and discards all reservations made under the old ones.
+    /// Sets new I/O limits, and resets the limiter so that requests admitted under the old limits delay no later ones.
     pub fn set(&mut self, now: Duration, limits: Limits) {
         let line = RateTimeline { taken_until: now };
         *self = Self { limits, operations: line, bytes: line };
     }
 }
 
-/// The limiter of one volume, shared by all of its requests.
+/// The I/O rate limiter of one volume, shared by all of its requests.
 #[derive(Debug)]
 pub struct SharedLimiter {
     limiter: Mutex<Limiter>,
-    /// Counts changes of the limits, so that waiting requests wake up and reserve again.
+    /// Incremented whenever the I/O limits change, so that waiting requests wake up and recompute their delay.
     changes: watch::Sender<u64>,
     made: Instant,
 }
@@ -109,7 +110,8 @@ impl SharedLimiter {
             }
             tokio::select! {
                 () = tokio::time::sleep(wait) => return,
-                // `changed` can't fail, because `self` owns the sender.
+                // Recompute the wait if the limits change. `changed` can't fail, because `self` owns the channel's
+                // sender.
                 _ = changes.changed() => {}
             }
         }
@@ -170,7 +172,7 @@ mod tests {
         let limiter = SharedLimiter::new(limits(1, 0));
         let begin = Instant::now();
         let queue = futures::future::join_all((0..50).map(|_| limiter.admit(0)));
-        // Lift the rate limit once all requests are waiting: `join!` polls them first.
+        // `join!` polls the queued requests first, so they are all waiting when the rate limit is lifted.
         tokio::join!(queue, async { limiter.set(limits(0, 0)) });
         assert!(begin.elapsed() < 20 * SECOND, "50 requests at one in a second: {:?}", begin.elapsed());
     }

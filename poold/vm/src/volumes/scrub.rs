@@ -83,7 +83,8 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the pause after each part that keeps a scrub within the bandwidth limit; 0 means unlimited.
+/// Returns how long a scrub pauses after each `PART_BYTES` to stay within `bytes_per_s_max`. A limit of 0 means no
+/// pause.
 fn pace(bytes_per_s_max: u64) -> Duration {
     if bytes_per_s_max == 0 {
         return Duration::ZERO;

@@ -37,8 +37,8 @@ fn is_final(error: &VolumeError) -> bool {
     )
 }
 
-/// Performs an operation, which is durable on every in-sync replica when this returns. A permanent failure is returned
-/// as a refusal in the reply, not as an error.
+/// Takes, deletes, reverts to or clones a volume snapshot. On success, the operation is durable on every in-sync
+/// replica. A permanent failure is returned as a refusal in the reply, not as an error.
 ///
 /// # Errors
 /// The request names no operation, or the operation failed and may be retried.
@@ -73,8 +73,8 @@ pub fn read(
     let ranges = stream::unfold((volume, Some(0), PART_BYTES), move |(volume, next, part)| async move {
         let from = next?;
         let listed = match some_ranges(&volume, snapshot, since, (from, part)).await {
-            // A block map page is damaged. Treat the whole requested range as data; reading it identifies the affected
-            // blocks.
+            // A damaged block map page prevents listing the allocated ranges. Treat the whole requested range as data;
+            // reading it then reveals which blocks are affected.
             Err(VolumeError::Damaged { .. }) if on_damage == OnDamage::Skip => {
                 let end = volume.size_bytes().min(from + part);
                 Ok((std::iter::once(from..end).collect(), (end < volume.size_bytes()).then_some(end)))
@@ -102,8 +102,8 @@ pub fn read(
                     .map_err(|error| status(&error))
             };
             let mut pieces = export_range::read(piece?, on_damage, read).await?;
-            // Drop zero pieces: without the block map the volume is read to its end, which may lie beyond the
-            // snapshot's end.
+            // Drop all-zero pieces. If the block map is damaged, reads continue to the volume's end, which may lie
+            // beyond the snapshot's end.
             if on_damage == OnDamage::Skip && since.is_none() {
                 pieces.retain(|piece| piece.damaged || piece.data.iter().any(|byte| *byte != 0));
             }

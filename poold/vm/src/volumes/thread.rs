@@ -23,14 +23,14 @@ use std::thread::{Builder, available_parallelism};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// Minimum number of CPUs at which the volumes share their threads.
+/// Minimum number of CPUs at which a process's volumes share a thread pool, instead of each having its own thread.
 const SHARED_FROM: usize = 4;
 
-/// Number of threads that the volumes share.
+/// Number of threads in the runtime that a process's volumes share.
 const SHARED_THREADS: usize = 2;
 
-/// Runtime on which a volume's tasks run. If the volume has its own thread, remaining tasks are dropped with the last
-/// clone.
+/// Runtime on which a volume's tasks run. If the volume has its own thread, dropping the last clone of this value also
+/// drops the remaining tasks.
 #[derive(Debug, Clone)]
 pub struct VolumeRuntime {
     handle: Handle,
@@ -74,19 +74,20 @@ fn shared() -> VolumeRuntime {
     VolumeRuntime { handle: handle.unwrap_or_else(Handle::current), _thread: None }
 }
 
-/// Starts a thread for the volume.
+/// Starts a thread with its own tokio runtime for one volume's tasks.
 fn start(volume: VolumeId) -> io::Result<VolumeRuntime> {
     let (tell, told) = channel();
     let (keep, gone) = oneshot::channel::<()>();
-    // The thread builds its own runtime. If it were built here and the spawn failed, it would be dropped inside an
-    // async task, which tokio forbids.
+    // Build the tokio runtime on the new thread. If it were built here and spawning the thread failed, the runtime
+    // would be dropped inside an async task, which tokio forbids.
     Builder::new().name(volume.to_string()).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        // This send can't fail, because the spawning thread is waiting for it.
+        // Send the runtime's handle to the spawning thread. This can't fail, because that thread is waiting to receive
+        // it.
         let _ =
             tell.send(runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(|error| error.kind()));
         if let Ok(runtime) = runtime {
-            // Run the volume's tasks until the last handle to the runtime is dropped, which closes this channel.
+            // Run the volume's tasks until `gone` is closed, which happens when the last `VolumeRuntime` is dropped.
             let _ = runtime.block_on(gone);
         }
     })?;

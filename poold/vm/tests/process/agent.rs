@@ -76,7 +76,7 @@ async fn a_guest_that_moves_while_it_is_frozen_is_thawed_at_its_new_host() {
     let (pair, outgoing) = Pair::with_guest("wss=4M rate=0 disk=1 agent=2").await;
     agent_of(&pair.source, "connected").await;
     let mut client = pair.source.client.clone();
-    // This agent freezes the file systems and then stops replying.
+    // Start a snapshot. With `agent=2`, the guest agent freezes the file systems and then stops replying.
     let asked = tokio::spawn(async move { client.snapshot_disks(snapshot(5)).await });
     wait_said(&pair.source, "PROBE agent frozen=1").await;
     let (mut source, mut target) = (pair.source.client.clone(), pair.target.client.clone());

@@ -85,7 +85,7 @@ async fn what_the_guest_was_told_is_on_its_disk_after_a_power_cut() {
     let found = number_after(&console, "PROBE boot disk_counter=");
     assert!(found >= acked && acked > 0, "the guest was told {acked}, and found:\n{console}");
     assert!(console.contains(" errors=0") && !console.contains("PROBE ERROR"), "{console}");
-    // The VM process outlives its guest to report the exit reason, so it must be stopped explicitly.
+    // The VM process keeps running after the guest powers off, to report the exit reason, so stop it explicitly.
     process
         .client
         .clone()
@@ -114,7 +114,7 @@ async fn a_start_that_fails_says_why() {
     assert!(status.error.contains("/kernel-absent"), "{}", status.error);
 }
 
-/// Asserts that the process reports the state `word` and that the guest produces no more output.
+/// Asserts that the VM process reaches the state named by `word`, and that the guest then sends no more heartbeats.
 async fn assert_stands(process: &VmProcess, word: &str) {
     process.wait_state(word).await;
     let before = process.beats().await;

@@ -167,12 +167,12 @@ async fn a_running_guest_moves_with_its_memory_and_its_disk() {
     assert!(pair.target.wait_exit().await.success());
 }
 
-/// Post-copy: the link carries a fraction of what the guest writes. The guest switches over without most of its working
-/// set, runs immediately, and finds every page as it left it.
+/// Tests post-copy with a guest that dirties memory much faster than the link can carry it. The guest must resume on
+/// the target before most of its working set has arrived, and find every page intact.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
-    // Without a disk the guest only writes to memory, and dirties its whole working set within one round. It writes
-    // noise, because compressible pages would all arrive before it faults on them.
+    // Use a guest without a disk, so that it dirties its whole working set within one pre-copy round. It writes random
+    // data, because compressible pages would all reach the target before it could fault on them.
     let (mut pair, outgoing) = Pair::with_guest("wss=256K noise=1 rate=0 disk=0").await;
     let (mut source, mut target) = (pair.source.client.clone(), pair.target.client.clone());
     let outgoing = v1::StartOutgoingRequest {
@@ -201,8 +201,8 @@ async fn a_guest_that_outruns_the_link_runs_before_its_pages_are_there() {
     let record = done.migration.unwrap().record.unwrap();
     let faulted = record.pages.as_ref().map_or(0, |pages| pages.faulted);
     assert!(!record.memory_proved, "it did not go over on demand: {record:?}");
-    // A fault must wait only for its own page. Waiting for the background transfer would take half of the last round on
-    // average.
+    // Check that a faulted page is sent ahead of the background transfer. Otherwise the mean wait would be about half
+    // the duration of the last round.
     let last_round_ms = record.per_round.last().map_or(0.0, |round| round.ms);
     assert!(faulted >= 10 && record.fault_mean_ms < last_round_ms / 4.0, "{record:?}");
     eprintln!(

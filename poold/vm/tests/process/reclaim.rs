@@ -16,7 +16,8 @@ async fn ready_to_commit() -> Pair {
     pair
 }
 
-/// Returns the VM to the source at the next epoch, as the pool would, and builds the matching request.
+/// Simulates the pool returning the VM to the migration source at the next epoch, and builds the matching `TakeBack`
+/// request.
 fn given_back(pair: &Pair) -> v1::TakeBackRequest {
     pair.host.next_epoch();
     v1::TakeBackRequest { migration_id: MIGRATION, volumes: vec![pair.host.attachment()], epoch: 3 }

@@ -5,7 +5,7 @@ use crate::support::VmProcess;
 use proto::v1;
 use std::fs::File;
 
-/// Id of the return migration.
+/// Id of the second migration, which returns the VM to its original host.
 const BACK: u64 = 10;
 
 /// Migrates a guest from `source` to the prepared `target` and returns the migration record.
@@ -27,13 +27,14 @@ async fn carry_on(
     done.migration.unwrap().record.unwrap()
 }
 
-/// Log message of a source that reads only the pages written since its VM arrived.
+/// Message that a migration source logs when it reads only the pages written since the VM arrived on its host.
 const READS_WRITTEN: &str = "reading only the pages written since the VM arrived on this host";
 
 /// Runs the first migration. Returns the process pair, the migration's request and record, and the memory and index
 /// files that the source retained.
 async fn there(cmdline: &str) -> (Pair, v1::StartOutgoingRequest, v1::MigrationRecord, [File; 2]) {
-    // The guest has 32 MiB of incompressible memory that it never changes, and a few pages that it writes.
+    // Give the guest 32 MiB of incompressible memory that it never changes, as an initrd. It writes only a few other
+    // pages.
     let mut content = vec![0; 32 << 20];
     blake3::Hasher::new().finalize_xof().fill(&mut content);
     let (pair, outgoing) = Pair::with_initrd(cmdline, Some(&content)).await;
@@ -106,8 +107,8 @@ async fn a_guest_that_comes_back_brings_only_what_has_changed() {
     assert!(pair.target.log().contains(READS_WRITTEN), "all of its memory was read");
 }
 
-/// An aborted migration clears the dirty bits of pages written since the VM migrated to this host, so the next
-/// migration must compare all memory.
+/// Checks that after an aborted migration the next one compares all memory. The aborted one has cleared the dirty bits
+/// that recorded which pages the VM wrote since it arrived on this host.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_an_attempt_that_was_given_up_all_memory_is_compared() {
     let (pair, outgoing, _, kept) = there("wss=1M rate=1M disk=1").await;

@@ -165,7 +165,7 @@ impl Host {
         }
     }
 
-    /// Returns the current attachment of the disk volume.
+    /// Returns the current attachment of `VOLUME`, the test VM's disk.
     pub fn attachment(&self) -> v1::VolumeAttachment {
         self.attachment_of(VOLUME)
     }
@@ -309,7 +309,7 @@ pub struct VmProcess {
 }
 
 impl VmProcess {
-    /// Spawns the process and connects once its control socket exists.
+    /// Spawns a VM process, waits for its control socket to appear, and connects to it.
     async fn begin(mut command: Command, directory: &Path) -> Self {
         let log = directory.with_extension("log");
         let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();

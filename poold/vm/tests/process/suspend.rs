@@ -5,8 +5,8 @@ use crate::support::{Host, MEMORY, VmProcess, until};
 use proto::v1;
 use std::time::{Duration, Instant};
 
-/// The guest writes to its disk and fills a small working set with noise, of which an emulated CPU writes at most 300
-/// KiB/s.
+/// Kernel command line that makes the guest write to its disk and fill a small working set with random data. The set is
+/// small because an emulated CPU writes such data at 300 KiB/s at most.
 const CMDLINE: &str = "wss=512K noise=1 rate=0 disk=1";
 
 async fn running(host: &Host) -> VmProcess {
@@ -65,7 +65,7 @@ async fn a_suspended_guest_goes_on_with_every_page_and_block() {
         .await;
     assert!(begun.elapsed() < Duration::from_secs(30), "it does not wait for all of its memory");
     wait_phase(&second, "complete").await;
-    // Wait until the guest has checked every page again.
+    // Wait for two more passes of the guest's memory check, so that it has verified every page since the resume.
     let passes =
         |console: &str| -> Option<u64> { console.rsplit(" pass=").next()?.split(' ').next()?.parse().ok() };
     let then = passes(&said).unwrap();

@@ -10,7 +10,8 @@ const LONG: Duration = Duration::from_secs(600);
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orderly_stop_makes_all_that_clients_wrote_durable_whoever_asks_for_it() {
     let host = Host::new().await;
-    // Test the stop request both as a daemon of release 0.1 sends it and as a current daemon does.
+    // Test both forms of the stop request: with the power button, as release 0.1 sends it, and without, as current
+    // daemons do.
     for power_button in [true, false] {
         let name = format!("vol-e{}", host.attachment().epoch);
         let mut process = host.spawn_volume(&name).await;

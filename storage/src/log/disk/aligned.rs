@@ -18,7 +18,7 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 const _: () = assert!(2 * LARGE_BYTES == HUGE_PAGE_BYTES);
 
-/// Minimum data length for which a pooled large buffer is worthwhile.
+/// Minimum data length for which a large buffer is taken from the buffer pool.
 const LARGE_FROM_BYTES: usize = 64 << 10;
 
 /// Maximum number of pooled large buffers: as many as one volume has in flight.
@@ -51,7 +51,7 @@ pub fn filled_by<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -
         return fill(&mut buffer).map(|()| buffer.freeze());
     }
     let mut buffer = large();
-    // A recycled buffer keeps its old length, so `resize` zeroes only the bytes beyond it.
+    // A recycled buffer keeps its previous length, so `resize` zeroes only the bytes beyond that length.
     buffer.resize(len, 0);
     fill(&mut buffer).map(|()| freeze_buffer(buffer))
 }
@@ -93,7 +93,8 @@ fn recycle(buffer: BytesMut) {
     }
 }
 
-/// Freezes a filled buffer. A large buffer from [`aligned`] returns to the pool when its last reference is dropped.
+/// Converts a filled buffer into immutable `Bytes`. A large buffer from [`aligned`] returns to the buffer pool when its
+/// last reference is dropped.
 #[must_use]
 pub fn freeze_buffer(buffer: BytesMut) -> Bytes {
     // A buffer that was allocated elsewhere, or was reallocated to grow, may be unaligned.
@@ -104,7 +105,7 @@ pub fn freeze_buffer(buffer: BytesMut) -> Bytes {
     Bytes::from_owner(PooledBuffer(buffer))
 }
 
-/// A large buffer in use, which returns to the pool when dropped.
+/// A large I/O buffer that returns to the buffer pool when it is dropped.
 struct PooledBuffer(BytesMut);
 
 impl AsRef<[u8]> for PooledBuffer {

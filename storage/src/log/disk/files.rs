@@ -106,7 +106,8 @@ impl FileDisk {
         })
     }
 
-    /// Whether the file of a removed segment should become a spare.
+    /// Returns whether to keep the file of a removed log segment for reuse: it must be fully allocated, and free space
+    /// ample.
     fn is_worth_keeping(&self, path: &Path) -> bool {
         let is_ample = |space: Space| space.available >= FREE_FOR_SPARES_BYTES.min(space.total / 4);
         let is_whole = |file: fs::Metadata| allocated_bytes(&file) >= SEGMENT_BYTES;
@@ -121,8 +122,8 @@ impl FileDisk {
         match self.create_fresh(path, reserve) {
             Err(error) if is_out_of_space(&error) && self.reserve.bytes() >= SEGMENT_BYTES => {
                 self.reserve.release(SEGMENT_BYTES);
-                // Retry with the released space. If it doesn't also cover the file's metadata, fall back to a sparse
-                // file.
+                // Retry with the space released from the reserve. If that doesn't also cover the file's metadata, fall
+                // back to a sparse file.
                 self.create_fresh(path, reserve).or_else(|_| self.create_fresh(path, sparse))
             }
             created => created,
@@ -132,7 +133,7 @@ impl FileDisk {
     /// Makes the directory entry of a new segment durable.
     fn publish(&self, path: &Path) -> io::Result<()> {
         if let Err(error) = sync_dir(self.dir.path()) {
-            // Remove the segment file, because a retry will create it under the same name.
+            // The directory sync failed. Remove the segment file, so that a retry can create it under the same name.
             fs::remove_file(path)?;
             return Err(error);
         }
@@ -246,7 +247,8 @@ impl Disk for FileDisk {
         let path = self.path(segment);
         let removed =
             if self.is_worth_keeping(&path) { self.spares.keep(&path) } else { fs::remove_file(&path) };
-        // Close the segment only after its name is gone; otherwise a late reader could reopen it and pin its space.
+        // Close the segment's cached file handles only after its path is gone. Otherwise a late reader could reopen the
+        // file and keep its space allocated.
         for files in [&self.read, &self.written, &self.uncached] {
             files.close(segment);
         }
@@ -265,7 +267,8 @@ impl Disk for FileDisk {
     }
 
     fn release_reserve(&self) -> bool {
-        // Release the reserve before the spare files: those are whole segments, which the next write may need.
+        // Free space from the reserve file first. Delete a spare file only as a last resort: each is a whole
+        // preallocated segment that the next write may need.
         self.reserve.release(STEP_BYTES) || (self.spares.bytes() > 0 && self.spares.release_one().is_ok())
     }
 
@@ -281,7 +284,7 @@ impl Disk for FileDisk {
         self.write_with(segment, offset, parts, 0)
     }
 
-    /// Writes and syncs in one system call, which saves a wakeup between the two.
+    /// Writes and syncs in one system call (`RWF_DSYNC`), which saves a thread wakeup compared with a separate sync.
     fn write_through(&self, segment: SegmentId, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         self.spares.count_sync();
         self.write_with(segment, offset, parts, libc::RWF_DSYNC)
@@ -335,13 +338,14 @@ impl Disk for FileDisk {
 struct Space {
     total: u64,
     free: u64,
-    /// The usable part of the free space; the rest is withheld by a quota or reserved for the system.
+    /// Free bytes that this process can use, excluding space withheld by a quota or reserved for the system.
     available: u64,
 }
 
 impl Space {
-    /// Computes usage as `df` does: withheld space counts neither as used nor as capacity, or a disk could wrongly
-    /// appear full. `spares` is the size of the files that hold space for segments, and counts as free.
+    /// Computes disk usage as `df` does. Space withheld by a quota or reserved for the system counts neither as used
+    /// nor as capacity; otherwise the disk could wrongly appear full. `spares` is the size of the spare segment files,
+    /// which count as free space.
     fn usage(&self, spares: u64) -> DiskUsage {
         let used = self.total.saturating_sub(self.free);
         DiskUsage { used: used.saturating_sub(spares), capacity: used + self.available }

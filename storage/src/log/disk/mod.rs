@@ -60,7 +60,7 @@ pub trait Disk: Send + Sync + 'static {
         self.write_parts(segment, offset, parts)?;
         self.sync(segment)
     }
-    /// Fills `out` completely. Bytes beyond the written end are unspecified.
+    /// Reads from a segment at `offset` and fills all of `out`. Bytes past the segment's written end are unspecified.
     fn read(&self, segment: SegmentId, offset: u64, out: &mut [u8]) -> io::Result<()>;
     /// Reads exactly `len` bytes and passes the result to `done`, either immediately or later on one of the disk's
     /// threads.
@@ -91,7 +91,8 @@ pub trait Disk: Send + Sync + 'static {
     fn create_in_emergency(&self, _segment: SegmentId) -> io::Result<()> {
         Err(io::Error::from(io::ErrorKind::StorageFull))
     }
-    /// Returns part of the checkpoint reserve to the file system. The result is `false` if the reserve is exhausted.
+    /// Releases part of the disk space reserved for checkpoints to the file system. Returns `false` if no reserve is
+    /// left.
     fn release_reserve(&self) -> bool {
         false
     }

@@ -30,7 +30,8 @@ impl OpenFiles {
         }
         let file = Arc::new(open()?);
         if files.len() >= self.max {
-            // Evict the oldest segment. Any would do except the newest, which is used most.
+            // Close the file of the oldest segment. The choice hardly matters, as long as it isn't the newest segment,
+            // which is used most.
             files.pop_first();
         }
         files.insert(segment, file.clone());

@@ -19,11 +19,13 @@ const BCACHEFS: FsType = FsType(0xca45_1a4e);
 /// How the file system handles an overwrite of existing file data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Overwrite {
-    /// Overwrites reuse the space that the file already has.
+    /// The file system overwrites file data in place, without allocating new space.
     InPlace,
-    /// Only files with the NOCOW attribute are overwritten in place; files of older releases lack it.
+    /// Only files with the NOCOW attribute are overwritten in place. Segment files created by older releases lack that
+    /// attribute.
     InPlaceIfMarked,
-    /// Overwrites allocate new space, so the disk can fill up in the middle of a segment.
+    /// The file system allocates new space for every overwrite, so the disk can fill up even within a preallocated
+    /// segment.
     CopyOnWrite,
 }
 
@@ -34,7 +36,8 @@ impl Overwrite {
         Ok(match fstatfs(&folder)?.filesystem_type() {
             BTRFS_SUPER_MAGIC => match set_nocow(&folder) {
                 Ok(()) => Self::InPlaceIfMarked,
-                // Fall back to copy-on-write instead of failing, because a store on a full disk must still open.
+                // Setting NOCOW can fail on a full disk, where the store must still open. Keep copy-on-write instead of
+                // returning the error.
                 Err(error) => {
                     tracing::warn!(%error, "copy-on-write can't be turned off for segments");
                     Self::CopyOnWrite
@@ -72,7 +75,8 @@ fn set_nocow(folder: &File) -> io::Result<()> {
         return Ok(());
     }
     let wanted = before & !COMPRESSION;
-    // btrfs also rejects NOCOW if the previous flags had compression, so clear it first and set NOCOW in a second call.
+    // btrfs also rejects NOCOW while a compression flag is still set, so clear those flags in one call and set NOCOW in
+    // a second.
     for flags in [wanted, wanted | NOCOW] {
         // SAFETY: the descriptor is valid, and the kernel reads one `int` from `flags`.
         if unsafe { libc::ioctl(folder.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) } != 0 {

@@ -44,9 +44,9 @@ pub type ReadDone = Box<dyn FnOnce(io::Result<BytesMut>) + Send>;
 /// A queued asynchronous read.
 pub struct ReadRequest {
     pub file: Arc<File>,
-    /// Byte offset in the file.
+    /// Byte offset in `file` at which the read starts.
     pub offset: u64,
-    /// Number of bytes to read.
+    /// Number of bytes to read from `file`, starting at `offset`.
     pub len: usize,
     /// Callback that receives the data that was read, or the I/O error.
     pub done: ReadDone,
@@ -135,7 +135,8 @@ impl ReadQueue {
     }
 
     fn ring_wake(&self, mut wake: &PipeWriter) {
-        // The io_uring thread normally outlives the queue, so this write should not fail.
+        // Wake the io_uring thread through its pipe. If that thread has unexpectedly exited, do the waiting reads
+        // synchronously.
         if let Err(error) = wake.write_all(&[1]) {
             tracing::error!(%error, "the block read thread has exited");
             self.shared.state().waiting.drain(..).for_each(ReadRequest::read_blocking);
@@ -190,7 +191,7 @@ enum RingError {
     Benign,
     /// The kernel is out of memory or completion queue space. Submitted entries stay queued and are retried.
     OutOfResources,
-    /// The io_uring was used incorrectly and can't serve any more reads.
+    /// The io_uring instance was misused and can't serve any more reads.
     Broken,
 }
 
@@ -219,7 +220,7 @@ struct Slots {
 }
 
 impl Drop for Slots {
-    /// Aborts if reads are in flight: the kernel may still write to their buffers, so they must not be freed.
+    /// Aborts the process if reads are still in flight, because the kernel may still write to the buffers being freed.
     fn drop(&mut self) {
         if self.used > 0 {
             std::process::abort();
@@ -245,7 +246,8 @@ impl<E: Enter> RingReader<E> {
             let can_wait = self.ring.params().is_feature_ext_arg();
             let enough = if can_wait { (self.slots.used / BATCH_DIVISOR).max(1) } else { 1 };
             let entered = (self.enter)(&mut self.ring, enough);
-            // Reap completions before handling an error: the kernel may only be waiting for completion queue space.
+            // Reap completions before handling an `io_uring_enter` error, which may only mean that the completion queue
+            // is full.
             self.complete();
             match entered.as_ref().map_err(RingError::of) {
                 Ok(_) | Err(RingError::Benign) => {}
@@ -303,7 +305,7 @@ impl<E: Enter> RingReader<E> {
         for (number, result) in completed {
             if number == WAKE {
                 let mut bytes = [0; 64];
-                // Drain the pipe. Its bytes only signal that the queue has changed.
+                // Drain the wakeup pipe. Its bytes carry no data; they only signal that the request queue has changed.
                 if let Err(error) = self.woken.read(&mut bytes) {
                     tracing::error!(%error, "the block read thread can't read its wakeup pipe");
                 }

@@ -1,7 +1,8 @@
 //! The reserve: a file that holds space for checkpoints and garbage collection, so that other programs can't take it.
 //!
-//! Freeing a segment needs a checkpoint, and a checkpoint needs space. The reserve counts as free in the disk's usage; the engine
-//! decides which writes may use the last segments. A file system that copies on write can't reserve space.
+//! Without a reserve, a full disk could not recover: freeing a segment needs a checkpoint, and a checkpoint needs
+//! space. The reserve counts as free in the disk's usage, and the engine decides which writes may use that last space.
+//! A copy-on-write file system can't reserve space.
 
 use super::access::allocate;
 use super::is_out_of_space;
@@ -15,15 +16,17 @@ use std::time::UNIX_EPOCH;
 
 const NAME: &str = "reserve";
 
-/// The reserve is released in steps of this size, enough for epoch promises, a checkpoint file or a batch of map pages.
+/// Step size in which the store's reserved disk space is released. One step is enough to record an owner's epoch, or to
+/// write a checkpoint file or a batch of map pages.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
 
-/// Free space that the reserve file never takes, because the Raft log may be on the same file system.
+/// Disk space that is left free when the reserve file grows, because the Raft log may be on the same file system.
 const LEFT_FREE_BYTES: u64 = 32 << 20;
 
-/// Returns the target size of the reserve for a store with `segments` segments. Garbage collection needs one segment
-/// for relocated blocks and one for the map pages that they change; a large store may also have two segments of dirty
-/// pages. A store with two segments has little to collect, and a single segment is never freed.
+/// Returns the target size of the space reserve for a store with `segments` log segments. Garbage collection needs one
+/// segment for relocated blocks and one for the map pages that they change; a large store may also have two segments of
+/// dirty pages. Small stores need less: one with two segments has little to collect, and one with a single segment
+/// never frees it.
 fn target_bytes(segments: u64) -> u64 {
     match segments {
         0..2 => 0,
@@ -33,8 +36,8 @@ fn target_bytes(segments: u64) -> u64 {
     }
 }
 
-/// Runs `write`, which writes a small file next to a closed store, and releases space from the store's reserve if the
-/// file system is full. Otherwise a full disk could never be opened, and so never be emptied.
+/// Runs `write`, which writes a small file next to a closed store. If the file system is full, frees part of the
+/// store's reserved space and retries. Otherwise a store on a full disk could never be opened to delete data.
 ///
 /// # Errors
 /// Returns the error of `write`.
@@ -70,7 +73,8 @@ impl Reserve {
         *self.lock()
     }
 
-    /// Resizes the reserve for a store with `segments` segments, limited by the `available` bytes of the file system.
+    /// Resizes the reserved disk space to suit a store with `segments` log segments, as far as the file system's
+    /// `available` bytes allow.
     pub(super) fn adjust(&self, segments: u64, available: u64) {
         let mut bytes = self.lock();
         let possible = *bytes + available.saturating_sub(LEFT_FREE_BYTES) / STEP_BYTES * STEP_BYTES;
@@ -79,7 +83,7 @@ impl Reserve {
         }
     }
 
-    /// Returns up to `wanted` bytes to the file system; `false` if nothing was released.
+    /// Releases up to `wanted` bytes of the reserved space to the file system. Returns whether anything was released.
     pub(super) fn release(&self, wanted: u64) -> bool {
         let mut bytes = self.lock();
         let before = *bytes;
@@ -101,9 +105,11 @@ impl Reserve {
         if size == 0 {
             fs::remove_file(self.path())?;
         }
-        // Reset the modification time: the newest file in the directory indicates when the store was last written.
+        // Backdate the reserve file, because the newest modification time in the directory is taken as the time of the
+        // store's last write.
         file.set_modified(UNIX_EPOCH)?;
-        // Sync the file, because a journaling file system reuses freed blocks only after a journal commit.
+        // Sync the reserve file so that the space released from it becomes usable: a journaling file system reuses
+        // freed blocks only after a journal commit.
         file.sync_all().and(grown)
     }
 

@@ -36,30 +36,32 @@ const SPARES_MAX: usize = 4;
 /// recreating a file costs journal writes, and space on a thin-provisioned disk.
 const SPARES_IN_DEMAND_MAX: usize = 32;
 
-/// How long the log counts as growing after a segment was created.
+/// Time after the creation of a segment during which the log counts as growing, so that more spare segments are kept.
 const DEMAND_WINDOW: Duration = Duration::from_secs(10);
 
 /// Number of spare segments that are preallocated in advance.
 const PREALLOCATED_SPARES: usize = 1;
 
-/// Minimum time that the current segment is in use before the next one is prepared, which limits preparation to write
-/// rates below 256 MiB/s.
+/// How long the current log segment must have been in use before a spare is prepared. As a result, spares are prepared
+/// only at write rates below 256 MiB/s.
 const PREPARE_AFTER: Duration = Duration::from_millis(250);
 
-/// Number of syncs of a segment from which zero-filling the next one pays off: 64 MiB of zeros take a disk 200 to 340
-/// ms, and each sync without them takes 0.4 ms longer.
+/// Number of syncs per log segment from which zero-filling the next segment pays off. Writing 64 MiB of zeros takes 200
+/// to 340 ms, while each sync of a segment that is not zero-filled takes 0.4 ms longer.
 const SYNCS_MANY: u32 = 500;
 
 /// Size of one zero-fill write, which bounds the delay for a concurrent log write.
 const ZEROS_BYTES: usize = 128 << 10;
 
-/// Longest wait for a gap between log writes, so that even a busy disk zero-fills a segment within 5 s.
+/// Longest time that a zero-fill write waits for a pause in log writes, so that even a busy disk fills a spare segment
+/// within 5 s.
 const IDLE_WAIT_MAX: Duration = Duration::from_millis(10);
 
-/// Polling interval while waiting for a gap between log writes.
+/// Interval at which the thread that zero-fills spare segments checks for a pause in log writes.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// Free space below which no spare is preallocated, so that a nearly full disk can still take necessary writes.
+/// Free space in bytes below which no spare segment is preallocated, so that a nearly full disk can still take
+/// necessary writes.
 const FREE_BYTES_MIN: u64 = 4 * SEGMENT_BYTES;
 
 /// The spare segments of a directory, with the thread that prepares them.
@@ -71,7 +73,8 @@ pub(super) struct Spares {
 }
 
 impl Drop for Spares {
-    /// Joins the preparation thread, because the next instance that opens the directory adopts its files.
+    /// Stops and joins the thread that prepares spare segments, because its files are adopted when the directory is
+    /// next opened.
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::Relaxed);
         drop(self.wake.take());
@@ -96,10 +99,10 @@ struct Shared {
 struct State {
     /// Spare segment files whose blocks have all been written before, because they are recycled or zero-filled.
     ready: Vec<PathBuf>,
-    /// A spare file that is preallocated but has never been written.
+    /// A spare segment file that is preallocated but has never been written.
     reserved: Option<PathBuf>,
     next: u64,
-    /// End of the period of high demand, during which up to `SPARES_IN_DEMAND_MAX` spare segment files are kept.
+    /// Time until which demand for segment files counts as high, so that up to `SPARES_IN_DEMAND_MAX` spares are kept.
     demand_ends: Option<Instant>,
 }
 
@@ -138,7 +141,7 @@ impl Drop for WriteGuard<'_> {
 }
 
 impl Spares {
-    /// Adopts the spares left by an earlier run and starts the preparation thread.
+    /// Adopts the spare segment files left by an earlier run, and starts the thread that prepares new ones.
     pub(super) fn open(dir: PinnedFolder, access: Access, overwrite: Overwrite) -> io::Result<Self> {
         let mut state = State::default();
         for entry in fs::read_dir(dir.path())? {
@@ -176,20 +179,21 @@ impl Spares {
         self.shared.state().count() as u64 * SEGMENT_BYTES
     }
 
-    /// Takes a complete spare file, if there is one, for the caller to rename to a segment.
+    /// Takes a fully preallocated spare file, if there is one. The caller renames it to a new segment.
     pub(super) fn take(&self) -> Option<PathBuf> {
         let mut state = self.shared.state();
         state.ready.pop().or_else(|| state.reserved.take())
     }
 
-    /// Records that a segment was created and wakes the thread to prepare the next one.
+    /// Records that a segment was created, and wakes the background thread to prepare a spare file for the next
+    /// segment.
     pub(super) fn prepare(&self) {
         self.shared.syncs.store(0, Ordering::Relaxed);
         self.shared.state().demand_ends = Some(Instant::now() + DEMAND_WINDOW);
         self.wake();
     }
 
-    /// Counts a sync of the current segment; frequent syncs trigger zero-filling of the next one.
+    /// Counts a sync of the current log segment. Frequent syncs cause the next segment to be zero-filled in advance.
     pub(super) fn count_sync(&self) {
         if self.shared.syncs.fetch_add(1, Ordering::Relaxed) + 1 == SYNCS_MANY {
             self.wake();
@@ -202,7 +206,8 @@ impl Spares {
     }
 
     fn wake(&self) {
-        // Ignore a failed send: if the background thread has exited, there are merely fewer spare segments.
+        // Wake the thread that prepares spare segments. Ignore a send error: if that thread has exited, there are
+        // merely fewer spares.
         let _ = self.wake.as_ref().map(|wake| wake.send(()));
     }
 
@@ -242,8 +247,8 @@ impl Shared {
 
     fn run(&self, woken: &Receiver<()>) {
         while self.wait_for_request(woken) {
-            // Prepare a spare only if no new segment is created within `PREPARE_AFTER`; with faster log growth it
-            // doesn't pay off.
+            // Prepare a spare segment file only after the log has gone `PREPARE_AFTER` without a new segment. While the
+            // log grows faster, preparing spares doesn't pay off.
             let is_slow = loop {
                 match woken.recv_timeout(PREPARE_AFTER) {
                     Ok(()) => {}
@@ -257,8 +262,8 @@ impl Shared {
         }
     }
 
-    /// Waits for a request to prepare a spare, and deletes surplus spares once demand ends. Returns `false` on
-    /// shutdown.
+    /// Waits for a request to prepare a spare segment file. Meanwhile deletes surplus spares once the period of high
+    /// demand has ended. Returns `false` on shutdown.
     fn wait_for_request(&self, woken: &Receiver<()>) -> bool {
         loop {
             let ends = self.state().demand_ends;
@@ -291,7 +296,7 @@ impl Shared {
         if self.syncs.load(Ordering::Relaxed) >= SYNCS_MANY { self.zero_fill_reserved() } else { Ok(()) }
     }
 
-    /// Preallocates a spare file if there is no spare.
+    /// Preallocates a spare log segment file, unless one exists already or the disk is nearly full.
     fn reserve(&self) -> io::Result<()> {
         let stat = nix::sys::statvfs::statvfs(self.dir.path())?;
         if stat.blocks_available() * stat.fragment_size() < FREE_BYTES_MIN {
@@ -312,7 +317,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Zero-fills the preallocated spare if it is the next to be used. A partly filled spare is still usable.
+    /// Zero-fills the preallocated spare segment, unless another spare is ready for use. If this fails, the partly
+    /// filled segment is still usable.
     fn zero_fill_reserved(&self) -> io::Result<()> {
         let spare = {
             let mut state = self.state();
@@ -385,7 +391,7 @@ mod tests {
         let removed = dir.path().join("removed");
         fs::write(&removed, b"was written").unwrap();
         spares.keep(&removed).unwrap();
-        // With a recycled spare segment available, no new one is zero-filled, however frequent the syncs.
+        // While a recycled spare segment is available, no new segment may be zero-filled, even if syncs are frequent.
         spares.shared.syncs.store(SYNCS_MANY, Ordering::Relaxed);
         spares.shared.prepare().unwrap();
         assert!(spares.shared.state().reserved.is_some());

@@ -28,17 +28,19 @@ use std::time::Duration;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, StoreId};
 
-/// Time to wait for missing in-sync members. A dead host adds this delay to the recovery of its VMs.
+/// How long a volume's activation waits for in-sync replicas that haven't attached. A dead host adds this delay to the
+/// recovery of its VMs.
 pub const WAIT_FOR_ALL: Duration = Duration::from_millis(1_500);
 
-/// Time limit for an activation. At least one member must attach and the pool must commit, which may take several
-/// leader elections.
+/// Time limit for activating a volume. At least one in-sync replica must attach and the pool must commit the
+/// activation, which may take several leader elections.
 pub const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum number of tail writes in flight to one member; hides the round-trip time.
+/// Maximum number of catch-up writes in flight to one in-sync replica during activation. Pipelining them hides the
+/// round-trip time.
 const EXTENSIONS_IN_FLIGHT: u64 = 16;
 
-/// State of an activation in progress.
+/// State of an owner's activation of a volume, while it is in progress.
 #[derive(Debug)]
 pub struct Activation {
     id: CommandId,
@@ -46,10 +48,10 @@ pub struct Activation {
     start: ActivationStart,
     begun: Duration,
     phase: Phase,
-    /// Members that proved unusable and must be removed from the in-sync set.
+    /// Replicas that proved unusable during activation and must be removed from the in-sync set.
     unusable: BTreeSet<StoreId>,
-    /// When taking a volume back after a handover: whether some in-sync replica had not promised the handover's epoch,
-    /// which proves that this epoch was never active.
+    /// Whether some in-sync replica never promised the epoch of an aborted handover, which proves that no owner was
+    /// active at that epoch. Used when the previous owner takes the volume back.
     was_never_active: bool,
     /// Snapshot lineage of the in-sync replica with the most writes, which all others share once they have caught up.
     lineage: Lineage,
@@ -57,11 +59,12 @@ pub struct Activation {
 
 #[derive(Debug)]
 enum Phase {
-    /// Waiting for members to attach; those that don't are removed from the in-sync set.
+    /// Waiting for the in-sync replicas to accept this owner's attachment; those that don't are removed from the
+    /// in-sync set.
     Gathering,
-    /// Copying missing writes to the in-sync replicas whose tails are behind the longest one.
+    /// Copying writes from the most advanced in-sync replica to those that are behind it.
     Extending { source: (StoreId, Generation), longest: Tail, behind: BTreeMap<StoreId, Extension> },
-    /// Recording the start of the epoch in the pool state.
+    /// Waiting for the pool to record the sequence at which the owner's epoch starts.
     Recording { last: Sequence },
 }
 
@@ -69,9 +72,9 @@ enum Phase {
 #[derive(Debug)]
 struct Extension {
     generation: Generation,
-    /// Sequence number of the last write requested from the replica with the longest tail.
+    /// Sequence number of the last write requested from the source, the in-sync replica with the most writes.
     fetched: Sequence,
-    /// Fetched writes that can't be sent yet because an earlier one is missing.
+    /// Writes fetched for a lagging replica that can't be sent to it yet, because an earlier write has not arrived.
     waiting: BTreeMap<Sequence, (Tail, Request, Bytes)>,
     sent: Sequence,
     held: Sequence,
@@ -93,8 +96,9 @@ impl Owner {
         let reclaims = matches!(start, ActivationStart::Reclaim { .. }) && config.epoch > epoch;
         let refused = match &self.state {
             State::Inactive => None,
-            // A migration source may reclaim the volume if it has stayed drained since the handover, or was fenced by
-            // the handed-over epoch or by this owner's own new epoch.
+            // A migration source may reclaim the volume in two cases: it has kept the volume drained since the
+            // handover, or it was fenced by an epoch no higher than its own new one (the target's epoch or the new
+            // epoch itself).
             State::Active(active) if reclaims && active.drain == Drain::Done => None,
             State::Fenced(of) if reclaims && *of <= config.epoch => None,
             State::Fenced(epoch) => Some(ActivateError::Fenced { epoch: *epoch }),
@@ -136,9 +140,9 @@ impl Owner {
         }));
     }
 
-    /// Records the epoch that a replica had promised before this owner attached. An epoch becomes active only when
-    /// every member has promised it, and a member that has promised a later epoch never will. One member therefore
-    /// suffices to prove that an epoch was never active.
+    /// Notes the epoch that a replica had promised before this owner attached, as evidence for a reclaim. An epoch
+    /// becomes active only once every in-sync replica has promised it. So one in-sync replica that skipped the epoch
+    /// proves that it was never active.
     pub(super) fn note_promise(&mut self, store: StoreId, before: Epoch) {
         let Some(peer) = self.peers.get(&store) else { return };
         let State::Activating(activation) = &mut self.state else { return };
@@ -217,8 +221,8 @@ impl Owner {
         isr.iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
-    /// Fails the volume's activation if every in-sync replica has reported that it is incomplete, regardless of its
-    /// incarnation.
+    /// Fails the volume's activation if every in-sync replica reports that its data is incomplete. The replicas'
+    /// incarnations are not compared.
     fn refuse_if_lost(&mut self) {
         let State::Activating(activation) = &self.state else { return };
         let isr = &activation.view.isr;
@@ -232,7 +236,7 @@ impl Owner {
         }
     }
 
-    /// Returns the attached replicas that are complete and usable.
+    /// Returns the replicas from which the owner can activate the volume: those that are attached, complete and usable.
     fn candidates(&self, activation: &Activation) -> Vec<Candidate> {
         let candidate = |(store, peer): (&StoreId, &Peer)| match (&peer.state, &peer.connection) {
             (PeerState::Attached(standing), Some(connection))
@@ -248,8 +252,8 @@ impl Owner {
 
     fn gather(&mut self) {
         let State::Activating(activation) = &self.state else { return };
-        // Wait for the catch-up writes of an earlier recovery plan: until they are answered, a replica may be ahead of
-        // its reported position.
+        // Wait until the catch-up writes sent by an earlier recovery plan have been answered. Until then, a replica may
+        // have more writes than it last reported.
         if self.peers.values().any(Peer::is_being_extended) {
             return;
         }
@@ -363,8 +367,8 @@ impl Owner {
         }
     }
 
-    /// Handles a write fetched from the replica with the longest tail, and forwards it in order to the member that
-    /// lacks it.
+    /// Handles a write that activation fetched from the most up-to-date replica, and forwards it, in sequence order, to
+    /// the lagging replica `target`.
     pub(super) fn write_fetched(
         &mut self,
         store: StoreId,
@@ -392,8 +396,8 @@ impl Owner {
                 (tail, Request::ExtendOp { id: RequestId(0), tail, op }, Bytes::new())
             }
             answer => {
-                // If the source replica can't supply the write, drop the lagging member from the in-sync set. If the
-                // source is damaged, drop it instead: writes that only it holds were never acknowledged.
+                // The catch-up source didn't supply the write, so drop the lagging replica from the in-sync set. If the
+                // source reports damage, drop the source instead: writes that only it holds were never acknowledged.
                 let unusable = if matches!(answer, Answer::Damaged) { store } else { target };
                 activation.unusable.insert(unusable);
                 activation.phase = Phase::Gathering;

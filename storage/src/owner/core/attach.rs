@@ -29,8 +29,8 @@ impl Owner {
     pub(super) fn connection_lost(&mut self, store: StoreId) {
         let Some(peer) = self.peers.get_mut(&store) else { return };
         let purposes = peer.disconnect(self.now);
-        // A joining replica that was not yet proposed is unknown to the pool, so writes need not wait for it. It must
-        // not be proposed either, because it will miss the following writes.
+        // Cancel the replica's join of the in-sync set if that was not proposed yet, because the replica will now miss
+        // writes. The pool doesn't know of the join, so writes need not wait for this replica.
         if peer.joining.as_ref().is_some_and(|joining| joining.proposed_at.is_none()) {
             peer.joining = None;
         }
@@ -53,7 +53,8 @@ impl Owner {
             Purpose::Propose => self.proposal_unanswered(),
             Purpose::Read(id) => self.read_unanswered(id, store),
             Purpose::Query(id) => self.query_unanswered(id),
-            // Fail a lost repair. The requests below need no handling, since their senders watch the connection state.
+            // Mark the repair as failed. The other kinds of request, below, need no handling: their senders watch the
+            // connection state.
             Purpose::Repair(id) => self.repair_failed(store, id),
             Purpose::Attach | Purpose::FetchWrite { .. } | Purpose::Extend { .. } | Purpose::Sync { .. } => {}
         }
@@ -117,8 +118,8 @@ impl Owner {
     }
 
     fn watermark_received(&mut self, store: StoreId, written: Sequence, durable: Sequence, full: bool) {
-        // Clamp the watermarks to the last issued write; otherwise a future write would count as stored as soon as it
-        // is issued.
+        // Clamp the replica's reported watermarks to the last issued write. A higher value would make future writes
+        // count as stored as soon as they are issued.
         let issued = if let State::Active(active) = &self.state { active.issued } else { Sequence(0) };
         let (written, durable) = (written.min(issued), durable.min(issued));
         let Some(peer) = self.peers.get_mut(&store) else { return };
@@ -137,7 +138,8 @@ impl Owner {
         }
     }
 
-    /// Sends an attach request to every connected idle replica, once the owner is activating or active.
+    /// Sends an attach request to every replica that is connected but not attached. Does nothing unless the owner is
+    /// activating or active.
     pub(super) fn attach_peers(&mut self) {
         if !matches!(self.state, State::Activating(_) | State::Active(_)) {
             return;
@@ -163,8 +165,8 @@ impl Owner {
 
     fn attached(&mut self, store: StoreId, answer: Answer) {
         let (retry_at, epoch) = (self.now + RETRY, self.config.epoch);
-        // Sanity-check the replica's tail: its epoch can't exceed this owner's, and its sequence number must be below
-        // the maximum, so that further writes can follow.
+        // Sanity-check the last write that the replica reports: its epoch can't exceed this owner's, and its sequence
+        // number must leave space for further writes.
         let is_possible = |tail: Tail| tail.epoch <= epoch && tail.sequence < Sequence::MAX;
         let Some(peer) = self.peers.get_mut(&store) else { return };
         match answer {

@@ -17,7 +17,7 @@ use types::{BlockIndex, VolumeId};
 /// Maximum number of blocks in flight per resync; hides the round-trip time but leaves bandwidth for guest I/O.
 pub const BLOCKS_IN_FLIGHT: usize = 128;
 
-/// A run of adjacent blocks that are copied together.
+/// A range of adjacent blocks that a resync copies together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockRun {
     pub first: BlockIndex,
@@ -25,19 +25,19 @@ pub struct BlockRun {
 }
 
 impl BlockRun {
-    /// Returns the range of block indexes, saturating on overflow. Invalid blocks from a peer's list are requested like
-    /// any other, and refused.
+    /// Returns the run's block indexes as a range, saturating on overflow. The indexes come unvalidated from a peer's
+    /// block list; invalid ones are refused later, when they are requested.
     pub fn blocks(self) -> Range<u64> {
         self.first.0..self.first.0.saturating_add(u64::from(self.count))
     }
 }
 
-/// Copy state of one block in flight.
+/// The stage that a block has reached while a resync is copying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Fetching,
     Storing,
-    /// A source failed to read this block or one in the same run; the block is fetched individually.
+    /// The source replica failed to read the run that contains this block, so the block is fetched on its own.
     SetAside,
 }
 
@@ -54,13 +54,13 @@ pub struct FetchedBlocks {
 pub struct CopyQueue {
     waiting: VecDeque<BlockIndex>,
     in_flight: BTreeMap<BlockIndex, Step>,
-    /// Number of blocks found to need copying so far (`listed`), and number of those completed (`settled`).
+    /// Number of blocks found so far that need copying; `settled` counts those that are done.
     listed: u64,
     settled: u64,
 }
 
 impl CopyQueue {
-    /// Adds `blocks` to the number of blocks known to need copying.
+    /// Increases the count of blocks that the resync has to copy by `blocks`.
     pub fn list(&mut self, blocks: usize) {
         self.listed += blocks as u64;
     }
@@ -70,12 +70,12 @@ impl CopyQueue {
         self.waiting.extend(blocks);
     }
 
-    /// Returns whether the queue is short enough to accept the next page of blocks to copy.
+    /// Returns whether the queue is short enough to accept another batch of blocks to copy.
     pub fn wants_more(&self) -> bool {
         self.waiting.len() < BLOCKS_IN_FLIGHT
     }
 
-    /// Returns whether all queued blocks have been completed.
+    /// Returns whether no block is waiting to be copied or in flight.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
@@ -91,7 +91,7 @@ impl CopyQueue {
         let mut next: Option<BlockRun> = None;
         while let Some(block) = self.waiting.front().copied() {
             if self.in_flight.contains_key(&block) {
-                // Skip a block that was queued twice; the fetch already in flight covers it.
+                // Skip a block that is already being copied; it was queued twice.
                 self.waiting.pop_front();
                 self.settled += 1;
                 continue;
@@ -107,7 +107,7 @@ impl CopyQueue {
         next
     }
 
-    /// Requeues all blocks being fetched, because their source is lost.
+    /// Requeues all blocks that are being fetched, after the replica that they were fetched from became unavailable.
     pub fn source_is_gone(&mut self) {
         let is_fetching = |(_, step): &(&BlockIndex, &Step)| **step == Step::Fetching;
         let fetching: Vec<BlockIndex> =
@@ -118,17 +118,19 @@ impl CopyQueue {
         }
     }
 
-    /// Marks blocks that a source failed to read, so that they are fetched individually.
+    /// Marks blocks that the source replica failed to read, so that they are fetched one by one instead.
     pub fn set_aside(&mut self, blocks: BlockRun) {
         self.in_flight.extend(blocks.blocks().map(|block| (BlockIndex(block), Step::SetAside)));
     }
 
-    /// Completes a block that a resync source failed to read, once it needs no copy or was stored as damaged.
+    /// Marks a block that the resync source failed to read as done, once it needs no copying or has been stored as
+    /// damaged.
     pub fn settle_aside(&mut self, block: BlockIndex) {
         self.settle(BlockRun { first: block, count: 1 }.blocks(), Step::SetAside);
     }
 
-    /// Handles fetched blocks, and returns those that must be stored on the target, if any.
+    /// Handles blocks fetched from a resync source, and returns those that must be written to the replica being
+    /// resynced, if any.
     ///
     /// # Errors
     /// Fails if the response doesn't match the requested blocks.
@@ -157,20 +159,21 @@ impl CopyQueue {
             }
             at = behind;
         }
-        // Usually all fetched data is wanted; avoid copying it in that case.
+        // Concatenate the wanted parts only if some runs were skipped. Usually none are, and the fetched buffer is
+        // reused without a copy.
         let is_all = parts.iter().map(Bytes::len).sum::<usize>() == data.len();
         let data = if is_all { data.clone() } else { parts.concat().into() };
         let checksums = Checksums::of(volume, numbers.into_iter(), &data);
         Ok((!stored.is_empty()).then_some(FetchedBlocks { runs: stored, checksums, data }))
     }
 
-    /// Marks the blocks of a run as stored on the resync target, and returns how many of them were in flight.
+    /// Records that the resync target has stored a range of blocks. Returns how many of those blocks were in flight.
     pub fn stored(&mut self, blocks: BlockRun) -> u64 {
         self.settle(blocks.blocks(), Step::Storing)
     }
 
-    /// Completes the blocks that are in state `from`, and returns their number. Other blocks are skipped, because a
-    /// block that needed no write may have been queued again.
+    /// Completes those of `blocks` that are in flight at step `from`, and returns their number. Blocks at another step
+    /// are left alone, because a block that needed no write may have been queued again since.
     fn settle(&mut self, blocks: Range<u64>, from: Step) -> u64 {
         let before = self.in_flight.len();
         for block in blocks.map(BlockIndex) {
@@ -184,7 +187,7 @@ impl CopyQueue {
     }
 }
 
-/// Error for a fetch response that doesn't match the requested blocks.
+/// Error: a replica's response to a `Fetch` request doesn't contain exactly the requested blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchMismatch;
 

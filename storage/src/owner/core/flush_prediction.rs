@@ -7,7 +7,8 @@
 /// Flush prediction starts after this many consecutive flushes that each follow the same number of writes.
 const STREAK_MIN: u32 = 4;
 
-/// Maximum writes between flushes for which flushes are predicted; with more, the flush is a small part of the cost.
+/// Flushes are predicted only if at most this many writes come between them. With more writes, the flush is only a
+/// small part of the total cost.
 const WRITES_MAX: u32 = 8;
 
 /// Predicts a guest's next flush from its recent pattern of writes and flushes.
@@ -15,14 +16,14 @@ const WRITES_MAX: u32 = 8;
 pub struct FlushPredictor {
     /// Number of writes since the last flush.
     writes: u32,
-    /// Number of writes between the previous two flushes.
+    /// Number of writes between the last flush and the flush before it.
     writes_before: u32,
-    /// Number of consecutive flushes that followed the same number of writes.
+    /// Number of consecutive flushes that were each preceded by the same number of writes.
     streak: u32,
 }
 
 impl FlushPredictor {
-    /// Records an issued write, and returns whether a flush is predicted to follow it.
+    /// Records that a write was issued, and returns whether the next request is predicted to be a flush.
     pub fn wrote(&mut self) -> bool {
         self.writes = self.writes.saturating_add(1);
         if self.writes > self.writes_before {
@@ -31,11 +32,12 @@ impl FlushPredictor {
         self.streak >= STREAK_MIN && self.writes == self.writes_before
     }
 
-    /// Records a flush.
+    /// Updates the predictor's write and flush pattern when the guest issues a flush.
     pub fn flushed(&mut self) {
         let writes = std::mem::take(&mut self.writes);
         if writes == 0 || writes > WRITES_MAX {
-            // A flush without writes doesn't change the pattern; clients send one when they disconnect.
+            // Too many writes between flushes end the prediction streak. A flush with no preceding writes leaves it
+            // unchanged, because clients send one when they disconnect.
             self.streak = if writes == 0 { self.streak } else { 0 };
             return;
         }
@@ -48,7 +50,7 @@ impl FlushPredictor {
 mod tests {
     use super::*;
 
-    /// Issues `writes` writes and a flush, and returns the writes that were predicted to be the last.
+    /// Issues `writes` writes and a flush, and returns the numbers of the writes after which a flush was predicted.
     fn round(habit: &mut FlushPredictor, writes: u32) -> Vec<u32> {
         let foreseen = (1..=writes).filter(|_| habit.wrote()).collect();
         habit.flushed();

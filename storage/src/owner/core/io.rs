@@ -11,11 +11,11 @@ use types::{BlockIndex, Incarnation, Sequence, SnapshotId, StoreId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation(pub u64);
 
-/// Identifies a command and its reply.
+/// Identifies a command submitted to a volume's owner, and the reply to that command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommandId(pub u64);
 
-/// An event that the owner state machine handles.
+/// An input event for the volume owner's state machine.
 #[derive(Debug)]
 pub enum Input {
     /// A replica has connected and completed the greeting.
@@ -33,74 +33,78 @@ pub enum Input {
 /// A command from a user of the volume to its owner.
 #[derive(Debug)]
 pub enum Command {
-    /// Takes over the volume. Answered by `Activated`.
+    /// Makes this owner take over the volume at the epoch in `config`. Answered by `Activated`.
     Activate { config: VolumeConfig, start: ActivationStart },
     /// Updates the replicas or their addresses within the same epoch. Has no reply.
     Update { config: VolumeConfig },
-    /// Reads at most one frame of blocks. Answered by `Read`.
+    /// Reads blocks of the live volume or a snapshot, at most as many as fit into one protocol frame. Answered by
+    /// `Read`.
     Read { view: View, first: BlockIndex, count: u32 },
     /// Writes blocks, or zeros if there is no content. Answered by `Done`.
     Write { first: BlockIndex, count: u32, content: Option<HashedBlocks> },
     /// Runs a snapshot, clone or revert operation in write order. Answered by `Operated` once it is durable on all
     /// in-sync replicas.
     Op { op: VolumeOp },
-    /// Runs a block query on a replica. Answered by `Queried`.
+    /// Runs a `BlockQuery` on one of the volume's replicas. Answered by `Reply::Queried`.
     Query { look: BlockQuery },
     /// Replaces damaged blocks on a replica with intact data. Answered by `Done`.
     Repair { store: StoreId, first: BlockIndex, data: Bytes },
     /// Makes all acknowledged writes durable. Answered by `Done`.
     Flush,
-    /// Completes pending writes and rejects new ones. Answered by `Drained`.
+    /// Waits for the pending writes to complete, and rejects new ones. Answered by `Reply::Drained`.
     Drain,
-    /// Accepts writes again after `Drain`. Has no reply.
+    /// Makes the owner accept writes again after a `Drain` command stopped them. Has no reply.
     Resume,
     /// Closes the volume and fails all pending commands. Has no reply itself.
     Close,
 }
 
-/// A query about a volume's blocks or snapshots, for any in-sync replica or a specific one.
+/// A query about a volume's blocks or snapshots. `Verify` goes to a specific replica; any in-sync replica can answer
+/// the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlockQuery {
     /// Lists the blocks in a range that hold data.
     Allocated { view: View, from: BlockIndex, end: BlockIndex },
-    /// Lists the blocks in which a view differs from a snapshot.
+    /// Lists the blocks in which `view`, the live volume or a snapshot, differs from the snapshot `since`.
     Changed { view: View, since: SnapshotId, from: BlockIndex },
     /// Verifies the blocks of one store's replica against their checksums.
     Verify { store: StoreId, view: View, from: BlockIndex },
-    /// Lists the snapshots and the in-sync stores.
+    /// Lists the volume's snapshots and the stores that hold its in-sync replicas.
     Lineage,
 }
 
-/// The result of a block query.
+/// The result of a `BlockQuery`, which lists or verifies a volume's blocks or lists its snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryResult {
-    /// A page of block indexes. If `full` is set, more may follow after the last one.
+    /// One page of a block listing. If `full` is set, the listing may continue after the last index in `blocks`.
     Blocks { blocks: Vec<BlockIndex>, full: bool },
     /// The volume's snapshots and its in-sync set.
     Lineage { lineage: Lineage, members: Vec<StoreId> },
-    /// The number of verified blocks, the damaged blocks, and the block at which to continue.
+    /// Result of a checksum verification: the number of blocks checked, the damaged blocks, and the block at which to
+    /// continue.
     Verified { checked: u64, damaged: Vec<BlockIndex>, next: Option<BlockIndex> },
 }
 
-/// An action for the owner's task to perform. Outputs must be executed in order.
+/// An I/O action that the volume owner's state machine asks its task to perform. Outputs must be executed in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Maintains a connection to a replica over this route, replacing any other route.
+    /// Connects to the replica on `store` over `route` and keeps reconnecting. Replaces any earlier route to that
+    /// store.
     Connect { store: StoreId, route: ReplicaRoute },
     /// Closes the connection to a replica and stops reconnecting.
     Disconnect { store: StoreId },
-    /// Closes the current connection to a replica; the link then reconnects.
+    /// Closes the current connection to a replica, which is then re-established automatically.
     Drop { store: StoreId, generation: Generation },
     /// Sends a frame to a replica.
     Send { store: StoreId, generation: Generation, request: Request, data: Bytes },
-    /// Replies to a command.
+    /// Sends the result of the client command `id` to its caller.
     Reply { id: CommandId, reply: Reply },
 }
 
-/// The owner's reply to a command.
+/// A volume owner's reply to a client command, such as a read or write.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Result of an activation: the sequence of the last write before this owner.
+    /// Result of activating the volume: the sequence number of the last write by earlier owners.
     Activated(Result<Sequence, ActivateError>),
     /// Result of a write, flush or repair.
     Done(Result<(), VolumeError>),
@@ -110,6 +114,6 @@ pub enum Reply {
     Operated(Result<Tail, VolumeError>),
     /// Result of a block query.
     Queried(Result<QueryResult, VolumeError>),
-    /// Result of a drain: the sequence of this owner's last write.
+    /// Result of a `Drain` command: the sequence number of this owner's last write.
     Drained(Result<Sequence, VolumeError>),
 }

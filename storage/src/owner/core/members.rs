@@ -34,7 +34,7 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Delay before resyncing a replica that was evicted while connected, since it would probably be evicted again.
 const BACKOFF: Duration = Duration::from_secs(2);
 
-/// Delay before an unanswered or refused proposal is retried.
+/// Delay before the owner retries a proposal that the pool refused or didn't answer.
 const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 
 /// How long the pool may refuse to add a replica to the in-sync set before the owner gives up. Brief refusals are
@@ -44,29 +44,30 @@ const REFUSED_MAX: Duration = Duration::from_secs(3);
 /// Response timeout for a proposal; longer than the pool's own timeout.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Time for which a proposal may still reach the pool after the owner has stopped waiting for its response.
+/// How long a volume owner's proposal may still reach the pool after the owner has stopped waiting for the response.
 const PROPOSAL_LIFE: Duration = Duration::from_secs(30);
 
-/// Initial delay before the volume's state is re-read from the pool after an unanswered proposal. It doubles until no
-/// attempt can still be in flight.
+/// Initial delay before the owner re-reads the volume's state from the pool after an unanswered proposal. The delay
+/// doubles with each read, until the proposal can no longer be in flight.
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Maximum backlog of a replica that writes don't wait for, in bytes of write cost. Beyond it, its resync restarts.
+/// Maximum backlog, in bytes of write cost, of a replica whose acknowledgements the owner doesn't wait for. If the
+/// replica falls further behind, its resync restarts.
 pub const LAG_BYTES_MAX: usize = 2 * crate::limits::WINDOW_BYTES;
 
-/// A proposed change of the volume's state that is in progress.
+/// A pending proposal from the owner to change the volume's record in the pool state.
 #[derive(Debug)]
 pub struct Proposal {
     change: VolumeProposal,
-    /// The replica that is currently forwarding the proposal to the pool.
+    /// The replica whose host is currently forwarding this proposal to the pool on the owner's behalf.
     via: Option<(StoreId, Generation)>,
     tried: BTreeSet<StoreId>,
     /// Whether an earlier attempt to submit this proposal got no response and may still be committed.
     is_unknown: bool,
 }
 
-/// Schedule for re-reading the volume's pool state after an unanswered proposal, since the owner's view may be older
-/// than the committed state.
+/// Schedule for re-reading the volume's pool state after a proposal got no response. The proposal may have been
+/// committed without the owner knowing.
 #[derive(Debug, Clone, Copy)]
 pub struct Unsettled {
     pause: Duration,
@@ -75,7 +76,8 @@ pub struct Unsettled {
 }
 
 impl Owner {
-    /// Returns the incarnation that a member or joining replica must have to count as complete.
+    /// Returns the store incarnation recorded for an in-sync or joining replica. The replica counts as complete only
+    /// while its store has that incarnation.
     pub(super) fn expected_incarnation(&self, store: StoreId) -> Option<Incarnation> {
         let State::Active(active) = &self.state else { return None };
         let member = active.view.isr.iter().find(|member| member.store == store);
@@ -83,7 +85,8 @@ impl Owner {
         member.map(|member| member.incarnation.clone()).or_else(joining)
     }
 
-    /// Returns a member whose disk is full, if the in-sync set is large enough without it.
+    /// Returns an in-sync replica to evict because its disk is full, provided that the in-sync set is large enough
+    /// without it.
     pub(super) fn full_member_to_leave(&self) -> Option<IsrMember> {
         let State::Active(active) = &self.state else { return None };
         if active.view.isr.len() <= self.config.min_isr as usize {
@@ -110,13 +113,14 @@ impl Owner {
     fn must_leave(&self, member: &IsrMember) -> bool {
         let Some(peer) = self.peers.get(&member.store) else { return true };
         let other_life = peer.connection.as_ref().is_some_and(|here| here.incarnation != member.incarnation);
-        // A member that has attached but is not streaming again lacks acknowledged writes, so it must be evicted.
+        // An in-sync replica that has reattached but could not resume the write stream lacks acknowledged writes, so
+        // evict it.
         let lacks = matches!(peer.state, PeerState::Attached(_) | PeerState::Syncing(_));
         let away = !peer.is_streaming() && self.now >= peer.away_since + EVICT_AFTER;
         other_life || lacks || away || self.is_stuck(member.store) || self.is_slow(member.store)
     }
 
-    /// Returns a member to evict, provided that another healthy member remains.
+    /// Returns a member to evict from the in-sync set, provided that another healthy member remains.
     fn member_to_leave(&self) -> Option<IsrMember> {
         let State::Active(active) = &self.state else { return None };
         let stays = |member: &&IsrMember| !self.must_leave(member) && self.is_streaming(member.store);
@@ -142,30 +146,32 @@ impl Owner {
         }
         let joined = self.peers.iter().filter_map(|(store, peer)| {
             let joining = peer.joining.as_ref()?;
-            // Propose a connected replica only once it has every acknowledged write. Without a connection, only repeat
-            // an earlier proposal, whose outcome must be determined.
+            // Propose adding a connected replica to the in-sync set only once it has every acknowledged write. A
+            // disconnected replica is proposed only to repeat an earlier proposal, whose outcome the owner must learn.
             let has_all = peer.progress.written >= active.acknowledged.written;
             let may = (peer.is_streaming() && has_all) || joining.proposed_at.is_some();
-            // Try a replica that the pool has refused only after the other joining replicas.
+            // Rank the joining replicas by when the pool last refused to add them, so that a refused replica doesn't
+            // block the others.
             let refused = joining.refused.as_ref().filter(|_| Rule::FormerReplicasStopJoining.holds());
             may.then(|| (refused.map(|refused| *refused.end()), *store, joining.incarnation.clone()))
         });
         if let Some((_, store, incarnation)) = joined.min_by_key(|(refused_at, ..)| *refused_at) {
             return self.propose(VolumeProposal::AddToIsr { volume, epoch, isr_version, store, incarnation });
         }
-        // Refresh the view if the pool has dropped a member. Without writes the owner would not notice, and reads would
-        // keep trying that replica.
+        // Re-read the in-sync set if the pool has removed a member from it. An owner that doesn't write would not
+        // notice otherwise, and its reads would keep trying the removed replica.
         let is_member = |store| self.config.replicas.iter().any(|it| it.store == store && it.isr.is_some());
         let is_outdated = self.config.isr_version > isr_version
             && !active.view.isr.iter().all(|member| is_member(member.store));
         if is_outdated || self.unsettled.is_some_and(|unsettled| unsettled.at <= self.now) {
-            // The epoch's start is already recorded, so this proposal only fetches the pool's current view of the
-            // volume.
+            // Propose `RecordStart` again only to get the pool's current view of the volume in the reply. It changes
+            // nothing, since the epoch's start is already recorded.
             self.propose(VolumeProposal::RecordStart { volume, epoch, start: active.start });
         }
     }
 
-    /// Starts a proposal unless another one is in progress or the retry delay has not elapsed.
+    /// Starts proposing `change` to the pool, unless another proposal is in progress or the retry delay has not
+    /// elapsed.
     pub(super) fn propose(&mut self, change: VolumeProposal) {
         if self.proposal.is_some() || self.now < self.propose_from {
             return;
@@ -177,7 +183,8 @@ impl Owner {
         self.advance_proposal();
     }
 
-    /// Sends the pending proposal through the next untried replica.
+    /// Forwards the owner's pending proposal to the pool through the nearest attached replica that hasn't been tried
+    /// yet.
     pub(super) fn advance_proposal(&mut self) {
         let Some(proposal) = self.proposal.as_ref().filter(|proposal| proposal.via.is_none()) else { return };
         let can = |store: &StoreId| {
@@ -186,8 +193,8 @@ impl Owner {
         let next = self.nearest_first().into_iter().find(can);
         let Some((store, peer)) = next.and_then(|store| self.peers.get(&store).map(|peer| (store, peer)))
         else {
-            // No replica is left to forward the proposal, so give up, although its outcome may be unknown. The next
-            // proposal is derived from the current state.
+            // Every attached replica has been asked to forward the proposal, so give up, even though it may have been
+            // applied. The next proposal is built from the owner's state at that time.
             return self.end_proposal();
         };
         let Some(generation) = peer.generation() else { return };
@@ -214,15 +221,16 @@ impl Owner {
         }
     }
 
-    /// Doubles the delay until the volume's pool state is read again, or stops re-reading once no unanswered proposal
-    /// can still be committed.
+    /// Schedules the next read of the volume's pool state with twice the delay. Stops polling once the delay exceeds
+    /// the time within which an unanswered proposal can still commit.
     fn view_was_read(&mut self) {
         let Some(Unsettled { pause, .. }) = self.unsettled else { return };
         let pause = pause * 2;
         self.unsettled = (pause <= PROPOSAL_LIFE).then_some(Unsettled { pause, at: self.now + pause });
     }
 
-    /// Handles a proposal whose forwarding replica disconnected or timed out.
+    /// Marks the outcome of the owner's proposal as unknown, after the replica that forwarded it to the pool
+    /// disconnected or timed out.
     pub(super) fn proposal_unanswered(&mut self) {
         if let Some(proposal) = &mut self.proposal {
             proposal.via = None;
@@ -238,7 +246,8 @@ impl Owner {
             other => Err(ProposalError::Unavailable { cause: format!("{other:?}") }),
         };
         match result {
-            // In both cases the in-sync set's version has advanced, so earlier attempts of this proposal can't apply.
+            // Both a success and a conflict settle the proposal: the in-sync set's version has advanced, so no earlier
+            // attempt can still be applied.
             Ok(view) | Err(ProposalError::Conflict { view }) => {
                 self.proposal = None;
                 self.adopt(view);
@@ -268,7 +277,7 @@ impl Owner {
         let since = joining.refused.as_ref().map_or(now, |refused| *refused.start());
         joining.refused = Some(since..=now);
         peer.obstacle = Some(ResyncObstacle::Refused);
-        // An earlier attempt to add the replica to the in-sync set may still commit until `PROPOSAL_LIFE` has passed.
+        // An earlier proposal to add this replica to the in-sync set may still commit until `PROPOSAL_LIFE` has passed.
         let is_void = joining.proposed_at.is_none_or(|at| now >= at + PROPOSAL_LIFE);
         if !is_unknown || is_void {
             joining.proposed_at = None;
@@ -279,7 +288,8 @@ impl Owner {
         }
     }
 
-    /// Adopts a view of the volume that the pool has committed.
+    /// Updates the owner with the volume's epoch and in-sync set as committed by the pool. A newer epoch fences this
+    /// owner.
     fn adopt(&mut self, view: VolumeView) {
         if view.epoch > self.config.epoch {
             return self.fence(view.epoch);
@@ -301,8 +311,8 @@ impl Owner {
                     let is_member = active.view.isr.iter().any(|member| member.store == *store);
                     match &mut peer.joining {
                         Some(_) if is_member => (peer.joining, peer.obstacle) = (None, None),
-                        // Propose the replica again: its proposal named an older version of the in-sync set and can
-                        // never be committed.
+                        // Propose this joining replica again. Its earlier proposal was based on an older version of the
+                        // in-sync set, so it can never be committed.
                         Some(joining) if matches!(peer.state, PeerState::Streaming) => {
                             joining.proposed_at = None
                         }
@@ -349,7 +359,7 @@ impl Owner {
         self.forget_former_replicas();
     }
 
-    /// Disconnects replicas that the pool has removed from the volume, once they are out of the in-sync set.
+    /// Disconnects the replicas that are neither in the volume's configuration nor in its in-sync set any more.
     fn forget_former_replicas(&mut self) {
         // Dropping a replica raises the in-sync set's version, which voids every earlier proposal to add that replica.
         let is_void = |store: &StoreId| {

@@ -77,7 +77,8 @@ pub struct Owner {
     propose_from: Duration,
     unsettled: Option<Unsettled>,
     next_request: u64,
-    /// The last write issued, and how far writes are acknowledged; preserved after the owner is fenced or closed.
+    /// The sequence of the last issued write, and how far writes are acknowledged. Kept for status reports after the
+    /// owner is fenced or closed.
     reached: (Sequence, Progress),
     now: Duration,
     out: Vec<Output>,
@@ -154,7 +155,8 @@ impl Owner {
             Command::Activate { config, start } => self.activate(id, config, start),
             Command::Update { config } => {
                 let is_over = matches!(self.state, State::Fenced(_) | State::Closed);
-                // Ignore a configuration that is meant for an older or newer owner.
+                // Ignore a configuration update that is meant for another epoch's owner, or that arrives after fencing
+                // or closing.
                 if config.epoch == self.config.epoch && !is_over {
                     self.take_config(config);
                 }
@@ -216,7 +218,8 @@ impl Owner {
         self.peers.get(&store).and_then(Peer::generation) == Some(generation)
     }
 
-    /// Returns the committed view of the volume while it is activating or active.
+    /// Returns the volume's epoch and in-sync set as committed by the pool; `None` unless the owner is activating or
+    /// active.
     fn view(&self) -> Option<&VolumeView> {
         match &self.state {
             State::Activating(activation) => Some(activation.view()),
@@ -230,7 +233,7 @@ impl Owner {
         self.config.replicas.iter().find(of).is_some_and(|r| matches!(r.route, ReplicaRoute::Unix(_)))
     }
 
-    /// Returns the stores of all peers, local ones first.
+    /// Returns the stores of all the volume's replicas, those on the owner's host first.
     fn nearest_first(&self) -> Vec<StoreId> {
         let mut stores: Vec<StoreId> = self.peers.keys().copied().collect();
         stores.sort_by_key(|store| !self.is_local(*store));
@@ -244,7 +247,7 @@ impl Owner {
         }
     }
 
-    /// Assigns an id to a request, sends it, and tracks it until it is answered or times out.
+    /// Sends a request to the replica on `store` under a new id, and tracks it until it is answered or times out.
     fn ask(&mut self, store: StoreId, purpose: Purpose, timeout: Duration, request: Request, data: Bytes) {
         let id = RequestId(self.next_request);
         let deadline = self.now + timeout;
@@ -273,7 +276,7 @@ impl Owner {
         self.end(State::Fenced(epoch), &VolumeError::Fenced { epoch }, &ActivateError::Fenced { epoch });
     }
 
-    /// Enters `state`, disconnects all peers and fails all pending commands.
+    /// Moves the owner to its final `state`, disconnects all replicas and fails all pending commands.
     fn end(&mut self, state: State, error: &VolumeError, activate: &ActivateError) {
         match std::mem::replace(&mut self.state, state) {
             State::Activating(activation) => {
@@ -298,7 +301,7 @@ impl Owner {
         }
     }
 
-    /// Returns the error for commands in the current state, or `None` if the volume is active.
+    /// Returns the error with which the owner refuses commands in its current state, or `None` if it is active.
     fn refusal(&self) -> Option<VolumeError> {
         match &self.state {
             State::Active(_) => None,

@@ -23,36 +23,37 @@ use types::{Incarnation, Sequence, StoreId};
 /// Replication state of a replica, as tracked by the owner.
 #[derive(Debug)]
 pub enum PeerState {
-    /// The replica is not attached; it may or may not be connected.
+    /// The owner has not attached to the replica, whether or not a connection to it exists.
     Idle,
     /// The owner has sent the replica an attach request and awaits the response.
     Attaching,
-    /// The replica is attached but receives no writes yet.
+    /// The replica has accepted the owner's attach request, but the owner sends it no writes yet.
     Attached(AttachedState),
     /// The replica is attached and being resynced.
     Syncing(Box<Resync>),
-    /// The replica receives live writes and holds all earlier ones.
+    /// The replica has all writes so far and receives new ones as they are issued.
     Streaming,
 }
 
 /// The purpose of a pending request to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Attach to the replica.
+    /// Attach this owner to the replica at the owner's epoch.
     Attach,
     /// Forward a proposal to the pool.
     Propose,
-    /// Read blocks for the given command.
+    /// Read blocks on behalf of the client command with this id.
     Read(CommandId),
-    /// Run a block query.
+    /// Run the block query of the given command.
     Query(CommandId),
-    /// Repair damaged blocks. The value is the command that waits for the repair, if any.
+    /// Repair damaged blocks. Holds the ID of the command that waits for the repair, if any.
     Repair(Option<CommandId>),
-    /// Fetch the write that follows `after` from the source, to extend `target` to the longest tail.
+    /// Fetch the write after sequence number `after` from a replica that has it, so that `target` can catch up with the
+    /// replica that has the most writes.
     FetchWrite { target: StoreId, after: Sequence },
-    /// Extend a member's tail with a fetched write or operation.
+    /// Append a write or operation, fetched from another replica, to an in-sync replica that lacks it.
     Extend { tail: Tail, op: Option<VolumeOp> },
-    /// Perform a step of the resync of `target`, on the target or on its source.
+    /// Perform one step in the resync of `target`. The request goes either to that replica or to the resync's source.
     Sync { target: StoreId, generation: Generation, ask: SyncRequestKind },
 }
 
@@ -77,7 +78,7 @@ pub struct Connection {
     pub generation: Generation,
     pub incarnation: Incarnation,
     pub pending: BTreeMap<RequestId, PendingRequest>,
-    /// Writes sent to the replica that it has not confirmed yet.
+    /// Writes that were sent to the replica and that the replica has not confirmed yet.
     pub unconfirmed: VecDeque<SentWrite>,
     pub unconfirmed_bytes: usize,
     /// Highest sequence that the replica has been asked to make durable.
@@ -90,15 +91,16 @@ pub struct Connection {
 /// A fully resynced replica that may enter the in-sync set at any moment. Writes wait for it as for a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joining {
-    /// Incarnation of the store when the replica was resynced.
+    /// Incarnation of the replica's store at the time of the resync.
     pub incarnation: Incarnation,
-    /// Time of the last proposal to add the replica, while its outcome is unknown.
+    /// Time of the last proposal to add the replica to the in-sync set; `None` unless that proposal's outcome is still
+    /// unknown.
     pub proposed_at: Option<Duration>,
-    /// Times of the pool's first and latest refusal to add the replica.
+    /// Times at which the pool first and most recently refused to add the replica to the in-sync set.
     pub refused: Option<RangeInclusive<Duration>>,
 }
 
-/// The owner's state for one replica.
+/// The state that a volume's owner keeps about one of the volume's replicas.
 #[derive(Debug)]
 pub struct Peer {
     pub connection: Option<Connection>,
@@ -159,7 +161,7 @@ impl Peer {
         matches!(self.state, PeerState::Attached(_) | PeerState::Syncing(_) | PeerState::Streaming)
     }
 
-    /// Returns whether the replica has unanswered writes that extend its tail.
+    /// Returns whether writes that were sent to bring this replica up to the longest tail are still unanswered.
     pub fn is_being_extended(&self) -> bool {
         let mut asks = self.connection.iter().flat_map(|connection| connection.pending.values());
         asks.any(|ask| matches!(ask.purpose, Purpose::Extend { .. }))
@@ -201,7 +203,7 @@ impl Peer {
         });
     }
 
-    /// Marks the replica as disconnected, and returns the purposes of its unanswered requests.
+    /// Marks the replica as disconnected, and returns the `Purpose` of each request that it left unanswered.
     pub fn disconnect(&mut self, now: Duration) -> Vec<Purpose> {
         if self.is_streaming() {
             self.away_since = now;

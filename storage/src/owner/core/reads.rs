@@ -21,10 +21,10 @@ use std::time::Duration;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, StoreId};
 
-/// Initial timeout after which a read is retried on another member; well below a guest's disk timeout.
+/// Initial timeout after which a read is retried on another in-sync replica; well below a guest's disk timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Delay before a read is retried on members that have already failed it.
+/// Delay before a read is retried on in-sync replicas that have already failed it.
 const READ_RETRY: Duration = Duration::from_millis(50);
 
 /// A volume read that the owner has not completed yet.
@@ -36,16 +36,17 @@ pub struct PendingRead {
     state: ReadState,
     /// In-sync replicas that failed to serve this read.
     failed: BTreeSet<StoreId>,
-    /// Members that failed the read because their data is damaged.
+    /// In-sync replicas that could not serve this read because their data is damaged.
     damaged: BTreeSet<StoreId>,
-    /// Number of attempts of this read that got no response.
+    /// Number of times this read was sent to a replica and got no response.
     unanswered: u32,
-    /// Data collected so far, if this read is being retried block by block.
+    /// The blocks read so far, if this read is being retried one block at a time.
     gathered: Option<BytesMut>,
 }
 
 impl PendingRead {
-    /// Returns the first block and the block count of the next request.
+    /// Returns the first block and the block count to request from a replica next: the whole read, or one block if it
+    /// is being retried block by block.
     fn next_part(&self) -> (BlockIndex, u32) {
         match &self.gathered {
             None => (self.first, self.count),
@@ -53,14 +54,15 @@ impl PendingRead {
         }
     }
 
-    /// Adds the data of a response, and returns all data once the read is complete.
+    /// Appends a replica's response to this read, and returns the read's complete data once all of it has arrived.
     fn take(&mut self, data: Bytes) -> Option<Bytes> {
         let Some(gathered) = &mut self.gathered else { return Some(data) };
         gathered.extend_from_slice(&data);
         (gathered.len() == self.count as usize * BLOCK_BYTES).then(|| gathered.split().freeze())
     }
 
-    /// Clears the record of failed replicas, so that any in-sync replica may serve the next part of the read.
+    /// Starts the next part of a split read, and forgets which replicas have failed so that any in-sync replica may
+    /// serve it.
     fn begin_part(&mut self, now: Duration) {
         self.failed.clear();
         self.damaged.clear();
@@ -74,7 +76,8 @@ enum ReadState {
     Idle { retry_at: Duration },
     /// The read was sent to an in-sync replica, which has not responded yet.
     Asked,
-    /// The data has arrived but is held back until the writes up to `upto`, which it may include, are acknowledged.
+    /// The data has arrived, but may reflect unacknowledged writes. It is held back until all writes up to `upto` are
+    /// acknowledged.
     Held { data: Bytes, upto: Sequence },
 }
 
@@ -89,7 +92,7 @@ impl Owner {
         self.reads.insert(id, read);
     }
 
-    /// Returns the members that can serve reads, nearest first.
+    /// Returns the stores of the in-sync replicas that can serve reads, nearest first.
     pub(super) fn readable(&self) -> Vec<StoreId> {
         let State::Active(active) = &self.state else { return Vec::new() };
         let mut stores = self.nearest_first();
@@ -99,8 +102,8 @@ impl Owner {
         stores
     }
 
-    /// Sends the reads that are not in flight to in-sync replicas, and completes the held reads once the writes that
-    /// they depend on are acknowledged.
+    /// Completes reads that were held back until overlapping writes were acknowledged, and sends all unsent reads to
+    /// in-sync replicas.
     pub(super) fn advance_reads(&mut self) {
         let State::Active(active) = &self.state else { return };
         let acknowledged = active.acknowledged.written;
@@ -188,7 +191,8 @@ impl Owner {
             return None;
         }
         let touches = |write: &Write| {
-            // Treat a volume operation as overlapping every block, because a revert can change any of them.
+            // Treat a snapshot, clone or revert operation as overlapping every block, because a revert can change any
+            // of them.
             matches!(write.kind, WriteKind::Op(_))
                 || write.first.0 < blocks.end && blocks.start < write.first.0 + u64::from(write.count)
         };
@@ -204,7 +208,7 @@ impl Owner {
         self.read_failed(id, store);
     }
 
-    /// Records that a member failed a read, and queues the read for a retry.
+    /// Records that the replica in `store` failed to serve a read, and queues the read for a retry.
     fn read_failed(&mut self, id: CommandId, store: StoreId) {
         let retry_at = self.now + READ_RETRY;
         if let Some(read) = self.reads.get_mut(&id) {

@@ -11,11 +11,11 @@ use super::{Owner, TICK};
 use std::time::Duration;
 use types::StoreId;
 
-/// A replica is behind if it leaves a write unconfirmed for this long that others have confirmed: ten times the latency
-/// of a busy disk.
+/// A replica counts as lagging once it has taken this much longer than the others to confirm a write. The value is ten
+/// times the latency of a busy disk.
 const BEHIND_AFTER: Duration = Duration::from_millis(250);
 
-/// Net time that a replica must lag to count as slow; time spent keeping up is subtracted.
+/// Accumulated lag time at which a replica counts as slow. Time during which it keeps up is subtracted.
 const SLOW_AFTER: Duration = Duration::from_secs(15);
 
 /// Initial delay before a replica that was evicted as slow is resynced.
@@ -57,7 +57,7 @@ impl Slowness {
         self.behind >= SLOW_AFTER
     }
 
-    /// Records the replica's eviction. If it was slow, returns the delay before its resync.
+    /// Records that the replica is evicted from the in-sync set. If it was slow, returns how long to delay its resync.
     pub fn record_eviction(&mut self) -> Option<Duration> {
         if !self.is_slow() {
             return None;

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use types::{BlockIndex, Sequence, StoreId};
 
-/// Initial timeout after which a query is retried on another member. A query may have to read map pages or blocks from
-/// disk.
+/// Initial timeout after which a block query is retried on another in-sync replica. It allows for reading map pages or
+/// blocks from disk.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Counters of detected damage and of completed repairs.
@@ -30,9 +30,10 @@ pub struct RepairCounts {
 pub struct PendingQuery {
     look: BlockQuery,
     is_asked: bool,
-    /// In-sync replicas that failed the query. One that only timed out is tried again after the others.
+    /// In-sync replicas on which the query failed. A replica that merely timed out is retried once the others have been
+    /// tried.
     failed: BTreeSet<StoreId>,
-    /// Number of attempts of this query that got no response.
+    /// Number of times this block query was sent to a replica without getting a response.
     unanswered: u32,
 }
 
@@ -49,7 +50,8 @@ impl Owner {
         (!is_known).then_some(VolumeError::UnknownSnapshot { snapshot })
     }
 
-    /// Restarts all running resyncs after a snapshot operation, so that they replicate it in order.
+    /// Restarts all running resyncs after a snapshot operation, so that their targets apply that operation in order
+    /// with the writes.
     pub(super) fn restart_resyncs(&mut self) {
         let is_syncing = |store: &StoreId| matches!(self.peers[store].state, PeerState::Syncing(_));
         let syncing: Vec<StoreId> = self.peers.keys().copied().filter(is_syncing).collect();
@@ -122,7 +124,7 @@ impl Owner {
         }
     }
 
-    /// Marks a block query for a retry after it timed out or the queried replica disconnected.
+    /// Schedules a retry of a block query that timed out, or whose replica disconnected before answering.
     pub(super) fn query_unanswered(&mut self, id: CommandId) {
         if let Some(look) = self.queries.get_mut(&id) {
             look.unanswered = look.unanswered.saturating_add(1);
@@ -173,8 +175,8 @@ impl Owner {
     }
 }
 
-/// Validates a replica's response to a query and converts it. The block list must make progress, because the caller
-/// pages through it until it ends.
+/// Validates a replica's response to a block query and converts it to a result. The response must advance past the
+/// query's start, or the caller would request further pages forever.
 pub(super) fn answer_to(look: BlockQuery, answer: &Answer) -> Option<QueryResult> {
     match (look, answer) {
         (
@@ -197,7 +199,8 @@ pub(super) fn answer_to(look: BlockQuery, answer: &Answer) -> Option<QueryResult
     }
 }
 
-/// Returns the wire request for a query and its first block, or `None` if the owner answers the query itself.
+/// Returns the request to send to a replica for a block query, and the block at which it starts. Returns `None` for a
+/// query that the owner answers itself.
 fn request_of(look: BlockQuery) -> Option<(Request, BlockIndex)> {
     let id = RequestId(0);
     Some(match look {

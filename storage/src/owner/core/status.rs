@@ -1,4 +1,4 @@
-//! Status reporting of the volume owner.
+//! Builds a volume owner's status reports: its state, resync progress and faults.
 
 use super::peer::{Peer, PeerState};
 use super::{Owner, State};
@@ -89,7 +89,7 @@ impl Owner {
             .flat_map(|active| active.in_flight.iter().map(|(sequence, write)| (*sequence, write)))
     }
 
-    /// Returns the total cost in bytes of the queued and in-flight writes.
+    /// Returns the number of bytes that the queued and in-flight writes count against the write window.
     pub fn held_bytes(&self) -> usize {
         let State::Active(active) = &self.state else { return 0 };
         let in_flight = active.in_flight.iter().map(|(_, write)| write);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use std::time::Duration;
 use types::{Sequence, StoreId};
 
-/// Delay before reattaching a replica with a full disk, to check whether it has space again.
+/// Delay before the owner reattaches to a replica whose disk was full, to check whether it has space again.
 const FULL_RETRY: Duration = Duration::from_secs(2);
 
 impl Owner {
@@ -34,8 +34,9 @@ impl Owner {
                 full.push(store);
                 continue;
             }
-            // A store bases a clone's new replica on the origin volume using only the pool state. Trust that base only
-            // if the in-sync replicas also record the volume as a clone; otherwise resync in full.
+            // A store may initialise a clone's new replica from the origin volume on the strength of the pool state
+            // alone. Keep that data only if the in-sync replicas confirm that the volume is a clone; otherwise resync
+            // in full.
             let is_assumed = standing.incomplete && standing.tail.sequence == Sequence(1);
             let is_unconfirmed =
                 is_assumed && peer.lineage.cloned_at.is_some() && active.lineage.cloned_at.is_none();
@@ -90,7 +91,8 @@ impl Owner {
         Some((generation, resync.next_request()?))
     }
 
-    /// Keeps or replaces the source of a resync. Fails if all eligible sources have failed.
+    /// Chooses the replica from which `target` is resynced, keeping the current source while it is usable. Fails if all
+    /// eligible sources have failed.
     fn choose_source(&mut self, target: StoreId) -> Result<(), ()> {
         let Some((_, resync)) = self.syncing(target) else { return Ok(()) };
         let Some(upto) = resync.needs_source() else { return Ok(()) };
@@ -106,7 +108,7 @@ impl Owner {
         if next.is_none() && !eligible.is_empty() { Err(()) } else { Ok(()) }
     }
 
-    /// Returns the in-sync members that hold all writes up to `upto`, with their connections.
+    /// Returns the possible resync sources for `target`: connected in-sync replicas that hold all writes up to `upto`.
     fn eligible_sources(&self, target: StoreId, upto: Sequence) -> Vec<(StoreId, Generation)> {
         let State::Active(active) = &self.state else { return Vec::new() };
         let eligible = self.peers.iter().filter(|(store, peer)| {

@@ -55,7 +55,8 @@ impl Unreadable {
         }
     }
 
-    /// Returns the counts of unreadable blocks and the first few offsets.
+    /// Returns the number of unreadable blocks in the live data and in snapshots, and the byte offsets of the first few
+    /// live ones.
     pub fn summary(&self) -> UnreadableBlocks {
         let live = self.blocks.range((View::Live, 0)..(View::Live, u64::MAX));
         let count = live.clone().count();
@@ -79,7 +80,8 @@ impl Owner {
 
     /// Records a block that every in-sync member has failed to read.
     pub(super) fn note_unreadable(&mut self, view: View, block: BlockIndex) {
-        // Ignore a snapshot that was deleted in the meantime, for which members also report damage.
+        // Don't record the block if its snapshot has been deleted meanwhile: replicas report reads of a deleted
+        // snapshot as damage too.
         if self.unknown_view_error(view).is_none() {
             self.unreadable.note(view, block);
         }

@@ -21,11 +21,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use types::{BlockIndex, Sequence, StoreId};
 
-/// Interval for polling whether a member with a full disk has space again.
+/// Interval for polling whether an in-sync replica with a full disk has space again.
 const FULL_POLL: Duration = Duration::from_secs(1);
 
-/// Time that a write without space waits for an unreachable replica that may have some. It covers a host restart, and
-/// guests tolerate such a stall much better than an I/O error.
+/// How long a write that found no disk space waits for an unreachable replica, which may have space. This covers a host
+/// restart; guests tolerate such a stall much better than an I/O error.
 pub const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A write that is queued or waiting for its acknowledgement.
@@ -37,7 +37,7 @@ pub struct Write {
     pub kind: WriteKind,
 }
 
-/// The payload of a write.
+/// The content of a volume write: data, zeros or a volume operation.
 #[derive(Debug, Clone)]
 pub enum WriteKind {
     Data(HashedBlocks),
@@ -85,7 +85,7 @@ impl Write {
 #[derive(Debug)]
 pub struct Active {
     pub view: VolumeView,
-    /// Sequence of this owner's first write.
+    /// Sequence number of the first write in this owner's epoch.
     pub start: Sequence,
     pub issued: Sequence,
     pub acknowledged: Progress,
@@ -95,9 +95,10 @@ pub struct Active {
     flush_predictor: FlushPredictor,
     /// Sequence number of the latest write after which the guest is predicted to flush.
     predicted_flush: Sequence,
-    /// Operations that are written but not yet durable.
+    /// Volume operations, such as snapshots, that have been issued but are not durable yet.
     pub ops: Vec<(Tail, CommandId)>,
-    /// The snapshot lineage as it will be once all issued operations complete.
+    /// The volume's snapshot lineage as it will be once all issued snapshot, revert and clone operations have
+    /// completed.
     pub lineage: Lineage,
     pub drain: Drain,
 }
@@ -110,7 +111,7 @@ pub enum Drain {
     Done,
 }
 
-/// Whether the in-sync set has space for data writes.
+/// Whether the in-sync replicas have enough disk space for writes that carry data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Space {
     Enough,
@@ -178,7 +179,8 @@ impl Owner {
         let State::Active(active) = &mut self.state else {
             return self.reply(id, Reply::Done(Err(refusal.unwrap_or(VolumeError::NotActive))));
         };
-        // The flush covers only issued writes; queued writes have not been acknowledged, so it need not wait for them.
+        // The flush covers only writes already sent to the replicas. Writes still in the queue are unacknowledged, so
+        // the flush need not wait for them.
         active.flushes.push_back((active.issued, id));
         active.flush_predictor.flushed();
     }
@@ -312,7 +314,7 @@ impl Owner {
         if helps { Space::Soon } else { Space::None }
     }
 
-    /// Returns whether acknowledgements must wait for this replica.
+    /// Returns whether a write must reach the replica on `store` before it is acknowledged.
     pub(super) fn is_required(&self, store: StoreId) -> bool {
         let State::Active(active) = &self.state else { return false };
         let is_joining = self.peers.get(&store).is_some_and(|peer| peer.joining.is_some());
@@ -321,8 +323,8 @@ impl Owner {
 
     pub(super) fn acknowledge(&mut self) {
         let State::Active(active) = &self.state else { return };
-        // With too few members, even writes in flight are not acknowledged, because a single host failure could lose
-        // them.
+        // While the in-sync set is too small, acknowledge nothing, not even writes already in flight: a single host
+        // failure could lose them.
         if active.view.isr.len() < self.config.min_isr as usize {
             return;
         }
@@ -362,8 +364,8 @@ impl Owner {
         }
     }
 
-    /// Sends flush requests for the writes that a pending or predicted flush, an operation or the drain needs durable.
-    /// Also polls full replicas for free space.
+    /// Asks the replicas to flush writes that must become durable: those needed by a pending or predicted flush, by a
+    /// volume operation, or by a drain of the volume's I/O. Also polls full replicas for free space.
     pub(super) fn flush_peers(&mut self) {
         let State::Active(active) = &self.state else { return };
         let is_idle = active.in_flight.is_empty() && active.waiting.is_empty();

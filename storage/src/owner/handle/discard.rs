@@ -1,7 +1,8 @@
-//! Discards and writes of zeros over long ranges: only the parts that hold data are written.
+//! Handles discard and write-zeroes requests over long ranges by zeroing only the blocks that hold data.
 //!
-//! `mkfs` and `fstrim` discard whole disks that are mostly unwritten. Skipping the holes here keeps them out of the logs, and away
-//! from replicas that are being resynced or run an older release, which store a tombstone for every block.
+//! `mkfs` and `fstrim` discard whole disks that are mostly unwritten. The owner skips these holes, which keeps them out
+//! of the replicas' logs. This matters most for replicas that are being resynced or run an older release, because they
+//! store a tombstone for every discarded block.
 //!
 //! Invariant: a hole is skipped only after every write that may have created it is acknowledged.
 
@@ -16,8 +17,8 @@ use crate::types::View;
 use std::ops::Range;
 use types::BlockIndex;
 
-/// Holes up to this many blocks are zeroed rather than skipped: they touch at most two map leaves, and skipping costs a
-/// round trip.
+/// When zeroing a range, unallocated holes of up to this many blocks are zeroed too instead of skipped. They touch at
+/// most two map leaves, whereas skipping them costs a round trip.
 const HOLE_BLOCKS_MAX: u64 = LEAF_BLOCKS;
 
 const RUN_BLOCKS_MAX: u64 = ZERO_BLOCKS_MAX as u64;
@@ -52,15 +53,15 @@ impl VolumeHandle {
         Ok(())
     }
 
-    /// Returns the first allocated blocks of a range and whether more may follow, or `None` if the query fails. The
-    /// subsequent write reports any persistent error.
+    /// Returns the first allocated blocks in `range` and whether more may follow. Returns `None` if the query fails; a
+    /// persistent error is then reported by the caller's next write.
     async fn blocks_with_data(&self, range: Range<u64>) -> Option<(Vec<BlockIndex>, bool)> {
         let (from, end) = (BlockIndex(range.start), BlockIndex(range.end));
         let look = BlockQuery::Allocated { view: View::Live, from, end };
         let looked = self.ask(VolumeError::Closed, |answer| Message::Query { look, answer }).await;
         let Ok(QueryResult::Blocks { blocks, full }) = looked else { return None };
-        // Wait for issued writes to be acknowledged: the replica may have applied a discard that is still in flight and
-        // could be lost.
+        // Wait until all issued writes are acknowledged. The query result may reflect a discard that one replica has
+        // applied but that is still in flight and could be lost.
         let issued = self.status().issued;
         let is_active = |status: &VolumeStatus| status.state == VolumeState::Active;
         let mut watch = self.watch();
@@ -70,8 +71,8 @@ impl VolumeHandle {
     }
 }
 
-/// Merges a page of listed `blocks` below `end` into ranges to zero. Also returns the block at which the next page
-/// starts.
+/// Merges one batch of listed `blocks` into ranges to zero, ignoring blocks from `end` on. Also returns the block at
+/// which to continue the listing.
 fn runs_of(blocks: &[BlockIndex], is_full: bool, end: u64) -> (Vec<Range<u64>>, u64) {
     let mut runs: Vec<Range<u64>> = Vec::new();
     for &BlockIndex(block) in blocks.iter().take_while(|block| block.0 < end) {

@@ -91,7 +91,7 @@ impl VolumeHandle {
         config: VolumeConfig,
         start: ActivationStart,
     ) -> Result<Sequence, ActivateError> {
-        // The volume may have been resized while its VM was migrating to this host.
+        // Adopt the size in `config`, since the volume may have grown while its VM was migrating to this host.
         self.size.fetch_max(config.size.0, Ordering::Relaxed);
         self.ask(ActivateError::Closed, |answer| Message::Activate { config, start, answer }).await
     }
@@ -99,7 +99,7 @@ impl VolumeHandle {
     /// Updates the replicas, their addresses or the volume's size within the same epoch.
     pub async fn update(&self, config: VolumeConfig) {
         self.size.fetch_max(config.size.0, Ordering::Relaxed);
-        // Sending fails only if the volume is closed, and then it needs no update.
+        // Ignore a send error: it means that the volume is closed and needs no update.
         let _ = self.messages.send(Message::Update { config }).await;
     }
 
@@ -133,7 +133,7 @@ impl VolumeHandle {
         self.resyncs.borrow().0.clone()
     }
 
-    /// Returns the unreadable blocks and stalled resyncs as of the last tick.
+    /// Returns the volume's unreadable blocks and stalled resyncs, as of the owner's last timer tick.
     #[must_use]
     pub fn faults(&self) -> VolumeFaults {
         self.resyncs.borrow().1.clone()
@@ -227,7 +227,7 @@ impl VolumeHandle {
         let before = usize::try_from(bytes.start % BLOCK).expect("less than a block");
         let behind =
             usize::try_from(bytes.end.next_multiple_of(BLOCK) - bytes.end).expect("less than a block");
-        // If the write lies within one block, that block was read only once and supplies both ends.
+        // If the write lies within one block, `last` is empty: take the padding on both sides from `first`.
         let last = if last.is_empty() { &first } else { &last };
         let mut blocks = aligned(before + data.len() + behind);
         blocks.extend_from_slice(&first[..before]);
@@ -329,7 +329,7 @@ impl VolumeHandle {
         self.ask(VolumeError::Closed, |answer| Message::Drain { answer }).await
     }
 
-    /// Accepts writes again after `drain`.
+    /// Lets the volume accept writes again after `drain` stopped them.
     pub async fn resume(&self) {
         // Ignore a send error: it means that the volume is closed, so there is nothing to resume.
         let _ = self.messages.send(Message::Resume).await;
@@ -357,7 +357,7 @@ fn zeroes(len: u64) -> Bytes {
     Bytes::from(vec![0; usize::try_from(len).expect("less than two blocks")])
 }
 
-/// Acquires `bytes` of a window, waiting until enough capacity is free.
+/// Reserves `bytes` in `window`, the semaphore that limits the data in flight. Waits until that much is free.
 async fn acquire_window(window: &Arc<Semaphore>, bytes: usize) -> Result<OwnedSemaphorePermit, VolumeError> {
     let bytes = u32::try_from(bytes).expect("bounded by a frame");
     window.clone().acquire_many_owned(bytes).await.map_err(|_| VolumeError::Closed)

@@ -29,7 +29,7 @@ async fn a_hole_that_an_unacknowledged_discard_made_is_not_skipped() {
     let mut cluster = Cluster::start().await;
     let volume = cluster.own().await;
     volume.write(at(2), block(1)).await.unwrap();
-    // No write is acknowledged until the stopped replica has left the in-sync set.
+    // Stop one replica, which keeps the following discards unacknowledged until it has left the in-sync set.
     cluster.down(2).await;
     let first = volume.discard(at(2), at(1));
     let second = async {

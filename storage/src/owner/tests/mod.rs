@@ -90,7 +90,8 @@ impl Authority for Pool {
             let view = self.view();
             (view.epoch, view.epoch_history.iter().any(|epoch| epoch.start.is_some()))
         };
-        // Treat every replica as a current or former in-sync member.
+        // This mock pool treats every replica as a current or former in-sync member, so all get the same
+        // `ReplicaHistory`.
         let history = if was_opened { ReplicaHistory::Opened } else { ReplicaHistory::Blank };
         Box::pin(async move {
             if volume != VOLUME {
@@ -288,7 +289,7 @@ async fn a_short_absence_changes_nothing() {
         pending.await.unwrap().unwrap();
         longest = longest.max(begun.elapsed());
     }
-    // On a busy machine the outage may not be short, and a replica that is away for a second is evicted.
+    // The in-sync set may have changed only if an outage lasted a second or more, which can happen on a busy machine.
     let has_left = cluster.pool.view().isr_version != version;
     assert!(!has_left || longest >= Duration::from_secs(1), "it has left the set within {longest:?}");
     cluster.wait_isr(3).await;
@@ -328,7 +329,8 @@ async fn the_promise_survives_a_restart_of_the_replica() {
     for index in 0..3 {
         cluster.down(index).await;
     }
-    // Roll the pool's epoch back, as an attacker or a bug might; the replicas still remember their promise.
+    // Roll the volume's epoch in the pool back, as an attacker or a bug might. The replicas must still enforce the
+    // higher epoch that they promised.
     cluster.pool.view.lock().unwrap().epoch = Epoch(0);
     for index in 0..3 {
         cluster.up(index).await;
@@ -345,7 +347,7 @@ async fn a_divergent_tail_is_overwritten() {
     old.write(at(1), block(1)).await.unwrap();
     cluster.down(1).await;
     cluster.down(2).await;
-    // This write reaches only the first replica, so it is never acknowledged.
+    // With the other two replicas down, this write reaches only the first one and is never acknowledged.
     let lost = tokio::spawn({
         let old = old.clone();
         async move { old.write(at(2), block(9)).await }
@@ -542,7 +544,8 @@ async fn a_folder_has_one_store_at_a_time_and_is_free_after_the_shutdown() {
     };
     assert!(ReplicaServer::open(options(), cluster.pool.clone()).is_err(), "two stores on one log");
     let volume = cluster.own().await;
-    // Restart a store repeatedly: neither a leftover server handle nor an owner's connection may keep it open.
+    // Restart a store repeatedly, to check that neither a leftover server handle nor an owner's connection keeps its
+    // directory locked.
     let handle = cluster.servers[1].clone();
     for _ in 0..5 {
         volume.write(at(1), block(1)).await.unwrap();

@@ -7,7 +7,7 @@ use crate::wire::{Answer, Request, RequestId, Response, VERSION_6_OFFER, WIRE_VE
 use ::tests::wait::until;
 use types::{Incarnation, SnapshotId};
 
-/// Writes three blocks that only the first two replicas receive.
+/// Starts a test cluster, stops its third replica, and writes three blocks to the other two.
 async fn written_by_two() -> (Cluster, VolumeHandle) {
     let mut cluster = Cluster::start().await;
     let volume = cluster.own().await;
@@ -16,7 +16,8 @@ async fn written_by_two() -> (Cluster, VolumeHandle) {
     for (index, fill) in [0xa1, 0xb2, 0xc3].into_iter().enumerate() {
         volume.write(at(index as u64), block(fill)).await.unwrap();
     }
-    // Write further batches, because damage in the last durable batch would look like a torn write.
+    // Append more log batches after these blocks, because corruption in the log's last batch would be taken for a torn
+    // write.
     for _ in 0..2 {
         volume.write(at(9), block(9)).await.unwrap();
         volume.flush().await.unwrap();
@@ -78,7 +79,7 @@ async fn below_level_6_a_lost_block_is_a_named_obstacle_and_reads_go_around_dama
     assert_eq!(cluster.pool.view().isr.len(), 2);
 }
 
-/// The test acts as a replica that either offers version 6 or behaves like version 5.
+/// The test plays a replica, once offering block protocol version 6 and once supporting only version 5.
 #[tokio::test]
 async fn a_request_of_version_6_goes_only_to_a_replica_that_offers_it() {
     use link::{LinkEventKind, LinkTask};

@@ -12,7 +12,8 @@ const BLOCKS: u64 = 8;
 async fn parts_of_a_block_that_are_written_at_once_are_all_there() {
     let cluster = Cluster::start().await;
     let volume = cluster.own().await;
-    // Write pieces of three sectors, as an unaligned partition would, so that several writes share most blocks.
+    // Write concurrently in pieces of three sectors, as an unaligned partition would, so that most blocks are covered
+    // by several writes.
     let pieces = (0..BLOCKS * BLOCK_BYTES as u64 / SECTOR).step_by(3);
     let fill = |sector: u64| u8::try_from(sector / 3 + 1).unwrap();
     let write = |sector: u64| volume.write(sector * SECTOR, vec![fill(sector); 3 * SECTOR as usize].into());
@@ -29,7 +30,8 @@ async fn a_part_of_a_block_takes_nothing_back_that_was_written_meanwhile() {
     let volume = cluster.own().await;
     for round in 1..=20 {
         let whole = (0..BLOCKS).map(|index| volume.write(at(index), block(round)));
-        // Include long unaligned writes, which cover whole blocks between their partial ends.
+        // The partial writes include a long unaligned one, which covers whole blocks between its two partly written
+        // blocks.
         let parts = [(SECTOR, 1), (at(2) + SECTOR, 1), (at(3) - SECTOR, 2), (at(4) + SECTOR, 17)];
         let parts = parts.map(|(offset, sectors)| {
             volume.write(offset, vec![100 + round; sectors * SECTOR as usize].into())

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use types::{SnapshotId, VolumeId};
 
 impl Catalog {
-    /// Invalidates all replicas and snapshots that may depend on a layer that is wrongly listed twice or by another
-    /// volume. Returns whether there were any.
+    /// Invalidates every replica and snapshot that may depend on a misassigned block map layer: one that the catalog
+    /// lists twice, or under the wrong volume. Returns whether anything was invalidated.
     pub fn invalidate_entangled(&mut self) -> bool {
         let lost = self.forget_snapshots_of_tops();
         self.layers.break_self_loops();
@@ -38,7 +38,8 @@ impl Catalog {
         lost || !volumes.is_empty()
     }
 
-    /// Removes snapshots that are their volume's top layer, because later writes have overwritten their content.
+    /// Removes each snapshot whose layer is also its volume's writable top layer, since later writes have overwritten
+    /// the snapshot's content. Returns whether there was any.
     fn forget_snapshots_of_tops(&mut self) -> bool {
         let mut found = false;
         for (id, volume) in &mut self.volumes {

@@ -1,4 +1,5 @@
-//! State of the new replicas of linked clones while they wait for a related volume or are compared with one.
+//! Tracks new replicas of linked clones during their resync, while they wait for a related volume to reach the store or
+//! are compared with it to share blocks.
 
 use crate::limits::BLOCKS_MAX;
 use crate::types::RelatedVolumes;
@@ -6,18 +7,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use types::VolumeId;
 
-/// Maximum number of consecutive attach attempts refused while the store receives no resync data. Owners try twice a
-/// second, so this is one minute.
+/// Maximum number of times in a row that a store refuses to attach a linked clone while it receives no resync data for
+/// any volume. Owners retry twice a second, so this is one minute.
 pub(crate) const IDLE_ATTEMPTS_MAX: u32 = 120;
 
-/// Maximum total number of refused attach attempts, about twelve hours.
+/// Maximum total number of times that a clone's attach is refused while it waits for its origin; about twelve hours of
+/// retries.
 pub(crate) const ATTEMPTS_MAX: u32 = 86_400;
 
 /// The linked clones that are attached to a store.
 #[derive(Debug, Default)]
 pub(crate) struct Clones {
     pub(crate) all: HashMap<VolumeId, NewClone>,
-    /// Number of resync copies that the store has received for any volume.
+    /// Number of times that the store has received blocks copied by a resync, over all volumes.
     pub(crate) copies: u64,
 }
 
@@ -25,13 +27,16 @@ pub(crate) struct Clones {
 pub(crate) struct NewClone {
     pub(crate) kin: RelatedVolumes,
     pub(crate) wait: OriginWait,
-    /// State of the comparison of copied blocks with the base; set while this attachment fills an unverified replica.
+    /// Progress of comparing resynced blocks with the clone's base layer; set while the current attachment fills a
+    /// replica that is not yet verified.
     pub(crate) comparison: Option<Comparison>,
-    /// Whether masking the blocks that differ from the related volume took too long.
+    /// Whether the clone differs from the related volume in so many blocks that hiding them in the shared base took too
+    /// long.
     pub(crate) is_too_different: bool,
 }
 
-/// Measures how long a clone has waited for its origin. The engine has no clock, so it counts attach attempts.
+/// Tracks how long a linked clone's new replica has waited for its origin volume's data. The wait is measured in attach
+/// attempts, because the store engine has no clock.
 #[derive(Debug, Default)]
 pub(crate) struct OriginWait {
     attempts: u32,
@@ -39,12 +44,14 @@ pub(crate) struct OriginWait {
     copies_seen: u64,
 }
 
-/// Progress of a resync in comparing a clone's blocks with its base layer.
+/// Tracks how far a resync has compared a clone's blocks with those of the clone's base layer.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// All blocks of the base before this index have been found equal in the clone, or masked.
+    /// Block index up to which the comparison is complete: every base layer block before it either equals the clone's
+    /// or has been masked.
     cursor: u64,
-    /// Block runs received ahead of the comparison cursor: first block to (end, whether the run equals the base).
+    /// Block runs received beyond `cursor`. Maps each run's first block to its end, and to whether it equals the base
+    /// layer.
     pub(crate) runs: BTreeMap<u64, (u64, bool)>,
 }
 
@@ -63,8 +70,8 @@ impl Clones {
 }
 
 impl OriginWait {
-    /// Counts an attempt to attach a clone that waits for its origin, and returns whether to refuse it. Once the wait
-    /// has ended it never restarts.
+    /// Counts an attempt to attach a linked clone whose origin has not reached this store yet, and returns whether to
+    /// refuse the attempt. Once an attempt limit is reached, all further attempts are accepted.
     pub(crate) fn keep_waiting(&mut self, copies: u64) -> bool {
         if self.idle_attempts >= IDLE_ATTEMPTS_MAX || self.attempts >= ATTEMPTS_MAX {
             return false;
@@ -77,8 +84,8 @@ impl OriginWait {
 }
 
 impl Comparison {
-    /// Advances the cursor past all but the last `keep` runs, and returns the block ranges behind it that were not
-    /// found to match the base.
+    /// Advances the cursor past all but the last `keep` buffered runs. Returns the block ranges passed over that were
+    /// not found to match the base layer.
     pub(crate) fn advance(&mut self, keep: usize) -> Vec<Range<u64>> {
         let mut unmatched: Vec<Range<u64>> = Vec::new();
         while self.runs.len() > keep
@@ -95,8 +102,8 @@ impl Comparison {
         unmatched
     }
 
-    /// Ends the comparison and returns the remaining unmatched block ranges. They extend to the maximum volume size,
-    /// because the clone may be resized beyond the related volume's blocks.
+    /// Ends the comparison of a clone with a related volume, and returns the block ranges not matched yet. The last
+    /// range extends to the maximum volume size, because the clone may grow beyond the related volume.
     pub(crate) fn finish(mut self) -> Vec<Range<u64>> {
         let mut unmatched = self.advance(0);
         unmatched.push(self.cursor..BLOCKS_MAX);

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::Sequence;
 
 impl Catalog {
-    /// Finds a layer to scan for blocks that it shadows in ancestors that only it needs. `above` holds each layer's
-    /// children; `named` holds the top layers and snapshot layers.
+    /// Finds a layer whose ancestors are used by no other layer, so that a scan can free the ancestor blocks that it
+    /// has overwritten. `above` holds each layer's children; `named` holds the top layers and snapshot layers.
     pub fn next_shadowed(
         &self,
         above: &BTreeMap<TreeId, Vec<TreeId>>,
@@ -43,20 +43,21 @@ impl Catalog {
     fn is_to_compare(&self, above: TreeId, layers: usize) -> bool {
         let Some(before) = self.compared.get(&above) else { return layers > 0 };
         let written = self.written_to(above).0.saturating_sub(before.written.0);
-        // Compare again if the layer has more ancestors now, or after about as many writes as its map has leaves.
+        // Scan the layer for shadowed blocks again if it has gained ancestors, or has had about as many writes since
+        // the last scan as its map has leaves.
         layers > before.layers || (layers > 0 && written > self.maps.held(above) / LEAF_BLOCKS)
     }
 
-    /// Returns the sequence of the last write to `tree` if it is a volume's top layer; other layers don't change and
-    /// yield 0.
+    /// Returns the sequence number of the last write to layer `tree` if it is a volume's top layer. Returns 0 for other
+    /// layers, which are immutable.
     fn written_to(&self, tree: TreeId) -> Sequence {
         let volume = self.layers.get(tree).and_then(|layer| self.volumes.get(&layer.volume));
         let volume = volume.filter(|volume| volume.top == tree);
         volume.map_or(Sequence(0), |volume| volume.replica.last_write().sequence)
     }
 
-    /// Compares some leaves of layer `above` with its nearest `layers` ancestors and releases their shadowed blocks.
-    /// Returns the remaining work.
+    /// Releases the blocks in the nearest `layers` ancestors of layer `above` that `above` has overwritten. Processes
+    /// at most `leaves` map leaves, and returns the remaining work.
     pub fn compare_layers(
         &mut self,
         pages: &dyn PageReader,
@@ -73,7 +74,7 @@ impl Catalog {
         match self.maps.release_shadowed(pages, above, &below, from, leaves) {
             Ok(Some(from)) => return Some(LayerWork::Compare { above, layers, from }),
             Ok(None) => {}
-            // Only warn here: the damaged map page is handled when a read hits it.
+            // Only log a warning: the corrupt map page is dealt with when a read needs it.
             Err(error) => {
                 tracing::warn!(%error, "blocks that a clone has overwritten can't be freed: a map is damaged")
             }

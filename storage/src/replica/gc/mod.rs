@@ -36,10 +36,11 @@ use types::limits::BLOCK_BYTES;
 #[cfg(test)]
 mod tests;
 
-/// Space that garbage collection frees, as a percentage of the data written meanwhile. Above 100 so that it catches up.
+/// Garbage collection pace: space to free, as a percentage of the data written in the same period. Above 100, so that
+/// collection outpaces the writes.
 const PACE_PERCENT: u64 = 125;
 
-/// Number of blocks that garbage collection scans in its victim segment during a commit that writes nothing.
+/// Number of blocks of the segment being garbage-collected that are scanned in a commit that has no writes.
 const SCAN_BLOCKS_MIN: usize = 64;
 
 /// Garbage collection starts when the live share of the log falls below the disk's usage percentage, clamped to this
@@ -58,7 +59,7 @@ const COPY_BLOCKS_MAX: usize = 256;
 
 const _: () = assert!(OP_BLOCKS_MAX <= COPY_BLOCKS_MAX && COPY_BLOCKS_MAX <= BATCH_BLOCKS_MAX);
 
-/// Live records and their data, to be rewritten as one batch.
+/// Log records with live data that garbage collection rewrites as one batch.
 #[derive(Default)]
 struct RelocationBatch {
     records: Vec<Record>,
@@ -71,7 +72,8 @@ impl RelocationBatch {
             || self.records.len() >= BATCH_RECORDS_MAX
     }
 
-    /// Reads a record's blocks and adds the record to the batch if they match their checksums.
+    /// Reads the blocks of a log record and, if they match their checksums, adds the record to this garbage collection
+    /// batch.
     fn take(&mut self, record: Record, read: impl FnOnce(&mut [u8]) -> io::Result<()>) -> io::Result<()> {
         let (from, checksums) = (self.data.len(), record.kind.checksums());
         if self.data.capacity() == 0 && !checksums.is_empty() {
@@ -137,11 +139,13 @@ impl<T> Engine<T> {
         let should_scan = written as u64 * self.gc.pace / 100;
         let should_scan = usize::try_from(should_scan).expect("a batch is small") + SCAN_BLOCKS_MIN;
         match self.try_collect(should_scan) {
-            // No data is lost: the originals remain, and collection is retried at the next scan of all segments.
+            // Running out of space during garbage collection loses no data: the blocks stay in their old segment, and
+            // collection is retried at the next scan of all segments.
             Err(LogError::NoSpace) => {
                 self.gc.no_space_at = self.log.segment();
                 if self.is_full() {
-                    // Stop collecting this segment; one with less live data may still fit.
+                    // The disk is full, so abandon this segment. Relocating one with less live data may still be
+                    // possible.
                     (self.gc.cursor, self.gc.found_victim) = (None, false);
                 }
                 Ok(())
@@ -150,8 +154,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Whether collecting one more segment is likely to free space. Only a disk that is short of space frees each
-    /// collected segment at once.
+    /// Returns whether garbage-collecting one more segment is likely to free space. Always true unless the disk is
+    /// short of space, because only then is each collected segment freed at once, so that the gain can be measured.
     fn is_worth_collecting(&mut self) -> bool {
         let data_blocks =
             self.reader.look(|catalog| catalog.maps.held_total() + catalog.recent_segments.total());
@@ -162,8 +166,8 @@ impl<T> Engine<T> {
     fn try_collect(&mut self, mut should_scan: usize) -> Result<(), LogError> {
         let Some(from) = self.gc.cursor else { return Ok(()) };
         if !self.admits(WriteClass::GarbageCollection, 0) {
-            // Check admission up front: live map pages are only marked dirty here, but will take space at the next
-            // checkpoint.
+            // Check for disk space before scanning: live map pages are only marked dirty here, but take space at the
+            // next checkpoint.
             return Err(LogError::NoSpace);
         }
         let mut window = self.gc.window.take().unwrap_or_else(|| Window::new(from.segment));
@@ -199,13 +203,14 @@ impl<T> Engine<T> {
         self.segments.iter().copied().filter(|segment| is_needed(*segment)).collect()
     }
 
-    /// Returns the number of segments in use.
+    /// Returns the number of log segments that are still needed or being written.
     #[must_use]
     pub fn segments_in_use(&self) -> usize {
         self.reader.look(|catalog| self.in_use(catalog).len())
     }
 
-    /// Picks the segment that is cheapest to reclaim, if too little of the log is live or the disk is short of space.
+    /// Picks the log segment that is cheapest to garbage-collect. Returns `None` unless the log holds too much garbage
+    /// or the disk is short of space.
     fn victim(&self) -> Option<Victim> {
         let current = self.log.segment()?;
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
@@ -227,8 +232,8 @@ impl<T> Engine<T> {
                 if *segment == current || is_hopeless || self.gc.stuck.get(segment) == Some(&live) {
                     return None;
                 }
-                // Cost-benefit score: the space freed times the segment's age, divided by the cost of reading the
-                // segment and writing its live blocks.
+                // Score the segment by benefit over cost: (blocks freed × segment age) / (blocks read + live blocks
+                // rewritten).
                 let age = current.0 - segment.0;
                 Some(((blocks - live) * age * 1_000 / (blocks + live), *segment, live))
             };
@@ -277,7 +282,7 @@ impl<T> Engine<T> {
             let rewritten =
                 self.reader.look_up(|catalog, pages| catalog.maps.rewrite_page(pages, *key, place));
             if let Err(error) = rewritten {
-                // Only log the damage; the replica is invalidated later, when an operation needs this map page.
+                // Only log the corrupt map page. The replica is invalidated later, when an operation needs the page.
                 tracing::error!(%error, "a page of the map is damaged");
             }
         }
@@ -313,7 +318,8 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Adds a record to the relocation batch. A record with corrupt content stays in its segment.
+    /// Adds a log record to garbage collection's batch of records to relocate. A record with corrupt content stays in
+    /// its segment.
     fn copy(
         &mut self,
         record: Record,
@@ -348,7 +354,8 @@ impl<T> Engine<T> {
         self.segments.range(..behind).copied().filter(|segment| !catalog.needs(*segment)).collect()
     }
 
-    /// Queues dead segments for removal. A durable checkpoint must cover them, so that replay doesn't need them either.
+    /// Queues log segments without live data for removal. They must precede a durable checkpoint, so that a replay
+    /// after a crash doesn't need them.
     pub(super) fn remove_dead(&mut self, dead: Vec<SegmentId>) {
         for segment in dead {
             self.segments.remove(&segment);
@@ -368,8 +375,8 @@ impl<T> Engine<T> {
         self.gc.no_space_at = None;
     }
 
-    /// Removes queued dead segments: one per commit because removal is slow, or all if the store is idle or short of
-    /// space.
+    /// Removes dead log segments that are queued for deletion. Removal is slow, so it takes one per commit, or all of
+    /// them if the store is idle or short of space.
     pub(super) fn remove_some(&mut self, share: UpkeepBudget) {
         if self.dead_segments.is_empty() {
             return;
@@ -377,8 +384,8 @@ impl<T> Engine<T> {
         let all = share.is_idle || self.is_short_of_space();
         let count = if all { self.dead_segments.len() } else { 1 };
         for segment in self.dead_segments.drain(..count) {
-            // Removal is safe during reads: one with a stale address gets an error or a checksum mismatch and repeats
-            // its lookup.
+            // A segment can be removed while reads are in flight: a read with a stale address gets an error or a
+            // checksum mismatch, and looks the block up again.
             if let Err(error) = self.reader.disk().remove(segment) {
                 tracing::warn!(%error, segment = segment.0, "a dead segment can't be removed");
                 // Keep tracking the segment, so that the next checkpoint retries the removal.
@@ -405,7 +412,7 @@ impl Catalog {
         is_operation && volume.is_some_and(|volume| volume.recent.is_in(tail, segment))
     }
 
-    /// Returns the runs of a record's blocks to which some map still points.
+    /// Returns the runs of blocks in a log record that are still live, i.e. that some block map points to.
     fn live_runs(
         &mut self,
         pages: &dyn PageReader,

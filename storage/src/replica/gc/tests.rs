@@ -1,4 +1,4 @@
-//! Garbage collection frees space and changes nothing else, for any writes and restarts.
+//! Tests that garbage collection frees space without changing any data, for any sequence of writes and restarts.
 
 use super::super::op::OpKind;
 use super::super::testing::{EPOCH, SEGMENT_BLOCKS, Store};
@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, VolumeId};
 
-/// Number of eight-block writes: several times the window of a volume's recent writes.
+/// Number of eight-block writes in the test; enough to overflow a volume's window of recent writes several times.
 const ROUNDS: u64 = 2_000;
 
-/// Upper bound on the segment count: twice the size of the recent writes and the block map, plus the current segment
-/// and those awaiting a checkpoint.
+/// Maximum number of log segments that the test allows: twice what the recent writes and the block map take, plus the
+/// current segment and those awaiting a checkpoint.
 const SEGMENTS_MAX: usize = 2 * (WINDOW_BYTES / BLOCK_BYTES + 100) / SEGMENT_BLOCKS + 24;
 
 #[test]
@@ -132,8 +132,8 @@ proptest! {
             model.extend((first..first + u64::from(count)).map(|block| ((volume, block), fill)));
         }
         let needed = model.values().filter(|fill| fill.is_some()).count();
-        // The segment count stays within twice the live data, tombstones and recent writes, plus the segments being
-        // written.
+        // Check the space bound: at most twice the segments needed for live data, tombstones and recent writes, plus an
+        // allowance for the segments being written.
         prop_assert!(store.segments() <= 2 * (needed + model.len() + 3 * WINDOW_BYTES / BLOCK_BYTES) / SEGMENT_BLOCKS + 24, "{} segments for {needed}", store.segments());
         for _ in 0..2 {
             for ((volume, block), fill) in &model {

@@ -27,28 +27,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, VolumeId};
 
-/// Maximum number of times that an asynchronous read waits for map pages. It waits five times per layer and normally
-/// visits few layers. Beyond the limit the requester finishes the read, because a disk that completes synchronously
-/// would nest all callbacks on the stack.
+/// Maximum number of times that an asynchronous read waits for block map pages to load. A read waits five times per
+/// layer and normally visits few layers. Beyond the limit, the caller finishes the read synchronously. The limit bounds
+/// the stack depth, since a disk that completes reads at once nests all their callbacks.
 const ROUNDS_MAX: u32 = 100;
 
-/// The result of a read. The outer error means that the owner was refused; the inner error is an I/O failure.
+/// The result of a read from a replica. The outer error means that the replica refused the requesting owner; the inner
+/// error is an I/O failure.
 pub type ReadResult = Result<io::Result<Blocks>, WriteRefused>;
 
 /// The blocks that a read from a replica returns.
 #[derive(Debug)]
 pub struct Blocks {
-    /// The contents of all blocks, concatenated.
+    /// The concatenated data of the blocks that were read.
     pub data: Bytes,
-    /// Each block's version and whether it is zero; empty unless versions were requested.
+    /// For each block read, its version and whether it is all zeros. Empty unless the read requested versions.
     pub versions: Vec<(BlockVersion, bool)>,
 }
 
-/// Selects the information that a read returns, and its caching.
+/// Selects whether a read also returns block versions, and whether it bypasses the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
     Data,
-    /// Data that won't be read again, so the read bypasses the page cache.
+    /// Read the data but bypass the page cache, because the data won't be read again.
     DataOnce,
     /// Read the data and also return the version of each block.
     Versions,
@@ -58,14 +59,15 @@ pub enum ReadMode {
 pub enum ReadOutcome {
     /// The read's final result, which needs no checksum verification.
     Ready(ReadResult),
-    /// The asynchronous read needs the catalog lock, and must be repeated while holding it.
+    /// The read could not be completed asynchronously, and must be repeated under the catalog lock.
     Retry(AsyncRead),
     /// Blocks from the disk whose checksums have yet to be verified.
     Unverified(Unverified),
 }
 
 impl ReadOutcome {
-    /// Verifies the checksums and returns the result. On a mismatch, repeats the read synchronously on this thread.
+    /// Verifies the checksums of an asynchronous read and returns its data. On a mismatch, repeats the read
+    /// synchronously on this thread.
     pub fn verified(self) -> ReadResult {
         match self {
             Self::Ready(result) => result,
@@ -94,22 +96,23 @@ pub struct AsyncRead {
     reader: Reader,
     asked: ViewRead,
     detail: ReadMode,
-    /// The block versions found by the lookup, if requested.
+    /// Each block's version and whether it is zero, as found in the block map; empty unless the read requested
+    /// versions.
     versions: Vec<(BlockVersion, bool)>,
     /// Number of times that this read has waited for map pages.
     rounds: u32,
 }
 
-/// The result of looking up the addresses of a read's blocks.
+/// The result of looking up where the blocks of a read are stored in the log.
 enum AddressLookup {
     Known(Vec<Run>),
     /// The lookup needs the listed map pages, which must be loaded first.
     Missing(Vec<MissingPage>),
-    /// The blocks can't be read without the catalog lock.
+    /// The asynchronous path can't read these blocks; they must be read under the catalog lock.
     Unclear,
 }
 
-/// A run of blocks that are contiguous in the log.
+/// Consecutive blocks of a volume that are also stored contiguously in the log.
 struct Run {
     /// The volume that wrote the blocks, which is an input to their checksums.
     volume: VolumeId,
@@ -127,7 +130,7 @@ struct GatheringState {
     runs: Vec<Run>,
     missing: usize,
     failed: bool,
-    /// The read request and its completion callback, taken when the last run of blocks has been read.
+    /// The read request and its completion callback. `None` once the last run of blocks has been read.
     end: Option<(AsyncRead, Done)>,
 }
 
@@ -150,7 +153,7 @@ impl Reader {
 }
 
 impl AsyncRead {
-    /// Looks up the blocks and submits their reads. On a cache miss, loads the map pages and then retries.
+    /// Looks up the blocks' addresses and submits the disk reads. If map pages are not cached, loads them and retries.
     fn begin(mut self, done: Done) {
         match self.look_up() {
             Err(refused) => done(ReadOutcome::Ready(Err(refused))),
@@ -196,7 +199,7 @@ impl AsyncRead {
         }
     }
 
-    /// Looks up the addresses of the blocks, using only cached map pages.
+    /// Looks up the log addresses of the blocks to be read, using only cached map pages.
     fn look_up(&mut self) -> Result<AddressLookup, WriteRefused> {
         let precision = match self.detail {
             ReadMode::Data | ReadMode::DataOnce => Precision::Content,
@@ -229,7 +232,7 @@ impl AsyncRead {
         Ok(AddressLookup::Known(runs))
     }
 
-    /// Performs the read synchronously on this thread, falling back to the catalog lock if needed.
+    /// Reads the blocks synchronously on the calling thread, taking the catalog lock if needed.
     fn read_blocking(self) -> ReadResult {
         let ViewRead { volume, epoch, view, blocks } = self.asked;
         let found = self.reader.read(volume, epoch, view, blocks)?;

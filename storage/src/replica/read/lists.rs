@@ -17,7 +17,7 @@ use types::{BlockIndex, VolumeId};
 const LOOKUP_BLOCKS: usize = 256;
 
 impl Reader {
-    /// Lists the blocks in which a view differs from a snapshot.
+    /// Lists the blocks in which the live volume or a snapshot (the view) differs from an earlier snapshot.
     ///
     /// # Errors
     /// Fails if this replica lacks the view or the snapshot, or if its map can't be read.
@@ -29,10 +29,10 @@ impl Reader {
         changed?.ok_or_else(unknown)
     }
 
-    /// Lists at most `limit` void blocks of `range`.
+    /// Lists at most `limit` blocks in `range` that are void: a truncation has invalidated their last write.
     ///
     /// # Errors
-    /// Fails if the map can't be read.
+    /// Fails if the block map can't be read.
     pub fn voided(
         &self,
         volume: VolumeId,
@@ -87,17 +87,17 @@ impl Reader {
             let mut found = Vec::new();
             for block in blocks {
                 let seen = catalog.resolve(pages, volume, top, *block, Precision::Content)?;
-                // Count a block whose content is lost as data, not as a hole, because a volume's owner skips holes when
-                // it discards.
+                // List a block whose content is lost as data, not as a hole. Otherwise it could never be discarded,
+                // because the volume's owner skips holes when it discards.
                 found.extend((seen.content != Content::Zero).then_some(*block));
             }
             Ok(found)
         })
     }
 
-    /// Runs a lookup, and invalidates the replica at once if its map is unreadable, so that no caller sees partial
-    /// content. Also fails if the replica was invalidated in the middle of a list, whose remainder would otherwise look
-    /// empty.
+    /// Runs a lookup in a replica's block map. If the map is unreadable, invalidates the replica at once, so that no
+    /// caller sees partial content. Also fails if the replica is already invalid, since a listing in progress would
+    /// otherwise appear to have no more entries.
     fn look_up_or_invalidate<R>(
         &self,
         volume: VolumeId,

@@ -25,14 +25,14 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 
-/// Maximum number of times to yield the CPU to threads waiting for the catalog lock: about as long as one takes to
-/// wake.
+/// Maximum number of times to yield the CPU to threads that are waiting for the catalog lock. This many yields take
+/// about as long as waking a thread.
 const YIELDS_MAX: usize = 200;
 
 /// Space usage of the store's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Used space in bytes.
+    /// Used space on the store's disk, in bytes.
     pub used: u64,
     /// Total capacity of the store's disk, in bytes.
     pub capacity: u64,
@@ -63,11 +63,11 @@ pub struct ScrubResult {
     pub checked: u64,
     /// The blocks found to be corrupt.
     pub damaged: Vec<BlockIndex>,
-    /// The block at which to continue, or `None` if the range is done.
+    /// The block at which the scrub should continue, or `None` if it has finished the requested range.
     pub next: Option<BlockIndex>,
 }
 
-/// A request for a range of blocks of a view, by an owner at `epoch`.
+/// A request by the owner at `epoch` to read a range of blocks from a volume or one of its snapshots.
 #[derive(Debug, Clone)]
 pub(crate) struct ViewRead {
     pub volume: VolumeId,
@@ -80,11 +80,11 @@ pub(crate) struct ViewRead {
 pub(crate) enum BlockLookup {
     /// The lookup result for each block of the requested range.
     Resolved(Vec<io::Result<ResolvedBlock>>),
-    /// The map pages that must be loaded before the lookup can succeed.
+    /// These block map pages are not cached and must be loaded before the lookup can succeed.
     Missing(Vec<MissingPage>),
 }
 
-/// A recent operation with its data, as sent to another replica. Writes of zeros and other operations have no data.
+/// A recent operation as sent to another replica. Only writes of non-zero blocks have data.
 pub type RecentData = (RecentWrite, Option<Bytes>);
 
 #[derive(Default)]
@@ -148,7 +148,7 @@ impl Reader {
         change(&mut catalog)
     }
 
-    /// Like `change`, but first yields to threads that wait for the catalog lock. For callers that take it repeatedly.
+    /// Like `change`, but first lets waiting threads take the catalog lock. For callers that take the lock repeatedly.
     pub(crate) fn change_after_yield<R>(&self, change: impl FnOnce(&mut Catalog) -> R) -> R {
         self.yield_to_waiters();
         self.change(change)
@@ -193,7 +193,7 @@ impl Reader {
         })
     }
 
-    /// Whether the replica was invalidated since its owner attached.
+    /// Whether this store has invalidated its replica of `volume` since the volume's owner attached.
     #[must_use]
     pub fn is_lost(&self, volume: VolumeId) -> bool {
         self.look(|catalog| catalog.volumes.get(&volume).is_some_and(|volume| volume.replica.is_broken()))
@@ -275,7 +275,8 @@ impl Reader {
         let first = asked.blocks.start;
         let mut read = self.read_resolved(medium, first, &self.resolve_all(&asked, precision)?);
         if read.iter().any(Result::is_err) {
-            // The segment may have been freed meanwhile. Retry under the catalog lock, which keeps blocks in place.
+            // A read can fail because its segment was freed after the lookup. Retry the failed blocks under the catalog
+            // lock, which keeps them from moving.
             self.change(|catalog| {
                 let again = self.resolve_locked(catalog, &asked, Precision::Exact)?;
                 for (at, block) in (0..).zip(first.0..asked.blocks.end.0) {
@@ -314,7 +315,7 @@ impl Reader {
         }))
     }
 
-    /// Looks up blocks, loading missing map pages on this thread without the catalog lock.
+    /// Resolves block addresses. Missing map pages are loaded on this thread, if possible without the catalog lock.
     fn resolve_all(
         &self,
         asked: &ViewRead,
@@ -342,7 +343,7 @@ impl Reader {
         }
     }
 
-    /// Reads blocks that were looked up, with one request for each contiguous run.
+    /// Reads the data of blocks whose addresses are already resolved, with one disk request for each contiguous run.
     fn read_resolved(
         &self,
         medium: Medium,
@@ -428,7 +429,7 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// Returns the operation after sequence `after`, if it is still among the recent writes.
+    /// Returns the volume's write after sequence `after`, with its data, if it is still among the recent writes.
     ///
     /// # Errors
     /// The outer error means that the owner is fenced or superseded. The inner error means that the data can't be read.
@@ -498,7 +499,7 @@ impl Reader {
         Ok(Ok(verified))
     }
 
-    /// Returns a repair record for each stored copy of `block` that should equal `content` but is corrupt.
+    /// Returns a repair record for each corrupt version of `block` in this store whose correct data is `content`.
     pub(crate) fn repair_records(&self, volume: VolumeId, block: BlockIndex, content: &[u8]) -> Vec<Record> {
         let placed = self.look_up(|catalog, pages| catalog.matching_entries(pages, volume, block, content));
         let placed = placed.unwrap_or_else(|error| {
@@ -506,7 +507,7 @@ impl Reader {
             Vec::new()
         });
         let is_damaged = |(record, content): &(Record, Content)| {
-            // Check both the page cache and the device, since either can be corrupt while the other is intact.
+            // Verify the block in the page cache and on the device, since either copy alone can be corrupt.
             let is_bad_in = |place: BlockAddress, medium| {
                 let checksums = record.kind.checksums();
                 self.read_verified(medium, record.volume, block, place.location(), checksums).is_err()
@@ -539,7 +540,7 @@ pub(crate) fn resolve_blocks(
     let (mut all, mut missing, mut lost) = (Vec::new(), Vec::new(), false);
     for block in blocks {
         match catalog.resolve(pages, *id, top, block, precision) {
-            // Collect the missing pages of all blocks, so that they can be read in parallel.
+            // Collect the uncached map pages of all blocks, so that they can be read in parallel.
             Err(MapError::Missing(page)) if missing.contains(&page) => {}
             Err(MapError::Missing(page)) => missing.push(page),
             seen => {
@@ -555,14 +556,14 @@ pub(crate) fn resolve_blocks(
     Ok(if missing.is_empty() { BlockLookup::Resolved(all) } else { BlockLookup::Missing(missing) })
 }
 
-/// Invalidates a replica whose map is unreadable. Its owner finds out with the next reply.
+/// Invalidates a replica whose block map is unreadable. The volume's owner learns of this from the store's next reply.
 pub(crate) fn lose_map(catalog: &mut Catalog, id: VolumeId) {
     tracing::error!(volume = %id, "the replica has lost its map and needs a full resync");
     catalog.invalidate(id);
 }
 
-/// Returns the error for an unknown volume or snapshot. Attaching creates a volume, so an unknown one was deleted since
-/// and must not read as empty.
+/// Returns the error for an unknown volume or snapshot. A replica is created when its owner attaches, so an unknown
+/// volume has since been deleted and must not read as empty.
 pub(crate) fn unknown() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "no such volume or snapshot here")
 }
@@ -590,7 +591,7 @@ pub(crate) fn verify_all(
     blocks.try_for_each(|((block, content), sum)| verify(volume, BlockIndex(block), content, *sum))
 }
 
-/// Whether `next` is stored directly after `one` in the log.
+/// Returns whether the block `next` is stored directly after the block `one` in the same log segment.
 fn follows(one: &io::Result<ResolvedBlock>, next: &io::Result<ResolvedBlock>) -> bool {
     let place = |seen: &io::Result<ResolvedBlock>| seen.as_ref().ok()?.content.place();
     let (Some(one), Some(next)) = (place(one), place(next)) else { return false };

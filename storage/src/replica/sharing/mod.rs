@@ -1,11 +1,12 @@
-//! Block sharing between the new replica of a linked clone and related volumes in the same store.
+//! Lets a new replica of a linked clone share blocks with related volumes in the same store.
 //!
 //! ```text
 //!  attach ──the origin snapshot is here──▶ cloned again; the resync copies only the clone's own writes
 //!     ├──── the origin is on its way ────▶ refused for now; the owner asks again
 //!     └──▶ the resync starts from nothing ──a relative is here──▶ unverified ──Freeze, Complete──▶ verified
 //! ```
-//! The store arranges this by itself, from the [`RelatedVolumes`] that the pool provides; the owner runs an ordinary resync.
+//! The store sets up the sharing on its own, using the [`RelatedVolumes`] that the pool provides. The volume's owner
+//! just runs an ordinary resync.
 //!
 //! Without the origin snapshot, no layer is known to equal the clone's initial content. The replica then starts on the
 //! current content of a related volume, its *base*, and the owner sends every block. A block that equals the base's is
@@ -36,28 +37,30 @@ use types::{BlockIndex, Epoch, Sequence, SnapshotId, VolumeId};
 #[cfg(test)]
 mod tests;
 
-/// Version of the blocks that a clone inherits or masks. It is the lowest possible, so any block that a resync copies
-/// replaces them.
+/// Version given to the blocks that a clone's replica inherits from its base or masks with zeros. It is the lowest
+/// possible, so any block that a resync copies replaces them.
 const INHERITED: Tail = Tail { epoch: Epoch(1), sequence: Sequence(1) };
 
-/// Value of `cloned_at` that marks a replica whose resync started from shared base data. No owner has epoch 0.
+/// Sentinel in `cloned_at` for a replica whose resync began as a clone of a local base layer. Real epochs are never 0.
 const ON_BASE: Tail = Tail { epoch: Epoch(0), ..INHERITED };
 
-/// Number of copied block runs that a resync buffers before it masks the base layer up to them. Runs arrive only
-/// roughly in order; one that is overtaken by more runs than this is stored instead of shared.
+/// Number of received block runs that a clone's resync buffers before it masks the base layer up to them. Runs arrive
+/// only roughly in order. A run that arrives after more than this many later runs is stored, not shared with the base.
 const RUNS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// Number of blocks that are listed and masked in one batch.
+/// Number of base layer blocks that a resync lists and masks in one batch.
 const MASK_BLOCKS: usize = 512;
 
-/// Maximum number of blocks that one operation may mask (4 GiB), since all writes to the store wait meanwhile. Beyond
-/// this, the clone gets a full copy.
+/// Maximum number of a base's blocks (4 GiB) that one resync operation may mask in a clone, since all writes to the
+/// store wait meanwhile. Beyond this, the clone is copied in full instead of sharing the base.
 const MASKED_MAX: usize = if cfg!(test) { 4096 } else { 1 << 20 };
 
-/// Extra cost of each run of masked blocks, counted in blocks, since a run may dirty a map page of its own.
+/// Cost added for each contiguous run of base volume blocks that a clone's replica must mask with zeros, counted in
+/// blocks. Each run may dirty a block map page of its own.
 const RUN_COST: usize = 64;
 
-/// The result of a step: the outer error is fatal to the store, the inner error fails only the operation.
+/// The result of one step of a replica operation. The outer error is fatal to the store; the inner error fails only
+/// that operation.
 type Outcome<R> = Result<Result<R, OpError>, LogError>;
 
 impl OpKind {
@@ -71,8 +74,8 @@ impl OpKind {
 }
 
 impl Catalog {
-    /// Returns the layer of a related volume's snapshot or current content, if this store has it complete and at
-    /// position `at`.
+    /// Returns the layer that holds `snapshot` of volume `relative`, or its current content if `snapshot` is `None`.
+    /// Returns `None` unless that layer is complete in this store and ends at write position `at`.
     fn base(&self, relative: VolumeId, snapshot: Option<SnapshotId>, at: Tail) -> Option<TreeId> {
         let volume = self.volumes.get(&relative)?;
         let held = volume.replica.tail();
@@ -85,8 +88,8 @@ impl Catalog {
         }
     }
 
-    /// Returns whether the layer chain from `base` is free of layers of the clone's former replica in this store. The
-    /// new replica would mistake such layers for its own.
+    /// Returns whether neither `base` nor any of its ancestor layers is left over from a former replica of `clone` in
+    /// this store. A new replica would mistake such layers for its own.
     fn is_foreign(&self, clone: VolumeId, base: TreeId) -> bool {
         self.layers.chain(base).all(|(_, layer)| layer.volume != clone)
     }
@@ -96,15 +99,17 @@ impl Catalog {
         base.is_some_and(|base| self.is_foreign(clone, base))
     }
 
-    /// Returns a related volume's last write position, if the clone's resync can share that volume's current content.
+    /// Returns the last write position of the volume `relative`, provided that the resync of `clone` can share that
+    /// volume's current blocks.
     fn position_of(&self, clone: VolumeId, relative: Relative) -> Option<Tail> {
         let volume = self.volumes.get(&relative.volume).filter(|it| self.is_foreign(clone, it.top))?;
         let is_settled = volume.snapshots.keys().next_back().copied() <= relative.newest_snapshot;
         (is_settled && !volume.replica.is_incomplete()).then(|| volume.replica.tail())
     }
 
-    /// Applies [`RecordKind::Share`], which layers a replica on a related volume. Only a snapshot or the live content
-    /// can be the base, because replay may find the layers below them in another state.
+    /// Applies [`RecordKind::Share`], which bases a replica on the related volume `relative`. The base must be a
+    /// snapshot or the live content of that volume, because its lower layers may be in a different state when the log
+    /// is replayed.
     pub(super) fn share(&mut self, record: &Record, relative: VolumeId, snapshot: Option<SnapshotId>) {
         let (id, at) = (record.volume, Tail { epoch: record.epoch, sequence: record.sequence });
         let top = self.volume(id).top;
@@ -122,7 +127,8 @@ impl Catalog {
         self.is_restructured = true;
     }
 
-    /// Returns whether a replica is layered on a shared base that may still expose another volume's blocks.
+    /// Returns whether a replica is unwritten and sits on a base layer shared with another volume, so that reads could
+    /// still return that volume's blocks.
     pub(super) fn is_unverified(&self, id: VolumeId) -> bool {
         self.volumes.get(&id).is_some_and(|volume| {
             volume.replica.tail().sequence == Sequence(0)
@@ -131,7 +137,8 @@ impl Catalog {
         })
     }
 
-    /// Returns whether a clone may have blocks whose writes a resync has voided.
+    /// Returns whether a volume is a clone whose own layers may contain voided blocks, i.e. writes that a resync has
+    /// invalidated.
     fn has_inherited_voids(&self, id: VolumeId) -> bool {
         self.volumes.get(&id).filter(|volume| volume.cloned_at.is_some()).is_some_and(|volume| {
             let layers = self.since_snapshot(id, volume.top);
@@ -141,8 +148,8 @@ impl Catalog {
 }
 
 impl<T> Engine<T> {
-    /// Prepares an attach: starts the empty replica of a linked clone on its origin snapshot, or makes it wait for the
-    /// origin.
+    /// Prepares a linked clone's empty replica for an attach: bases it on its origin snapshot, or makes it wait until
+    /// this store has that origin.
     pub(super) fn prepare_clone(&mut self, volume: VolumeId, history: ReplicaHistory) -> Outcome<()> {
         let ReplicaHistory::LinkedClone(kin) = history else {
             self.clones.forget(volume);
@@ -169,27 +176,29 @@ impl<T> Engine<T> {
         }
         let mut steps = Vec::new();
         if origin.is_some() || replica.is_none() {
-            // Truncate the replica first. A clone is never empty, so if its origin isn't here it needs a full resync.
+            // Truncate the replica first. Without the origin in this store, a clone's replica then needs a full resync,
+            // because a clone is never empty.
             steps.push((Tail::default(), RecordKind::Truncate));
         }
         if let Some(Origin { volume: origin, snapshot, at, cloned_in, oldest_epoch }) = origin {
             let first_in = |epoch| Tail { epoch, sequence: Sequence(1) };
             let op = VolumeOp::Clone { origin, snapshot, at };
             steps.push((cloned_in.map_or(INHERITED, first_in), RecordKind::Op(op)));
-            // Truncate to a position in an epoch from the volume's epoch history, because the owner trusts no other.
+            // Set the replica's position to an epoch that is in the volume's epoch history; the owner would distrust
+            // any other.
             steps.push((first_in(cloned_in.unwrap_or(oldest_epoch)), RecordKind::Truncate));
         }
         self.write_steps(volume, steps)
     }
 
-    /// Bases a clone's replica on its origin or a related volume in this store, if there is one, after an operation
-    /// that [starts empty](OpKind::starts_empty).
+    /// After an operation that [starts empty](OpKind::starts_empty), makes a clone's replica share the blocks of its
+    /// origin or of a related volume, if this store has one.
     pub(super) fn start_on_relative(&mut self, volume: VolumeId) -> Result<(), LogError> {
         let Some(clone) = self.clones.all.get_mut(&volume) else { return Ok(()) };
         clone.comparison = None;
         let (kin, is_too_different) = (clone.kin, clone.is_too_different);
         let step = self.reader.look(|catalog| {
-            // Check that the replica really is empty, since the preceding operation may have failed.
+            // Check that the replica really is empty, since the operation that should have emptied it may have failed.
             let own = catalog.volumes.get(&volume)?;
             let is_empty = own.replica.is_incomplete()
                 && own.replica.tail().sequence == Sequence(0)
@@ -214,7 +223,8 @@ impl<T> Engine<T> {
         Ok(())
     }
 
-    /// Rejects operations on a clone's unverified replica, except those that help verify it or discard its base.
+    /// Rejects operations on a linked clone's replica that is not yet verified against its base. Allows only those that
+    /// are part of the verification or that discard the base.
     pub(super) fn check_unverified(
         &self,
         volume: VolumeId,
@@ -239,8 +249,8 @@ impl<T> Engine<T> {
         if is_allowed { Ok(()) } else { Err(WriteRefused::Superseded) }
     }
 
-    /// For a clone's resync, drops copied blocks that equal those of its shared base, and masks the base's other blocks
-    /// before the replica becomes complete.
+    /// Compares the blocks that a resync copies to a clone with the base that the clone shares, and drops those that
+    /// are equal. Base blocks that the clone doesn't have are masked before the replica is marked complete.
     pub(super) fn compare_with_base(&mut self, volume: VolumeId, kind: OpKind) -> Outcome<OpKind> {
         match kind {
             OpKind::Copy { runs } => {
@@ -248,8 +258,8 @@ impl<T> Engine<T> {
                 if !self.clones.is_comparing(volume) {
                     return Ok(Ok(OpKind::Copy { runs }));
                 }
-                // Take the comparison out of the clone's state, so that if masking fails it is dropped and the resync
-                // restarts.
+                // Take the comparison out of the clone's state, and put it back only if masking the base succeeds. On a
+                // failure it is dropped and the resync restarts.
                 let mut comparison = self.clones.comparison(volume).take().unwrap_or_default();
                 let runs = runs.iter().flat_map(|run| self.differing(volume, run, &mut comparison)).collect();
                 let unmatched = match comparison.runs.len() > 2 * RUNS_MAX {
@@ -277,8 +287,8 @@ impl<T> Engine<T> {
     fn differing(&self, volume: VolumeId, run: &CopiedRun, comparison: &mut Comparison) -> Vec<CopiedRun> {
         let matches = |index: usize| {
             let block = BlockIndex(run.first.0 + index as u64);
-            // Compare only blocks inherited from the origin; a block that the clone wrote has its own version and isn't
-            // shared.
+            // Compare only blocks that the clone inherited from its origin. A block that the clone wrote itself can't
+            // be shared.
             let content = run.content.as_ref().filter(|_| run.version.sequence == INHERITED.sequence)?;
             let (of, checksum) = self.inherited(volume, block).ok()??;
             Some(block_checksum(of, block, &content.data()[index * BLOCK_BYTES..][..BLOCK_BYTES]) == checksum)
@@ -298,7 +308,7 @@ impl<T> Engine<T> {
         differing
     }
 
-    /// Returns the writing volume and checksum of a block, if the replica inherits it from another volume.
+    /// If the replica inherits a block's data from another volume, returns that volume and the block's checksum.
     fn inherited(&self, volume: VolumeId, block: BlockIndex) -> Result<Option<(VolumeId, u64)>, OpError> {
         let seen = self.reader.look_up(|catalog, pages| {
             let top = catalog.top_of(volume, View::Live);
@@ -310,8 +320,8 @@ impl<T> Engine<T> {
         }))
     }
 
-    /// Hides the data that a clone would inherit from its base in `ranges`. If the base is too different or unreadable,
-    /// the clone stops sharing its blocks.
+    /// Masks with zeros the blocks in `ranges` that a clone's replica would otherwise inherit from its base volume. If
+    /// the base is too different or unreadable, the clone stops sharing blocks with it and gets a full copy.
     fn mask_base(&mut self, volume: VolumeId, ranges: Vec<Range<u64>>) -> Outcome<()> {
         let masked = self.try_mask_base(volume, ranges)?;
         if let Err(OpError::Failed { cause }) = &masked {
@@ -340,8 +350,8 @@ impl<T> Engine<T> {
         Ok(Ok(()))
     }
 
-    /// Returns a batch of the blocks in `range` that still read from the volume's base layer. Pushes the part of the
-    /// range that was not examined to `left`.
+    /// Returns up to `MASK_BLOCKS` blocks of `range` for which the clone still sees its base volume's data. Pushes the
+    /// unexamined remainder of `range` onto `left`.
     fn visible_base_blocks(
         &self,
         volume: VolumeId,
@@ -361,8 +371,9 @@ impl<T> Engine<T> {
         listed.into_iter().filter_map(shown).collect()
     }
 
-    /// Masks the blocks whose writes were voided and not replaced by the end of a resync; they count as never written.
-    /// Removing their entries could expose the clone's base, since a voided write may have replaced a mask.
+    /// Masks a clone's blocks whose writes were voided and that the resync did not replace, so they count as never
+    /// written. Removing their map entries instead could expose the base's data, since a voided write may have
+    /// overwritten a mask.
     fn mask_voids(&mut self, volume: VolumeId) -> Outcome<()> {
         let mut from = self.reader.look(|catalog| catalog.has_inherited_voids(volume)).then_some(0);
         while let Some(first) = from {
@@ -401,7 +412,8 @@ impl<T> Engine<T> {
     }
 }
 
-/// Returns the records that zero `blocks` unless the clone has written them.
+/// Returns the log records that mask a clone's inherited `blocks` with zeros. Blocks that the clone has written are
+/// unaffected.
 fn masks(volume: VolumeId, blocks: &[BlockIndex]) -> Vec<Record> {
     let Tail { epoch, sequence } = INHERITED;
     let mask = |run: &[BlockIndex]| {

@@ -25,7 +25,7 @@ fn attach_clone(store: &mut Store) -> Session {
         .unwrap()
 }
 
-/// Submits an operation on the clone, and returns whether the store accepts it.
+/// Submits an operation on the `CLONE` volume, and returns whether the store accepts it.
 fn takes(store: &mut Store, session: Session, kind: OpKind) -> bool {
     let mut is_taken = false;
     let mut tell = |(), completion| {
@@ -66,7 +66,7 @@ fn used_blocks(store: &Store) -> u64 {
 #[test]
 fn only_blocks_that_the_owner_has_sent_show_through_whatever_their_order() {
     let (mut store, session) = unverified();
-    // Send block 0 out of order, after the clone has already masked that range of its base.
+    // Copy block 0 out of order, after the clone has already hidden its base layer's data for that block.
     for block in (1..20).chain([0, 31, 30]) {
         assert!(takes(&mut store, session, copy(block, if block == 5 { 8 } else { 7 })));
     }

@@ -34,7 +34,8 @@ fn a_snapshot_of_a_clone_can_be_copied_from_a_replica_whose_present_content_was_
     let at = store.operate(VOLUME, snapshot(5));
     store.operate(clone, VolumeOp::Clone { origin: VOLUME, snapshot: SnapshotId(5), at });
     let tail = store.operate(clone, snapshot(6));
-    // Resync the replica as if the clone had been reverted, while the replica was offline, to a since-deleted snapshot.
+    // Simulate the resync of a replica that was offline while the clone was reverted to a snapshot that has since been
+    // deleted.
     store.op(clone, OpKind::Truncate { cut: tail });
     store.op(clone, OpKind::Rebase { parent: None, begun: Sequence(5) });
     let tail = Tail { sequence: Sequence(7), ..tail };
@@ -83,7 +84,8 @@ fn a_clone_of_a_snapshot_that_a_hole_in_the_log_has_damaged_is_copied_from_elsew
     assert!(cloned.is_err(), "it counts as whole, and lacks blocks {:?}", lacks.collect::<Vec<_>>());
 }
 
-/// A resync deletes the snapshots after its truncation point, but must keep a snapshot layer that a clone still needs.
+/// Tests that a resync, which deletes the snapshots after its truncation point, keeps a snapshot layer that a clone
+/// still needs.
 #[test]
 fn a_resync_from_before_a_snapshot_leaves_alone_what_a_clone_lies_on() {
     let (mut store, clone) = (Store::new(), VolumeId(2));

@@ -40,7 +40,7 @@ fn holds(store: &Store, volume: VolumeId, content: &BTreeMap<u64, u8>) {
     assert_eq!(store.read(volume, BLOCKS + 1), None);
 }
 
-/// Returns the number of maps that a lookup of `block` consults.
+/// Returns how many block maps are consulted to look up `block` in the volume's chain of layers.
 fn maps_consulted(store: &Store, volume: VolumeId, block: u64) -> usize {
     let reader = store.engine.reader();
     reader.change(|catalog| {
@@ -131,7 +131,8 @@ fn clones_share_one_merged_map_and_nothing_of_it_is_left_behind() {
         assert!(most_looks(&store, *clone) <= 4);
         holds(&store, *clone, &content);
     }
-    // Reopen the store first, to check that a checkpoint's counts of live blocks exclude the pages of merged maps.
+    // Reopen the store before deleting the volumes, to check that the checkpoint's live block counts exclude the pages
+    // of merged maps.
     store.reopen();
     for volume in (1..=41).map(VolumeId).chain(clones) {
         store.engine.delete(volume, (), &mut |(), _| {}).unwrap();
@@ -154,10 +155,11 @@ fn a_clone_keeps_what_it_shows_of_deleted_origins_and_counts_it() {
         store.engine.delete(origin, (), &mut |(), _| {}).unwrap();
     }
     settle(&mut store);
-    // Each of the 20 generations overwrote one block; the old versions are released, and each block counts once.
+    // Each of the 20 generations of clones overwrote one block. With the origins deleted, the overwritten versions are
+    // freed, so each block counts once towards the last clone's used space.
     assert_eq!(used(&store), BTreeMap::from([(last.0, BLOCKS)]));
     holds(&store, last, &content);
-    // Blocks that the clone overwrites are released, and layers that become empty are removed.
+    // When the clone overwrites its inherited blocks, they are released, and layers that become empty are removed.
     for block in 0..BLOCKS {
         store.write(last, block, 1, Some(9));
         content.insert(block, 9);
@@ -247,7 +249,8 @@ fn a_snapshot_in_the_middle_of_many_goes_and_a_revert_brings_others_back() {
     for (step, id) in [30, 29, 58, 60, 1, 31, 2].into_iter().enumerate() {
         store.operate(VOLUME, delete(id));
         kept.remove(&id);
-        // Vary the number of commits, so that merges are checked both half done and finished.
+        // Run a varying number of commits, each of which advances the layer merge, to check both partial and finished
+        // merges.
         (0..step % 3).for_each(|_| store.engine.commit(&mut |(), _| {}).unwrap());
         check(&store, &kept);
     }
@@ -307,8 +310,8 @@ fn a_clone_reads_what_cleaning_has_moved_below_it() {
     assert_eq!(place(&store, Precision::Quick), now);
 }
 
-/// During an incremental merge, a merged map still lists the upper layer for blocks that have already moved to the
-/// lower one.
+/// Tests reads during an incremental layer merge, when a merged map still lists the upper layer for blocks that have
+/// already moved to the lower layer.
 #[test]
 fn layers_are_read_while_they_are_merged() {
     const LEAVES: u64 = 100;

@@ -12,17 +12,18 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence};
 
-/// Number of blocks in use. They spread over several leaves, some of which share a parent.
+/// Number of blocks that the tests use. They are spread over several leaves of the block map, some of which share a
+/// parent page.
 const BLOCKS: u64 = 64;
 
 fn block_of(index: u64) -> u64 {
     index % 8 + index / 8 * 7 * LEAF_BLOCKS
 }
 
-/// The fill bytes that a read of a block may return; 0 means zeros.
+/// The byte values with which a block may be filled when it is read; 0 stands for a zero block.
 type Allowed = BTreeSet<u8>;
 
-/// The reads in flight, with the values that each may return.
+/// A test's asynchronous reads in flight, each with the fill bytes that it may legitimately return.
 struct Reads {
     allowed: BTreeMap<u64, (u64, Allowed)>,
     next: u64,
@@ -51,7 +52,7 @@ impl Reads {
         of_block.for_each(|(_, allowed)| _ = allowed.insert(fill));
     }
 
-    /// Checks the results of the completed reads.
+    /// Checks that each completed read returned one of the contents that its block had while the read was in flight.
     fn check(&mut self) -> Result<(), TestCaseError> {
         for (id, found) in self.completion.try_iter() {
             let (block, allowed) = self.allowed.remove(&id).unwrap();
@@ -88,7 +89,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A read returns valid data even if pages and blocks are relocated, evicted or rewritten meanwhile.
+    /// Tests that a read returns valid data even if map pages and blocks are relocated, evicted or rewritten while it
+    /// is in flight.
     #[test]
     fn a_late_read_finds_what_was_there_since_it_began(steps in steps()) {
         let mut store = Store::new();
@@ -150,8 +152,8 @@ fn a_page_is_read_once_for_all_who_miss_it() {
 #[test]
 fn a_list_does_not_just_end_when_its_replica_is_lost_meanwhile() {
     const LEAVES: u64 = 6;
-    // Invalidate the replica before each page read in turn: the root, one page per level down to the first leaf, and
-    // each further leaf.
+    // Each iteration invalidates the replica just before a different read of a block map page: the root, one page per
+    // level down to the first leaf, or a later leaf.
     for reads in 0..4 + LEAVES as usize {
         let mut store = Store::new();
         (0..LEAVES).for_each(|leaf| store.write(VOLUME, leaf * LEAF_BLOCKS, 1, Some(7)));

@@ -143,8 +143,8 @@ fn nearly_full_segment() -> Store {
 #[test]
 fn a_disk_that_promised_space_and_has_none_is_full_and_loses_nothing() {
     const BLOCKS: u32 = 6;
-    // Run out of disk space after every possible number of blocks of a write batch or a synced snapshot. In the last
-    // iteration the operation fits completely.
+    // Let the disk run out of space after 0, 1, 2, … blocks of a write or a snapshot operation. In the last iteration
+    // the operation fits completely.
     for room in 0..=u64::from(BLOCKS) + 1 {
         for is_snapshot in [false, true] {
             let mut store = nearly_full_segment();
@@ -167,7 +167,7 @@ fn a_disk_that_promised_space_and_has_none_is_full_and_loses_nothing() {
                 }
                 Ok(()) => assert!(room > u64::from(!is_snapshot) * u64::from(BLOCKS), "{room}"),
             }
-            // With space available again, write enough to continue into the next segment.
+            // Now that the disk has space again, write enough for the log to continue into its next segment.
             store.write(VOLUME, 20, 16, Some(3));
             store.write(VOLUME, 40, 1, Some(4));
             store.op(VOLUME, OpKind::Flush);
@@ -206,7 +206,7 @@ fn a_store_that_has_nothing_of_a_volume_that_was_opened_says_so_for_good() {
     assert_eq!(attach(lost, ReplicaHistory::Opened), (Tail::default(), true));
     store.reopen();
     assert_eq!([blank, lost].map(|volume| store.attach(volume).incomplete), [false, true]);
-    // After a full resync the replica is complete again.
+    // A full resync makes the lost replica complete again, and it stays complete across a restart.
     store.op(lost, OpKind::Truncate { cut: Tail::default() });
     let tail = store.next_tail(lost);
     store.op(lost, OpKind::Complete { tail });

@@ -41,13 +41,15 @@ fn available(dir: &Path) -> u64 {
     stat.blocks_available() * stat.fragment_size()
 }
 
-/// Fills three segments completely, without a checkpoint. The first segment has one block of a second volume.
+/// Fills three log segments with volume `LARGE`, without a checkpoint. The first segment also holds one block of volume
+/// `SMALL`.
 fn fill_log(dir: &Path) {
     let mut engine = open(dir);
     write(&mut engine, SMALL, 1);
     while engine.segments().len() < 3 || engine.log.blocks_left() > 0 {
         let left = if engine.segments().len() < 3 { 256 } else { engine.log.blocks_left() };
-        // A batch header takes one block, so never leave exactly one block free in the segment.
+        // Never leave exactly one block free in the segment: no write could fill it, because a batch header alone takes
+        // one block.
         let count = if left > 258 {
             256
         } else if left > 130 {
@@ -100,7 +102,7 @@ fn deleting_frees_space(prepare: impl FnOnce(&Path) + Send) {
         assert_eq!(read[0].as_ref().unwrap().data.as_deref(), Some(&[7; BLOCK_BYTES][..]));
         Some(())
     };
-    // Use a separate thread, whose mounts disappear when it exits.
+    // Run the test on a separate thread, so that its mounts disappear when that thread exits.
     std::thread::scope(|scope| scope.spawn(test).join().unwrap());
 }
 

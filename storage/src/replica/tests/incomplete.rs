@@ -12,14 +12,14 @@ use crate::types::{ReplicaHistory, Tail, View};
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, SnapshotId, VolumeId};
 
-/// The position up to which the incomplete replica has all writes.
+/// Write position up to which the test's incomplete replica has all writes.
 const CUT: Tail = Tail { epoch: EPOCH, sequence: Sequence(2) };
 
-/// Upper bound on the write rounds needed to get every segment garbage-collected.
+/// Maximum number of write rounds that a test needs until garbage collection has processed every log segment.
 const ROUNDS_MAX: u32 = 2_000;
 
-/// Creates an incomplete replica with a snapshot. Before going offline it stored unacknowledged writes to blocks 2
-/// and 3. The resync has copied one of them, and a live write and a live snapshot have arrived.
+/// Creates a replica, with a snapshot, that is in the middle of a resync. It had stored unacknowledged writes to blocks
+/// 2 and 3 before going offline. The resync has copied block 2, and a new write and a new snapshot have arrived since.
 fn incomplete_replica() -> Store {
     let mut store = Store::new();
     store.write(VOLUME, 0, 4, Some(1));
@@ -40,7 +40,7 @@ fn inventory(store: &Store, volume: VolumeId) -> Option<StoredReplica> {
     store.engine.reader().inventory(volume).unwrap()
 }
 
-/// Attaches an owner and returns whether the replica is incomplete.
+/// Attaches an owner to the volume's replica in `store`, and returns whether the replica reports incomplete data.
 fn attach(store: &mut Store, volume: VolumeId, history: ReplicaHistory) -> bool {
     let attached = store.engine.attach(volume, EPOCH, history, &mut |(), _| {});
     attached.unwrap().unwrap().incomplete
@@ -108,7 +108,8 @@ fn what_is_copied_from_it_is_all_that_it_holds() {
     let copy = inventory(&store, VOLUME).unwrap();
     assert_eq!((copy.condition, copy.whole_to, copy.last), (Condition::Partial, cut, cut), "no write came");
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::ChosenIncomplete));
-    // The replica's last-write position must cover every block, because the next owner copies only the writes up to it.
+    // The replica's last sequence number must be at least that of every block, because the next owner copies only
+    // blocks written up to that number.
     for _ in 0..2 {
         let last = inventory(&store, VOLUME).unwrap().last.sequence;
         let (written, range) = (Sequence(1)..=last, BlockIndex(0)..BlockIndex(9));
@@ -122,7 +123,8 @@ fn what_is_copied_from_it_is_all_that_it_holds() {
 fn one_that_has_lost_a_part_of_its_log_counts_when_that_is_given_up() {
     let mut store = Store::new();
     store.write(VOLUME, 0, 1, Some(1));
-    // Batches after the corruption in the same segment are lost too; the next segment is replayed.
+    // Fill the first log segment and corrupt one of its batches. The later batches of that segment are lost too, but
+    // the next segment is replayed.
     let mut last = 0;
     while store.disk.list().unwrap().len() < 2 {
         last += 1;
@@ -154,7 +156,7 @@ fn a_store_to_which_nothing_has_come_never_counts_however_often_an_owner_asks() 
     let (replaced, begun) = (VolumeId(7), VolumeId(8));
     let mut store = Store::new();
     store.op(begun, OpKind::Truncate { cut: Tail::default() });
-    // Create a third empty replica, to which an owner has attached without starting the resync.
+    // Besides `replaced` and `begun`, create a third empty replica: an owner attaches to it but starts no resync.
     assert!(!attach(&mut store, VOLUME, ReplicaHistory::Blank));
     for _ in 0..3 {
         assert_eq!(inventory(&store, VOLUME), None);
@@ -171,7 +173,7 @@ fn a_copy_without_gaps_is_completed_without_a_look_at_its_map() {
     let mut store = Store::new();
     store.write(VOLUME, 0, 4, Some(1));
     let last = Tail { epoch: EPOCH, sequence: Sequence(9) };
-    // First resync a replica that has no divergent writes, then do a full resync.
+    // Test two resyncs: an incremental one of a replica without divergent writes, and then a full one.
     for cut in [Tail { sequence: Sequence(1), ..last }, Tail::default()] {
         store.op(VOLUME, OpKind::Truncate { cut });
         store.op(VOLUME, OpKind::Begin { last });

@@ -47,7 +47,7 @@ fn a_volume_that_was_blank_when_another_one_was_kept_has_an_end_after_a_crash() 
     assert_eq!([0, 7].map(|block| store.read(blank, block)), [None, Some(7)]);
 }
 
-/// Builds a record that writes one block, or an operation that creates a layer.
+/// Builds a log record of the given kind: a write of one block, or an operation that creates a layer.
 fn record(volume: VolumeId, sequence: u64, layer: u64, kind: RecordKind) -> Record {
     let (first, count) = (BlockIndex(7), kind.checksums().len() as u32);
     Record { volume, layer: TreeId(layer), epoch: EPOCH, sequence: Sequence(sequence), first, count, kind }
@@ -64,7 +64,8 @@ fn snapshot_record(volume: VolumeId, sequence: u64, layer: u64) -> (Record, Vec<
     (record(volume, sequence, layer, RecordKind::Op(op)), Vec::new())
 }
 
-/// Opens a store on a log as release 0.1 would have written it, optionally after a checkpoint.
+/// Writes the records in `log` as release 0.1 would have, optionally preceded by `checkpoint`, and opens a store on the
+/// result.
 fn first_release(log: &[(Record, Vec<u8>)], checkpoint: Option<&Catalog>) -> Store {
     let mut store = Store::new();
     if let Some(catalog) = checkpoint {
@@ -81,7 +82,7 @@ fn first_release(log: &[(Record, Vec<u8>)], checkpoint: Option<&Catalog>) -> Sto
     store
 }
 
-/// Builds the checkpoint catalog of unwritten volumes with one layer each.
+/// Builds the catalog that a checkpoint would hold for the given volumes, each unwritten and with one layer.
 fn checkpoint_of(volumes: &[(VolumeId, u64)], last: u64) -> Catalog {
     let layers = volumes.iter().map(|(id, tree)| (TreeId(*tree), Layer::base(*id)));
     let mut catalog = Catalog { layers: Layers::new(layers, last), ..Catalog::default() };
@@ -91,7 +92,8 @@ fn checkpoint_of(volumes: &[(VolumeId, u64)], last: u64) -> Catalog {
 
 #[test]
 fn volumes_in_a_log_of_the_first_release_keep_apart() {
-    // `VOLUME` starts on unnamed layer 1 and `BLANK` on unnamed layer 2; snapshots of `VOLUME` create layers 3 and 4.
+    // `VOLUME` starts on layer 1 and `BLANK` on layer 2, neither of which appears in a log record. The snapshots of
+    // `VOLUME` create layers 3 and 4.
     let log = [
         block(VOLUME, 1, 1),
         snapshot_record(VOLUME, 2, 3),
@@ -124,8 +126,8 @@ fn what_the_first_release_adds_to_a_store_of_ours_keeps_apart() {
     store.write(VOLUME, 7, 1, Some(1));
     store.engine.checkpoint().unwrap();
     let (end, next) = (store.engine.log.end(), store.engine.log.next_segment());
-    // Write records as release 0.1 would. It continues after the highest layer id that it finds: the blank volume gets
-    // the next id, and the snapshot the one after.
+    // Append log records as release 0.1 would. That release numbers new layers from the highest layer id that it finds:
+    // the blank volume's layer gets the next id, and the snapshot's the one after.
     let highest = store.engine.reader().look(|catalog| catalog.layers.iter().map(|(tree, _)| tree.0).max());
     let highest = highest.unwrap();
     let mut writer = LogWriter::new(store.disk.clone(), end, next);

@@ -88,7 +88,7 @@ fn snapshots_go_in_any_order_and_their_space_comes_back() {
         store.engine.checkpoint().unwrap();
         let (live, layers) =
             store.engine.reader().look(|catalog| (catalog.maps.live_total(), catalog.layers.iter().count()));
-        // Eight data blocks remain live, plus one map page per level.
+        // With all snapshots deleted, only eight data blocks and one page for each level of the block map remain live.
         assert_eq!((live, layers), (8 + 5, 1), "{order:?}");
     }
 }
@@ -159,7 +159,8 @@ fn a_damaged_promise_takes_one_replica_out_and_no_other() {
     assert!(store.attach(VOLUME).incomplete);
     assert_eq!(store.attach(VOLUME).tail, Tail::default());
     assert!(!store.attach(other).incomplete);
-    // The attach rewrote the corrupt promise file, but the replica must still be incomplete after a restart.
+    // Attaching rewrote the corrupt file with the promised epoch, but the replica must still be incomplete after a
+    // restart.
     store.reopen();
     assert!(store.attach(VOLUME).incomplete);
     assert_eq!(store.read(other, 0), Some(2));
@@ -192,7 +193,8 @@ fn nothing_counts_of_a_replica_whose_resync_began_in_a_hole_of_the_log() {
     while store.engine.log.segment() == hole.segment {
         store.write(other, 0, 8, Some(3));
     }
-    // If the resync's `Truncate` record is lost, this `Freeze` would wrongly put later writes into the snapshot.
+    // The `Truncate` record above is corrupted below. Replaying this `Freeze` without it would put later writes into
+    // the snapshot.
     store.op(VOLUME, OpKind::Freeze { snapshot: SnapshotId(5), tail });
     store.op(other, OpKind::Flush);
     store.disk.tamper(hole.segment.unwrap(), |bytes| bytes[usize::try_from(hole.offset).unwrap() + 60] ^= 1);
@@ -316,7 +318,8 @@ fn a_block_that_two_layers_have_is_repaired_in_both() {
     store.write(VOLUME, 3, 1, Some(7));
     let cut = store.operate(VOLUME, snapshot(5));
     store.write(VOLUME, 3, 1, Some(8));
-    // Simulate a resync that voids the block and copies its pre-snapshot version, so that two layers hold it.
+    // Simulate a resync that invalidates the block's latest write and copies its pre-snapshot version, so that two
+    // layers hold the same data.
     store.op(VOLUME, OpKind::Truncate { cut });
     let version = BlockVersion { epoch: EPOCH, sequence: Sequence(1) };
     let block = BlockIndex(3);
@@ -356,7 +359,8 @@ fn every_way_back_from_a_full_disk_works() {
         store.write(VOLUME, first, 64, None);
     }
     store.settle();
-    // Not all segments are freed yet: the volume's recent writes stay live, since other replicas may need them.
+    // The discards don't free every segment yet: the store keeps the volume's recent writes, since other replicas may
+    // need them.
     assert!(store.segments() < 40);
     store.engine.delete(VOLUME, (), &mut |(), _| {}).unwrap();
     store.settle();
@@ -396,7 +400,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Compares snapshots with clones of a `BTreeMap` model.
+    /// Checks that each snapshot keeps its content, by comparing it with a `BTreeMap` model that was copied when the
+    /// snapshot was taken.
     #[test]
     fn snapshots_are_copies(steps in steps()) {
         let mut store = Store::new();
@@ -494,7 +499,7 @@ fn copies_are_compared_by_what_they_hold_and_not_by_how_it_came_there() {
     let held: Vec<usize> = (0..pieces.len()).filter(|at| pieces[*at] != 0).collect();
     assert_eq!(held, [0, 1, 2, 56]);
     let mut other = Store::new();
-    // The second store gets the same writes at other log addresses, then one write that the first store lacks.
+    // Give the second store the same writes at different log addresses, and then one extra write.
     other.write(VolumeId(9), 0, 90, Some(7));
     other.write(VOLUME, 0, 40, Some(1));
     other.write(VOLUME, 3, 1, None);

@@ -79,8 +79,8 @@ fn a_discard_during_a_resync_hides_a_late_copy_and_is_passed_on() {
     store.op(VOLUME, OpKind::Complete { tail: last });
     for _ in 0..2 {
         assert_eq!(store.read(VOLUME, 3), None);
-        // The resync never copies the discarded block 4, but it still needs a tombstone: a third replica may have its
-        // data.
+        // Block 4 was discarded and never copied by the resync. It still needs a tombstone, because a third replica may
+        // hold its old data.
         assert_eq!(changed(&store, VOLUME, 9), [3, 4]);
         store.reopen();
     }

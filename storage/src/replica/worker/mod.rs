@@ -24,36 +24,37 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 
-/// Maximum data size of an inline write.
+/// Maximum size of a write that a connection performs inline, on its own thread instead of the store's.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Maximum number of operations written inline: one write and its flush. A client that sends more at once isn't waiting
-/// for each.
+/// Maximum number of operations run inline on a connection's thread: one write and its flush. A client that sends more
+/// at once is pipelining, and doesn't need the lower latency.
 const INLINE_OPS_MAX: usize = 2;
 
-/// Latency above which an inline write counts as slow, since it blocks all other work on the connection's thread.
+/// Latency above which an inline write counts as slow. Inline writes run on the connection's thread and block its other
+/// work.
 const INLINE_LATENCY_MAX: Duration = Duration::from_millis(1);
 
-/// Number of submissions that are handed to the store's thread, instead of running inline, after a slow inline write.
+/// After a slow inline write, this many submissions go to the store's thread before writes run inline again.
 const AFTER_SLOW: u32 = 64;
 
 /// Number of blocks written inline after which the store's thread is woken for background work. For fewer, it wakes on
 /// its own timeout.
 const OWED_BLOCKS_MAX: usize = 64;
 
-/// The channel on which a connection receives its watermarks.
+/// The channel on which the store publishes a connection's watermark: how far its writes are written and durable.
 pub type WatermarkSink = Arc<watch::Sender<Watermark>>;
 
 pub(super) type Done<T> = oneshot::Sender<Result<T, OpError>>;
 
-/// The recipient of an operation's completion.
+/// The channel on which a replica reports that an operation has completed.
 pub(super) enum OpWaiter {
     Sink(WatermarkSink),
     Done(Done<()>),
 }
 
-/// Delivers completions. Watermarks are coalesced to one per connection and batch, so that the connection and its owner
-/// aren't woken for every operation.
+/// Reports completed operations to their waiters. Sends one write watermark per connection and batch, so that the
+/// connection and the volume owner aren't woken for every operation.
 #[derive(Default)]
 pub(super) struct Completer {
     marks: Vec<(WatermarkSink, Watermark)>,
@@ -75,7 +76,7 @@ impl Completer {
         }
     }
 
-    /// Sends the coalesced watermarks at the end of a batch.
+    /// Publishes the write watermarks that were coalesced during a batch, one update per sink.
     pub(super) fn send(&mut self) {
         for (sink, mark) in self.marks.drain(..) {
             sink.send_modify(|seen| seen.advance(mark));
@@ -86,7 +87,7 @@ impl Completer {
 /// The block store's engine, with the state that coordinates inline writers and the store's thread.
 pub(super) struct EngineState {
     pub(super) engine: Engine<OpWaiter>,
-    /// Background work that has accrued from inline writes and is still to be done.
+    /// Background work that has accrued from writes made inline by their submitters, and that is still to be done.
     owed: UpkeepBudget,
     /// Whether the store's thread is waiting for a message without a timeout.
     is_asleep: bool,
@@ -94,20 +95,21 @@ pub(super) struct EngineState {
     wake_pending: bool,
     /// Latency above which an inline write is slow: [`INLINE_LATENCY_MAX`], unless a test overrides it.
     latency_max: Duration,
-    /// Number of submissions that must still go to the store's thread instead of running inline, after a slow write.
+    /// Number of upcoming submissions to queue for the store's thread instead of running inline. Set by a slow inline
+    /// write.
     after_slow: u32,
 }
 
 impl EngineState {
-    /// Marks the store's thread as awake and returns the budget for background work that inline writes have deferred,
-    /// if any.
+    /// Marks the store's thread as awake. Returns the budget of background work that is owed for writes that ran inline
+    /// on other threads, if any.
     pub(super) fn mark_awake(&mut self) -> Option<UpkeepBudget> {
         (self.is_asleep, self.wake_pending) = (false, false);
         let owed = std::mem::take(&mut self.owed);
         (owed.blocks > 0 || !owed.is_idle).then_some(owed)
     }
 
-    /// Marks the store's thread as asleep until it is woken.
+    /// Records that the store's thread is going to sleep and needs a wakeup for new work.
     pub(super) fn sleep(&mut self) {
         self.is_asleep = true;
     }
@@ -129,7 +131,7 @@ impl EngineState {
     }
 }
 
-/// The lifecycle state of the engine.
+/// The block store's engine, or the reason why it is no longer usable.
 enum EngineSlot {
     Open(Box<EngineState>),
     /// An inline write failed. The engine is unusable, and the store's thread has yet to see the error.
@@ -144,11 +146,12 @@ pub(super) struct Worker {
     waiting: AtomicUsize,
 }
 
-/// The outcome of an attempt to write operations inline.
+/// The outcome of an attempt to write operations directly on the calling thread, bypassing the store's thread.
 pub(super) enum InlineWrite {
-    /// The operations were handled inline. `call` says whether to wake the store's thread.
+    /// The operations were executed on the caller's thread. If `call` is set, the caller must wake the store's worker
+    /// thread.
     Written { call: bool },
-    /// The inline write was declined, so the returned operations must be queued for the store's thread.
+    /// The operations could not be written on the calling thread, and are returned to be queued for the store's thread.
     Declined(Vec<Op<OpWaiter>>),
 }
 
@@ -192,7 +195,8 @@ impl Worker {
             OpKind::Write { first, count, .. } => desk.engine.reader().is_prepared(op.volume, *first, *count),
             _ => true,
         };
-        // Don't write inline if a map page must be loaded first, because that takes as long as a slow write.
+        // Leave the write to the store's thread if it must first load a map page, which is too slow for the calling
+        // thread.
         if desk.after_slow > 0
             || desk.engine.pressure() >= Pressure::Throttled
             || !ops.iter().all(is_prepared)
@@ -227,7 +231,7 @@ impl Worker {
         }
     }
 
-    /// Closes the engine; nothing is written afterwards.
+    /// Closes the block store's engine; nothing is written to the store afterwards.
     pub(super) fn close(&self) {
         *self.lock() = EngineSlot::Closed;
     }
@@ -237,7 +241,7 @@ impl Worker {
     }
 }
 
-/// The store thread's lock on an open engine.
+/// Lock guard through which the store's worker thread accesses the open storage engine.
 pub(super) struct EngineGuard<'a>(MutexGuard<'a, EngineSlot>);
 
 impl std::ops::Deref for EngineGuard<'_> {
@@ -264,7 +268,8 @@ fn is_small(ops: &[Op<OpWaiter>]) -> bool {
     let bytes = |op: &Op<OpWaiter>| match &op.kind {
         OpKind::Write { content, .. } => content.as_ref().map_or(0, |content| content.data().len()),
         OpKind::Flush => 0,
-        // Other operations never run inline: they need a batch of their own, or no guest waits for them.
+        // Count any other operation as too large to run inline: it either needs its own batch, or no guest is waiting
+        // for it.
         _ => SMALL_BYTES + 1,
     };
     ops.len() <= INLINE_OPS_MAX && ops.iter().map(bytes).sum::<usize>() <= SMALL_BYTES

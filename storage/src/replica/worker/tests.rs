@@ -13,7 +13,7 @@ use types::{BlockIndex, Sequence, VolumeId};
 
 const VOLUME: VolumeId = VolumeId(5);
 
-/// Returns the threads that have written since the last call.
+/// Returns the threads that have written to `disk` since the last call.
 fn writers(disk: &RamDisk) -> HashSet<ThreadId> {
     std::mem::take(&mut disk.writers.lock().unwrap())
 }
@@ -22,7 +22,7 @@ fn here() -> HashSet<ThreadId> {
     HashSet::from([thread::current().id()])
 }
 
-/// A store together with the owner of its only volume.
+/// Test fixture: a block store with one volume, and an owner session that writes to it.
 struct Pair {
     disk: Arc<RamDisk>,
     store: Store,
@@ -62,7 +62,7 @@ impl Pair {
         *self.marks.wait_for(is_over).await.unwrap()
     }
 
-    /// Sets the latency above which an inline write counts as slow.
+    /// Sets the latency above which a write that bypasses the store's worker thread counts as slow.
     fn set_latency_max(&self, quick: Duration) {
         match &mut *self.store.worker().slot.lock().unwrap() {
             EngineSlot::Open(desk) => desk.latency_max = quick,
@@ -123,7 +123,7 @@ async fn a_slow_disk_is_left_to_the_thread() {
     pair.set_latency_max(Duration::ZERO);
     let write = pair.write(0, 1);
     pair.submit(vec![write]).await;
-    // From here on no write counts as slow, however busy the test machine is.
+    // Raise the latency threshold, so that no further write counts as slow, however busy the test machine is.
     pair.set_latency_max(Duration::MAX);
     writers(&pair.disk);
     for _ in 1..AFTER_SLOW {
@@ -165,7 +165,8 @@ async fn the_thread_cleans_behind_what_others_write() {
         let write = pair.write(index % 64, 1);
         pair.submit(vec![write]).await;
         if index % 32 == 0 {
-            // Wait regularly, because all queued writes form one batch, which must fit into a small test segment.
+            // Wait for completion every 32 writes: all queued writes form one batch, which must fit into the test's
+            // small segments.
             pair.written().await;
         }
     }

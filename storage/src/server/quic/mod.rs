@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use tokio_util::task::TaskTracker;
 use types::CertificateFingerprint;
 
-/// Pause after a failed accept.
+/// Delay before retrying after accepting a connection has failed.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const ALPN: &[u8] = b"poolblock1";

@@ -9,7 +9,8 @@ use rustls::server::ClientHello;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, VolumeId};
 
-/// Size of the first write: more than the ten packets of QUIC's default initial congestion window.
+/// Size of the test's first write on a new connection; it exceeds QUIC's default initial congestion window of ten
+/// packets.
 const FIRST_BYTES: usize = 64 << 10;
 
 /// QUIC's default maximum acknowledgement delay.
@@ -53,7 +54,8 @@ async fn the_first_write_of_a_connection_waits_for_no_timer() {
     });
     let client = ClientEndpoint::new(false).unwrap();
     let mut fastest = Duration::MAX;
-    // Take the fastest of many attempts: machine load may delay some of them, but only a timer would delay all.
+    // Measure the fastest of 20 connections: machine load may delay some first writes, but only a QUIC timer would
+    // delay all.
     for _ in 0..20 {
         let connection = client.connect(address, identity.fingerprint).await.unwrap();
         let (mut write, mut read) = connection.open_bi().await.unwrap();
@@ -88,7 +90,7 @@ async fn frames_of_all_sizes_come_out_of_quic_as_they_went_in() {
         let connection = client.connect(address, identity.fingerprint).await.unwrap();
         let (stream, _) = connection.open_bi().await.unwrap();
         let mut writer = FrameWriter::new(stream);
-        // Send the frames first as one batch, then one at a time.
+        // Send all frames twice: in a single flush, then with one flush per frame.
         sent.iter().for_each(|(request, data)| writer.push(request, data));
         writer.flush().await.unwrap();
         for (request, data) in &sent {

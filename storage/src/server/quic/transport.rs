@@ -70,8 +70,8 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     if let Err(error) = force_receive_buffer(&socket) {
-        // Only the daemon has the privilege to exceed the buffer limit. A VM process doesn't need to, since it receives
-        // only data that it has requested.
+        // Failure is expected in a VM process, which lacks the privilege to exceed the kernel's buffer limit. That is
+        // harmless, since it receives only data that it has requested.
         tracing::debug!(%error, "can't raise the UDP receive buffer above the unprivileged limit");
     }
     socket.set_nonblocking(true)?;
@@ -99,7 +99,7 @@ mod tests {
     fn a_socket_of_the_daemon_holds_a_whole_window() {
         let socket = Socket::from(socket(([127, 0, 0, 1], 0).into()).unwrap());
         let room = socket.recv_buffer_size().unwrap();
-        // The kernel doubles the requested socket buffer size to allow for its own bookkeeping.
+        // Expect twice the requested size, because the kernel doubles it to allow for its own bookkeeping.
         match force_receive_buffer(&socket) {
             Ok(()) => assert!(room >= 2 * WINDOW_BYTES as usize, "{room}"),
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::PermissionDenied),

@@ -29,8 +29,9 @@ fn written_by_two(lab: &mut Lab) -> [StoreId; 2] {
     members
 }
 
-/// All hosts lose power. One returns with an empty disk, and the one with all data returns later. Replica servers of
-/// release 0.1 rely on the pool to detect the empty disk.
+/// Checks that after all hosts lose power, a host that returns first with an empty disk doesn't displace the replica
+/// with all the data, whose host returns later. Replica servers of release 0.1 rely on the pool to detect the empty
+/// disk.
 #[test]
 fn a_store_that_was_made_anew_does_not_take_the_place_of_one_that_comes_late() {
     let end = |is_first_release: bool| {
@@ -47,12 +48,13 @@ fn a_store_that_was_made_anew_does_not_take_the_place_of_one_that_comes_late() {
     end(false).unwrap();
     let without = Rule::MemberKeepsItsLog.taken_out(|| end(true)).unwrap_err();
     assert!(without.contains("holds 0 in block 3"), "{without}");
-    // A replica server of the current release detects the empty store even with the pool's rule disabled.
+    // Unlike that of release 0.1, the current replica server detects the empty store itself, even with
+    // `MemberKeepsItsLog` disabled.
     Rule::MemberKeepsItsLog.taken_out(|| end(false)).unwrap();
 }
 
-/// The store has the identity of an in-sync member but no data, as when its disk is not mounted and this goes
-/// unnoticed.
+/// Tests a store that has the identity of an in-sync member but no data, e.g. because its disk is not mounted. The
+/// volume must not be activated from that store alone.
 #[test]
 fn a_store_that_has_nothing_of_its_volume_is_no_empty_one() {
     let end = || {
@@ -62,7 +64,7 @@ fn a_store_that_has_nothing_of_its_volume_is_no_empty_one() {
         [other, emptied].into_iter().for_each(|store| lab.stop(store));
         lab.stores.get_mut(&emptied).unwrap().disk = SimDisk::default();
         lab.start(emptied);
-        // Activate twice with only the emptied store up: both attempts must fail.
+        // Try twice to activate the volume while only the emptied store is up; both attempts must fail.
         let alone = [(); 2].map(|()| lab.do_step(Step::NewOwner { volume: 0 }).err().unwrap_or_default());
         lab.start(other);
         lab.do_step(Step::NewOwner { volume: 0 })?;
@@ -76,8 +78,8 @@ fn a_store_that_has_nothing_of_its_volume_is_no_empty_one() {
     assert!(without.contains("holds 0 in block 3"), "{without}");
 }
 
-/// Covers a clone that is written while one host is down, when its inherited blocks have higher versions than that
-/// write.
+/// A clone's replica must receive a write that it missed while its host was down, even though the blocks inherited from
+/// the origin have higher version numbers than that write.
 #[test]
 fn a_replica_of_a_clone_that_was_away_gets_what_was_written_meanwhile() {
     let write = |volume| Step::Write { volume, first: 3, count: 2, zero: false };
@@ -117,7 +119,8 @@ fn clones_of_a_template_are_whole_also_where_its_log_is_damaged() {
     }
 }
 
-/// The new replica is resynced from a replica whose own live data was rebuilt by an earlier resync.
+/// Tests that a clone's new replica gets complete snapshots, even from a source replica whose live data an earlier
+/// resync has rebuilt.
 #[test]
 fn a_new_replica_of_a_clone_gets_its_snapshots_whole() {
     let write = |volume, first| Step::Write { volume, first, count: 3, zero: false };
@@ -142,8 +145,8 @@ fn a_new_replica_of_a_clone_gets_its_snapshots_whole() {
     check(steps);
 }
 
-/// Covers a clone whose origin was reverted before the cloning, at a higher sequence number than any write of the
-/// clone.
+/// Covers a clone whose origin volume was reverted before it was cloned. The revert's sequence number is higher than
+/// that of any write to the clone.
 #[test]
 fn a_replica_of_a_clone_keeps_what_it_has_when_the_snapshot_below_is_deleted() {
     let write = |volume, first| Step::Write { volume, first, count: 3, zero: false };
@@ -156,7 +159,7 @@ fn a_replica_of_a_clone_keeps_what_it_has_when_the_snapshot_below_is_deleted() {
         Step::Revert { volume: template, snapshot: 0 },
         Step::Snapshot { volume: template },
         Step::Clone { volume: template, snapshot: 1 },
-        // The new owner learns the clone's lineage from a replica.
+        // Replace the clone's owner, so that the new owner must learn the clone's lineage from a replica.
         Step::NewOwner { volume: clone },
     ]);
     steps.extend(away(write(clone, 1)));

@@ -35,7 +35,7 @@ impl Lab {
         }
     }
 
-    /// Verifies every view of every in-sync replica.
+    /// Verifies the live content and all snapshots of every in-sync replica against the expected data.
     pub(super) fn check_hosts(&self) -> Result<(), String> {
         for (id, volume) in &self.volumes {
             for IsrMember { store, incarnation } in &volume.pool.isr {
@@ -55,15 +55,16 @@ impl Lab {
     fn check_replica(&self, store: StoreId, reader: &Reader, id: VolumeId, view: View) -> Result<(), String> {
         let volume = &self.volumes[&id];
         let (replica, _) = reader.position(id);
-        // Skip a damaged replica that reports missing data, since a resync will restore it.
+        // If disk damage was injected, skip a replica that is incomplete, broken or behind, since a resync will restore
+        // it.
         if self.has_damage && (replica.is_incomplete() || replica.is_broken() || self.is_behind(id, replica))
         {
             return Ok(());
         }
         let what = format!("{store} {id} {view:?}");
         let read = match reader.read(id, volume.pool.epoch, view, BlockIndex(0)..BlockIndex(BLOCKS)) {
-            // The replica may have been invalidated by log replay and not resynced yet; it serves reads again once an
-            // owner attaches.
+            // Tolerate a refused read: log replay may have invalidated the replica, and it serves reads again only
+            // after an owner attaches and resyncs it.
             Err(_) if self.has_damage || volume.is_closed => return Ok(()),
             read => read.map_err(|refused| format!("{what}: {refused}"))?,
         };

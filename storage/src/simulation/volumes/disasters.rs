@@ -32,7 +32,7 @@ impl Lab {
                 return Err(format!("{id}: it is acknowledged without {lacking}"));
             }
         }
-        // Kill the volume's owner and the hosts that received the operations.
+        // Kill the volume's owner and all replica hosts except `lacking`, the only one that missed the commands above.
         self.conns.retain(|_, conn| conn.volume != id);
         self.volumes.get_mut(&id).unwrap().routes.clear();
         self.queue.clear();
@@ -40,14 +40,15 @@ impl Lab {
         self.start(lacking);
         self.own(id)?;
         self.check_owner(id)?;
-        // Wait until the in-sync sets of all other volumes have shrunk to one replica too.
+        // While only one store runs, wait until the in-sync sets of the other volumes have also shrunk to that one
+        // replica.
         self.wait(Duration::from_secs(3));
         others.iter().for_each(|store| self.start(*store));
         Ok(())
     }
 
-    /// Returns a random write or snapshot operation; reverts and deletions use the `known` snapshots. `own` tracks the
-    /// snapshots that only some replicas have.
+    /// Returns a random write, snapshot, revert or snapshot deletion; the last two pick from `known`. Updates `own`,
+    /// the list of snapshots that only some replicas have.
     fn any_command(
         &mut self,
         id: VolumeId,
@@ -77,8 +78,8 @@ impl Lab {
         Command::Op { op }
     }
 
-    /// Flushes all volumes and cuts the power of all hosts. Host `late` returns later, and `replaced` gets an empty
-    /// disk.
+    /// Flushes all volumes, then cuts the power of all hosts. Host `late` comes back after the others, and host
+    /// `replaced` comes back with an empty disk.
     pub(super) fn cut_all_power(&mut self, late: StoreId, replaced: Option<StoreId>) -> Result<(), String> {
         let ids: Vec<VolumeId> = self.volumes.keys().copied().collect();
         for id in &ids {

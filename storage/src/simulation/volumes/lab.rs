@@ -47,7 +47,7 @@ pub(super) struct Lab {
     pub volumes: BTreeMap<VolumeId, Volume>,
     pub conns: BTreeMap<Generation, Conn>,
     pub queue: VecDeque<(VolumeId, Input)>,
-    /// Dropped connections, which are re-established on the next tick.
+    /// Connections from a volume's owner to a store that were dropped; they are re-established on the next tick.
     pub dropped: Vec<(VolumeId, StoreId)>,
     next: u64,
     pub deleted: BTreeSet<VolumeId>,
@@ -132,7 +132,7 @@ impl Lab {
         engine.delete(volume, waiter, &mut |_, _| {}).unwrap();
     }
 
-    /// Returns whether every volume has at least `members` running in-sync members other than `store`.
+    /// Returns whether every volume has at least `members` in-sync replicas on running stores other than `store`.
     pub(super) fn has_members_besides(&self, store: StoreId, members: usize) -> bool {
         self.volumes.values().all(|volume| {
             let others = volume.pool.isr.iter().filter(|member| {

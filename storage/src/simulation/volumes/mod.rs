@@ -32,13 +32,13 @@ const HOSTS: u64 = 3;
 /// Timeout for any simulated operation, long enough that none should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Number of seeds in a normal test run, which takes a few seconds.
+/// Number of random seeds that a normal test run simulates, which takes a few seconds in total.
 const SEEDS: u64 = 250;
 
 /// Upper bound on the random number of steps that a simulation run adds to its minimum of ten.
 const STEPS: u64 = 80;
 
-/// The number of the last write to each block; 0 means zeros.
+/// The expected contents of a volume: for each block, the number of its last write, or 0 if it reads as zeros.
 type Blocks = Vec<u64>;
 
 /// Runs `steps` and the final checks. A failed assertion is also returned as an error.

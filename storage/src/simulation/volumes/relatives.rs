@@ -1,4 +1,5 @@
-//! Tests of the related volumes that the pool names to a store, and of the space that clones take after a resync.
+//! Tests that the resync of a linked clone shares blocks with the related volumes that the pool lists for it, and of
+//! the space that the clone takes afterwards.
 
 use super::lab::Lab;
 use super::steps::Step;
@@ -15,15 +16,15 @@ impl Lab {
         self.volumes[&id].pool.isr.contains(&IsrMember { store, incarnation: self.incarnation_of(store) })
     }
 
-    /// Lists related volumes like the pool does, but treats any volume as related: the store must not rely on them
-    /// sharing data.
+    /// Returns the volumes related to clone `id`, as the pool would. Unlike the pool, it may name any volume, to check
+    /// that the store doesn't assume that related volumes share data.
     pub(super) fn kin(&self, id: VolumeId, store: StoreId) -> Option<RelatedVolumes> {
         let (&(volume, snapshot), pool) = (self.origins.get(&id)?, &self.volumes[&id].pool);
         pool.isr.iter().find(|member| member.store != store && pool.is_current(member))?;
         let taken = self.volumes.get(&volume).and_then(|origin| origin.snapshots.get(&snapshot));
         let origin = taken.map(|(at, _)| {
             let first = pool.history.iter().rfind(|epoch| epoch.start == Some(Sequence(1)));
-            // For every second clone, pretend that the pool has forgotten its first epoch.
+            // For clones with an even id, pretend that the pool has forgotten the epoch in which the clone was created.
             let cloned_in = first.map(|first| first.epoch).filter(|_| id.0.is_multiple_of(2));
             Origin { volume, snapshot, at: *at, cloned_in, oldest_epoch: pool.history[0].epoch }
         });
@@ -45,7 +46,8 @@ impl Lab {
         }
     }
 
-    /// Returns the number of data blocks in store 3, once all replicas are in sync and verified.
+    /// Finishes the run, which syncs and verifies all replicas, and returns the number of data blocks that store 3 then
+    /// holds.
     fn blocks_at_the_end(mut self) -> u64 {
         self.finish().unwrap();
         self.do_steps(&[Step::Idle { store: 3 }]);
@@ -61,7 +63,7 @@ fn write(volume: usize, first: u64, count: u64) -> Step {
     Step::Write { volume, first, count, zero: false }
 }
 
-/// Runs `first`, creates a fully written volume with a snapshot, and then runs `steps`.
+/// Returns a `Lab` that has run the steps `first`, then created, filled and snapshotted a volume, then run `steps`.
 fn lab_after(first: &[Step], steps: &[Step]) -> Lab {
     let mut lab = Lab::new(0);
     lab.do_steps(first);

@@ -13,10 +13,12 @@ use types::{SnapshotId, StoreId, VolumeId};
 /// Maximum number of volumes that exist at the same time.
 const VOLUMES_MAX: usize = 5;
 
-/// A short wait, long enough for unreachable replicas to leave the in-sync set and for returning ones to rejoin.
+/// Duration of a short wait in the simulation: long enough for unreachable replicas to leave the in-sync set, and for
+/// returning ones to rejoin.
 const MOMENT: Duration = Duration::from_secs(3);
 
-/// One step of a run. Volume and snapshot numbers are selectors among the existing objects.
+/// One step of a simulation run. Its `volume` and `snapshot` numbers are not ids; they select among the objects that
+/// exist when the step runs.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
     Create,
@@ -78,7 +80,8 @@ pub(super) enum Step {
     Idle {
         store: u64,
     },
-    /// Sends the last operations to only two of the three hosts, so that they are never acknowledged and get discarded.
+    /// Makes replicas diverge: sends `ops` operations to only two of the three hosts, so that they are never
+    /// acknowledged and are later discarded.
     Diverge {
         volume: usize,
         store: u64,
@@ -145,7 +148,7 @@ pub(super) fn any_step(random: &mut Random) -> Step {
 }
 
 impl Lab {
-    /// Executes a step, or skips it if it is not possible in the current state.
+    /// Executes a simulation step, or skips it if it is not possible in the current state.
     pub(super) fn do_step(&mut self, step: Step) -> Result<(), String> {
         match step {
             Step::Create => self.create_blank(),
@@ -349,7 +352,8 @@ impl Lab {
         Ok(())
     }
 
-    /// Makes one host's replica diverge from the others, or deletes it so that it is rebuilt.
+    /// Makes a volume's replica in `store` diverge from its other replicas or, for any other `step`, deletes it so that
+    /// it is resynced.
     fn disrupt_replica(&mut self, id: VolumeId, store: StoreId, step: Step) -> Result<(), String> {
         if let Step::Diverge { ops, .. } = step {
             let here = IsrMember { store, incarnation: self.incarnation_of(store) };

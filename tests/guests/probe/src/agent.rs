@@ -69,9 +69,9 @@ static mut BUFFERS: [Buffers; QUEUES] = [const { Buffers([[0; BUFFER]; ENTRIES])
 #[derive(Clone, Copy, PartialEq)]
 pub enum Manners {
     Honest,
-    /// Never answers a freeze request, and ignores the first thaw requests.
+    /// The agent never answers a file system freeze request, and ignores the first few thaw requests.
     Hangs,
-    /// Answers most requests with garbage.
+    /// The fake guest agent answers most requests with garbage.
     Babbles,
 }
 
@@ -79,7 +79,7 @@ pub enum Manners {
 pub struct Agent {
     registers: Registers,
     manners: Manners,
-    /// For each queue, the number of entries made available and the number taken from the used ring.
+    /// Number of buffers added to each virtqueue's available ring; `taken` counts those consumed from its used ring.
     issued: [u16; QUEUES],
     taken: [u16; QUEUES],
     line: [u8; BUFFER],
@@ -125,13 +125,13 @@ impl Agent {
         for queue in 0..QUEUES {
             registers.write(0x30, queue as u32);
             registers.write(0x38, ENTRIES as u32);
-            // SAFETY: only addresses are taken; the device is not running yet.
+            // SAFETY: the rings are accessed only through raw pointers, and the device is not using them yet.
             unsafe {
                 let ring = &raw mut RINGS[queue];
                 registers.write_address(0x80, &raw const (*ring).descriptors as u64);
                 registers.write_address(0x90, &raw const (*ring).available as u64);
                 registers.write_address(0xa0, &raw const (*ring).used as u64);
-                // No interrupts: this driver polls.
+                // Set `VIRTQ_AVAIL_F_NO_INTERRUPT`, because this driver polls the queue.
                 ptr::write_volatile(&raw mut (*ring).available[0], 1);
             }
             registers.write(0x44, 1);
@@ -172,7 +172,7 @@ impl Agent {
         }
     }
 
-    /// Takes the next entry from the used ring and returns its index and length.
+    /// Takes the next entry from a virtqueue's used ring, and returns its descriptor index and length.
     fn take(&mut self, queue: usize) -> Option<(usize, usize)> {
         // SAFETY: the device writes the used ring, and the driver only reads it.
         unsafe {
@@ -189,7 +189,8 @@ impl Agent {
         }
     }
 
-    /// Sends at most one buffer of bytes and waits until the device has consumed it.
+    /// Sends `parts` on a virtqueue as one buffer, truncated to `BUFFER` bytes, and waits until the device has consumed
+    /// it.
     fn send(&mut self, queue: usize, parts: &[&[u8]]) {
         // SAFETY: only one buffer is in flight at a time, so the driver owns the first buffer here.
         let buffer = unsafe { &mut (*(&raw mut BUFFERS[queue])).0[0] };
@@ -205,7 +206,7 @@ impl Agent {
         }
     }
 
-    /// Answers all pending requests, including any that follow immediately.
+    /// Answers the host's pending guest agent requests, and polls briefly for further ones before returning.
     pub fn turn(&mut self) {
         while self.take(CONTROL_RECEIVE).is_some() {}
         let mut looks = 0;

@@ -17,7 +17,7 @@ const STRIDE: usize = 32;
 const WORDS: usize = BLOCK / 8;
 const BLOCKS_PER_READ: u64 = (TRANSFER / BLOCK) as u64;
 
-/// The state of the disk journal.
+/// The probe guest's journal: a ring of stamped disk blocks, which it uses to detect lost writes.
 pub struct Journal {
     ring: u64,
     counter: u64,
@@ -63,13 +63,13 @@ fn content(block: &[u8]) -> Content {
 }
 
 impl Journal {
-    /// Reads and verifies the journal's whole ring of disk blocks at boot.
+    /// Reads and verifies all blocks of the guest's on-disk ring journal at boot.
     pub fn recover(device: &mut Device, errors: &mut u64) -> Result<Self, u8> {
         let ring = device.blocks().min(RING_MAX) / BLOCKS_PER_READ * BLOCKS_PER_READ;
         let mut newest = 0;
         let mut oldest_ok = true;
-        // Read the ring of journal blocks twice: the first pass finds the newest counter, which the second needs to
-        // verify the blocks.
+        // Read the journal's ring of blocks twice: pass 0 finds the newest write counter, and pass 1 verifies each
+        // block against it.
         for round in 0..2 {
             for first in (0..ring).step_by(BLOCKS_PER_READ as usize) {
                 device.transfer(Kind::Read, first, TRANSFER)?;
@@ -86,7 +86,7 @@ impl Journal {
         Ok(Self { ring, counter: newest, verified })
     }
 
-    /// Returns the newest write counter that is known to be durable on the disk.
+    /// Returns the counter value of the newest journal write that is known to be durable on the disk.
     pub fn counter(&self) -> u64 {
         self.counter
     }
@@ -96,7 +96,8 @@ impl Journal {
         self.verified
     }
 
-    /// Writes and flushes one group of journal blocks, reads one of them back, and returns the acknowledged counter.
+    /// Writes and flushes one group of journal blocks, and reads one of them back. Returns the write counter up to
+    /// which the disk has acknowledged.
     pub fn turn(&mut self, device: &mut Device, errors: &mut u64) -> Result<u64, u8> {
         if self.ring == 0 {
             return Ok(0);
@@ -136,7 +137,8 @@ pub fn check_edge(device: &mut Device, errors: &mut u64) -> Result<(), u8> {
     Ok(())
 }
 
-/// Whether block `at` holds the expected stamp, given that `newest` is the last counter written.
+/// Returns whether disk block `at` holds the write counter expected there, given that `newest` is the last counter
+/// written. Reports and counts a mismatch.
 fn judge(at: u64, found: &Content, ring: u64, newest: u64, errors: &mut u64) -> bool {
     // Compute the last counter at or below `newest` that maps to this block; counter 0 is never written.
     let behind = (newest % ring + ring - at) % ring;

@@ -10,13 +10,13 @@ use crate::virtio::{self, BLOCK, Kind};
 use core::ptr;
 use core::sync::atomic::{Ordering, fence};
 
-/// Number of requests in flight.
+/// Number of disk requests that the guest's load generator keeps in flight.
 const DEPTH: usize = 32;
 /// Number of descriptors per request: header, data and status.
 const PARTS: usize = 3;
 /// Size of the virtqueue: a power of two that holds the descriptors of all requests.
 const ENTRIES: usize = 128;
-/// Number of requests between two progress lines on the console.
+/// Number of disk requests after which the guest prints the next progress line on its console.
 const REPORT: u64 = 1000;
 const SECTORS: u64 = (BLOCK / 512) as u64;
 
@@ -43,7 +43,7 @@ static mut RINGS: Rings = Rings {
 };
 static mut BUFFERS: Buffers = Buffers([[0; BLOCK]; DEPTH]);
 
-/// Runs the benchmark forever.
+/// Runs the disk I/O benchmark selected by `kind` in an endless loop.
 pub fn run(kind: Kind) -> ! {
     let rings = &raw mut RINGS;
     // SAFETY: only field addresses are taken, and nothing else uses `RINGS`.

@@ -22,13 +22,13 @@ const RESERVE: u64 = 1 << 20;
 const TICKS_PER_SECOND: u64 = 2_000_000_000;
 /// Number of pages that the rate-limited walker visits between two checks of the clock.
 const PACE_PAGES: u64 = 64;
-/// Number of pages that a sweep visits between two updates of the progress counter.
+/// Number of pages that the guest's memory sweep visits between two updates of its progress counter.
 const SWEEP_PAGES: u64 = 256;
 /// Multiplier and increment of the linear congruential generator. A multiplier of 1 modulo 4 and an odd increment give
 /// it full period.
 const SCATTER_FACTOR: u64 = 0x5851_f42d_4c95_7f2d;
 const SCATTER_STEP: u64 = 0x1405_7b7e_f767_814f;
-/// Offset in each page of a second copy of its stamp, so that a half-stale page is detected too.
+/// Offset within each page at which the guest writes its stamp a second time, so that a half-stale page is detected.
 const SECOND: u64 = PAGE - 24;
 
 /// The memory ranges available for the working set.
@@ -47,7 +47,7 @@ impl Place {
         Self { start: START, end: memory_end.saturating_sub(RESERVE), high, is_zero: true }
     }
 
-    /// Selects the pages of the initrd.
+    /// Uses the pages that hold the initrd as the guest's working set.
     pub fn in_initrd((start, end): (u64, u64)) -> Self {
         Self { start: start.next_multiple_of(PAGE).max(START), end, high: (0, 0), is_zero: false }
     }
@@ -69,12 +69,13 @@ pub enum Step {
     Stamps,
     /// Write one word at the start of each page, to dirty as many pages per second as possible.
     Word,
-    /// Like `Word`, but writes the same word to every page in a pass, so that otherwise empty pages are duplicates.
+    /// Like `Word`, but all pages get the same value within one pass, so that otherwise empty pages have identical
+    /// content.
     Alike,
     /// Fills the whole page with noise that a migration can neither skip nor compress.
     Noise,
-    /// One word at the start of each page, written by the workload's first pass and only read by later passes. Pages
-    /// are read in order and with so few instructions that even an emulated CPU is bound by memory access.
+    /// Writes one word at the start of each page in the first pass, and only reads it in later passes. Pages are read
+    /// in order and with so few instructions that even an emulated CPU is bound by memory access.
     Sweep,
 }
 
@@ -86,7 +87,7 @@ pub struct Walker {
     /// Number of working set pages in the region at `start`; the remaining pages are in the region at `high_start`.
     low_pages: u64,
     high_start: u64,
-    /// Whether the pages are zero before the workload's first pass over them.
+    /// Whether the pages of the working set contain only zeros before the first pass over them.
     is_zero: bool,
     pages: u64,
     next: u64,
@@ -96,7 +97,8 @@ pub struct Walker {
     walked: u64,
 }
 
-/// Hashes a page number and a write pass number into a stamp, which detects both misplaced and stale pages.
+/// Returns the stamp to write into `page` during pass `pass` over the working set. It depends on both, so that
+/// misplaced and stale pages are detected.
 fn seal(page: u64, pass: u64) -> u64 {
     (page ^ pass.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xff51_afd7_ed55_8ccd)
 }
@@ -167,7 +169,8 @@ impl Walker {
         }
     }
 
-    /// Checks and rewrites the first word of the next page. The word combines `mark` with the pass number.
+    /// Verifies and rewrites the first word of the next page in the working set. The word's value combines `mark` with
+    /// the pass number.
     fn word(&mut self, mark: u64, errors: &mut u64) {
         let (page, pass) = (self.next, self.pass);
         let at = self.address(page) as *mut u64;
@@ -182,7 +185,7 @@ impl Walker {
         unsafe { ptr::write_volatile(at, mark | (pass + 1) << 32) };
     }
 
-    /// Runs the first pass of a sweep, which writes each page's address into its first word.
+    /// Runs the first pass of the `sweep` workload: writes each page's own address into its first word.
     fn mark_all(&mut self) {
         self.each_stretch(|pages| {
             // SAFETY: the pages lie in identity-mapped memory that nothing else uses.
@@ -192,8 +195,8 @@ impl Walker {
 
     fn sweep(&mut self, errors: &mut u64) {
         self.each_stretch(|Range { start: mut at, end }| {
-            // SAFETY: only reads the first word of pages in identity-mapped memory, stopping at one that doesn't hold
-            // its own address.
+            // SAFETY: the assembly only reads the first word of each page in identity-mapped memory. It stops at the
+            // first page that doesn't hold its own address.
             unsafe {
                 asm!(
                     "2: cmp {at}, [{at}]", "jne 3f", "add {at}, {page}", "cmp {at}, {end}", "jb 2b", "3:",
@@ -223,7 +226,7 @@ impl Walker {
     #[inline(always)]
     fn note_walked(&mut self, pages: u64) {
         self.walked += pages;
-        // SAFETY: nothing else uses this address.
+        // SAFETY: `PROGRESS + 8` is reserved for the count of walked pages, and nothing else in the guest uses it.
         unsafe { ptr::write_volatile((PROGRESS + 8) as *mut u64, self.walked) };
     }
 

@@ -93,7 +93,7 @@ pub struct Net {
     echoed: u64,
     answered: u64,
     tcp: Tcp,
-    /// MAC address, IP address and port of the TCP client.
+    /// MAC address, IP address and port of the client that is connected to the probe guest's TCP server.
     caller: ([u8; 6], [u8; 4], u16),
 }
 
@@ -206,7 +206,7 @@ impl Net {
     /// Sends a frame of `len` bytes written by `fill`, and waits until the device has consumed it.
     fn send(&mut self, len: usize, fill: impl FnOnce(&mut [u8])) {
         let len = len.max(60);
-        // SAFETY: only one frame is in flight at a time, so the driver owns the first buffer here.
+        // SAFETY: only one frame is in flight at a time, so the device is not using the first transmit buffer now.
         let buffer = unsafe { &mut (*(&raw mut BUFFERS[TRANSMIT])).0[0] };
         buffer[..HEADER + len].fill(0);
         fill(&mut buffer[HEADER..HEADER + len]);
@@ -217,7 +217,8 @@ impl Net {
         }
     }
 
-    /// Runs one iteration: processes received frames, then sends the packets that are due.
+    /// Runs one iteration of the guest's network workload: processes received frames, then sends the packets that are
+    /// due.
     pub fn turn(&mut self, errors: &mut u64) {
         for _ in 0..FRAMES_PER_TURN {
             let Some((entry, len)) = self.take(RECEIVE) else { break };
@@ -321,7 +322,8 @@ impl Net {
     }
 
     fn receive_tcp(&mut self, frame: &[u8], len: usize, errors: &mut u64) {
-        // Use the IP header's length, because an Ethernet frame may be longer than the packet in it.
+        // Take the packet's end from the IP header's total length, because an Ethernet frame may be padded beyond the
+        // packet.
         let end = (IP + usize::from(u16_at(frame, IP + 2))).min(len);
         let data = UDP + usize::from(frame[UDP + 12] >> 4) * 4;
         if !is_at(frame, IP + 16, &self.ip)
@@ -421,7 +423,7 @@ impl Net {
         put(&mut message, 245, &wanted);
         message[249] = 255;
         if kind == 1 {
-            // DHCPDISCOVER omits the requested-address option.
+            // For DHCPDISCOVER, leave out the requested-address option by ending the option list before it.
             message[243] = 255;
         }
         let ip = self.ip;
@@ -464,7 +466,7 @@ impl Net {
     }
 }
 
-/// Writes a TCP segment and its header, except ports and checksum, to `out` and returns its length.
+/// Writes a TCP header and payload to `out` and returns their length. The caller fills in the ports and checksum.
 fn tcp_segment(out: &mut [u8], segment: &Segment<'_>) -> usize {
     const SYN: u8 = 2;
     let header = if segment.flags & SYN != 0 { TCP_WITH_SIZE } else { TCP };

@@ -2,9 +2,9 @@
 
 /// Workload parameters of the probe guest.
 pub struct Params {
-    /// Size of the working set in bytes.
+    /// Size in bytes of the working set: the memory that the guest keeps walking through.
     pub working_set: u64,
-    /// Whether to write a single word per page instead of two stamps.
+    /// Whether each page write changes only one word, instead of storing two verification stamps.
     pub light: bool,
     /// Whether to write the same word to every page.
     pub alike: bool,
@@ -14,13 +14,13 @@ pub struct Params {
     pub sweep: bool,
     /// Whether to visit pages in scattered instead of sequential order.
     pub scattered: bool,
-    /// Whether to use the initrd as the working set, so that its contents determine the page contents.
+    /// Whether the guest uses the memory of its initrd as the working set, so that the test controls the page contents.
     pub in_initrd: bool,
     /// Bytes of the working set to walk per second; 0 means unlimited.
     pub rate: u64,
     /// Whether to busy-wait instead of halting the vCPU.
     pub busy: bool,
-    /// Whether to run the disk workload.
+    /// Whether the probe guest runs its disk workload.
     pub disk: bool,
     /// Whether to run the network workload.
     pub net: bool,

@@ -61,7 +61,7 @@ fn slot_word(slot: u32, at: u32) -> u32 {
 /// Returns the address of the virtio PCI structure of type `wanted` (virtio 1.2, 4.1.4).
 fn structure(slot: u32, wanted: u32) -> Option<u64> {
     let mut at = slot_word(slot, 0x34) & 0xfc;
-    // A valid capability list fits in the configuration space, which bounds this loop.
+    // Limit the iterations in case the capability list is cyclic: the PCI configuration space holds at most 64 entries.
     for _ in 0..64 {
         if at == 0 {
             return None;

@@ -38,7 +38,8 @@ pub fn echo() {
 
 /// A value that can be printed on the serial console.
 pub trait Say {
-    /// Prints the value. The emulated UART accepts every byte immediately, so there is no need to wait for its FIFO.
+    /// Prints the value on the serial console, without waiting for the UART's FIFO: the emulated UART accepts every
+    /// byte immediately.
     fn say(self);
 }
 

@@ -20,21 +20,21 @@ const DIVIDE: u64 = 0x3e0;
 const ENABLED: u32 = 1 << 8;
 /// Periodic mode: the timer reloads when it expires.
 const PERIODIC: u32 = 1 << 17;
-/// Divider value that makes the timer count at bus frequency.
+/// Value of the APIC timer's divide register that makes the timer count at the bus frequency.
 const BY_ONE: u32 = 0b1011;
 /// Interrupt mask ports of the two legacy PICs.
 const PIC_MASKS: [u16; 2] = [0x21, 0xa1];
 /// Interrupt vectors of the APIC timer and of spurious interrupts.
 const TIMER_VECTOR: usize = 0x20;
 const SPURIOUS_VECTOR: usize = 0x2f;
-/// TSC ticks spent calibrating the timer, and the most TSC ticks to wait for its first interrupt.
+/// Duration of the APIC timer's calibration, and timeout for its first interrupt, both in TSC ticks.
 const SAMPLE_TICKS: u64 = 500_000;
 const TRIAL_TICKS_MAX: u64 = 500_000_000;
 /// The timer rate is measured in counts per `1 << SPEED_SHIFT` TSC ticks.
 const SPEED_SHIFT: u32 = 20;
-/// Sleep between two polls of a device, in timer counts.
+/// Time to sleep between two polls of a device, in APIC timer counts.
 const MOMENT: u32 = 50_000;
-/// Waits shorter than this many timer counts spin instead of halting.
+/// Minimum wait, in timer counts, for which the CPU halts; shorter waits spin.
 const COUNTS_MIN: u64 = 20_000;
 
 /// An interrupt gate for long mode.

@@ -14,7 +14,7 @@ const MAP_ENTRY_BYTES: u64 = 24;
 const RAM: u32 = 1;
 /// Upper bound of low memory; the addresses above it belong to devices.
 const LOW_END: u64 = 3 << 30;
-/// Start of high memory, above the device hole, and the end of its mapped part.
+/// Start of guest RAM above the device hole, and the address up to which the guest maps that RAM.
 const HIGH_START: u64 = 4 << 30;
 const HIGH_END: u64 = 16 << 30;
 const CMDLINE_BYTES_MAX: usize = 2048;
@@ -37,7 +37,7 @@ pub fn cmdline(start_info: u64) -> &'static [u8] {
     }
     // SAFETY: the loader NUL-terminates the command line within its maximum length.
     let len = (0..CMDLINE_BYTES_MAX).take_while(|&at| unsafe { *text.add(at) } != 0).count();
-    // SAFETY: these bytes were just read and are never modified.
+    // SAFETY: the `len` bytes of the command line were just read successfully, and nothing modifies them.
     unsafe { slice::from_raw_parts(text, len) }
 }
 

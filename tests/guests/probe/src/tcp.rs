@@ -1,8 +1,8 @@
 //! Minimal TCP echo server for a single connection (a subset of RFC 9293). It accepts only in-order data, keeps one
 //! segment in flight, and retransmits that segment every few iterations until it is acknowledged.
 
-/// Maximum bytes in flight, which is also the receive window: new data is accepted only after the previous echo is
-/// acknowledged.
+/// Maximum number of unacknowledged bytes in flight, which is also the TCP receive window. The server accepts new data
+/// only after the peer has acknowledged the previous echo.
 pub const PIECE: usize = 1024;
 
 const FIN: u8 = 1;
@@ -10,7 +10,7 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// A TCP segment without ports and checksum.
+/// The header fields and payload of a TCP segment. The ports and the checksum are not stored here.
 pub struct Segment<'a> {
     pub sequence: u32,
     pub acknowledged: u32,
@@ -19,7 +19,7 @@ pub struct Segment<'a> {
     pub data: &'a [u8],
 }
 
-/// State of the single TCP connection, which may be closed.
+/// State of the guest's TCP echo server, which has at most one connection.
 pub struct Tcp {
     is_open: bool,
     /// Whether the peer has acknowledged the server's SYN.
@@ -52,7 +52,7 @@ impl Tcp {
         if self.len == 0 { PIECE as u16 } else { 0 }
     }
 
-    /// Returns the segment to transmit or retransmit, or `None` if nothing is outstanding.
+    /// Returns the TCP segment to transmit or retransmit, or `None` if the peer has acknowledged everything.
     pub fn pending(&self) -> Option<Segment<'_>> {
         if !self.is_open || self.is_known && self.len == 0 {
             return None;
@@ -129,7 +129,7 @@ impl Tcp {
         (self.is_open && len_before > 0 && self.len == 0).then(|| self.segment(ACK, &[]))
     }
 
-    /// Returns the number of unacknowledged bytes.
+    /// Returns the number of echoed bytes that the TCP peer has not acknowledged yet.
     pub fn waiting(&self) -> usize {
         self.len
     }

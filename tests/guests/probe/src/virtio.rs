@@ -59,7 +59,7 @@ pub enum Kind {
     Flush,
 }
 
-/// The opened block device. Its only instance owns the static rings and buffer.
+/// The guest's virtio block device. There is only one instance, which owns the static rings and data buffer.
 pub struct Device {
     registers: Registers,
     blocks: u64,

@@ -47,7 +47,7 @@ const STEP: Duration = Duration::from_millis(1);
 /// Range of message latencies in milliseconds. The network is slow so that many events overlap with a migration.
 const MESSAGE_MS: (u64, u64) = (1, 40);
 
-/// Choices for the delay until the source or target detects a lost connection.
+/// Possible delays until a migration's source or target detects a lost connection.
 const NOTICED_AFTER: [Duration; 3] = [STEP, STEP, Duration::from_secs(5)];
 
 /// Timeout for draining the guest's disks, after which the migration attempt fails.
@@ -146,7 +146,7 @@ impl World {
         link.notice = Some(self.agenda.plan(self.now + second, (id, Event::AtTarget(target))));
     }
 
-    /// Schedules the completion of a local action on the source or target.
+    /// Schedules `event`, the result of work that a migration's source or target does locally, one time step from now.
     fn schedule_local(&mut self, id: MigrationId, event: Event) {
         self.agenda.plan(self.now + STEP, (id, event));
     }
@@ -170,7 +170,7 @@ impl World {
             Event::AtSource(SourceEvent::Connected(_)) if !is_up => {}
             Event::AtSource(event) => self.tell_source(id, event),
             Event::AtTarget(event) => self.tell_target(id, event),
-            // Messages in flight on a broken connection are lost.
+            // Drop messages that were in flight when the connection broke.
             _ if !is_up => {}
             Event::Push => self.push(id),
             Event::ToTarget(bytes) => {
@@ -266,8 +266,8 @@ impl World {
                 self.taken_back += 1;
                 return;
             }
-            // The simulation ignores these commands: its guest dirties few pages, rounds take no time, and migrations
-            // are never cancelled.
+            // Ignore throttling and cancellation commands: simulated guests dirty few pages, rounds take no time, and
+            // migrations are never cancelled.
             SourceCommand::Throttle(_)
             | SourceCommand::CancelWork
             | SourceCommand::AnswerCommitProposed(_)

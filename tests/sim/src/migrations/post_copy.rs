@@ -25,14 +25,15 @@ impl World {
         self.completed
     }
 
-    /// Returns a VM that is stalled on missing post-copy pages. Called after all hosts have had time to come back up.
+    /// Returns a VM that is stalled on missing post-copy pages, if any. Call only after all hosts have had time to
+    /// restart.
     pub(crate) fn starved_vm(&self) -> Option<VmId> {
         let mut machines = self.machines.iter();
         machines.find_map(|((vm, _), machine)| machine.is_starved().then_some(*vm))
     }
 
-    /// Injects a planned `Victim::Departure` fault: the source host dies, and the target notices before the guest
-    /// resumes.
+    /// Injects the `Victim::Departure` fault, if it is planned: the migration's source host dies, and the target
+    /// notices the lost connection before it resumes the guest.
     pub(super) fn inject_departure_fault(&mut self, id: MigrationId) {
         if self.planned_fault.is_none_or(|(_, victim)| victim != Victim::Departure) {
             return;

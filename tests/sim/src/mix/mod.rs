@@ -19,7 +19,7 @@ use workflows::{
     Workflow, template,
 };
 
-/// Maximum number of steps for which a stopped host stays down, as for an upgrade or repair.
+/// Maximum number of simulation steps for which a stopped host stays down, which models an upgrade or a repair.
 const ABSENCE_MAX: u64 = 8;
 
 /// Maximum number of messages between the start of a daemon and its injected crash; about the length of a resync of a
@@ -35,12 +35,12 @@ const POST_COPY_MESSAGES: u64 = 35;
 /// Number of Raft entries within which most simulated operations complete.
 const OPERATION_ENTRIES: u64 = 6;
 
-/// Choices for how many times one step overwrites a whole volume. Writes are far more frequent than any other volume
-/// operation.
+/// Possible numbers of times that one simulation step overwrites a whole volume. They make writes far more frequent
+/// than any other volume operation.
 const FILLS: [usize; 5] = [1, 1, 2, 4, 8];
 
-/// Choices for the probability, in percent per step, that an idle operator starts a workflow. Each history picks one
-/// value.
+/// Candidate probabilities, in percent per step, that an idle operator starts a workflow. Each simulation run picks
+/// one.
 const START_WORKFLOW_PERCENT: [u64; 4] = [10, 40, 80, 80];
 
 /// Choices for the probability, in percent, that the next step continues the current workflow.
@@ -49,20 +49,20 @@ const CONTINUE_WORKFLOW_PERCENT: [u64; 3] = [50, 75, 95];
 /// Choices for the probability, in percent, of injecting a fault into a workflow.
 const FAULT_PERCENT: [u64; 4] = [0, 0, 50, 90];
 
-/// Factors from which a simulation run picks to scale the weight of each step kind and workflow.
+/// Each simulation run multiplies the weight of every step kind and workflow by one of these factors, picked at random.
 const WEIGHT_FACTORS: [u64; 4] = [0, 1, 1, 4];
 
-/// Choices for the percentage of host faults that hit the same host.
+/// Each simulation run picks one of these as the percentage of host faults that all hit one particular host.
 const SAME_HOST_PERCENT: [u64; 3] = [0, 60, 95];
 
-/// Percentage of histories in which the first volume is a template and the workload uses its clones.
+/// Percentage of simulation runs in which the first volume is a template and the workload uses its clones.
 const TEMPLATE_PERCENT: u64 = 50;
 
 /// Percentage of generated workflows that operate on the run's main volume.
 const USUAL_VOLUME_PERCENT: u64 = 70;
 
-/// Selector of the oldest volume. Odd selectors count up from the oldest volume, so they keep referring to the same
-/// volume.
+/// Value of a step's `volume` field that picks the oldest volume. Odd values count from the oldest volume, so they keep
+/// referring to the same one as volumes are added.
 const OLDEST: usize = 1;
 
 /// Generator of a random step of one kind.
@@ -93,7 +93,7 @@ static VOLUMES: [(u64, StepGenerator); 14] = [
     (1, |random| Step::Discard { volume: any(random) }),
 ];
 
-/// Host events with their weights.
+/// Generators of the simulation steps that affect hosts, such as stops and kills, each with its random weight.
 static HOST_STEPS: [(u64, StepGenerator); 7] = [
     (7, |random| Step::Stop { host: random.below(HOSTS), steps: 1 + random.below(ABSENCE_MAX) }),
     (4, |random| Step::Start { host: random.below(HOSTS) }),
@@ -149,7 +149,7 @@ static MAINTENANCE: [(u64, StepGenerator); 3] = [
     (2, |_| Step::CreateDefault),
 ];
 
-/// Steps in which an operator physically removes, swaps or copies disks.
+/// Generators of the simulation steps in which an operator unplugs, swaps or copies disks, each with its random weight.
 static DRIVES: [(u64, StepGenerator); 4] = [
     (2, |random| Step::Unplug { disk: any(random) }),
     (2, |random| Step::Replug { disk: any(random) }),
@@ -179,7 +179,8 @@ static SOMETIMES: [(Kinds, &[Workflow]); 8] = [
     (&RECOVERIES, &RECOVERY_WORKFLOWS),
 ];
 
-/// Returns a random selector, which is later mapped to one of the existing objects.
+/// Returns a random index with which a simulation step picks an object. It is mapped to an existing object when the
+/// step runs.
 fn any(random: &mut Random) -> usize {
     random.below(60) as usize
 }
@@ -220,7 +221,7 @@ fn any_of(kinds: &[(u64, StepGenerator)], random: &mut Random) -> Step {
     one_of(kinds, random).map_or(Step::Wait { long: false }, |any| any(random))
 }
 
-/// Returns a random step of any kind, using the default weights.
+/// Returns a random simulation step of any kind, using the default weights.
 pub fn any_step(random: &mut Random) -> Step {
     let sometimes = SOMETIMES.iter().flat_map(|(kinds, _)| *kinds);
     let all: Vec<(u64, StepGenerator)> =
@@ -228,7 +229,7 @@ pub fn any_step(random: &mut Random) -> Step {
     any_of(&all, random)
 }
 
-/// Retargets a step that injects a host fault at `host`; returns other steps unchanged.
+/// If `step` injects a host fault, returns it with `host` as its victim. Returns any other step unchanged.
 fn at_host(step: Step, host: u64) -> Step {
     match step {
         Step::Stop { steps, .. } => Step::Stop { host, steps },
@@ -239,7 +240,7 @@ fn at_host(step: Step, host: u64) -> Step {
     }
 }
 
-/// The step kinds and workflows of one history, with their weights.
+/// The weighted kinds of steps and workflows from which one simulation run is generated.
 struct StepMix {
     kinds: Vec<(u64, StepGenerator)>,
     workflows: Vec<(u64, Workflow)>,
@@ -255,7 +256,7 @@ impl StepMix {
         let mishaps: Vec<Kinds> = groups.chain([&HOST_STEPS[..]]).collect();
         let kinds = VOLUMES[1..].iter().chain(mishaps.iter().copied().flatten());
         let kinds = kinds.map(|(often, any)| (often * random.pick(&WEIGHT_FACTORS), *any));
-        // Always include the first step kind, writes, so that every simulation run writes data.
+        // Always include the write step (`VOLUMES[0]`) with its full weight, so that every simulation run writes data.
         let kinds = [VOLUMES[0]].into_iter().chain(kinds).collect();
         let habits = WORKFLOWS.iter().chain(present.iter().flat_map(|(_, habits)| *habits));
         let habits = habits.map(|habit| (*random.pick(&WEIGHT_FACTORS), *habit)).collect();

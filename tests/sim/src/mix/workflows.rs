@@ -1,4 +1,4 @@
-//! Recurring operator workflows that take several steps.
+//! Generators of common multi-step operator workflows for the simulation.
 
 use super::{any, backup_soon, bad_block, create, fill, recover};
 use crate::parts::{BLOCKS, Source};
@@ -21,7 +21,7 @@ pub type Workflow = fn(&mut Random, usize) -> Vec<Step>;
 pub static WORKFLOWS: [Workflow; 6] = [
     // Create a volume and fill it with data.
     |random, _| vec![create(random), fill(random, |_| LAST_USED)],
-    // Try some changes with a snapshot before each, then revert and delete a snapshot.
+    // Write to a volume a few times with a snapshot before each write, then revert to one snapshot and delete it.
     |random, volume| {
         let snapshot = any(random);
         let mut steps = Vec::new();
@@ -61,7 +61,7 @@ pub static WORKFLOWS: [Workflow; 6] = [
 ];
 
 pub static DISK_WORKFLOWS: [Workflow; 1] = [
-    // Add a new disk, then remove an old one.
+    // Add a new disk to a host, do some work, then remove a random disk.
     |random, volume| {
         let (add, remove) =
             (Step::AddDisk { host: random.below(HOSTS) }, Step::RemoveDisk { disk: any(random) });
@@ -75,7 +75,7 @@ pub static DRIVE_WORKFLOWS: [Workflow; 2] = [
         let disk = any(random);
         around_work(random, volume, Step::Unplug { disk }, &[Step::Replug { disk }])
     },
-    // Copy a disk, do some work, then restore the outdated copy.
+    // Make a copy of a host disk, run a workload on the volume, then replace the disk with its now outdated copy.
     |random, volume| {
         let copy = Step::Copy { disk: any(random) };
         around_work(random, volume, copy, &[copy])
@@ -83,7 +83,7 @@ pub static DRIVE_WORKFLOWS: [Workflow; 2] = [
 ];
 
 pub static WEAR_WORKFLOWS: [Workflow; 2] = [
-    // Corrupt a block, then add a replica to its volume.
+    // Reduce a volume to two replicas, corrupt one of its blocks, then add a third replica.
     |random, volume| {
         let (fewer, more) =
             (Step::SetReplicas { volume, replicas: 2 }, Step::SetReplicas { volume, replicas: 3 });
@@ -106,7 +106,7 @@ pub static MAINTENANCE_WORKFLOWS: [Workflow; 2] = [
         let lost = [Step::Wait { long: false }; 6];
         [&[Step::Drain { host }, away], &lost[..], &[new, Step::Restore, Step::Start { host: 0 }]].concat()
     },
-    // Keep an idle volume open during a long outage of the daemon that serves it.
+    // An idle volume stays open through a long outage of the daemon that serves it.
     |random, volume| {
         let fewer = Step::SetReplicas { volume, replicas: 2 };
         vec![fewer, fill(random, |_| volume), Step::Outlast { volume }]
@@ -114,7 +114,8 @@ pub static MAINTENANCE_WORKFLOWS: [Workflow; 2] = [
 ];
 
 pub static RECOVERY_WORKFLOWS: [Workflow; 3] = [
-    // Take a backup in the middle of an operation, use the operation's result, then recover from the backup.
+    // Back up the pool state during a volume operation, write to the volume that the operation produced or changed,
+    // then recover from the backup.
     |random, volume| {
         let snapshot = any(random);
         let operation = *random.pick(&[
@@ -137,7 +138,7 @@ pub static RECOVERY_WORKFLOWS: [Workflow; 3] = [
     },
 ];
 
-/// Returns the step `before`, then random steps on `volume`, then the steps `after`.
+/// Builds a sequence of simulation steps: `before`, then random operations on `volume`, then `after`.
 fn around_work(random: &mut Random, volume: usize, before: Step, after: &[Step]) -> Vec<Step> {
     let work = match random.percent(WORKFLOW_PERCENT) {
         true => random.pick(&WORKFLOWS)(random, volume),

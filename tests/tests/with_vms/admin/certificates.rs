@@ -25,7 +25,8 @@ fn users_are_warned_before_their_certificates_end_and_root_makes_an_admin_when_a
         let users = pool.items(&["user", "list"])?;
         users[0]["certificate_ends_ms"].as_u64().context("the end of a certificate")
     };
-    // The pool learns the expiry of the first administrator's certificate when a client presents it.
+    // The pool records when the first administrator's certificate expires only once a client has presented that
+    // certificate.
     wait_for(PATIENCE, "the pool knows the certificate", || Ok(ends_ms()? > 0))?;
     assert_eq!(pool.json(&["pool", "status"])?["warnings"], serde_json::json!([]));
     host.inject(&format!("clock {}", 350 * DAY_S))?;
@@ -39,7 +40,8 @@ fn users_are_warned_before_their_certificates_end_and_root_makes_an_admin_when_a
         "{warnings}"
     );
 
-    // A certificate renewed with the clock set far back has already expired, which locks out the only user.
+    // Renew the only user's certificate with the clock set far back. The new certificate has then already expired,
+    // which locks that user out.
     host.inject(&format!("clock {}", -400 * DAY_S))?;
     pool.json(&["user", "renew"])?;
     host.inject("clock clear")?;

@@ -60,7 +60,7 @@ fn a_command_hits_what_it_names_or_nothing() -> Result<()> {
     let twin = pool.poolctl(&["volume", "create", "DB1", "--size", "1MiB"])?.ok()?;
     ensure!(twin.stderr.contains("`db1`"), "{}", twin.stderr);
 
-    // If one of the named VMs does not exist, none is added to the cluster.
+    // Check that `cluster add` is atomic: if one of the named VMs does not exist, none is added.
     pool.json(&["vm", "create", "web", "--vcpus", "1", "--memory", "64MiB"])?;
     pool.json(&["cluster", "create", "fast"])?;
     pool.poolctl(&["cluster", "add", "fast", "--vm", "web,mail"])?.expect_code(3)?;

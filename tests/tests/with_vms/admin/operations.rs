@@ -45,7 +45,7 @@ fn a_drained_host_is_empty_and_gets_its_vms_back_without_a_reboot() -> Result<()
             })?;
         }
     }
-    // The resulting migration tasks appear in the logs of both source and target.
+    // Each migration caused by the drain and the restore must appear in the logs of both its source and its target.
     let tasks = pool.items(&["task", "list"])?;
     let moves = tasks.iter().filter(|task| task["operation"] == "vm.migrate");
     let moves: Vec<&str> = moves.filter_map(|task| task["id"].as_str()).collect();
@@ -81,7 +81,7 @@ fn a_paused_vm_moves_and_stays_paused() -> Result<()> {
     assert_eq!((pool.vm_host("web")?.as_str(), &pool.vm("web")?["state"]), ("h2", &"paused".into()));
     let process = pool.vm_process("web")?;
     let used = process.vcpu_time()?;
-    // Wait long enough after the migration that the VM would have resumed if it wrongly did so by itself.
+    // Wait three seconds on the target, so that a VM that was wrongly resumed would show vCPU time.
     let rested = std::time::Instant::now() + Duration::from_secs(3);
     wait_for(PATIENCE, "three seconds at the target", || Ok(std::time::Instant::now() > rested))?;
     assert!(process.vcpu_time()? - used < Duration::from_millis(5), "it runs although it is paused");
@@ -165,7 +165,7 @@ fn groups_keep_vms_apart_and_plans_say_what_would_happen() -> Result<()> {
     assert_eq!((moves.len(), &moves[0]["reason"]), (1, &"group spread".into()), "{moves:?}");
     pool.json(&["balance", "run"])?;
     assert_ne!(pool.vm_host("one")?, pool.vm_host("two")?);
-    // Neither VM can fail over, because anti-affinity excludes the only other host.
+    // Check that the HA plan reports an unplaceable VM: anti-affinity excludes the only other host.
     let plan = pool.poolctl(&["ha", "plan", "--fail", "1", "-o", "json"])?.expect_code(4)?.json()?;
     assert_eq!(plan["unplaced"].as_array().map(Vec::len), Some(1), "{plan}");
     let why = pool.json(&["vm", "explain", "one"])?;
@@ -205,7 +205,8 @@ fn what_is_typed_reaches_the_guest_also_after_it_has_moved() -> Result<()> {
 fn whoever_follows_a_console_misses_nothing_of_a_vm_that_moves() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
-    // The guest prints many times per second, so it also prints while the console reader reconnects.
+    // Start a guest that prints many times per second, so that some output falls into the time in which the console
+    // reader reconnects.
     pool.start_probe("web", "64MiB", "wss=64K rate=2M disk=1", Some("h1"))?;
     let follower = Follower::open(&pool, "web")?;
     for to in ["h2", "h3", "h1", "h2"] {

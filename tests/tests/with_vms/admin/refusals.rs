@@ -12,7 +12,7 @@ use tests::{Pool, VmSpec, in_turn, pool::Timing};
 /// JSON fields of a volume that change with the guest's I/O.
 const MEASURED: [&str; 3] = ["io", "used_bytes", "physical_bytes"];
 
-/// Removes the revision and the I/O-dependent fields from an object's JSON.
+/// Removes from an object's JSON the fields that change without any command: the pool revision and the I/O statistics.
 fn without_measured(mut item: Value) -> Value {
     if let Some(fields) = item.as_object_mut() {
         fields.remove("revision");
@@ -41,7 +41,7 @@ fn impossible_requests_have_exit_codes_and_change_nothing() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).vm_memory_bytes(256 << 20).start()?;
     pool.start_probe("small", "64MiB", PROBE_LIGHT, Some("h1"))?;
-    // This VM uses up the second host's memory, so that no other VM fits there.
+    // Use up the second host's memory with a large VM, so that no other VM fits there.
     pool.create_vm(&VmSpec {
         name: "big",
         memory: "224MiB",
@@ -105,7 +105,7 @@ fn garbage_on_the_ports_disturbs_nothing() -> Result<()> {
         for host in pool.hosts() {
             let mut bytes = noise.bytes(1 + round * 37);
             if round % 3 == 0 {
-                // Start the garbage like a TLS record or a QUIC Initial packet.
+                // Prefix some of the random payloads with the header of a TLS record or of a QUIC Initial packet.
                 bytes.splice(0..0, [0x16, 3, 1, 0x40, 0]);
             } else if round % 3 == 1 {
                 bytes.splice(0..0, [0xC3, 0, 0, 0, 1, 8]);

@@ -1,4 +1,4 @@
-//! Tests that the pool accurately reports in-memory disks, hosts that are off on purpose, and VMs without automatic
+//! Tests of status reporting for RAM-backed disks, hosts that are switched off on purpose, and VMs without automatic
 //! restart.
 
 use anyhow::Result;
@@ -28,7 +28,7 @@ fn a_device_is_refused_as_a_disk_and_memory_is_accepted_only_on_request() -> Res
 
     let added = pool.poolctl(&[&add[..], &["--allow-volatile"]].concat())?.ok()?;
     assert!(added.stderr.contains("loses its data at a reboot"), "{}", added.stderr);
-    // An accepted volatile disk is reopened after a restart without `--allow-volatile`.
+    // Once accepted, a volatile disk must be reopened after a daemon restart without needing `--allow-volatile` again.
     pool.host(0).restart_daemon()?;
     let name = format!("h1:{}", add[3]);
     wait_for(PATIENCE, "the disk is open and marked", || {

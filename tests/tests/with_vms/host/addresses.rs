@@ -23,7 +23,7 @@ fn wait_at(pool: &Pool, host: &str, address: SocketAddr) -> Result<()> {
 #[test]
 fn one_host_moves_and_then_all_of_them_and_no_data_is_lost() -> Result<()> {
     let _turn = in_turn();
-    // The spare hosts never join; they only provide unused addresses.
+    // Prepare four spare hosts that never join the pool; the test only needs their unused addresses.
     let pool = Pool::builder().spares(4).timing(Timing::Fast).start()?;
     pool.create_volume("data", "16MiB", 3)?;
     let free: Vec<SocketAddr> = pool.spares().iter().map(Host::address).collect();
@@ -63,7 +63,7 @@ fn one_host_moves_and_then_all_of_them_and_no_data_is_lost() -> Result<()> {
     pool.wait_in_sync("data", 3, SOON)?;
     pool.wait_in_sync("meanwhile", 2, SOON)?;
     pool.create_volume("afterwards", "16MiB", 3)?;
-    // The local `moved` file is deleted once the pool state holds the new addresses.
+    // The `moved` file, in which a host notes the changed addresses, is deleted once the pool state records them.
     wait_for(SOON, "the note is gone", || Ok(!pool.host(0).data_dir().join("moved").exists()))
 }
 

@@ -10,7 +10,7 @@ use tests::{Pool, VmSpec, alone, pool::Timing};
 /// timing would leave less than a second of margin on a busy machine.
 const STARVED: Duration = Duration::from_secs(10);
 
-/// Timeout that covers two elections and the new leader's full grace period several times over.
+/// Test timeout, several times longer than two Raft elections plus the new leader's grace period.
 const SOON: Duration = Duration::from_secs(120);
 
 /// Sleeps for `time`. Tests normally wait for a condition, but here elapsed time is the condition.
@@ -32,8 +32,8 @@ fn a_host_without_a_processor_for_ten_seconds_is_not_taken_for_dead_and_its_vms_
         Ok((pool.vm_process(vm)?, pool.vm(vm)?["epoch"].clone(), pool.vm_host(vm)?))
     };
     let before = (placed("web")?, placed("other")?);
-    // Deny CPU time to a follower, then to the leader. The new leader must not declare hosts down because it has not
-    // heard from them.
+    // Starve a follower of CPU time, then the leader. A newly elected leader must not declare hosts down merely because
+    // it has had no contact with them yet.
     for host in [starved, leader] {
         // Stop the daemon together with its VM process, as if another workload took all CPUs.
         host.stop_all()?;
@@ -62,7 +62,7 @@ fn nobody_was_lost(pool: &Pool) -> Result<()> {
 #[test]
 fn nothing_is_recovered_when_most_hosts_vanish_until_an_operator_says_so() -> Result<()> {
     let _turn = alone();
-    // With seven hosts, a quorum of the five voters remains after four hosts have failed.
+    // Use seven hosts, of which five vote, so that four hosts can fail without the pool losing its quorum.
     let pool = Pool::builder().hosts(7).timing(Timing::Fast).start()?;
     let voters = wait_until(SOON, "five hosts vote", || {
         let voters = pool.json(&["pool", "status"])?["voters"].clone();
@@ -75,7 +75,7 @@ fn nothing_is_recovered_when_most_hosts_vanish_until_an_operator_says_so() -> Re
     let victims: Vec<_> = learners.into_iter().chain(followers.into_iter().take(2)).collect();
     assert_eq!(victims.len(), 4);
     pool.import_probe()?;
-    // The VM has no disk, so only the recovery hold can prevent its restart.
+    // Create the VM without a disk, so that nothing but the recovery hold can prevent its restart.
     let spec = VmSpec { name: "web", memory: "64MiB", disks: &[], cmdline: "wss=4M", ha: "restart" };
     pool.create_vm(&spec)?;
     pool.start_vm("web", Some(victims[0].name()))?;

@@ -76,7 +76,8 @@ fn a_disk_breaks_alone_and_is_replaced() -> Result<()> {
     let (ssd, point) = disk(&pool, "ssd")?;
     ssd.mount_at(&point)?;
     let name = add(&pool, "h1", &point)?;
-    // The new disk gets the replica, because it has more free space or fewer replicas than the first disk.
+    // Create a volume. Its replica on h1 must go to the new disk, which has more free space or fewer replicas than h1's
+    // first disk.
     pool.create_volume("data", "64MiB", 3)?;
     assert_eq!((replicas(&pool, &name)?, replicas(&pool, "h1")?), (1, 1));
     let uri = pool.serve_nbd("data", "h2")?;
@@ -103,7 +104,8 @@ fn a_disk_breaks_alone_and_is_replaced() -> Result<()> {
     wait_up(&pool, &name)?;
     pool.wait_in_sync("data", 3, PATIENCE)?;
     check_hosts(&pool, "data")?;
-    // Check the new disk with a new volume: the failed disk's replica may have been rebuilt on the host's other disk.
+    // Create a new volume to check that the new disk receives replicas. The old volume can't show this, since its
+    // replica may have been rebuilt on the host's other disk.
     pool.create_volume("later", "16MiB", 3)?;
     ensure!(replicas(&pool, &name)? >= 1, "nothing comes to the new disk");
     qemu_io(&uri, &["read -P 0x5a 0 16M", "read -P 0x5b 16M 16M"]).map(drop)
@@ -132,7 +134,8 @@ fn a_disk_that_is_not_mounted_or_another_one_is_named_and_never_served() -> Resu
     let exported = pool.dir().join("data.out");
     let export = || pool.poolctl(&["volume", "export", "data", &exported.to_string_lossy()]);
 
-    // Swap the disk while it is in use. The store's remaining writes must not reach the other disk.
+    // Mount another disk in place of the one in use. The store's remaining writes must not reach the newly mounted
+    // disk.
     let (other, _) = disk(&pool, "other")?;
     let checkpoints = other.content().join("checkpoints");
     fs::create_dir(&checkpoints)?;

@@ -93,8 +93,8 @@ fn stuck_kernel() -> Result<String> {
     Ok(tests::build_probe()?.to_str().context("the path of the probe guest is text")?.to_owned())
 }
 
-/// Checks the findings expected for this machine's KVM, whose speed the test can't control. Returns the checks that
-/// fail because of it.
+/// Checks that a `host check` report matches this machine's KVM, which may be too slow to run Linux. Returns the names
+/// of the checks that are expected to fail for that reason.
 fn expect_kvm(report: &Report) -> Result<&'static [&'static str]> {
     // Without `kvm_intel` or `kvm_amd`, KVM lacks hardware virtualization and the check must report it as too slow.
     if !["kvm_intel", "kvm_amd"].iter().any(|module| Path::new("/sys/module").join(module).exists()) {
@@ -196,8 +196,8 @@ fn a_join_needs_large_frames_in_both_directions_but_no_equal_mtu() -> Result<()>
     ensure!(refused.contains("from this host to 10.99.0.1:7443 of host h1 loses packets"), "{refused}");
     nft(&h1, "delete table ip mtu")?;
 
-    // Drop only large TCP packets, which the UDP probes can't detect. A pool of an older release sends no such probes
-    // either.
+    // Now drop large TCP packets only. The UDP probes miss this fault, and older releases send no probes, so the join
+    // must detect it by other means.
     nft(&h2, &LOSE_LARGE_FRAMES.replace("meta length", "meta l4proto tcp meta length"))?;
     let refused = pool.join(1, &token)?.expect_code(4)?.stderr;
     ensure!(refused.contains("answers small messages but no large one"), "{refused}");
@@ -240,8 +240,8 @@ fn hosts_that_take_no_vm_are_skipped_and_checks_run_side_by_side() -> Result<()>
         report.has(("migration", "h3 to h1"), "passed", "")?;
     }
 
-    // The daemons verify only a sample of memory by default, but all memory of a host check's VM. A hard link preserves
-    // the VM process's log.
+    // The VM that `host check` migrates must have all its memory verified, although the default is only a sample. A
+    // hard link keeps that VM's log readable after the VM is deleted.
     let mut check = Running(pool.poolctl_command(&["host", "check", "h1"]).stdout(Stdio::null()).spawn()?);
     let kept = pool.dir().join("vm.log");
     wait_for(PATIENCE, "the VM starts", || {
@@ -279,8 +279,8 @@ fn nothing_is_left_after_a_killed_client_daemon_or_host() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     let kernel = stuck_kernel()?;
-    // This configuration names only h1, so h1 coordinates the check. In a fresh directory the client has no cached
-    // addresses of other hosts.
+    // Use a client configuration that names only h1, so that h1 coordinates the host check. Put it in a fresh
+    // directory, so that the client has no cached addresses of other hosts.
     let begin = |checked: usize| -> Result<Running> {
         let arguments = ["host", "check", pool.host(checked).name(), "--kernel", &kernel, "--within", "1h"];
         let config = tempfile::tempdir_in(pool.dir())?.keep().join("admin.toml");

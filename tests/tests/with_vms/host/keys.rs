@@ -43,14 +43,14 @@ fn a_host_comes_with_another_key_and_the_old_one_is_void() -> Result<()> {
     })?;
     assert_eq!(pool.vm_process("web")?, process);
     assert_eq!(pool.json(&["host", "show", &name])?["state"], "up");
-    // The new key works after a restart, and the token can't be used for another key.
+    // The host's new key still works after a daemon restart, and the rekey token can't be used a second time.
     host.restart_daemon()?;
     pool.wait_beats("web", 3, SOON)?;
     rekey(&pool, index, &token)?.expect_code(7)?;
     let audit = pool.items(&["event", "audit"])?;
     assert!(audit.iter().any(|record| record["action"] == "host.rekey"), "{audit:?}");
 
-    // A host that has lost its key entirely gets back in with a new token.
+    // A host that has lost its private key and certificate rejoins the pool with a new rekey token.
     host.kill9_daemon()?;
     for file in ["key.pem", "cert.pem"] {
         fs::remove_file(identity.join(file))?;

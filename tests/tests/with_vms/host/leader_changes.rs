@@ -83,8 +83,8 @@ fn tasks_and_watches_outlive_leaders_and_a_dead_host_is_vouched_for() -> Result<
     pool.json(&elsewhere)?;
     pool.wait_probe("pet", SOON, "boots elsewhere", |now| now.beat > 2)?;
 
-    // The watcher that ran through the failures must see the same events as a new watcher: in order, without duplicates
-    // or gaps.
+    // Check that the event watcher that ran through the failures saw the same events as a newly started one: in order,
+    // without duplicates or gaps.
     let late = Watch::start(&pool, "late.json", from)?;
     let end = pool.json(&["host", "label", first.name(), "end=yes"])?;
     assert!(end["name"] == first.name(), "{end}");
@@ -127,7 +127,7 @@ fn a_pool_is_recovered_from_a_backup_at_one_host_and_the_old_side_is_fenced() ->
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h3"))?;
     let last = pool.wait_probe("web", SOON, "writes", |now| now.acked >= 20)?;
-    // A diskless VM has no volume epoch to fence it, so only its host prevents it from running twice.
+    // Add a diskless VM. No volume epoch can fence it, so only its host can prevent it from running twice.
     let (memory, cmdline) = ("64MiB", "wss=1M rate=16M");
     pool.create_vm(&VmSpec { name: "bare", memory, disks: &[], cmdline, ha: "restart" })?;
     pool.start_vm("bare", Some("h3"))?;
@@ -145,8 +145,8 @@ fn a_pool_is_recovered_from_a_backup_at_one_host_and_the_old_side_is_fenced() ->
     assert!(careless.stderr.contains("--the-majority-is-gone"), "{}", careless.stderr);
     pool.poold_at(0, &["recover", "--data", &data, "--the-majority-is-gone", "--from", &backup])?.ok()?;
     survivor.start_daemon()?;
-    // The VM's host is gone, but the survivor has all acknowledged writes. This first command may arrive before the
-    // survivor has reported its replica inventory.
+    // Start the VM on the surviving host, which has all acknowledged writes. The start must succeed even if it arrives
+    // before that host has reported its replica inventory.
     pool.start_vm("web", None)?;
     assert_eq!(pool.json(&["pool", "status"])?["hosts"], 1);
     let booted =

@@ -12,7 +12,7 @@ use tests::vms::PROBE_LIGHT;
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Host, Injection, Pool, Running, alone, pool::Timing};
 
-/// Number of clients that stall at the same time.
+/// Number of volume export clients that the test stalls concurrently.
 const CLIENTS: usize = 5;
 
 /// Volume size that exceeds all buffers between a client and the host that reads the volume.
@@ -21,7 +21,7 @@ const VOLUME_BYTES: usize = 96 << 20;
 /// The reason why an export client stops receiving data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stall {
-    /// Nothing reads the client's output, but the client still runs and answers keepalives.
+    /// The export client's output is not read, but the client still runs and answers keepalives.
     Unread,
     /// The export client is suspended with SIGSTOP.
     Stopped,
@@ -52,8 +52,8 @@ fn term(pool: &Pool) -> Result<Vec<Option<u64>>> {
     pool.hosts().iter().map(|host| host.metric("pool_raft_term")).collect()
 }
 
-/// Stalls exports that go through a follower, of a volume owned by the leader. All control traffic from the leader to
-/// that follower then competes with the stalled data.
+/// Stalls exports of a volume that is open on the Raft leader and is read through a follower. All control traffic from
+/// the leader to that follower then competes with the stalled data.
 fn exports_stand_still(still: Stall, time: Duration) -> Result<()> {
     let _turn = alone();
     // Use default timing: with fast timing, a half-second stall of a busy machine causes an election regardless of the
@@ -89,8 +89,8 @@ fn exports_stand_still(still: Stall, time: Duration) -> Result<()> {
     }
     let end = Instant::now() + time;
     wait_for(time + PATIENCE, "time passes", || {
-        // A missed status reply is harmless, because a fenced process keeps reporting that state until its host has a
-        // lease again.
+        // Ignore a failed status query: a VM process that lost its lease keeps reporting so until the lease is renewed,
+        // so a later query sees it.
         if let Ok(status) = machine.status() {
             assert_eq!(status.state, "running", "the host of the VM has lost its lease");
         }
@@ -103,7 +103,8 @@ fn exports_stand_still(still: Stall, time: Duration) -> Result<()> {
 
 #[test]
 fn clients_that_do_not_read_their_exports_cost_no_lease_and_no_election() -> Result<()> {
-    // Stall the exports for longer than a lease period.
+    // Leave the export streams unread for longer than a lease period, so that a blocked renewal would cost the host its
+    // lease.
     exports_stand_still(Stall::Unread, Duration::from_secs(15))
 }
 
@@ -127,11 +128,11 @@ fn disks_that_take_a_second_for_a_sync_cost_no_lease_and_no_election() -> Result
     let mut machine = pool.vm_process("web")?.machine()?;
     let before = term(&pool)?;
     pool.hosts().iter().try_for_each(|host| host.inject("disk sync-delay 1000"))?;
-    // Keep committing changes for longer than a lease period.
+    // Keep changing the pool state for longer than a lease period, and check that the VM keeps running meanwhile.
     let (begun, mut changes) = (Instant::now(), 0);
     while begun.elapsed() < Duration::from_secs(15) || (changes < 2 && begun.elapsed() < PATIENCE) {
         let changed = pool.poolctl(&["host", "label", "h1", &format!("seen={changes}")])?;
-        // A label change waits for a local and a remote disk sync, so `poolctl` may time out (exit code 6).
+        // Tolerate a `poolctl` timeout (exit code 6): each label change waits for a slow disk sync on two hosts.
         if changed.code != 6 {
             changed.ok()?;
             changes += 1;

@@ -24,7 +24,7 @@ fn a_host_is_removed_without_ever_having_fewer_copies() -> Result<()> {
     pool.json(&["volume", "create", "data", "--size", "128MiB"])?;
     let served = in_sync(&pool, "data")?[0].clone();
     let uri = pool.serve_nbd("data", &served)?;
-    // Write enough data that the progress of the copy can be observed.
+    // Write enough data that the test can observe the replica being rebuilt on another host.
     qemu_io(&uri, &["write -P 0x5a 0 128M", "flush"])?;
     // A host can't be removed while it serves a volume over NBD.
     let refused = pool.poolctl(&["host", "remove", &served])?.expect_code(4)?;

@@ -93,7 +93,7 @@ fn a_pool_is_recovered_on_a_new_machine_and_once_more_with_a_mistake_in_between(
     let why = pool.poolctl(&["volume", "health"])?.expect_code(4)?;
     ensure!(why.stdout.contains("data"), "{why:?}");
 
-    // Recover a second time on the same host, after an attempt with a mistyped host name.
+    // Recover the pool a second time on the same host. The first attempt mistypes a host name and must be refused.
     pool.host(1).kill9_host()?;
     let again = ["recover", "--data", &data, "--the-majority-is-gone"];
     let refused = pool.poold_at(1, &[&again[..], &["--survivor", "h7"]].concat())?.expect_code(4)?.stderr;
@@ -124,7 +124,7 @@ fn a_host_that_was_only_cut_off_ends_its_vms_when_the_pool_was_recovered_without
             .iter()
             .all(|image| image["hosts"].as_array().map_or(0, Vec::len) == 2))
     })?;
-    // The first host hangs for so long that the operator recovers the pool without it.
+    // Freeze h1 and its VM, and meanwhile recover the pool on h2 without h1.
     pool.host(0).stop_all()?;
     pool.host(1).kill9_daemon()?;
     let data = pool.host(1).data_dir().to_string_lossy().into_owned();

@@ -32,7 +32,7 @@ fn vms_go_where_the_program_is_that_runs_them() -> Result<()> {
     let alike = pool.poolctl(&["host", "label", "h2", "zone=A"])?.expect_code(2)?;
     assert!(alike.stderr.contains("zone `a` of host h1"), "{}", alike.stderr);
 
-    // Simulate a second host that has `poold` installed but not `poold-vm`.
+    // Restart h2's daemon from a directory that has `poold` but not `poold-vm`, so that h2 can't run VMs.
     let (binaries, folder) = (Binaries::build()?, pool.dir().join("bin"));
     fs::create_dir(&folder)?;
     fs::copy(&binaries.poold, folder.join("poold"))?;

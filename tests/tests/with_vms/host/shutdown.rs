@@ -101,7 +101,7 @@ fn a_shutdown_stops_an_ordered_group_in_reverse() -> Result<()> {
 #[test]
 fn what_ran_runs_again_with_its_machine_after_a_shutdown_and_after_a_power_cut() -> Result<()> {
     let _turn = in_turn();
-    // Each host has memory for only one of these VMs, so neither can migrate.
+    // Give each of the two hosts memory for only one VM, so that neither VM can migrate.
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).vm_memory_bytes(100 << 20).start()?;
     pool.import_probe()?;
     vm(&pool, "here", "h1", "restart")?;
@@ -145,8 +145,8 @@ fn guests_are_reached_without_the_daemon_below_a_path_that_is_too_long_for_socke
     let host = pool.host(0);
     host.kill9_daemon()?;
     let told = stop_command(&pool, host, "stopping")?;
-    // The probe guest ignores the ACPI power button. The forced power-off is reported only if the VM process was
-    // reached instead of killed.
+    // The probe guest ignores the ACPI power button, so it must be powered off by force. That is reported only if the
+    // command reached the VM process's socket rather than killing the process.
     ensure!(told.contains("the power of 1 was cut"), "{told}");
     ensure!(!told.contains("state can't be read"), "the stop order is not known: {told}");
     ensure!(host.vm_processes().is_empty(), "{told}");

@@ -59,7 +59,7 @@ fn two_hosts_with_a_witness_survive_the_loss_of_any_one() -> Result<()> {
         })?;
         pool.host(dead).start_daemon()?;
         pool.wait_host_state(pool.host(dead).name(), "up", SOON)?;
-        // Wait for the resync before killing the other host, which until then is the only one with the latest writes.
+        // Wait for the resync before the next host is killed: until it ends, only that host has the latest writes.
         pool.wait_in_sync("web-disk", 2, SOON)?;
     }
     pool.host(index).kill9_daemon()?;

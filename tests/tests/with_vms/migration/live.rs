@@ -227,7 +227,7 @@ fn a_target_that_dies_between_the_commit_and_the_first_instruction_gives_the_vm_
     assert_ne!(record["outcome"], "done", "{record}");
     target.start_daemon()?;
     pool.wait_hosts_up()?;
-    // After returning to its source, the VM can still be migrated.
+    // Check that the VM can be migrated again after the failed migration returned it to the source host.
     assert_eq!(pool.json(&["vm", "migrate", "web", "--to", target.name()])?["outcome"], "done");
     pool.wait_beats("web", 3, PATIENCE)?;
     wait_one_process(&pool)
@@ -259,7 +259,8 @@ fn a_source_that_hangs_after_the_commit_never_runs_its_copy_again() -> Result<()
     source.cont_all()?;
     wait_for(PATIENCE, "the old copy is gone", || {
         if let Ok(now) = old.vcpu_time() {
-            // Allow some CPU time for a vCPU thread to wake up and find that it must not run.
+            // The old VM process must not have run the guest. Allow a little CPU time for a vCPU thread that only wakes
+            // to check.
             ensure!(now < worked + Duration::from_millis(50), "it ran: {worked:?} → {now:?}");
         }
         Ok(!old.process.alive())
@@ -269,7 +270,7 @@ fn a_source_that_hangs_after_the_commit_never_runs_its_copy_again() -> Result<()
     assert_eq!(pool.vm_process("web")?, new, "the VM was not touched");
     let record = pool.items(&["migration", "list"])?.pop().context("the move is listed")?;
     assert_eq!(record["outcome"], "done", "{record}");
-    // After a reboot, the guest finds everything that it wrote on the target.
+    // Restart the VM, and check that its disk holds every write that was acknowledged on the migration target.
     let last = pool.wait_beats("web", 3, PATIENCE)?;
     pool.json(&["vm", "stop", "web"])?;
     pool.start_vm("web", None)?;
@@ -278,14 +279,15 @@ fn a_source_that_hangs_after_the_commit_never_runs_its_copy_again() -> Result<()
     Ok(())
 }
 
-/// Starts a post-copy migration of a VM that dirties memory faster than the link carries, so it resumes without most of
-/// its working set. Returns source and target.
+/// Starts a post-copy migration of a VM that dirties memory faster than the link can transfer it, so that the VM
+/// resumes on the target without most of its working set. Returns the source and target hosts.
 fn start_post_copy(pool: &Pool) -> Result<(&Host, &Host)> {
     let leader = pool.leader()?.name();
     let target = pool.host_besides(&[leader])?;
     let source = pool.host_besides(&[leader, target.name()])?;
     pool.import_probe()?;
-    // The working set is incompressible and is accessed in scattered order, so prefetching can't predict the next page.
+    // Give the guest an incompressible working set that it accesses in scattered order, so that prefetching can't
+    // predict the next page.
     let random = pool.dir().join("random");
     let mut bytes = File::open("/dev/urandom")?.take(8 << 20);
     io::copy(&mut bytes, &mut File::create(&random)?)?;
@@ -330,14 +332,15 @@ fn a_guest_whose_pages_come_on_demand_waits_for_its_link_and_finds_its_memory_wh
     })?;
     assert_eq!(record["outcome"], "done", "{record}");
     assert!(record["pages"]["faulted"].as_u64() > Some(0), "{record}");
-    // The guest verifies every page of its working set on each pass.
+    // Wait for two more passes of the probe guest, which verifies every page of its working set on each pass.
     let before = pool.probe("web")?;
     let after = pool.wait_probe("web", PATIENCE, "two passes", |now| now.pass >= before.pass + 2)?;
     assert!(after.errors.is_empty() && after.boots == 1, "{after:?}");
     wait_one_process(&pool)
 }
 
-/// The pages still on the source are lost, so the VM reboots. Its disk keeps all acknowledged writes.
+/// If the source dies during post-copy, the pages not yet transferred are lost, so the VM reboots. Its disk keeps all
+/// acknowledged writes.
 #[test]
 #[ignore = "the tests of `migrate` lose such sources, too: `cargo xtask test --long`"]
 fn a_guest_whose_source_dies_before_all_of_its_pages_are_there_boots_anew() -> Result<()> {

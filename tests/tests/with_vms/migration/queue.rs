@@ -48,7 +48,7 @@ fn moves_beyond_the_limit_wait_for_their_turn_whatever_becomes_of_the_leader() -
     assert!(plan.is_err(), "it has a move already");
     let last = move_of(&pool, "vm4")?["id"].as_str().context("an id")?.to_owned();
     pool.json(&["migration", "cancel", &last])?;
-    // Cancelling a migration is idempotent.
+    // Check that cancelling the same migration again succeeds.
     pool.json(&["migration", "cancel", &last])?;
     assert_eq!(move_of(&pool, "vm4")?["outcome"], "cancelled");
     assert_eq!(pool.vm_host("vm4")?, source);

@@ -154,8 +154,8 @@ fn a_vm_without_a_lease_is_unplugged_and_a_network_behind_nat_comes_and_goes() -
     let says = |text: &str| refused.stderr.contains(text);
     assert!(says("network far is missing at host h1") && says("ip link add nowhere0"), "{refused:?}");
 
-    // If the first address is in use on the LAN, the VM gets the next one. The host's bridge keeps its MAC address and
-    // MTU.
+    // Occupy the subnet's first guest address on the LAN: the VM must then get the next address. Also check that the
+    // host's bridge keeps its MAC address and MTU.
     ip(&["-n", &lan, "address", "add", "10.7.0.2/24", "dev", "guests0"])?;
     let created =
         pool.poolctl(&["net", "create", "lan", "--bridge", "guest0", "--subnet", "10.7.0.0/24"])?.ok()?;
@@ -232,7 +232,7 @@ fn a_host_with_nat_stays_closed_and_reports_a_firewall_that_drops() -> Result<()
     }
     let pool = Pool::builder().hosts(1).network(Network::Namespaces).timing(Timing::Fast).start()?;
     let (host, lan) = pool.namespaces(0)?;
-    // The namespaces are named after the run, so that its cleanup deletes them.
+    // Prefix the new network namespaces with the host's, so that the test run's cleanup deletes them too.
     let [guest, storage] = ["guest", "storage"].map(|name| format!("{host}-{name}"));
     let ip_in = |namespace: &str, line: &str| {
         ip(&[&["-n", namespace][..], &line.split(' ').collect::<Vec<_>>()].concat())

@@ -78,8 +78,8 @@ fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()
     web.answer("/small/disk.raw", &[Answer::File(image(2))]);
     let wrong = lab.import("small")?;
     assert!(wrong.stderr.contains("has the checksum"), "{}", wrong.stderr);
-    // A download must not reach this host or the pool, directly or by redirect. The servers listening there must
-    // receive no requests.
+    // A template download must not connect to the downloading host itself or to any pool host, directly or by redirect.
+    // The test servers on those addresses must receive no requests.
     let (namespace, _) = pool.namespaces(0)?;
     let inner = ["10.99.0.1:8080", "127.0.0.1:8080"].map(|address| {
         within(&namespace, move || TcpListener::bind(address).context("listen")).map(Web::new)
@@ -122,7 +122,7 @@ fn a_host_fetches_a_system_and_nothing_is_left_of_what_goes_wrong() -> Result<()
     web.answer("/small/disk.raw", &[Answer::File(image(3))]);
     let newer = update()?.ok()?;
     assert!(newer.stdout.contains("small@2 created"), "{}", newer.stdout);
-    // The catalogue entry's CPU level survives the template update and is passed on to the template's VMs.
+    // The catalogue entry's CPU level must survive the template update and apply to VMs created from the template.
     pool.json(&["vm", "create", "web", "--from", "small", "--no-start"])?;
     assert_eq!(pool.json(&["vm", "show", "web"])?["spec"]["cpu_level"], "x86-64-v2");
     pool.json(&["vm", "set", "web", "--cpu-level", "none"])?;
@@ -151,7 +151,7 @@ fn event_of(pool: &Pool, object: &str, words: &str) -> Result<String> {
         let mut messages = events.filter(|event| event["object"] == *object);
         let message = messages
             .find_map(|event| Some(event["message"].as_str()?.to_owned()).filter(|it| it.contains(&words)));
-        // The send fails harmlessly if the receiver has already timed out.
+        // Ignore a send error: it only means that the test has stopped waiting for the event.
         message.map(|message| sender.send(message))
     });
     let message = found.recv_timeout(PATIENCE).context("no such event");
@@ -216,8 +216,8 @@ fn downloads_use_the_proxy_which_is_asked_for_no_host_and_whose_password_stays_s
     assert!(bundle.contains(&format!("(hidden)@{}", proxy.address)), "the bundle has the configuration");
     assert!(!bundle.contains(PASSWORD) && !log.contains(PASSWORD));
 
-    // `template fetch` takes the proxy from the environment. It runs in the host's namespace, because it refuses a
-    // server on its own machine.
+    // Check that `poolctl template fetch` takes its proxy from the environment. Run it in the host's network namespace,
+    // because it refuses to download from a server on its own machine.
     let (inside, _) = pool.namespaces(0)?;
     let poolctl = tests::Binaries::build()?.poolctl;
     for (no_proxy, requests) in [("mirror.example", 6), ("10.99.0.0/24", 6)] {

@@ -86,7 +86,7 @@ fn a_file_becomes_a_template_and_vms_that_outlive_it() -> Result<()> {
     for name in ["one", "two"] {
         pool.wait_beats(name, 5, PATIENCE)?;
     }
-    // Data shared with the deleted template is still readable after a boot on another host.
+    // Boot a VM on another host, to check that the data it shared with the deleted template is still readable.
     pool.json(&["vm", "stop", "one", "--force"])?;
     pool.start_vm("one", Some("h2"))?;
     pool.wait_probe("one", PATIENCE, "verifies its disk again", |now| now.boots >= 1 && now.verified > 0)?;
@@ -98,7 +98,7 @@ fn a_template_or_a_vm_is_whole_or_not_there_whoever_dies() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
     let file = written_disk(&pool)?;
-    // Kill the client once during the import, and once after it has sent all data.
+    // Kill `poolctl` at two points: during the volume import, and after it has sent all data.
     for (name, step) in [("broken", "volume.import"), ("whole", "template.create")] {
         let words = [&["template", "import", name, &file][..], &GUEST].concat();
         let mut client = pool.poolctl_command(&words).spawn()?;
@@ -110,8 +110,8 @@ fn a_template_or_a_vm_is_whole_or_not_there_whoever_dies() -> Result<()> {
         client.kill()?;
         client.wait()?;
         wait_for(PATIENCE, "nothing goes on", || Ok(!has_task(&pool, |task| task["state"] == "running")?))?;
-        // Once it has all data, the pool finishes the template without the client. A fast client may have sent it all
-        // even when killed during the import.
+        // Once the pool has received the whole image, it creates the template without the client. That can also happen
+        // in the `broken` case, if the client sent everything before it was killed.
         let is_made = !pool.items(&["template", "list"])?.is_empty();
         ensure!(is_made || name == "broken", "the template was not made");
         if is_made {
@@ -120,7 +120,7 @@ fn a_template_or_a_vm_is_whole_or_not_there_whoever_dies() -> Result<()> {
         wait_clean(&pool, &[])?;
     }
     import(&pool, "golden", &file)?;
-    // Kill the client and then the leader, at a different provisioning step each time.
+    // Kill the client and then the leader during `vm create`, at a different provisioning step in each iteration.
     for (name, kind) in [("first", "task"), ("second", "volume"), ("third", "vm")] {
         let mut client = pool.poolctl_command(&["vm", "create", name, "--from", "golden"]).spawn()?;
         wait_for(PATIENCE, &format!("the {kind} of {name} is there"), || match kind {
@@ -149,7 +149,7 @@ fn a_vm_whose_disk_does_not_boot_becomes_no_template() -> Result<()> {
     let refused = pool.poolctl(&["template", "create", "golden", "--from-vm", "bare"])?.expect_code(4)?;
     ensure!(refused.stderr.contains("no VM can boot from this disk: the disk is empty"), "{refused:?}");
     ensure!(pool.items(&["template", "list"])?.is_empty());
-    // A successful resize shows that the rejected command did not leave the volume open.
+    // Resize the volume, to prove that the rejected `template create` did not leave it open.
     pool.json(&["volume", "resize", "bare-disk", "2MiB"])?;
     Ok(())
 }

@@ -24,7 +24,7 @@ fn a_running_vm_is_copied_and_both_run_on() -> Result<()> {
     })?;
     pool.wait_beats("web", 5, PATIENCE)?;
     ensure!(pool.probe("web")?.errors.is_empty(), "the first one goes on with its own disk");
-    // The temporary snapshot taken for the clone is deleted.
+    // Check that the temporary snapshot taken for the clone gets deleted.
     wait_for(PATIENCE, "no snapshot is left", || Ok(pool.items(&["snapshot", "list"])?.is_empty()))?;
     pool.poolctl(&["vm", "clone", "web", "twin"])?.expect_code(4)?;
     // A full clone shares no data: its disk is independent of the origin and takes as much space.
@@ -47,7 +47,8 @@ fn a_full_clone_shares_nothing_and_is_made_whoever_dies() -> Result<()> {
     qemu_io(&uri, &["write -P 0x11 0 8M", "write -P 0x22 100M 1M", "flush"])?;
     pool.json(&["volume", "snapshot", "data", "gold"])?;
     qemu_io(&uri, &["write -P 0x33 0 64M", "flush"])?;
-    // Clone once while the source is served over NBD, and once while it is closed and needs its own process.
+    // Make two full clones: one while the source volume is served over NBD, and one while it is closed, so that the
+    // pool must start a process to read it.
     for (name, open) in [("first", true), ("second", false)] {
         if !open {
             pool.json(&["volume", "nbd", "data", "--stop"])?;

@@ -59,7 +59,7 @@ fn a_vm_of_a_killed_host_runs_elsewhere_within_20_s_with_all_its_data() -> Resul
     assert!(took < RECOVERY_MAX, "the VM was back after {took:?}");
     assert!(booted.verified > 0 && booted.errors.is_empty(), "{booted:?}");
     assert_ne!(pool.vm_host("web")?, victim.name());
-    // Restart the failed host, which must become a full member again.
+    // Restart the killed host, and check that it comes up and that its replica gets back in sync.
     victim.start_daemon()?;
     pool.wait_host_state(victim.name(), "up", PATIENCE)?;
     pool.wait_in_sync("web-disk", 3, PATIENCE)?;
@@ -137,7 +137,8 @@ fn a_host_cut_off_stops_its_vm_before_it_runs_elsewhere() -> Result<()> {
     let old = pool.vm_process("web")?;
     let others: Vec<usize> = (0..3).filter(|&index| index != victim.index()).collect();
     pool.cut(&[&others, &[victim.index()]])?;
-    // Sample during the failover, to get the old instance's last CPU time before the VM runs elsewhere.
+    // Keep sampling the old VM process's vCPU time during the failover, to get its last value before the VM starts on
+    // another host.
     let mut at_move = old.vcpu_time()?;
     wait_for(PATIENCE, "the VM has a process elsewhere", || {
         let elsewhere = others.iter().any(|&index| !pool.host(index).vm_processes().is_empty());

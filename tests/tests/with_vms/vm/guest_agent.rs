@@ -37,7 +37,7 @@ fn wait_agent(pool: &Pool, vm: &str, state: &str) -> Result<()> {
     })
 }
 
-/// Returns whether the VM's disks have the snapshot `name`. Fails if only one of them has it.
+/// Returns whether both of the test VM's disks have the snapshot `name`. Fails if only one of them has it.
 fn disks_have_snapshot(pool: &Pool, name: &str) -> Result<bool> {
     let shown = pool.items(&["snapshot", "list"])?;
     let has =
@@ -70,8 +70,8 @@ fn a_vm_goes_back_to_one_instant_of_all_its_disks() -> Result<()> {
         pool.poolctl(refused)?.expect_code(4)?;
     }
     pool.json(&["vm", "stop", "web"])?;
-    // The snapshot is refused while a disk is served over NBD, because a client could write between the snapshots of
-    // the two disks.
+    // A VM snapshot must be refused while one of the VM's two disks is served over NBD, because a client could write
+    // between the snapshots of the two.
     pool.serve_nbd("data", "h1")?;
     let refused = pool.poolctl(&["vm", "snapshot", "web", "torn"])?.expect_code(4)?;
     ensure!(refused.stderr.contains("poolctl volume nbd data --stop"), "{refused:?}");
@@ -86,7 +86,8 @@ fn a_vm_goes_back_to_one_instant_of_all_its_disks() -> Result<()> {
         now.disk_counter > 0 && now.acked > now.disk_counter
     })?;
 
-    // Clone the automatic pre-revert snapshot into a separate VM.
+    // Clone the snapshot that the revert took automatically into a new VM, which must have the data from before the
+    // revert.
     let before = kept.iter().find(|snapshot| snapshot["name"] != "early").context("another snapshot")?;
     let before = format!("web@{}", before["name"].as_str().context("a name")?);
     pool.json(&["vm", "clone", &before, "twin"])?;

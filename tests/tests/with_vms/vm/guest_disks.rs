@@ -6,7 +6,7 @@ use tests::vms::PROBE_LIGHT;
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, in_turn, pool::Timing};
 
-/// Waits until the guest has seen its disk at this size and has used the last block.
+/// Waits until the guest reports a disk size of `mib` MiB and has accessed the disk's last block without errors.
 fn wait_guest_sees_size(pool: &Pool, mib: u64) -> Result<()> {
     let line = format!("PROBE size blocks={} errors=0", mib << 20 >> 12);
     wait_for(PATIENCE, &format!("the guest says `{line}`"), || {
@@ -26,7 +26,8 @@ fn a_running_guest_uses_the_space_that_its_disk_gains_also_after_a_move() -> Res
     wait_guest_sees_size(&pool, 48)?;
     let last = pool.wait_beats("web", 3, PATIENCE)?;
     ensure!(last.errors.is_empty() && last.boots == 1, "{last:?}");
-    // Check that after each resize the guest wrote the disk's new last block and left the block before it zero.
+    // Check that after each resize the guest wrote to the disk's new last block, and that the block before that one is
+    // still zero.
     pool.json(&["vm", "stop", "web"])?;
     let uri = pool.serve_nbd("web-disk", "h3")?;
     for mib in [32_u64, 48] {
@@ -56,7 +57,7 @@ fn a_volume_belongs_to_its_vm_or_to_its_clients() -> Result<()> {
     pool.poolctl(&["volume", "delete", &disk])?.expect_code(4)?;
     pool.json(&["volume", "nbd", &disk, "--stop"])?;
     pool.json(&["vm", "start", "web"])?;
-    // An address that can't be bound is reported to the operator and leaves the volume unowned.
+    // If the NBD listen address can't be bound, the operator gets the error and the volume is left without an owner.
     pool.json(&["volume", "create", "other", "--size", "1MiB"])?;
     for address in ["unix:/proc/nbd.sock", "192.0.2.1:10809"] {
         let failed = pool.poolctl(&["volume", "nbd", "other", "--listen", address])?.expect_code(1)?;
@@ -84,7 +85,7 @@ fn a_running_vm_is_kept_in_a_snapshot_and_taken_back_to_it() -> Result<()> {
     assert!(refused.stderr.contains("poolctl vm stop web"), "{}", refused.stderr);
     pool.json(&["vm", "stop", "web"])?;
     pool.json(&["volume", "revert", &early])?;
-    // Clone the same snapshot into a second volume.
+    // Also clone the snapshot to which the disk was just reverted into a new volume.
     pool.json(&["volume", "clone", &early, "twin"])?;
     pool.json(&["vm", "start", "web"])?;
     pool.wait_probe("web", PATIENCE, "verifies its old disk", |now| now.acked > 0 && now.errors.is_empty())?;
@@ -118,7 +119,7 @@ fn volumes_are_scrubbed_by_themselves_and_the_next_owner_goes_on() -> Result<()>
     })?;
     pool.json(&["task", "cancel", &task])?;
     wait_for(PATIENCE, "it has ended", || Ok(pool.json(&["volume", "show", "data"])?["scrub"].is_null()))?;
-    // Periodic scrubs start automatically, even on the disk of a running VM.
+    // Check that periodic scrubs start automatically, even on the disk of a running VM.
     pool.json(&["pool", "set", "scrub-interval=1s", "scrub-rate=512MiB"])?;
     wait_for(PATIENCE, "both are scrubbed", || {
         let volumes = pool.items(&["volume", "list"])?;

@@ -41,7 +41,8 @@ fn memory_in_huge_pages_is_had_where_hosts_keep_some_and_moves() -> Result<()> {
         let explained = pool.poolctl(&["vm", "explain", "web"])?;
         ensure!(explained.stdout.contains("in huge pages free"), "{explained:?}");
     }
-    // Reserve twice the VM's size, because source and target both hold its memory during a migration.
+    // Reserve huge pages for twice the VM's memory, because both hosts run on this machine and each holds that memory
+    // during a migration.
     pages.set(2 * VM_PAGES)?;
     if !pages.has(2 * VM_PAGES) {
         eprintln!(

@@ -69,8 +69,8 @@ fn sixteen_disks_migrate_and_are_snapshotted_suspended_cloned_and_exported() -> 
     for vm in ["back", "twin"] {
         ensure!(pool.vm(vm)?["disks"].as_array().is_some_and(|disks| disks.len() == 16), "{vm}");
     }
-    // Remove all disks but the one in the last slot, so that the guest, which uses the first disk it finds, writes to
-    // it.
+    // The guest writes to the first disk that it finds. Remove all other disks, so that it uses the one in the last
+    // slot.
     let removals = names[..15].iter().flat_map(|name| ["--remove-disk", name]);
     pool.json(&["vm", "set", "web"].into_iter().chain(removals).collect::<Vec<_>>())?;
     pool.start_vm("web", None)?;

@@ -33,17 +33,17 @@ fn a_guest_that_crashes_is_started_again_ever_later_and_given_up_at_last() -> Re
     let explained = |word: &str| Ok(pool.json(&["vm", "explain", "web"])?.to_string().contains(word));
     wait_for(SOON, "it is said to crash", || explained("the guest crashed"))?;
     wait_for(SOON, "it is given up", || Ok(pool.vm("web")?["state"] == "failed"))?;
-    // The first restart is immediate; the others back off for 0.2, 0.4, 0.8 and 1.6 s.
+    // The first restart is immediate, and the next four back off for 0.2, 0.4, 0.8 and 1.6 s: 3 s in total.
     assert!(begun.elapsed() > Duration::from_secs(3), "no back-off: {:?}", begun.elapsed());
     assert!(explained("given up after 5 restarts in a row")?, "{}", pool.json(&["vm", "explain", "web"])?);
     assert_eq!(pool.host(0).vm_processes(), [], "its last process is left");
-    // A manual start resets the failure count, and the VM can be stopped during the backoff.
+    // Check that a manual start resets the failure count, and that the VM can be stopped during the restart backoff.
     pool.start_vm("web", None)?;
     wait_for(SOON, "three restarts are counted", || {
         let why = pool.json(&["vm", "explain", "web"])?.to_string();
         if why.contains("given up after") {
-            // On a busy machine, polling can miss the two-second back-off before the pool gives up, so start the VM
-            // again.
+            // If the pool has already given up on the VM, start it again: on a busy machine, polling can miss the two
+            // seconds of back-off.
             pool.start_vm("web", None)?;
         }
         Ok((3..=4).any(|times| why.contains(&format!("consecutive failures after start: {times}"))))

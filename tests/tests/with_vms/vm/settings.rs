@@ -29,7 +29,7 @@ fn a_running_vm_gets_another_size_and_other_disks_at_its_next_boot_and_another_n
     let _turn = in_turn();
     let pool = Pool::builder().hosts(2).timing(Timing::Fast).start()?;
     pool.start_probe("web", "64MiB", PROBE_LIGHT, Some("h1"))?;
-    // Use the MMIO bus, like VMs created before PCI support.
+    // Switch the VM to the MMIO bus, which has no hot-plug, so that a new disk appears only at the next boot.
     pool.json(&["vm", "set", "web", "--bus", "mmio"])?;
     pool.json(&["vm", "reboot", "web", "--force"])?;
     pool.create_volume("more", "16MiB", 2)?;

@@ -31,7 +31,7 @@ fn a_suspended_vm_goes_on_at_another_host_with_all_of_its_memory() -> Result<()>
     let now =
         pool.wait_probe("web", PATIENCE, "checks all of its memory", |now| now.pass >= then.pass + 2)?;
     ensure!(now.boots == then.boots && now.errors.is_empty() && now.acked > then.acked, "{then:?} {now:?}");
-    // Once all memory is loaded, its volume is deleted and the VM can migrate like any other.
+    // Once all memory is loaded, the saved-memory volume is deleted and the VM can migrate like any other.
     let is_read = || Ok(pool.items(&["volume", "list"])?.len() == 1);
     wait_for(PATIENCE, "nothing is left of the volume for its memory", is_read)?;
     pool.json(&["vm", "migrate", "web", "--to", "h3"]).map(drop)
@@ -51,7 +51,7 @@ fn a_vm_goes_back_to_a_moment_at_which_it_ran() -> Result<()> {
     let back = pool.json(&["vm", "revert", "web@early"])?;
     ensure!(back["state"] == "suspended", "{back}");
     pool.json(&["vm", "resume", "web"])?;
-    // The restored memory must be consistent with the disk; the guest verifies both.
+    // The probe guest now verifies its restored memory against its disk, and must report no errors.
     let now = pool.wait_probe("web", PATIENCE, "goes on from there", |now| now.pass >= then.pass + 2)?;
     ensure!(now.boots == then.boots && now.errors.is_empty(), "{then:?} {now:?}");
     Ok(())

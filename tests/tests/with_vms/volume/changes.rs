@@ -59,7 +59,7 @@ fn a_volume_gets_more_and_fewer_replicas_while_a_guest_writes() -> Result<()> {
     assert_eq!(pool.vm("web")?["disks"][0], "data", "its VM knows it by its new name");
     pool.poolctl(&["volume", "show", "web-disk"])?.expect_code(3)?;
 
-    // The remaining replica must hold every write that was acknowledged to the guest.
+    // Kill the VM's host, and check that the other replica holds every write that was acknowledged to the guest.
     let last = process.probe()?;
     ensure!(last.boots == 1 && last.errors.is_empty(), "{last:?}");
     pool.host_named(&home)?.kill9_host()?;

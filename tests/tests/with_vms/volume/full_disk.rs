@@ -53,8 +53,7 @@ fn an_image_that_does_not_fit_is_refused_and_leaves_nothing() -> Result<()> {
             fs::read_dir(&images).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
         assert!(left.is_empty(), "left behind: {left:?}");
     }
-    // Once the pool knows that the disks are nearly full, it refuses new volumes instead of creating them with fewer
-    // replicas.
+    // Check that a pool with nearly full disks refuses a new volume instead of creating it with fewer replicas.
     wait_disk_usage(&pool, |percent| percent >= 85)?;
     let output = pool.poolctl(&["volume", "create", "late", "--size", "1MiB"])?.expect_code(4)?;
     assert!(output.stderr.contains("hosts with free space"), "{}", output.stderr);
@@ -117,7 +116,8 @@ fn a_guest_without_space_is_paused_and_sees_no_error() -> Result<()> {
     pool.start_vm("web", None)?;
     let patience = Duration::from_secs(240);
     wait_for(patience, "the guest writes", || Ok(answered(&pool, "web")?.0 > 0))?;
-    // Fill the disk so that no new log segment fits. An emulated guest takes a while to fill the current segment.
+    // Fill the host's disk so that no new log segment fits. Writes fail only once the current segment is full, which
+    // takes an emulated guest a while.
     let ballast = fill(pool.host(0).data_dir(), 48 << 20)?;
     let has_space = |wanted: bool| {
         wait_for(patience, "the VM says whether it has space", || {

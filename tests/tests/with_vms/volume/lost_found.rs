@@ -44,7 +44,7 @@ fn a_volume_goes_on_with_the_copy_that_an_operator_chooses_and_with_none_before(
     pool.poolctl(&absent)?.expect_code(4)?;
 
     behind.start_daemon()?;
-    // Poll, because the host determines the replica's last write time only shortly after it starts.
+    // Poll until the replica's last write time is reported; the host determines it shortly after its daemon starts.
     wait_for(PATIENCE, "its copy is described", || {
         let described = copy(&pool.json(&["volume", "recover", "data"])?, behind.name());
         Ok(described["state"] == "whole" && described["written_ms"].as_u64().is_some_and(|ms| ms > 0))
@@ -53,7 +53,8 @@ fn a_volume_goes_on_with_the_copy_that_an_operator_chooses_and_with_none_before(
     let described = copy(&plan, behind.name());
     assert!(described["used_bytes"].as_u64().is_some_and(|bytes| bytes >= 2 << 20), "{plan}");
     assert_eq!(copy(&plan, good.name())["state"], "none", "{plan}");
-    // Without a terminal the command needs `--yes`, and an emptied store can't be chosen as the source.
+    // Check that `volume recover` requires `--yes` when there is no terminal, and refuses an emptied store as the
+    // source.
     for format in ["table", "json"] {
         let recover = ["volume", "recover", "data", "--from", behind.name(), "-o", format];
         let unasked = pool.poolctl(&recover)?.expect_code(2)?;
@@ -146,7 +147,7 @@ fn a_recovery_keeps_a_clone_that_finished_after_the_backup_and_lists_the_snapsho
     let (host, backup) = (pool.host(0), pool.dir().join("nightly.bak").to_string_lossy().into_owned());
     let original = import(&pool, "base", 0x11, "1")?;
     pool.json(&["volume", "snapshot", "base", "gold"])?;
-    // The clone can't finish while the process that serves its origin volume is stopped.
+    // Stop the origin volume's process with SIGSTOP, so that the clone is still unfinished when the backup is taken.
     pool.serve_nbd("base", "h1")?;
     let origin = host.volume_processes().pop().context("the process of the origin")?;
     origin.signal(Signal::SIGSTOP)?;

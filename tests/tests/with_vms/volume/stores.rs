@@ -88,7 +88,7 @@ fn an_older_copy_of_a_block_store_is_not_served_for_the_newest_one() -> Result<(
     assert!(copied.success(), "the store can't be copied");
     host.start_daemon()?;
     pool.wait_hosts_up()?;
-    // Write more data to the same volume, whose stale contents in the old store would still look valid.
+    // Overwrite part of the volume, so that the saved copy of the store is stale although its data still looks valid.
     let uri = pool.serve_nbd("first", "h1")?;
     qemu_io(&uri, &["write -P 0x22 0 2M", "flush"])?;
     pool.json(&["volume", "nbd", "first", "--stop"])?;
@@ -126,7 +126,7 @@ fn after_a_power_cut_everywhere_an_emptied_store_does_not_take_the_place_of_the_
         let told = now["replicas"].as_array().is_some_and(|replicas| replicas.iter().all(is_new));
         Ok(told || now["isr_version"] != before["isr_version"])
     })?;
-    // Kill the host with the good replica again, possibly before the other replica has resynced.
+    // Kill the host with the intact replica again, possibly before the emptied replica has resynced from it.
     drop(first);
     good.kill9_host()?;
     pool.wait_host_state(good.name(), "lost", PATIENCE)?;
@@ -146,7 +146,7 @@ fn id_of(pool: &Pool, name: &str) -> Result<String> {
     shown["id"].as_str().map(ToOwned::to_owned).context("a volume has an id")
 }
 
-/// Returns whether the first host has logged that it freed a volume's data.
+/// Returns whether host 0 has logged that it freed the data of volume `id`.
 fn freed(pool: &Pool, id: &str) -> Result<bool> {
     let log = fs::read_to_string(pool.host(0).log_path())?;
     Ok(log.lines().any(|line| line.contains("freed the data") && line.ends_with(id)))
@@ -183,13 +183,14 @@ fn a_recovery_from_an_older_backup_keeps_newer_volumes_and_serves_no_deleted_one
     refused(&pool, "deleted", "host h1")?;
     let health = pool.poolctl(&["volume", "health"])?.expect_code(4)?;
     assert!(health.stderr.contains(&format!("{id} at h1 (2")), "{}", health.stderr);
-    // Deleting a volume after the recovery frees only that volume's data.
+    // Check that deleting a volume after the recovery frees only its own data, and not that of the volume newer than
+    // the backup.
     import(&pool, "passing", 0x22, "1")?;
     let passing = id_of(&pool, "passing")?;
     pool.json(&["volume", "delete", "passing"])?;
     wait_for(PATIENCE, "its data is freed", || freed(&pool, &passing))?;
     assert!(!freed(&pool, &id)?, "newer data was freed");
-    // Recover again from a newer backup, which includes the newer volume.
+    // Recover the pool again, this time from the later backup, which lists the volume `precious`.
     recover(&pool, &new)?;
     wait_for(PATIENCE, "it is there", || Ok(!is_unavailable(&pool, "precious")?))?;
     assert!(exported(&pool, "precious")? == content, "the newer volume is not what it was");
@@ -204,7 +205,7 @@ fn a_pool_that_is_recovered_by_a_host_with_an_old_copy_waits_for_the_newest_one(
     let shown = pool.json(&["volume", "show", "data"])?;
     let name = |at: usize| shown["replicas"][at]["host"].as_str().context("two replicas");
     let (behind, newest) = (pool.host_named(name(0)?)?, pool.host_named(name(1)?)?);
-    // The killed host misses the following writes and never learns that its replica is stale.
+    // Kill one replica's host, so that it misses the following writes and never learns that its replica is stale.
     behind.kill9_host()?;
     pool.wait_host_state(behind.name(), "lost", PATIENCE)?;
     let uri = pool.serve_nbd("data", newest.name())?;

@@ -42,7 +42,8 @@ fn a_lost_host_is_told_once_with_its_end_though_the_leader_changes() -> Result<(
     let listed = || -> Result<bool> {
         Ok(pool.items(&["alert", "list"])?.iter().any(|alert| alert["alert"] == "host-lost"))
     };
-    // On a busy machine, a host may have been declared down while the pool was starting.
+    // On a busy machine, a host may have been declared down during the pool's startup. Wait until any such alert has
+    // ended.
     wait_for(SOON, "no host is lost, and the program knows it", || {
         let calls = calls(&log);
         let of_hosts = |word: &str| {
@@ -57,8 +58,8 @@ fn a_lost_host_is_told_once_with_its_end_though_the_leader_changes() -> Result<(
     one.kill9_host()?;
     other.kill9_host()?;
     wait_for(SOON, "the program is told of both", || Ok(told(one).is_some() && told(other).is_some()))?;
-    // The alert program is called for the second host only after the pool has recorded the first delivery, so the first
-    // host's alert is known to be delivered.
+    // Keep the host whose alert came first down, and restart the other. The first alert is certainly recorded as
+    // delivered, because the alert program is only then called for the second.
     let (lost, back) = if told(one) < told(other) { (one, other) } else { (other, one) };
     let alerts = pool.items(&["alert", "list"])?;
     let alert = alerts.iter().find(|alert| alert["alert"] == "host-lost").context("it is listed")?;
@@ -71,7 +72,8 @@ fn a_lost_host_is_told_once_with_its_end_though_the_leader_changes() -> Result<(
 
     let leader = pool.leader()?;
     leader.kill9_host()?;
-    // Wait for the alert about the old leader. Alerts are delivered oldest first, so any duplicate would precede it.
+    // Wait for the alert about the killed leader. Alerts are delivered oldest first, so a duplicate of an earlier alert
+    // would have arrived by then.
     wait_for(SOON, "the next leader tells of the last one", || Ok(told(leader).is_some()))?;
     assert_eq!((count(lost, "raised"), count(lost, "ended")), (1, 0), "{:?}", calls(&log));
     lost.start_daemon()?;

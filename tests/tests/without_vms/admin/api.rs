@@ -89,7 +89,7 @@ fn the_examples_work_also_while_the_ca_is_replaced() -> Result<()> {
     let has_grpcurl = get_grpcurl(desk.folder.path())?;
     desk.run_examples("pip", &address, "")?;
     desk.run_examples("python3", &address, "")?;
-    // A client that trusts only the old CA must keep working during the CA rotation.
+    // Run the example clients before and during a CA rotation. They trust only the old CA and must keep working.
     for change in [None, Some(["pool", "ca", "rotate"])] {
         if let Some(change) = change {
             pool.poolctl(&change)?.ok()?;

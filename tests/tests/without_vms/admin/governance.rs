@@ -41,7 +41,7 @@ fn a_pool_is_upgraded_host_by_host_and_then_gets_another_authority() -> Result<(
     settings(&pool)?;
     authority(&pool, made["token"].as_str().context("a token")?)?;
 
-    // A single host can't be downgraded below the pool's feature level.
+    // A daemon that is limited to a feature level below the pool's must refuse to start.
     let last = pool.host(2);
     last.kill9_daemon()?;
     let path = last.data_dir().join("poold.toml");
@@ -88,7 +88,7 @@ fn authority(pool: &Pool, token: &str) -> Result<()> {
         let shown = pool.json(&["pool", "show"])?;
         Ok(shown["ca_rotating"] == true && shown["ca_pending"] == serde_json::json!([]))
     })?;
-    // A user whose certificate is from the old CA can't finish the rotation, which would lock that user out.
+    // A user whose certificate is from the old CA may not finish the CA rotation, because that would lock the user out.
     let refused = pool.poolctl(&["pool", "ca", "finish"])?.expect_code(4)?;
     assert!(refused.stderr.contains("poolctl user renew"), "{}", refused.stderr);
     let old = fs::read(pool.admin_config())?;
@@ -106,7 +106,7 @@ fn authority(pool: &Pool, token: &str) -> Result<()> {
         tests::output::run(command.arg("--config").arg(path), Duration::from_secs(60))
     };
     assert_ne!(with("old.toml", &old, &["host", "list"])?.code, 0, "the old certificate is void");
-    // A token needs no client certificate, only the CA certificate to verify the server.
+    // A client with an access token needs no certificate of its own, only the CA certificate to verify the server.
     let admin: toml::Table = fs::read_to_string(pool.admin_config())?.parse()?;
     let mut config = toml::Table::new();
     for key in ["addresses", "ca_pem"] {
@@ -116,7 +116,7 @@ fn authority(pool: &Pool, token: &str) -> Result<()> {
     let config = config.to_string();
     with("token.toml", config.as_bytes(), &["host", "list"])?.ok()?;
     with("token.toml", config.as_bytes(), &["host", "cordon", "h1"])?.expect_code(7)?;
-    // New connections between hosts also work with the new CA.
+    // Restart two daemons to check that new connections between hosts work with the new CA.
     pool.host(1).restart_daemon()?;
     pool.host(0).restart_daemon()?;
     wait_for(SOON, "the hosts find together", || Ok(pool.poolctl(&["host", "uncordon", "h3"])?.code == 0))

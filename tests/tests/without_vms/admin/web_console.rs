@@ -172,7 +172,8 @@ fn a_browser_sees_the_pool_live_and_goes_on_when_its_host_dies() -> Result<()> {
         if update.volumes.iter().any(|volume| volume.name == "data" && volume.health == "healthy") {
             break;
         }
-        // The stream sends heartbeats and never blocks for long, so the loop needs its own deadline.
+        // Check a deadline here: the stream's heartbeats keep reads from timing out, so the loop could otherwise run
+        // forever.
         ensure!(start.elapsed() < SOON, "the new volume does not come: {update:?}");
     }
 

@@ -27,7 +27,8 @@ fn three_hosts_form_a_pool_that_any_of_them_serves() -> Result<()> {
         let name = format!("made-without-h{}", index + 1);
         wait_for(PATIENCE, "two hosts accept a change", || {
             let created = pool.poolctl(&["volume", "create", &name, "--size", "1MiB", "--replicas", "1"])?;
-            // If the reply to an earlier attempt was lost, the volume already exists.
+            // Also count it as success if the volume exists: an earlier attempt may have created it although its reply
+            // was lost.
             Ok(created.code == 0 || pool.poolctl(&["volume", "show", &name])?.code == 0)
         })?;
         pool.host(index).start_daemon()?;
@@ -69,7 +70,7 @@ fn a_host_with_a_bad_token_is_refused_and_changes_nothing() -> Result<()> {
         Ok(tokens.iter().any(|token| token["state"] == "expired"))
     })?;
     refuse(&short, 7, "an expired token")?;
-    // The valid token still works, so the failed join attempts have not consumed it.
+    // Check that the valid token still works, which shows that the failed join attempts did not consume it.
     pool.join(2, &good)?.ok()?;
     Ok(())
 }
@@ -96,7 +97,7 @@ fn with_wrong_secret(token: &str) -> String {
     })
 }
 
-/// Forges a token with a different pool address. Strings in a token have a one-byte length prefix.
+/// Forges a join token by replacing its pool address. Strings in a token have a one-byte length prefix.
 fn with_address(token: &str, old: &str, new: &str) -> String {
     let text = |address: &str| [&[u8::try_from(address.len()).unwrap()], address.as_bytes()].concat();
     let (old, new) = (text(old), text(new));

@@ -41,13 +41,15 @@ fn the_last_host_shows_the_last_state_with_its_time_and_exit_code_5() -> Result<
     for command in reads {
         let seen = pool.poolctl(&[command, &["-o", "json"]].concat())?.expect_code(5)?;
         let since_ms = seen.json()?["stale_since_ms"].as_u64().unwrap_or_default();
-        // A host rechecks its quorum within one lease period, which bounds the timestamp.
+        // The reported time must be close to when the other hosts were killed, because a host rechecks its quorum
+        // within one lease period.
         assert!(since_ms.abs_diff(killed_ms) < 30_000, "{command:?}: {since_ms}, killed at {killed_ms}");
         assert!(seen.stderr.contains("NO_QUORUM"), "{command:?}: {}", seen.stderr);
     }
     let table = pool.poolctl(&["volume", "list"])?.expect_code(5)?;
     assert!(table.stdout.starts_with("as of 2") && table.stdout.contains("data"), "{}", table.stdout);
-    // A missing object is reported as no quorum, because it may have been created elsewhere in the meantime.
+    // Without quorum, an unknown volume yields the no-quorum error instead of "not found", because the other hosts may
+    // have created it in the meantime.
     pool.poolctl(&["volume", "show", "nothing"])?.expect_code(5)?;
     let change = pool.poolctl(&["volume", "create", "more", "--size", "16MiB"])?.expect_code(5)?;
     assert!(change.stderr.contains("hosts h2, h3 do not answer"), "{}", change.stderr);

@@ -38,7 +38,8 @@ fn swapped_blocks_are_noticed_and_put_right_and_a_cut_log_is_copied_anew() -> Re
     qemu_io(&uri, &["write -P 0x11 0 4k", "write -P 0x22 4k 4k", "write -P 0x33 1M 8M", "flush"])?;
     let before = pool.dir().join("before");
     copy_out(&uri, &before)?;
-    // Swap two blocks on the replica that is read first. Each block is valid on its own.
+    // Swap two blocks on disk in the replica that serves reads first, so that each holds intact data in the wrong
+    // place.
     let ((first, one), (second, two)) = (block_of(victim, 0x11)?, block_of(victim, 0x22)?);
     let write = |path: &PathBuf, at: u64, byte: u8| -> Result<()> {
         fs::OpenOptions::new().write(true).open(path)?.write_all_at(&[byte; BLOCK], at)?;
@@ -59,7 +60,7 @@ fn swapped_blocks_are_noticed_and_put_right_and_a_cut_log_is_copied_anew() -> Re
     assert_eq!(victim.metric(latency)?, Some(3), "as many writes as clients made");
     assert_eq!(victim.metric("pool_volume_replicas_in_sync{volume=\"data\"}")?, Some(3));
 
-    // While another replica's daemon is down, truncate log data that it had reported as durable.
+    // Kill the daemon of a second replica, and cut off log data that this replica had reported as durable.
     let other = pool.host_named("h2")?;
     other.kill9_daemon()?;
     let mut cut = 0;
@@ -76,7 +77,8 @@ fn swapped_blocks_are_noticed_and_put_right_and_a_cut_log_is_copied_anew() -> Re
     healthy(&pool)?;
     qemu_io(&uri, &["write -P 0x44 20M 1M", "flush"])?;
     pool.json(&["volume", "nbd", "data", "--stop"])?;
-    // Serve the volume from the truncated replica's host, so that reads use that replica, and verify all data.
+    // Serve the volume from the host whose log was truncated, so that reads use that host's replica, and verify all
+    // data.
     let uri = pool.serve_nbd("data", "h2")?;
     qemu_io(&uri, &["read -P 0x11 0 4k", "read -P 0x22 4k 4k", "read -P 0x33 1M 8M", "read -P 0x44 20M 1M"])?;
     healthy(&pool)?;

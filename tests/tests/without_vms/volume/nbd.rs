@@ -102,8 +102,8 @@ fn what_was_written_is_served_by_another_host_when_process_and_host_are_killed()
     let first = pool.dir().join("first");
     copy_out(&uri, &first)?;
 
-    // NBD clients survive a daemon crash until the lease expires, so this pool uses the default lease. If the serving
-    // process crashes, the daemon restarts it at the same address.
+    // Kill the daemon: NBD clients must keep working until the lease expires, which is why this pool uses the default
+    // lease time. Then kill the serving process: the daemon must restart it at the same address.
     let host = pool.host_named("h1")?;
     let process = *host.volume_processes().first().context("a process serves")?;
     host.kill9_daemon()?;
@@ -118,7 +118,7 @@ fn what_was_written_is_served_by_another_host_when_process_and_host_are_killed()
     })?;
     qemu_io(&uri, &["read -P 0x33 8M 1M", "write -z 8M 1M", "flush"])?;
 
-    // Another host may take over the export only when the serving host is down.
+    // Serving the volume over NBD from another host is refused until the current serving host is down.
     let listen = format!("unix:{}", pool.dir().join("other.sock").display());
     let refused =
         pool.poolctl(&["volume", "nbd", "data", "--listen", &listen, "--host", "h2"])?.expect_code(4)?;
@@ -156,7 +156,7 @@ fn nothing_is_answered_without_a_lease() -> Result<()> {
     let host = pool.host_named("h2")?;
     host.kill9_daemon()?;
     pool.wait_host_state("h2", "lost", PATIENCE)?;
-    // The lease has long expired: the NBD server accepts connections but answers no requests.
+    // The host's lease has expired by now, so its NBD server must accept connections but answer no requests.
     let socket = uri.strip_prefix("nbd://").and_then(|rest| rest.split_once('/')).context("an address")?.0;
     TcpStream::connect(socket)?;
     let asked = Instant::now();
@@ -182,7 +182,7 @@ fn a_volume_grows_and_is_limited_while_it_is_served() -> Result<()> {
     let uri = pool.serve_nbd("data", "h1")?;
     qemu_io(&uri, &["write -P 0x11 15M 1M"])?;
     pool.json(&["volume", "resize", "data", "32MiB"])?;
-    // The running NBD server reports the new size to new connections.
+    // After the resize, the running NBD server must report the volume's new size to new connections.
     wait_for(PATIENCE, "the new size", || {
         Ok(tool("nbdinfo", &["--size", &uri])?.stdout.trim() == (32 << 20).to_string())
     })?;
@@ -239,14 +239,15 @@ fn a_replica_that_stays_away_is_made_anew_with_and_without_an_owner() -> Result<
     qemu_io(&uri, &["write -P 0x11 0 4M", "write -P 0x22 8M 4M", "flush"])?;
     let before = pool.dir().join("before");
     copy_out(&uri, &before)?;
-    // While the volume is exported, its owner resyncs the replacement replica.
+    // Kill a replica's host. The volume is served over NBD, so the serving process resyncs the replacement replica.
     pool.host_named(&first[1])?.kill9_host()?;
     pool.wait_host_state(&first[1], "lost", PATIENCE)?;
     pool.poolctl(&["volume", "health"])?.expect_code(4)?;
     healthy(&pool, &first[1])?;
     qemu_io(&uri, &["write -P 0x33 4M 1M", "write -z 4M 1M", "flush"])?;
     pool.json(&["volume", "nbd", "data", "--stop"])?;
-    // The volume has no owner now, so the pool starts a temporary volume process for the resync.
+    // Kill the other original replica's host. The volume now has no owner, so the pool must start a temporary volume
+    // process to resync the replacement.
     pool.host_named(&first[0])?.kill9_host()?;
     pool.wait_host_state(&first[0], "lost", PATIENCE)?;
     healthy(&pool, &first[0])?;
@@ -254,7 +255,7 @@ fn a_replica_that_stays_away_is_made_anew_with_and_without_an_owner() -> Result<
         Ok(pool.json(&["volume", "show", "data"])?["owner"] == "")
     })?;
     pool.poolctl(&["volume", "health"])?.ok()?;
-    // Check that the data is unchanged, although both hosts of the original replicas are gone.
+    // Check that the volume's data is unchanged, although both hosts that held its original replicas are down.
     let uri = pool.serve_nbd("data", &replicas(&pool)?[0])?;
     let after = pool.dir().join("after");
     copy_out(&uri, &after)?;

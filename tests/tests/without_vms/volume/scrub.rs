@@ -43,7 +43,7 @@ fn damage_is_found_on_demand_repaired_and_counted_and_used_space_is_known() -> R
         Ok(pool.json(&["volume", "show", "twin"])?["used_bytes"] == 0)
     })?;
 
-    // Corrupt three blocks of one replica that no client reads.
+    // Corrupt three blocks of the replica on h3. No client reads them there, so only a scrub can find the damage.
     let victim = pool.host_named("h3")?;
     flip_bits(victim, 0x5a, 3)?;
     let alone = pool.json(&["volume", "scrub", "data", "--replica", "h2"])?;
@@ -51,7 +51,8 @@ fn damage_is_found_on_demand_repaired_and_counted_and_used_space_is_known() -> R
     let found = pool.json(&["volume", "scrub", "data"])?;
     let last = &found["last_scrub"];
     assert_eq!((&last["damaged"], &last["repaired"]), (&3.into(), &3.into()), "{found}");
-    // Each of the three replicas has 8 MiB in the snapshot, and tombstones for 4 MiB on top of it.
+    // The scrub must have read at least the snapshot's 8 MiB on each of the three replicas. The layer above the
+    // snapshot holds tombstones for 4 MiB.
     assert!(number(&last["checked"], "checked")? >= 3 * 2048, "{found}");
     let clean = pool.json(&["volume", "scrub", "data"])?;
     assert_eq!(clean["last_scrub"]["damaged"], 0, "{clean}");

@@ -57,7 +57,7 @@ fn snapshots_hold_what_was_there_and_go_in_any_order() -> Result<()> {
     qemu_io(&uri, &["read -P 0x11 0 8M", "read -P 0 8M 24M"])?;
     pool.json(&["volume", "nbd", "data", "--stop"])?;
 
-    // The origin can be deleted while its clone still exists.
+    // A clone's origin can be deleted while the clone exists, but only after the origin's snapshots are deleted.
     let refused = pool.poolctl(&["volume", "delete", "data"])?.expect_code(4)?;
     assert!(refused.stderr.contains("poolctl snapshot delete data@"), "{}", refused.stderr);
     pool.json(&["snapshot", "delete", "data@first"])?;
@@ -73,7 +73,7 @@ fn snapshots_hold_what_was_there_and_go_in_any_order() -> Result<()> {
     Ok(())
 }
 
-/// Number of blocks that the writer cycles through.
+/// Number of volume blocks that the background `Writer` overwrites in each cycle.
 const ROUND: u64 = 16;
 
 /// Background writer that cycles through a volume's blocks, with a new pattern in each cycle. A snapshot's contents
@@ -145,15 +145,16 @@ fn write_on(uri: &str, acked: &AtomicU64, end: &AtomicBool) -> Result<()> {
     Ok(())
 }
 
-/// Returns the expected contents of the blocks after `writes` writes.
+/// Returns the expected contents of the test's blocks after the client has made `writes` writes, cycling through them
+/// in order.
 fn blocks_after(writes: u64) -> Vec<u8> {
     let last = |block: u64| (writes + ROUND - 1 - block) / ROUND;
     let pattern = |rounds: u64| if rounds == 0 { 0 } else { ((rounds - 1) % 255 + 1) as u8 };
     (0..ROUND).flat_map(|block| [pattern(last(block)); 4096]).collect()
 }
 
-/// Checks that an image holds exactly a prefix of the write sequence, with a length between the two acknowledged counts
-/// plus one write in flight.
+/// Checks that an image holds the result of exactly the first N writes, where N is between `acked_before` and
+/// `acked_after + 1`. The extra one is a write in flight.
 fn check_prefix(image: &Path, acked_before: u64, acked_after: u64) -> Result<()> {
     let held = fs::read(image)?;
     let (blocks, rest) = held.split_at(ROUND as usize * 4096);
@@ -238,8 +239,8 @@ fn a_host_that_was_away_has_all_snapshots_clones_and_reverts_when_it_is_back() -
             Ok(pool.json(&["volume", "show", volume])?["health"] == "healthy")
         })?;
     }
-    // Serve the volume from the returned host, whose local replica is read first, and kill `h1` so that the data can't
-    // come from there.
+    // Check the data of the resynced host `h3`: serve the volume from there, since a local replica is read first, and
+    // kill `h1` so that the data can't come from its replica.
     pool.host_named("h1")?.kill9_host()?;
     pool.wait_host_state("h1", "lost", PATIENCE)?;
     let data = pool.serve_nbd("data", "h3")?;

@@ -87,7 +87,8 @@ fn images_come_in_and_go_out_as_they_are() -> Result<()> {
 fn an_export_tells_how_far_it_is() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
-    // The export takes half a minute at the bandwidth limit below, so its progress can be observed.
+    // Use enough data that the export takes half a minute at the 1 MiB/s limit set below, so its progress is
+    // observable.
     let raw = noise(pool.dir(), 32 << 20)?;
     pool.json(&["volume", "import", "data", &text(&raw)])?;
     wait_for(PATIENCE, "it is closed", || Ok(pool.json(&["volume", "show", "data"])?["owner"] == ""))?;
@@ -139,7 +140,8 @@ fn what_was_exported_comes_back_and_other_files_are_named() -> Result<()> {
         tool("qemu-img", &[&formats[..], &[&file("now.img"), &file(name)]].concat())?;
     }
 
-    // Unsupported formats are rejected with a suggested `qemu-img` command. For an export, the file extension decides.
+    // Check that unsupported image formats are rejected with a suggested `qemu-img` command. An export's format is
+    // taken from its file extension.
     tool("qemu-img", &["convert", "-f", "raw", "-O", "qed", &text(&raw), &file("disk.qed")])?;
     let import = ["volume", "import", "disk", &file("disk.qed")];
     let command = format!("qemu-img convert -O qcow2 {} {}", file("disk.qed"), file("disk.qcow2"));
@@ -175,8 +177,8 @@ fn reset_signal_handlers(command: &mut Command) {
 fn an_export_that_a_signal_ends_leaves_neither_a_file_nor_a_lock() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().timing(Timing::Fast).start()?;
-    // The volume is large enough that an export can't finish before the new bandwidth limit reaches the process that
-    // still has it open from the previous export.
+    // Use a large volume, so that an export can't finish before the new bandwidth limit takes effect. The limit may
+    // arrive late, because the previous export's process can still have the volume open.
     let image = noise(pool.dir(), 64 << 20)?;
     pool.json(&["volume", "import", "data", &text(&image)])?;
     let folder = pool.dir().join("out");

@@ -75,7 +75,8 @@ fn damage_is_reported_until_it_is_overwritten_and_exports_skip_only_the_damaged_
     assert_eq!(damage(&pool, "twin")?["ranges"], ranges, "a linked clone shares the damage");
     pool.json(&["volume", "delete", "twin"])?;
 
-    // Overwrite the damaged blocks through a new owner that has never read them, and stop that owner immediately.
+    // Overwrite the damaged blocks through a new owner that has never read them, and stop that owner at once. The pool
+    // must still clear them from its damage record.
     let uri = pool.serve_nbd("data", "h1")?;
     qemu_io(&uri, &[&format!("write {} {}", DAMAGED.start, DAMAGED.len())])?;
     pool.json(&["volume", "nbd", "data", "--stop"])?;

@@ -72,11 +72,11 @@ const STATES: [(u32, &str); 8] = [
     (1 << 19, "apx"),
 ];
 
-/// Flags that require an additional CPUID leaf, and that leaf.
+/// CPU flags that need an additional CPUID leaf, each paired with that leaf's number.
 const LEAVES: [(&str, u32); 5] =
     [("sgx", 0x12), ("intel-pt", 0x14), ("amx-tile", 0x1d), ("avx10", 0x24), ("topoext", 0x8000_001d)];
 
-/// Flags whose registers the VMM rejects or doesn't migrate.
+/// CPU feature flags that need registers which the VMM rejects or doesn't migrate.
 const UNSUPPORTED: &str = "vmx svm pdcm ds dtes64 arch-lbr perfctr-core monitor fred apx";
 
 /// The CPUID and `ARCH_CAPABILITIES` of one vCPU.
@@ -124,7 +124,8 @@ impl Processor {
         flags
     }
 
-    /// Returns the contradictions between features, any of which may keep a guest from booting.
+    /// Returns the inconsistencies in the CPU's features, such as a feature without its prerequisite. Each may keep a
+    /// guest from booting.
     pub fn contradictions(&self) -> Vec<String> {
         let flags = self.flags();
         let mut faults = Vec::new();

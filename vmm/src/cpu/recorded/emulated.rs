@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tests::Running;
 use types::{CpuProfile, MachineVersion};
 
-/// Kernel message that marks a complete boot, since the guest has no root disk.
+/// Kernel message that shows a successful boot. The test guest has no root disk, so it can't get any further.
 const BOOTED: &str = "Unable to mount root fs";
 
 /// Boot timeout, far above the boot time on a busy host.

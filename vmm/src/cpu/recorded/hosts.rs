@@ -5,8 +5,8 @@ use crate::cpu::register;
 use kvm_bindings::{CpuId, kvm_cpuid_entry2};
 use types::cpu::Register::{self, Eax, Ebx, Ecx, Edx};
 
-/// CPUID leaf, subleaf and register of each column in the recorded host CPUs. An additional last column holds
-/// `ARCH_CAPABILITIES`.
+/// The CPUID leaf, subleaf and register that each column of `RECORDED` holds. One more column, the last, holds the
+/// `ARCH_CAPABILITIES` MSR.
 #[rustfmt::skip]
 const COLUMNS: [(u32, u32, Register); 21] = [
     (0, 0, Eax), (1, 0, Eax), (1, 0, Ecx), (1, 0, Edx), (7, 0, Eax), (7, 0, Ebx), (7, 0, Ecx), (7, 0, Edx),
@@ -101,7 +101,7 @@ pub struct Host {
     pub arch_capabilities: u64,
 }
 
-/// Returns the recorded hosts, with the CPUID that Firecracker presents to guests.
+/// Returns the test fixtures of real hosts' CPUs, each with the CPUID that Firecracker presents to guests on that host.
 pub fn recorded() -> Vec<Host> {
     RECORDED.into_iter().map(|(name, words)| Host::parse(name, words)).collect()
 }
@@ -149,15 +149,15 @@ impl Host {
 
     /// Undoes Firecracker's CPUID changes, and adds features that KVM offers under other host settings.
     fn without_firecracker(mut self) -> Self {
-        // Unless the process requests AMX, KVM lists only the tile configuration state before Linux 6.4, and no tile
-        // state from 6.4 on.
+        // Hide the AMX XSAVE components, as KVM does for a process that hasn't requested AMX: tile data (18) before
+        // Linux 6.4, and also tile configuration (17) from 6.4 on.
         let hidden: &[u32] = if self.name.ends_with("6.1") { &[18] } else { &[17, 18] };
         for component in hidden {
             *self.word(0xd, 0, Eax) &= !(1 << component);
             self.entries.retain(|entry| (entry.function, entry.index) != (0xd, *component));
         }
         if self.is_amd() {
-            // Add SVM, and the `ARCH_CAPABILITIES` MSR that KVM emulates.
+            // Add the CPUID bits for SVM and for the `ARCH_CAPABILITIES` MSR, which KVM emulates on AMD.
             *self.word(0x8000_0001, 0, Ecx) |= 1 << 2;
             *self.word(7, 0, Edx) |= 1 << 29;
         } else {
@@ -170,7 +170,7 @@ impl Host {
         for cache in
             self.entries.iter_mut().filter(|it| [4, 0x8000_001d].contains(&it.function) && it.eax != 0)
         {
-            // Model a host with two threads per core and 128 threads per package.
+            // Set the cache sharing fields for a host with two threads per core and 128 threads per package.
             cache.eax |= if cache.index == 3 { 127 << 14 } else { 1 << 14 };
         }
         self

@@ -26,7 +26,7 @@ const HIDDEN: [(&str, &str); 6] = [
     ("TSX_CTRL", "its MSR does not migrate; KVM aborts transactions for guests without RTM"),
 ];
 
-/// Returns the features that a host reports to a pool whose guests boot with this machine version.
+/// Returns the CPU features that a host reports to a pool whose guests boot with machine version `version`.
 fn reported(host: &Host, version: MachineVersion) -> CpuFeatures {
     let features = host_features(&host.cpuid(), true, host.arch_capabilities & ARCH_CAPABILITIES_KNOWN);
     match version {
@@ -62,7 +62,7 @@ fn alone(host: &Host, profile: CpuProfile, version: MachineVersion) -> Processor
     vcpu(host, chosen(host, host, profile, version), version, 0, 1)
 }
 
-/// Like `alone`, but builds the vCPU as release 0.2 did.
+/// Returns the only vCPU of a guest in a single-host cluster, as release 0.2 built it.
 fn released(host: &Host, profile: CpuProfile) -> Processor {
     let shown = chosen(host, host, profile, MachineVersion::AGENT);
     let cpuid = cpuid_of(&host.cpuid(), Topology { vcpus: 1, has_deadline_timer: true }, 0, &shown);
@@ -96,12 +96,12 @@ fn every_profile_in_every_cluster_is_a_processor_that_could_exist_and_can_migrat
             let target = reported(other, NEWEST);
             assert_eq!(wanted.missing_in(&target), [""; 0], "{case}");
             assert_eq!(missing_features(&guest.entries, &target), [""; 0], "{case}");
-            // A machine on the migration target must have the same features and XSAVE layout.
+            // Check that the guest would see the same CPU features and XSAVE layout on the migration target.
             let there = vcpu(other, wanted, NEWEST, 2, 3);
             assert_eq!(guest.flags(), there.flags(), "{case}");
             assert!((0..32).all(|at| guest.leaf(0xd, at) == there.leaf(0xd, at)), "{case}");
-            // The guest sees RRSBA if any host has it, and sees immunity to a vulnerability only if all hosts are
-            // immune.
+            // The guest must see the RRSBA vulnerability bit if either host has it, and an immunity bit only if both
+            // hosts have it.
             let (one, two, rrsba) = (host.arch_capabilities, other.arch_capabilities, 1 << 19);
             assert_eq!(guest.arch_capabilities & rrsba, (one | two) & rrsba, "{case}");
             assert_eq!(guest.arch_capabilities & !rrsba & !(one & two), 0, "{case}");
@@ -233,7 +233,8 @@ fn a_host_that_lacks_any_one_feature_still_gives_a_processor_that_could_exist() 
 fn features_of_future_processors_are_hidden() {
     let mut host = named("Intel Granite Rapids 6.18");
     let before = alone(&host, CpuProfile::Host, NEWEST);
-    // Add FRED and LKGS, APX with its XSAVE state, and a control bit that is still undefined.
+    // Give the host features that guests must not see: FRED, LKGS, APX with its XSAVE state, and a CPUID bit that is
+    // still undefined.
     *host.word(7, 1, Eax) |= 0b11 << 17;
     *host.word(7, 1, Edx) |= 1 << 21;
     *host.word(0xd, 0, Eax) |= 1 << 19;

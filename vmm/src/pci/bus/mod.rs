@@ -30,7 +30,8 @@ pub const CONFIG_ADDRESS: u16 = 0xcf8;
 pub const CONFIG_DATA: u16 = 0xcfc;
 pub const CONFIG_END: u16 = 0xcff;
 
-/// Hot-plug register ports, each 32 bits wide with one bit per slot. The first two are cleared on read.
+/// I/O ports of the PCI hot-plug registers, each 32 bits wide with one bit per slot. Reading `PLUG_CHANGED` or
+/// `PLUG_ASKED` clears that register.
 pub const PLUG_CHANGED: u16 = 0x610;
 pub const PLUG_ASKED: u16 = 0x614;
 pub const PLUG_EJECT: u16 = 0x618;
@@ -71,7 +72,8 @@ struct HotplugEvents {
     changed: u32,
     asked: u32,
     leaving: u32,
-    /// Force-removed devices with requests in flight. The guest is notified once those have ended.
+    /// Bitmask of the slots whose force-unplugged device still has requests in flight. The guest is notified of the
+    /// removal once these requests have ended.
     ending: u32,
 }
 
@@ -92,10 +94,11 @@ pub enum SlotError {
     /// The PCI slot is already occupied.
     #[error("slot {slot} is taken")]
     Taken { slot: u8 },
-    /// The slot number is out of range.
+    /// The PCI slot number is out of range.
     #[error("there is no slot {slot} for devices: valid slots are 1 to {}", SLOTS - 1)]
     Unknown { slot: u8 },
-    /// The guest hasn't seen the previous device's removal, and would mistake the new device for it.
+    /// The guest hasn't yet noticed that the slot's previous device was removed, and would mistake the new device for
+    /// the old one.
     #[error(
         "the guest has not yet noticed that the previous device in slot {slot} is gone; try again in a moment"
     )]
@@ -157,7 +160,7 @@ impl PciBus {
         if !(1..SLOTS).contains(&slot) {
             return Err(SlotError::Unknown { slot });
         }
-        // Drop a force-removed device of this slot, because both would have the same BAR address.
+        // If a force-removed device is still kept for this slot, drop it: the new device gets the same BAR address.
         let before = self.pulled_mut().remove(&slot);
         before.into_iter().for_each(|before| before.device().reset());
         let mut slots = self.slots_mut();
@@ -218,7 +221,8 @@ impl PciBus {
         true
     }
 
-    /// Notifies the guest of force-removed devices whose requests have ended. Doesn't block.
+    /// Signals the removal of each force-unplugged device to the guest once its in-flight requests have completed.
+    /// Doesn't block.
     pub fn poll_pulled(&self) {
         self.notify_pulled(|device| device.is_idle());
     }
@@ -238,12 +242,12 @@ impl PciBus {
         }
     }
 
-    /// Raises the hot-plug interrupt again.
+    /// Raises the hot-plug interrupt again without a new event, in case the guest missed the previous one.
     pub fn renotify(&self) {
         self.notify(|_| {});
     }
 
-    /// Returns whether a slot has a change that the guest hasn't seen yet.
+    /// Returns whether a PCI slot has a hot-plug event that the guest hasn't read yet.
     #[must_use]
     pub fn has_unseen_change(&self, slot: u8) -> bool {
         let plugging = self.hotplug();
@@ -296,7 +300,8 @@ impl PciBus {
         self.slots().iter().map(|(slot, device)| (*slot, device.clone())).collect()
     }
 
-    /// Returns the force-removed devices that still have to fail their driver's requests.
+    /// Returns the devices that were removed by force, but are kept to answer their guest driver's requests with
+    /// errors.
     #[must_use]
     pub fn pulled_devices(&self) -> Vec<Arc<Slot>> {
         self.pulled().values().cloned().collect()
@@ -314,7 +319,8 @@ impl PciBus {
         slots_of(self.hotplug().leaving).collect()
     }
 
-    /// Decodes the address port into a slot and a configuration space offset. Only function 0 on bus 0 exists.
+    /// Decodes the PCI configuration address register into a slot and a configuration space offset. Only function 0 on
+    /// bus 0 exists.
     fn selected(&self, port: u16) -> Option<(u8, usize)> {
         let address = self.address.load(Ordering::SeqCst);
         let (others, slot) = (address & 0x00ff_0700, address >> 11 & 0x1f);
@@ -355,8 +361,8 @@ impl PciBus {
             (PLUG_EJECT, Ok(value)) => {
                 let released = self.hotplug().leaving & value;
                 for slot in slots_of(released) {
-                    // The reset discards the results of in-flight requests. Dropping the slot joins its thread, so no
-                    // lock may be held here.
+                    // Reset the ejected device, which discards the results of its in-flight requests. No lock may be
+                    // held here, because dropping the slot joins the device's thread.
                     self.take(slot).into_iter().for_each(|gone| gone.device().reset());
                 }
             }
@@ -394,12 +400,13 @@ impl PciBus {
         }
     }
 
-    /// Saves the state of the bus. All devices must be quiesced and drained.
+    /// Saves the state of the PCI bus. All devices must be quiesced and drained.
     pub fn save(&self) -> PciState {
         let HotplugEvents { changed, asked, leaving, ending } = *self.hotplug();
         PciState {
             address: self.address.load(Ordering::SeqCst),
-            // Save the slots of force-removed devices as changed, since their requests have been drained.
+            // Mark the slots of force-removed devices (`ending`) as changed in the saved state, since their requests
+            // have now been drained.
             changed: changed | ending,
             asked,
             leaving,

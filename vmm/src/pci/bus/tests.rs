@@ -138,7 +138,7 @@ fn a_disk_that_was_pulled_answers_until_its_driver_resets_it_or_another_one_come
     use_and_pull();
     bus.insert(2, device(2)).unwrap();
     assert!(bus.pulled_devices().is_empty(), "they would have the same window");
-    // A force-removed disk without a driver is dropped immediately.
+    // A force-removed disk that no guest driver has initialised is dropped immediately.
     bus.insert(3, disk(3)).unwrap();
     assert!(bus.force_unplug(3) && bus.pulled_devices().is_empty());
 }

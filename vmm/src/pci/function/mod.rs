@@ -59,7 +59,7 @@ const ACCESS_DATA: usize = 16;
 
 /// Wakes a device's thread when the guest writes to its notify address.
 pub trait Doorbell: Send {
-    /// Moves the doorbell to `address`, or disables it with `None`.
+    /// Sets the guest address whose writes notify the device; `None` disables the notification.
     fn set_address(&mut self, address: Option<u64>);
 }
 
@@ -68,8 +68,8 @@ pub struct VirtioFunction {
     registers: DeviceRegisters,
     messages: Arc<Msix>,
     config: Mutex<Config>,
-    /// Current BAR address. It is outside `config`, whose lock is held across KVM calls during a relocation, because
-    /// MMIO dispatch reads it for every device.
+    /// Current BAR address, which MMIO dispatch reads for every device. It is kept outside `config`, whose lock is held
+    /// across KVM calls while the BAR is relocated.
     window: AtomicU64,
 }
 
@@ -90,8 +90,8 @@ enum Field {
     QueueCount,
 }
 
-/// Returns the common configuration field at an offset and its width, which a driver's access must match (4.1.3.1). All
-/// other offsets read as zero.
+/// Returns the field at `offset` in the virtio-pci common configuration, and the width with which a driver must access
+/// it (virtio specification, 4.1.3.1). Offsets without a field read as zero.
 fn field(offset: u64) -> Option<(Field, usize)> {
     let shared = |register, bytes| (Field::Shared(register), bytes);
     Some(match offset {
@@ -164,7 +164,7 @@ impl Config {
         Self { space, doorbell, access, msix }
     }
 
-    /// Moves the doorbell to the BAR's current address.
+    /// Moves the queue notification doorbell to its place within the BAR, wherever the guest has now mapped that.
     fn place_doorbell(&mut self) {
         self.doorbell.set_address(self.space.window().map(|start| u64::from(start) + KICK));
     }
@@ -179,8 +179,7 @@ impl Config {
 }
 
 impl VirtioFunction {
-    /// Creates the PCI function for `device`, with `messages` as its MSI-X table and `window` as its initial BAR
-    /// address.
+    /// Creates the PCI function for a virtio device. `messages` is its MSI-X table, `window` its initial BAR address.
     pub fn new(
         device: Arc<dyn VirtioDevice>,
         interrupt: Interrupt,
@@ -223,7 +222,8 @@ impl VirtioFunction {
     pub fn read_config(&self, at: usize, out: &mut [u8]) {
         let config = self.config();
         if let Some((offset, length)) = config.access(at) {
-            // Release the lock before accessing the device, which may be busy and would block other users of the lock.
+            // Release the config space lock before accessing the device. A busy device would otherwise block everyone
+            // else who needs that lock.
             drop(config);
             out.fill(0);
             let length = length.min(out.len());
@@ -301,7 +301,7 @@ impl VirtioFunction {
                 value[..data.len()].copy_from_slice(data);
                 self.write_field(field, u32::from_le_bytes(value));
             }
-            // Only notifications that the ioeventfd didn't catch arrive here.
+            // Handle a queue notification that KVM did not deliver through the ioeventfd.
             KICK => self.device().kick(),
             MESSAGES => self.messages.write_table(within, data),
             _ => {}
@@ -323,7 +323,7 @@ impl VirtioFunction {
         }
     }
 
-    /// Saves the function's state. The device must be quiesced and drained.
+    /// Saves the state of this virtio PCI function. Its device must be quiesced and drained.
     pub fn save(&self, slot: u8) -> FunctionState {
         let config = self.config();
         let (space, access) = (&config.space, config.access);

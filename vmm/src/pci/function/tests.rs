@@ -18,7 +18,7 @@ const AVAILABLE: u64 = 0x2000;
 const USED: u64 = 0x3000;
 const DATA: u64 = 0x4000;
 
-/// A doorbell that records the addresses at which KVM would listen.
+/// A fake doorbell that records each queue notification address that would be registered with KVM.
 #[derive(Clone, Default)]
 struct Placed(Arc<Mutex<Vec<Option<u64>>>>);
 
@@ -86,7 +86,7 @@ impl Guest {
         out
     }
 
-    /// Initialises the device as a driver does before its first request (3.1.1).
+    /// Initialises the virtio device as a guest driver does before its first request (virtio specification, 3.1.1).
     fn set_up(&self) {
         self.write(0x14, &[3]);
         self.write(0x08, &1_u32.to_le_bytes());
@@ -115,7 +115,7 @@ impl Guest {
         self.function.write_config(at + 2, &CONTROL_ENABLED.to_le_bytes());
     }
 
-    /// Requests 16 random bytes and notifies the device.
+    /// Queues a request for 16 random bytes on the entropy device, and notifies the device.
     fn request(&self) {
         self.ask();
         self.function.write(self.structure(NOTIFY_CFG), &0_u16.to_le_bytes());
@@ -251,7 +251,7 @@ struct Heavy {
 impl Doorbell for Heavy {
     fn set_address(&mut self, _: Option<u64>) {
         self.enter.send(()).unwrap();
-        // Nothing is ever sent on this channel; the wait ends when the sender is dropped.
+        // Block until the test drops the sender; nothing is ever sent on this channel.
         let _ = self.told.recv_timeout(PATIENCE);
     }
 }

@@ -26,7 +26,8 @@ mod tests;
 /// Magic bytes at the start of an encoded state.
 const MAGIC: &[u8; 7] = b"vmstate";
 
-/// Maximum size of an encoded state: 64 vCPUs of 20 KiB, the devices and 1 MiB of console output, with ample margin.
+/// Maximum size of an encoded VM state. It covers 64 vCPUs at 20 KiB each, the devices and 1 MiB of console output,
+/// with ample margin.
 pub const STATE_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of unknown fields that an error message names.
@@ -35,19 +36,19 @@ const UNKNOWN_NAMED_MAX: usize = 3;
 /// The state format versions that this release reads and writes. Versions 1 to 3 were never released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateVersion {
-    /// Positional encoding, the only one that release 0.1 supports.
+    /// The state's fields are encoded by position, without names. Release 0.1 supports only this version.
     V4,
-    /// The state is encoded as MessagePack with named fields.
+    /// MessagePack encoding with named fields.
     V5,
 }
 
 impl StateVersion {
     const OLDEST: Self = Self::V4;
 
-    /// The newest state format version.
+    /// The newest version of the saved VM state format.
     pub const NEWEST: Self = Self::V5;
 
-    /// Returns the version number, which is the byte after the magic.
+    /// Returns the format's version number, which an encoded VM state stores in the byte after its magic.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {

@@ -116,10 +116,11 @@ fn an_error_repeats_little_of_what_a_peer_has_sent() {
     }
 }
 
-/// A function that selects a list within a decoded VM state.
+/// A function that returns one list field, such as the vCPUs, of a decoded VM state.
 type Place = fn(&mut Value) -> &mut Value;
 
-/// Kernel structures are zero-padded on decoding, so 4 MiB of empty entries would expand to gigabytes.
+/// Tests that the lists in a saved VM state have bounded lengths. Decoding pads kernel structures with zeros, so 4 MiB
+/// of empty entries would otherwise expand to gigabytes.
 #[test]
 fn no_list_is_longer_than_a_machine_can_have() {
     let empty = || Value::Binary(Vec::new());
@@ -138,7 +139,8 @@ fn no_list_is_longer_than_a_machine_can_have() {
         let refused = refusal(refused);
         assert!(refused.contains(&format!("more than {}", count - 1)), "{what}: {refused}");
     }
-    // In version 4, an empty vCPU takes eleven bytes: zero lengths and no TSC rate.
+    // Declare far too many vCPUs in format version 4, where eleven zero bytes decode as an empty vCPU (no lists, no TSC
+    // rate).
     let mut many = [MAGIC.as_slice(), &[4, 0xff, 0xff, 0x07]].concat();
     many.resize(1 << 20, 0);
     let error = MachineState::decode(&many).err().expect("it is refused");

@@ -18,10 +18,11 @@ pub struct Core {
     /// Index of the queue to serve next, in round-robin order.
     next_queue: usize,
     pub in_flight: u32,
-    /// Number of in-flight requests that predate the last reset.
+    /// Number of requests still in flight that were submitted before the device's last reset.
     pub stale: u32,
     pub quiesced: bool,
-    /// Incremented on each reset and activation, so that older requests don't touch the new queues.
+    /// Generation of the virtqueues, incremented on each device reset and activation, so that a request from an earlier
+    /// generation doesn't touch the new queues.
     pub generation: u64,
     pub broken: bool,
     /// Queue index and head descriptor of each write that was postponed for lack of space.
@@ -32,7 +33,7 @@ pub struct Core {
     pub is_gone: bool,
     /// Whether the driver lacks flush support, so that each write must be durable before it completes.
     pub writes_through: bool,
-    /// Whether requests may have been left in a queue because the in-flight limit was reached.
+    /// Whether the in-flight limit was reached, so that a virtqueue may still hold unprocessed requests.
     is_full: bool,
 }
 
@@ -78,7 +79,7 @@ impl Core {
         std::mem::take(&mut self.is_full)
     }
 
-    /// Puts the postponed requests back into their queues.
+    /// Returns the block requests that were postponed for lack of space to their virtqueues, so that they are retried.
     pub fn put_back(&mut self, ram: &GuestRam) -> Result<(), String> {
         let postponed = std::mem::take(&mut self.postponed);
         for (index, queue) in (0_u16..).zip(&mut self.queues) {

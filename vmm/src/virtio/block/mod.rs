@@ -59,12 +59,13 @@ use vmm_sys_util::eventfd::EventFd;
 /// Maximum number of data segments per request, so that it fits in the queue with its header and status.
 const SEGMENTS_MAX: u32 = 64;
 
-/// Maximum size of a data segment. A full request is then 1 MiB, the most that earlier releases accept, so the guest
-/// can migrate to them. Larger requests are still served, for guests that booted on those releases without a limit.
+/// Maximum data segment size advertised to the guest. It limits a request to 1 MiB, the most that earlier releases
+/// accept, so that the guest can migrate to them. Larger requests are still served, because guests that booted on those
+/// releases were given no limit.
 const SEGMENT_BYTES_MAX: u32 = TRANSFER_BYTES_MAX as u32 / SEGMENTS_MAX;
 
-/// Number of chunks that may be in flight in addition to each request's first. This bounds the data buffers that a
-/// guest can make the process allocate: one chunk per queue entry, plus these.
+/// Number of extra chunks that large requests may have in flight, beyond one per request. A guest can thus make the
+/// process allocate at most one data buffer per queue entry, plus this many.
 const SPARE_CHUNKS: u32 = 32;
 
 /// Number of sectors per block of the block store.
@@ -83,7 +84,7 @@ struct Shared {
     spare: AtomicU32,
     ram: Arc<GuestRam>,
     backend: Arc<dyn BlockBackend>,
-    /// The seed disk, if it is this device's backend.
+    /// The cloud-init seed disk, if this block device serves it.
     seed: Option<Arc<SeedDisk>>,
     interrupt: Interrupt,
     id: [u8; ID_BYTES],
@@ -91,11 +92,12 @@ struct Shared {
     /// Eventfd that wakes the device's worker thread.
     wake: Option<EventFd>,
     advertised: Mutex<AdvertisedSize>,
-    /// Whether writes were waiting for space at the last check.
+    /// Whether guest writes were waiting for free storage space when the device last checked.
     waits: AtomicBool,
 }
 
-/// The disk size advertised to the guest. It follows the backend's size when the guest is notified of a resize.
+/// The disk size advertised to the guest. It is updated to the backend's size only when the guest is notified of a
+/// resize.
 #[derive(Clone, Copy)]
 struct AdvertisedSize {
     capacity_bytes: u64,
@@ -271,7 +273,7 @@ impl BlockDevice {
 }
 
 impl BlockDevice {
-    /// Starts at most `max` queued requests.
+    /// Takes up to `max` of the guest's block requests from the virtqueues and starts them.
     fn work(&self, max: usize) {
         for outcome in std::iter::from_fn(|| self.take_one()).take(max) {
             if let Err(error) = outcome {
@@ -285,7 +287,8 @@ impl BlockDevice {
         if let Some(wake) = &self.shared.wake
             && let Err(error) = wake.write(1)
         {
-            // The write fails only if the eventfd counter is saturated, in which case the thread is already awake.
+            // Writing the eventfd fails only if its counter is saturated, in which case the worker thread is already
+            // awake.
             tracing::debug!(%error, "can't wake a disk's thread");
         }
     }
@@ -313,8 +316,8 @@ impl BlockDevice {
             }
             Err(error) => {
                 if ticket.writes {
-                    // Clear the out-of-space condition, because a guest that it has paused must run to receive this I/O
-                    // error.
+                    // Clear the out-of-space flag: it keeps the guest paused, and the guest must run to receive this
+                    // I/O error.
                     self.core().lacks_space = false;
                 }
                 tracing::debug!(%error, "a guest's disk request failed");
@@ -363,7 +366,7 @@ impl Requester for BlockDevice {
             return Ok(());
         }
         let mut writer = ticket.chain.clone().writer(&*self.shared.ram).map_err(changed)?;
-        // Keep the chain's last writable byte free for the request's status.
+        // Keep the last writable byte of the descriptor chain free for the request's status.
         let room = writer.available_bytes().saturating_sub(at + 1);
         let mut writer = writer.split_at(at).map_err(changed)?;
         writer.write_all(&data[..data.len().min(room)]).map_err(changed)
@@ -386,7 +389,7 @@ impl Requester for BlockDevice {
     }
 }
 
-/// Builds the error for a request that was valid when parsed but no longer is, so the guest must have modified it.
+/// Builds the error for a block request that the guest modified in flight, after it had been validated.
 fn changed(error: impl Display) -> BlockError {
     BlockError::Io { cause: format!("the guest has changed an in-flight request: {error}") }
 }
@@ -435,7 +438,7 @@ impl VirtioDevice for BlockDevice {
         put(20, &(SECTOR as u32).to_le_bytes());
         put(24, &[SECTORS_PER_BLOCK.ilog2() as u8]);
         put(26, &SECTORS_PER_BLOCK.to_le_bytes());
-        // `num_queues`, which drivers read only if multi-queue is offered.
+        // Set `num_queues` only for a multi-queue device; drivers don't read it otherwise.
         if self.shared.queues > 1 {
             put(34, &self.shared.queues.to_le_bytes());
         }
@@ -494,7 +497,7 @@ impl VirtioDevice for BlockDevice {
         self.core().broken
     }
 
-    /// Starts all queued requests.
+    /// Starts all block I/O requests that the guest has queued.
     fn process(&self) {
         self.work(usize::MAX);
     }
@@ -539,7 +542,8 @@ impl VirtioDevice for BlockDevice {
     fn retry(&self) {
         {
             let mut core = self.core();
-            // A drained device has already requeued its postponed writes, and must not touch guest memory.
+            // Do nothing if the device is quiesced or broken: it must not touch guest memory, and quiescing has already
+            // requeued its postponed writes.
             if core.quiesced || core.broken {
                 return;
             }
@@ -580,9 +584,9 @@ impl VirtioDevice for BlockDevice {
                 Ok(())
             }
             (_, Some(_)) => Err("it is the seed disk here".to_owned()),
-            // Keep the size that the guest last saw; a larger backend is announced when the guest resumes. If the disk
-            // was resized on the source after this machine was built, the volume has that size here before the guest
-            // runs, because it is activated from the pool's current state.
+            // Restore the disk size that the guest last saw; a larger backend is announced when the guest resumes. The
+            // volume here is never smaller, even after a resize on the migration source, because it is activated from
+            // the current pool state before the guest runs.
             (DeviceState::Block(state), None) => {
                 self.advertised().capacity_bytes = state.capacity_bytes;
                 Ok(())

@@ -1,4 +1,4 @@
-//! Out-of-space handling: writes are postponed, and later put back into their queues.
+//! Out-of-space handling for virtio-blk: writes that fail are postponed, and later put back into their virtqueues.
 
 use super::in_flight::Core;
 use super::{BlockDevice, Ticket};
@@ -38,7 +38,8 @@ impl BlockDevice {
         }
     }
 
-    /// Returns whether writes are waiting for space, or the last known value if the lock is busy.
+    /// Returns whether guest writes are stalled for lack of storage space. Doesn't block: if the device's lock is held,
+    /// returns the previous answer.
     pub(super) fn waits_for_space(&self) -> bool {
         let Some(core) = self.try_core() else { return self.shared.waits.load(Ordering::SeqCst) };
         let waits = core.lacks_space || !core.postponed.is_empty();

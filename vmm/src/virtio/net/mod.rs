@@ -66,9 +66,9 @@ const STATUS_LINK_UP: u16 = 1;
 pub struct NetCounters {
     /// Frames delivered to the guest.
     pub received: u64,
-    /// Frames sent by the guest.
+    /// Number of Ethernet frames that the guest has sent.
     pub sent: u64,
-    /// Guest frames that were dropped by the guard or were malformed.
+    /// Frames from the guest that were dropped because they were spoofed or malformed.
     pub refused: u64,
     /// Frames lost for lack of buffer space, in either direction.
     pub lost: u64,
@@ -80,7 +80,7 @@ struct Core {
     tap_is_gone: bool,
     /// Whether the receive queue has too few buffers for the next frame.
     starved: bool,
-    /// Length of the frame in `buffer` that is waiting for guest buffers.
+    /// Length of the received frame in `buffer`, while it waits for the guest to provide receive buffers.
     waiting: Option<usize>,
     buffer: Vec<u8>,
     replies: VecDeque<Vec<u8>>,
@@ -101,11 +101,12 @@ pub struct NetDevice {
     is_link_up: AtomicBool,
     /// Number of threads waiting for the worker to release the `core` lock.
     waiting: AtomicU32,
-    /// Learned guest addresses. They have their own lock, because the worker of a busy guest rarely releases `core`.
+    /// IP addresses learned from the guest's traffic. They have their own lock, because the worker thread rarely
+    /// releases `core` while the guest is busy.
     learned: Mutex<LearnedAddresses>,
 }
 
-/// Whether a processing pass found any work.
+/// Whether one pass of the NIC's worker over a virtqueue found any frames to process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PassOutcome {
     Worked,
@@ -113,7 +114,8 @@ enum PassOutcome {
 }
 
 impl NetDevice {
-    /// Creates a NIC that is not activated yet, with its link down. `wake` wakes its worker thread.
+    /// Creates a virtio-net device that the guest has not activated yet, with its link down. `wake` is the eventfd that
+    /// wakes the device's worker thread.
     pub fn new(ram: Arc<GuestRam>, interrupt: Interrupt, config: NetConfig, tap: Tap, wake: EventFd) -> Self {
         let core = Core {
             rings: Rings::default(),
@@ -141,8 +143,8 @@ impl NetDevice {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the device state for control operations. Makes the worker yield, since constant traffic would otherwise
-    /// starve the caller, and wakes it afterwards.
+    /// Locks the device state for a control operation. The worker thread is asked to release the lock, so that constant
+    /// traffic can't starve the caller, and is woken once the lock is acquired.
     fn core_preempting(&self) -> MutexGuard<'_, Core> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let core = self.core();
@@ -163,7 +165,8 @@ impl NetDevice {
         self.learned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Learns a guest address from a forwarded frame, unless the pool assigns the addresses.
+    /// Records the guest IP address that `address` extracts from a frame. Does nothing on networks where the pool
+    /// assigns the addresses.
     fn learn(&self, address: impl FnOnce(MacAddress) -> Option<IpAddr>) {
         if self.config.addressing.is_none()
             && let Some(address) = address(self.config.mac)
@@ -281,7 +284,8 @@ impl DataPath<'_> {
                 return Ok(if count > 0 { PassOutcome::Worked } else { PassOutcome::Idle });
             };
             let frame = &mut self.buffer[..len];
-            // Drop incoming IPv6 if it is off: a guest that sees a router would try IPv6 first and hang.
+            // Drop incoming IPv6 frames if the NIC has IPv6 off: a guest that sees an IPv6 router tries IPv6 first and
+            // hangs.
             let is_ipv6 = frame::u16_at(&frame[HEADER_BYTES..], 12) == Some(frame::TYPE_IPV6);
             if is_ipv6 && self.device.config.ipv6 == Ipv6Use::Off {
                 *self.waiting = None;
@@ -360,7 +364,7 @@ impl VirtioDevice for NetDevice {
         let mut config = self.config.mac.0.to_vec();
         config.extend(STATUS_LINK_UP.to_le_bytes());
         if let Some(mtu) = self.mtu() {
-            // `max_virtqueue_pairs` precedes the MTU in the configuration space, so it must be filled in too.
+            // Write `max_virtqueue_pairs` (1) first, because that field precedes the MTU in the configuration space.
             config.extend(1_u16.to_le_bytes());
             config.extend(mtu.get().to_le_bytes());
         }
@@ -468,7 +472,7 @@ impl VirtioDevice for NetDevice {
         }
         self.is_link_up.store(state == LinkState::Up, Ordering::SeqCst);
         self.wake_worker();
-        // Announce the NIC's location to the network; this does nothing if the link is down.
+        // Send frames that announce the NIC's MAC and IP address to the network; this does nothing if the link is down.
         self.announce();
     }
 

@@ -36,9 +36,9 @@ pub struct Tap {
 
 /// The result of reading from a tap.
 pub enum Received {
-    /// A frame of this many bytes, including its virtio header.
+    /// An Ethernet frame of this many bytes was read, counting its virtio-net header.
     Frame(usize),
-    /// No frame is available.
+    /// The tap has no frame waiting.
     Nothing,
     /// The tap device was deleted.
     Gone,

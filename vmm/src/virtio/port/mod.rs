@@ -34,7 +34,7 @@ const NAME: &str = "org.qemu.guest_agent.0";
 /// Multiport feature bit: the device has named ports and a pair of control queues.
 const FEATURE_MULTIPORT: u32 = 1;
 
-/// Number of ports of the device.
+/// Number of ports of the virtio console device. Its only port is the guest agent's.
 const PORTS: u32 = 1;
 
 /// Size of a control message: port number, event and value.
@@ -54,7 +54,7 @@ const PORT_READY: u16 = 3;
 const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
 
-/// Maximum number of bytes read from one chain; the rest is dropped. Linux writes at most 32 KiB.
+/// Maximum number of bytes read from one descriptor chain; the excess is dropped. Linux writes at most 32 KiB.
 const CHAIN_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum number of chains processed per queue and pass, so that a fast guest can't hold the lock indefinitely.
@@ -89,7 +89,8 @@ impl PortDevice {
     pub fn new(ram: Arc<GuestRam>, interrupt: Interrupt, link: Arc<PortLink>, wake: EventFd) -> Self {
         match wake.try_clone() {
             Ok(wake) => link.connect(wake),
-            // Not fatal: without the eventfd, data for the guest is still delivered at its next queue notification.
+            // Not fatal: without the eventfd, data for the guest is still delivered when the guest next notifies a
+            // virtqueue.
             Err(error) => tracing::warn!(%error, "messages to the guest agent may be delayed"),
         }
         Self { core: Mutex::default(), ram, interrupt, link, wake }
@@ -99,7 +100,7 @@ impl PortDevice {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Processes one burst on each queue.
+    /// Processes a bounded batch of buffers on each of the four virtqueues, and returns whether any may have more.
     fn process_burst(&self, core: &mut Core) -> Result<MoreWork, String> {
         let Core { rings, messages } = core;
         let Some([receive, transmit, answers, questions]) = rings.usable() else { return Ok(MoreWork::None) };
@@ -112,7 +113,7 @@ impl PortDevice {
         Ok(if rests.contains(&MoreWork::Some) { MoreWork::Some } else { MoreWork::None })
     }
 
-    /// Handles control messages from the guest.
+    /// Handles the virtio-console control messages that the guest has sent, and queues the replies in `messages`.
     fn read_control(
         &self,
         queue: &mut Queue,
@@ -156,7 +157,8 @@ impl PortDevice {
     /// Moves data from the guest's transmit queue to the port's host-side link.
     fn read_data(&self, queue: &mut Queue) -> Result<MoreWork, String> {
         for _ in 0..BURST {
-            // Backpressure: stop if the link is full. The device is woken again when the host reads or the port opens.
+            // Apply backpressure: stop reading from the guest while the host-side buffer is full. The device is woken
+            // again when the host reads or the port opens.
             if !self.link.has_capacity() {
                 return Ok(MoreWork::None);
             }
@@ -168,7 +170,7 @@ impl PortDevice {
         Ok(MoreWork::Some)
     }
 
-    /// Delivers the host's pending data to the guest.
+    /// Copies the data that the host has queued on the port into the guest's receive buffers.
     fn write_data(&self, queue: &mut Queue) -> Result<MoreWork, String> {
         for _ in 0..BURST {
             if self.link.waiting() == 0 {
@@ -193,8 +195,8 @@ impl PortDevice {
         Ok(Some(bytes))
     }
 
-    /// Fills the next chain with `content`, which is given the chain's capacity. Returns [`MoreWork::None`] if the
-    /// guest has provided no buffer.
+    /// Fills the queue's next descriptor chain with the bytes that `content` returns for the chain's capacity. Returns
+    /// [`MoreWork::None`] if the guest has provided no buffer.
     fn write_chain(
         &self,
         index: u16,
@@ -221,7 +223,8 @@ impl PortDevice {
     }
 }
 
-/// Queues control messages that aren't pending already, so that a guest that never reads can't grow the queue.
+/// Appends the control messages that aren't in the queue yet, so that the queue stays bounded if the guest never reads
+/// it.
 fn enqueue_unique(messages: &mut VecDeque<PortMessage>, new: &[PortMessage]) {
     for message in new {
         if !messages.contains(message) {
@@ -260,8 +263,8 @@ impl VirtioDevice for PortDevice {
         1 << VIRTIO_F_VERSION_1 | 1 << FEATURE_MULTIPORT
     }
 
-    /// Builds the configuration space: columns and rows (0, since this is no terminal), port count, and the emergency
-    /// write register.
+    /// Returns the virtio-console configuration space: columns and rows (0, since the port is not a terminal), the port
+    /// count, and the emergency write register.
     fn config(&self) -> Vec<u8> {
         [0, PORTS, 0].into_iter().flat_map(u32::to_le_bytes).collect()
     }

@@ -17,7 +17,7 @@ const ENTRIES: u64 = 16;
 /// Guest address of the first queue, and the distance between queues.
 const QUEUES: u64 = 0x1_0000;
 const QUEUE: u64 = 0x4000;
-/// Guest address and size of the data buffers, one per descriptor.
+/// Guest address of the first data buffer, and size of each buffer. Every descriptor has its own buffer.
 const BUFFERS: u64 = 0x10_0000;
 const BUFFER: u64 = 0x1000;
 const WRITABLE: u16 = 2;
@@ -69,7 +69,8 @@ impl Guest {
         self.transport.write(offset, &value.to_le_bytes());
     }
 
-    /// Adds a buffer to a queue: readable with the bytes in `Ok`, or writable with the length in `Err`.
+    /// Adds a buffer to a virtqueue. `Ok(bytes)` gives a device-readable buffer, `Err(len)` a device-writable one of
+    /// that length.
     fn add(&mut self, queue: u64, content: Result<&[u8], u32>) {
         let at = usize::try_from(queue).unwrap();
         let slot = u64::from(self.added[at]) % ENTRIES;
@@ -91,7 +92,7 @@ impl Guest {
         self.write_register(0x50, u32::try_from(queue).unwrap());
     }
 
-    /// Returns the contents of the buffers that the device has used since the last call.
+    /// Returns the contents of the buffers that the device has added to the queue's used ring since the last call.
     fn used(&mut self, queue: u64) -> Vec<Vec<u8>> {
         let (ram, place) = (self.memory.ram(), QUEUES + queue * QUEUE + 0x2000);
         let at = usize::try_from(queue).unwrap();
@@ -178,7 +179,7 @@ fn neither_side_fills_the_memory_of_this_process() {
     assert!((5..20).contains(&sent), "{sent} lines wait for a guest that does not read");
 }
 
-/// Number of pages that the link buffers from a guest while the host doesn't read.
+/// Number of pages of guest output that the port link buffers while the host isn't reading.
 const FROM_GUEST_PAGES: usize = 64;
 
 #[test]
@@ -212,7 +213,7 @@ fn an_open_port_goes_along_with_its_machine() {
 fn a_broken_ring_ends_the_stream_and_nothing_else() {
     let mut guest = Guest::new();
     guest.open();
-    // Set the available index far beyond the queue's capacity.
+    // Break the transmit queue by setting its available ring index far beyond the queue's capacity.
     let available = QUEUES + TRANSMIT * QUEUE + 0x1000;
     guest.memory.ram().write_obj(9_000_u16, GuestAddress(available + 2)).unwrap();
     guest.write_register(0x50, 1);

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Under guest write load, commits take longer, so the number of commits to measure is divided by this.
+/// Divisor for the number of Raft commits measured under guest write load, where each commit takes longer.
 const UNDER_LOAD_DIVISOR: usize = 5;
 
 /// Number of VMs in the pool's state while list latency and memory use are measured.
@@ -160,7 +160,7 @@ impl Bench {
 
     /// Measures the CPU use of daemons without VMs, volumes or clients. The leader's is the highest.
     fn idle(&mut self) -> Result<()> {
-        // These sleeps are fixed measurement intervals, not waits for a condition.
+        // The two sleeps in this function are fixed settling and measurement periods, not waits for a condition.
         std::thread::sleep(SETTLE);
         let used = |host: &Host| {
             let daemon = host.daemon().with_context(|| format!("poold is not running on {}", host.name()))?;
@@ -261,7 +261,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Returns `Some` once all VMs of the killed host run on other hosts.
+    /// Returns `Some` once all VMs of the failover benchmark run on hosts other than the killed one, `h3`.
     fn all_vms_recovered(&self) -> Result<Option<()>> {
         let vms = self.pool.items(&["vm", "list"])?;
         let ours = vms.iter().filter(|vm| vm["name"].as_str().is_some_and(|name| name.starts_with("ha")));

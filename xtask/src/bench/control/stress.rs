@@ -13,8 +13,8 @@ const WRITES: &str = "load=2";
 /// Timeout for operations that take seconds on an idle machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Seconds for which the flapping voter is alternately stopped and running; long enough for several of its election
-/// timeouts.
+/// Length in seconds of each period in which the flapping Raft voter is stopped or running; several election timeouts
+/// long.
 const FLAP_INTERVAL_S: u64 = 3;
 
 impl Bench {

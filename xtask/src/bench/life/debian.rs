@@ -76,7 +76,8 @@ pub fn run(rounds: usize, profile: Profile) -> Result<()> {
     pool.connect_guests()?;
     pool.json(&LAN)?;
     let bench = Bench { person: SshClient::new(&pool)?, pool: &pool, image };
-    // An unmeasured first start caches the image, so that the first measured run does not pay for reading it.
+    // Start one VM unmeasured to warm the cache, so that the first measured run does not pay for reading the disk
+    // image.
     let (_, seed) = bench.start_ours("first", true)?;
     let seed = seed.context("read the seed disk of the first VM")?;
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());

@@ -72,7 +72,8 @@ pub fn run(rounds: usize, profile: Profile) -> Result<()> {
     Ok(())
 }
 
-/// Returns the seconds for one write and flush on a volume with as many replicas as the guests' disks.
+/// Measures the average time in seconds of one write plus flush, on a reference volume with as many replicas as the
+/// guests' disks.
 fn flushed_write(pool: &Pool) -> Result<f64> {
     pool.create_volume(REFERENCE, &format!("{REFERENCE_MIB}MiB"), 3)?;
     let target = Target::of_uri(&pool.serve_nbd(REFERENCE, "h1")?)?;
@@ -172,7 +173,8 @@ mod tests {
             }
             Ok(())
         };
-        // The measured wait may be below 20 ms, because part of that time may pass before the polling thread starts.
+        // Require only a non-zero wait rather than the full 20 ms, because part of that time may pass before the
+        // polling thread starts.
         let longest = longest_wait(&|| Ok(7), some_time).unwrap();
         assert!(longest > 0.0 && longest <= began.elapsed().as_secs_f64());
         assert!(longest_wait(&|| Ok(7), || Err(anyhow!("refused"))).is_err());

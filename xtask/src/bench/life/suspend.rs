@@ -17,14 +17,14 @@ use ::tests::guest::resumes::Resume;
 use ::tests::{Binaries, Pool};
 use anyhow::Result;
 
-/// VM memory capacity of each host in addition to the guest's random data.
+/// Memory that each host offers to VMs beyond the size of the random data that the benchmark guest holds.
 const REST_BYTES: u64 = 1 << 30;
 
 /// Runs the suspend and resume benchmark and prints its results.
 pub fn run(rounds: usize, gib: u64, profile: Profile) -> Result<()> {
     machine::prepare_bench()?;
     let binaries = Binaries::in_dir(&build::programs(profile)?)?;
-    // Use only two hosts: they share one disk, which must hold every replica of the large memory volume.
+    // Use only two hosts: all hosts share this machine's disk, which must hold every replica of the VM's saved memory.
     let builder = Pool::builder().name("bench").hosts(2).binaries(binaries);
     let pool = builder.vm_memory_bytes((gib << 30) + REST_BYTES).start()?;
     let measured = (0..rounds).map(|_| pool.measure_resume(gib << 10)).collect::<Result<Vec<_>>>()?;

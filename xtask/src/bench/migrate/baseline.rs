@@ -19,10 +19,11 @@ use std::time::{Duration, Instant};
 /// Bytes encrypted at a time; small enough to stay in the CPU cache until they are sent.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Number of connections, each with a thread at both ends. A migration uses the same number on two CPUs.
+/// Number of connections of the baseline transfer, each with a thread at both ends. A live migration uses the same
+/// number on a two-CPU host.
 const LANES: usize = 2;
 
-/// Wall-clock and CPU time of the baseline transfer.
+/// Wall-clock and CPU time of the baseline transfer against which the benchmark compares live migration.
 #[derive(Debug, Clone, Copy)]
 pub struct BaselineCost {
     pub total_ms: f64,
@@ -30,9 +31,9 @@ pub struct BaselineCost {
     pub cpu_s: f64,
 }
 
-/// Transfers `content` once into small pages and once into huge pages, and returns the lower cost, since the winner
-/// depends on the machine. `written_bytes` is additional guest memory that costs almost no bandwidth but must be
-/// allocated on the target.
+/// Transfers `content` into small pages and again into huge pages, and returns the lower cost; which is faster depends
+/// on the machine. `written_bytes` is additional guest memory that needs almost no bandwidth but must be allocated on
+/// the target.
 pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Result<BaselineCost> {
     let bytes = content.len() + written_bytes;
     // Keep both target buffers mapped until the end; otherwise the second would reuse memory that the first has faulted

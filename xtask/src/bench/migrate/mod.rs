@@ -46,8 +46,8 @@ const FEW_RUNS: usize = 2;
 /// Bandwidth limit in the non-converging case, as a fraction of the guest's dirty rate.
 const LINK_SHARE: f64 = 0.75;
 
-/// Bandwidth limit in the post-copy case. It is below the rate at which the guest touches its memory, so the guest
-/// faults on pages long before the background transfer sends them.
+/// Bandwidth limit of the post-copy benchmark. The guest touches its memory faster than this, so it faults on pages
+/// long before the background transfer sends them.
 const PUSH_LINK: &str = "48MiB";
 
 /// Number of hosts in the pool for the comparison with qemu; all are voters.
@@ -84,7 +84,7 @@ impl Workload {
         }
     }
 
-    /// Returns the bytes that the workload writes outside the initrd.
+    /// Returns how many bytes of guest memory the benchmark workload writes outside the initrd.
     fn written_bytes(self) -> usize {
         if self == Self::Random { 0 } else { self.working_set() as usize }
     }
@@ -260,7 +260,8 @@ impl<'a> Bench<'a> {
         Ok((there, back))
     }
 
-    /// Measures the baseline cost of migrating this guest, at the point where a migration would start.
+    /// Boots the guest, waits until the point where a migration would start, and measures the baseline cost of
+    /// migrating it.
     fn measure_baseline(&self, stage: &mut Testbed, busy: Workload, random: &[u8]) -> Result<BaselineCost> {
         stage.boot(&self.busy_guest(busy))?;
         WalkProgress::speed(stage.pid()?)?;
@@ -290,9 +291,9 @@ impl<'a> Bench<'a> {
 
     fn post_copy(&mut self) -> Result<()> {
         println!("── post-copy");
-        // One pass over this working set is shorter than a pre-copy round, so all of it is missing at switchover, and
-        // the scattered order defeats prefetching. With a larger set, the guest would first visit pages that it has not
-        // written recently, which the target already has.
+        // The guest rewrites this small working set within one pre-copy round, so the target lacks all of it at
+        // switchover. The scattered access order defeats prefetching. With a larger working set, the resumed guest
+        // would first touch pages that it has not written recently, which the target already has.
         let guest = self.guest("wss=64M light=1 scatter=1 initrd=1 disk=0", 64 << 20);
         let mut stage = Testbed::start(self.binaries, &guest, FEW_RUNS + 1)?;
         let mut waits = Vec::new();

@@ -9,7 +9,7 @@ use crate::bench::qemu::Mode;
 use crate::bench::report::{Report, quantile};
 use comfy_table::{Table, presets};
 
-/// Upper limits for one workload's ratios of our results to qemu's.
+/// Performance goals for one workload, as upper limits on the ratios of poold's results to qemu's.
 #[derive(Debug, Clone, Copy)]
 pub struct Goals {
     pub total: f64,
@@ -22,20 +22,20 @@ pub struct Goals {
 /// Maximum downtime for a migration to count as live.
 const DOWNTIME_MS: f64 = 100.0;
 
-/// Results of one paired run: qemu's migration, our two migrations and the baseline.
+/// Results of one benchmark run: a qemu migration, poold's first and return migrations, and the baseline cost.
 #[derive(Debug, Clone, Copy)]
 pub struct PairedRun {
     /// Metrics of qemu's migration.
     pub qemu: MigrationMetrics,
-    /// Metrics of poold's first migration, to a host without cached pages of the guest, as in qemu's case.
+    /// Metrics of poold's first migration. Like qemu's, it goes to a host that has none of the guest's pages cached.
     pub first: MigrationMetrics,
-    /// Our return migration to the guest's original host.
+    /// Metrics of poold's return migration to the guest's original host.
     pub back: MigrationMetrics,
     /// Baseline cost of the work that every migration must do.
     pub baseline: BaselineCost,
 }
 
-/// A ratio that compares two migrations of a paired run: its label, the function that computes it, and its goal.
+/// A benchmark ratio between two migrations of a paired run, as (label, function that computes it, target value).
 type Ratio = (&'static str, fn(&PairedRun) -> f64, f64);
 
 /// A result table row: its label, and a function that selects one migration's metrics from a paired run.
@@ -81,7 +81,7 @@ fn print_medians(mode: Mode, turns: &[PairedRun]) {
     for (name, of) in moves {
         let figures: Vec<MigrationMetrics> = turns.iter().map(of).collect();
         let median = |get: fn(&MigrationMetrics) -> f64| quantile(figures.iter().map(get).collect(), 0.5);
-        // Lost throughput varies randomly between migrations, so only its mean is meaningful.
+        // Use the mean instead of the median for the guest's lost throughput, which varies randomly between migrations.
         let lost = figures.iter().map(|one| one.lost_share).sum::<f64>() / figures.len().max(1) as f64;
         table.add_row([
             name.to_owned(),
@@ -108,8 +108,8 @@ mod tests {
             cpu_s: total_ms / 1e3,
             lost_share: 0.0,
         };
-        // Noise slows both sides of the second pair. The median of the ratios is 0.5; the ratio of the medians would be
-        // 0.9.
+        // In the second pair of runs, noise slows both QEMU and poold. The median of the per-pair ratios is 0.5; the
+        // ratio of the medians would be 0.9.
         let turn = |there, theirs| PairedRun {
             qemu: figures(theirs),
             first: figures(there),

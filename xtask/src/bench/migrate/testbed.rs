@@ -40,8 +40,8 @@ impl Testbed {
         let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("the path is not valid UTF-8");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
         pool.json(&["image", "import", "random", &path(guest.initrd)?])?;
-        // The guest writes to no disk, as under qemu, but the handover of this volume still counts towards the
-        // downtime.
+        // As in the qemu benchmark, the guest does no disk I/O. It still gets a volume, so that the measured downtime
+        // includes a volume handover.
         pool.create_volume("data", "64MiB", u32::try_from(hosts.min(3))?)?;
         Ok(Self { pool, hosts, at: 0, working_set_pages: guest.working_set_pages })
     }
@@ -80,8 +80,8 @@ impl Testbed {
         Ok(record)
     }
 
-    /// Returns the index of the next host in round-robin order. It has no cached pages of the guest until every host
-    /// has run the guest.
+    /// Returns the index of the next migration target in round-robin order. During the first cycle through the hosts,
+    /// that target has no cached pages of the guest.
     pub fn next_host(&self) -> usize {
         (self.at + 1) % self.hosts
     }

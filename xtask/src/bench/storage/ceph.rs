@@ -96,7 +96,7 @@ impl Ceph {
         let states = groups["pgs_by_state"].as_array().into_iter().flatten();
         let clean = states.filter(|state| state["state_name"] == "active+clean");
         let clean: u64 = clean.filter_map(|state| state["count"].as_u64()).sum();
-        // Ceph's manager learns of new placement groups with a delay, so check their count too.
+        // Also require the expected number of placement groups, because Ceph's manager learns of new ones with a delay.
         Ok(clean >= PLACEMENT_GROUPS && groups["num_pgs"] == clean)
     }
 

@@ -1,5 +1,5 @@
-//! Waits for the disks to become idle between runs, because one side's garbage collection or writeback would slow down
-//! the other.
+//! Waits for the disks to become idle between benchmark runs. Otherwise the garbage collection or writeback of one
+//! compared system would slow down the next.
 
 use anyhow::{Context, Result};
 use std::fs;
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 /// Length of the window in which disk traffic is sampled.
 const IDLE_WINDOW: Duration = Duration::from_millis(500);
 
-/// The disks count as idle if they transfer fewer KiB than this in one window.
+/// The machine's disks count as idle if they transfer fewer KiB than this within one `IDLE_WINDOW`.
 const IDLE_THRESHOLD_KIB: u64 = 2 << 10;
 
-/// Timeout for the disks to become idle; on a machine with other work they never do.
+/// Maximum wait for the disks to become idle, which may never happen on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Waits until the machine's disks are idle. On timeout, prints a warning and returns `Ok`.

@@ -22,7 +22,7 @@ pub fn map(program: &Path, dir: &Path) -> Result<Row> {
     Ok(row.at_most(figure(&report, "map-mib")?, 256.0, 1.0))
 }
 
-/// Returns the sequential write throughput in MB/s when only the unavoidable work is done.
+/// Measures the baseline for sequential writes: the throughput in MB/s of doing only the work that no store can avoid.
 pub fn least_work(program: &Path, dir: &Path, seconds: u64) -> Result<f64> {
     figure(&measure(program, dir, &seconds.to_string())?, "least-work-mb-per-second")
 }

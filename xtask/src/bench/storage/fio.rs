@@ -73,7 +73,7 @@ impl Pattern {
         self == Self::RandomRead
     }
 
-    /// Returns the bytes that one request of this pattern writes.
+    /// Returns the number of bytes that one request of this I/O pattern writes.
     pub fn written_bytes(self) -> u64 {
         match self {
             Self::RandomWrite | Self::Unaligned | Self::WriteFlush => 4 << 10,

@@ -34,14 +34,15 @@ use std::time::Duration;
 /// Size of the log in the replica restart benchmark.
 const RESTART_MIB: u64 = 4096;
 
-/// Volume size in the resync benchmark, and the host whose replica is offline.
+/// Parameters of the resync benchmark: the volume size in MiB, and the host whose replica is taken offline.
 const RESYNC_MIB: u64 = 1024;
 const OFFLINE_HOST: u64 = 3;
 
 /// Amount of data written to random blocks while the replica is offline.
 const RESYNC_DIRTY_MIB: u64 = 64;
 
-/// Bytes that a job leaves unused at the end of the volume, so that it can start at an offset of one sector.
+/// Number of bytes that a benchmark job leaves unused at the end of the volume, so that an unaligned job can shift its
+/// I/O by one sector.
 const BLOCK_BYTES: u64 = 4096;
 
 /// Options of the storage benchmark.
@@ -138,7 +139,7 @@ struct Bench<'a> {
     product: Product,
 }
 
-/// State of the replicas' page cache at the start of a job.
+/// Whether a benchmark job starts with the replicas' page cache dropped or left as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cache {
     AsItIs,
@@ -208,7 +209,7 @@ impl Bench<'_> {
         // Fill the volume first: unwritten blocks would make both sides look faster than they are.
         fio::fill(self.product.target(), self.bytes())?;
         let mut rows = Vec::new();
-        // Measure Ceph first: a virtual disk may stay slow for minutes after the heavy writes of the bare-disk jobs.
+        // Benchmark Ceph before the bare disk, whose heavy writes can leave a virtual disk slow for minutes.
         if self.options.beside == Some(ReferenceStore::Ceph) {
             println!("starting Ceph and filling an image of {} MiB", self.options.mib);
             let ceph = Ceph::start(&self.folder.join("ceph"), self.options.mib)?;
@@ -233,12 +234,13 @@ impl Bench<'_> {
         Target::Files { dir: self.folder.join("raw"), writers }
     }
 
-    /// Measures the volume and a reference alternately with the same pattern, and prints each run's result.
+    /// Runs the same I/O pattern alternately on the pool volume and on a reference target, and prints each run's
+    /// result.
     fn measure_pairs(&self, pattern: Pattern, reference: (&Target, u64), cache: Cache) -> Result<Vec<Pair>> {
         self.measure_pairs_against(pattern, (reference.0, pattern, reference.1), cache)
     }
 
-    /// Measures the volume and a reference alternately; the reference may use a different pattern.
+    /// Benchmarks the pool's volume and a reference target alternately. The reference may use a different I/O pattern.
     fn measure_pairs_against(
         &self,
         pattern: Pattern,
@@ -259,7 +261,7 @@ impl Bench<'_> {
                 self.product.cpu()?.saturating_sub(cpu).as_secs_f64() * 1e6 / figures.requests.max(1.0);
             let written = self.product.written_bytes()?.saturating_sub(written) as f64;
             if pattern.written_bytes() > 0 {
-                // With three replicas on one disk, write amplification is at least 3.
+                // Print the write amplification. It is at least 3, because all three replicas are on the same disk.
                 let times = written / (pattern.written_bytes() as f64 * figures.requests.max(1.0));
                 println!("{pattern:?}: write amplification {times:.1}");
             }
@@ -288,8 +290,8 @@ impl Bench<'_> {
         Ok(pairs)
     }
 
-    /// Compares a job with the bare disk, of which each replica gets a third of the write bandwidth. Returns `None` for
-    /// jobs that use no exported volume.
+    /// Benchmarks a job on the volume and on the bare disk; since three replicas share that disk, writes are compared
+    /// with a third of its speed. Returns `None` for jobs that use no exported volume.
     fn compare_with_disk(&self, job: Job) -> Result<Option<Row>> {
         let row = match job {
             Job::RandomWrite => {
@@ -305,9 +307,9 @@ impl Bench<'_> {
                 row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(0.25))
             }
             Job::RandomRead => {
-                // The bare disk is read with direct I/O, so the replicas' data must not be in the page cache either.
-                // Data that was read earlier may be in a lower-level cache, so both sides read files that have not been
-                // read before.
+                // Keep caches out of the comparison. The raw disk baseline uses direct I/O, so the replicas' data must
+                // not be in the page cache either. A lower-level cache may hold data that was read earlier, so both
+                // measurements use unread files.
                 let unread = self.folder.join("unread");
                 self.product.link_unread_files(&unread)?;
                 let target = Target::ExistingFiles { dir: unread.clone() };
@@ -342,7 +344,8 @@ impl Bench<'_> {
         Ok(Some(row))
     }
 
-    /// Compares a job with a Ceph image that has the same replica count. Both sides may serve reads from memory.
+    /// Runs a benchmark job on the pool's volume and on a Ceph image with the same replica count, and compares the
+    /// results. Both may serve reads from memory.
     fn compare_with_ceph(&self, job: Job, image: &Target) -> Result<Option<Row>> {
         let in_turns = |pattern| self.measure_pairs(pattern, (image, self.bytes()), Cache::AsItIs);
         let row = |job, unit| Row::new(job, unit, "Ceph");
@@ -411,7 +414,8 @@ fn map_cache_misses(program: &Path, folder: &Path, options: &Options, pages: usi
     Ok(row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(0.4)))
 }
 
-/// Compares the unavoidable work of a sequential write with raw writers that do no other work.
+/// Benchmarks only the unavoidable work of a sequential volume write, and compares its throughput with that of three
+/// plain file writers.
 fn least_work(program: &Path, folder: &Path, options: &Options) -> Result<Row> {
     let (raw, bytes) = (Target::Files { dir: folder.join("raw"), writers: 3 }, (options.mib << 20) / 3);
     fio::fill(&raw, bytes)?;

@@ -15,8 +15,8 @@ const VOLUME: &str = "bench";
 /// The host that exports the volume.
 const SERVED_BY: &str = "h1";
 
-/// Index of the host that is taken offline in the rebuild benchmark. Its replica serves no reads; those go to the
-/// replica on the exporting host.
+/// Index of the host that the rebuild benchmark takes offline. This host serves no reads, because the exporting host
+/// reads from its own replica.
 const OFFLINE_HOST: usize = 2;
 
 /// Path of a host's log segments, relative to its data directory.
@@ -70,19 +70,19 @@ impl Product {
         self.pool.hosts().iter().try_for_each(|host| drop_page_cache(&host.data_dir().join(SEGMENTS)))
     }
 
-    /// Hard-links the segments of a replica that serves no reads into `dir`. They have the same type, size and age as
-    /// the segments that do serve reads.
+    /// Hard-links the segment files of a replica that has served no reads into `dir`, as a baseline for cold reads.
+    /// They have the same type, size and age as the segment files from which the volume is read.
     pub fn link_unread_files(&self, dir: &Path) -> Result<()> {
         fs::create_dir_all(dir)?;
         let segments = self.pool.host(OFFLINE_HOST).data_dir().join(SEGMENTS);
         for entry in fs::read_dir(&segments).with_context(|| format!("list {}", segments.display()))? {
             let file = entry?;
-            // Skip other files, such as preallocated segments, which hold no data.
+            // Link only segment files. Other files, such as preallocated spares, hold no data.
             if file.path().extension().is_none_or(|extension| extension != "seg") {
                 continue;
             }
             match fs::hard_link(file.path(), dir.join(file.file_name())) {
-                // Garbage collection has removed the segment since the directory was listed.
+                // Skip a segment that garbage collection has removed since the directory was listed.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 linked => linked.context("link a segment")?,
             }

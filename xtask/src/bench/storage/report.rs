@@ -4,10 +4,10 @@ use super::super::report::quantile;
 use super::fio::JobMetrics;
 use comfy_table::{Table, presets};
 
-/// The goal for the ratio of a result to its reference.
+/// The target for the ratio between a benchmark result and its reference measurement.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
-    /// A lower bound for the ratio of result to reference; higher is better.
+    /// The ratio of the result to its reference must be at least this value; higher is better.
     AtLeast(f64),
     /// The ratio of the result to its reference must not exceed this value; lower is better.
     AtMost(f64),
@@ -36,7 +36,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Creates a row without results; `at_least`, `at_most` or `of_pairs` fills them in.
+    /// Creates a row of the benchmark table without results; `at_least`, `at_most` or `of_pairs` fills them in.
     pub fn new(job: &'static str, unit: &'static str, reference_name: &'static str) -> Self {
         let (measured, reference, ratio, goal) = (0.0, 1.0, 0.0, Goal::AtLeast(1.0));
         Self { job, unit, reference_name, measured, reference, ratio, goal, latencies: None }
@@ -52,8 +52,9 @@ impl Row {
         Self { measured, reference, ratio: measured / reference, goal: Goal::AtMost(ratio), ..self }
     }
 
-    /// Sets the row to the medians of the metric that `get` selects; `share` scales the reference's value. The ratio is
-    /// the median of the per-pair ratios, because temporary load affects both runs of a pair.
+    /// Fills a report row from paired runs of poold and the reference, using the median of the metric that `get`
+    /// selects. The reference's values are multiplied by `share`. The ratio is the median of the per-pair ratios,
+    /// because temporary load affects both runs of a pair.
     pub fn of_pairs(self, pairs: &[Pair], get: impl Fn(&JobMetrics) -> f64, share: f64, goal: Goal) -> Self {
         let median = |of: &dyn Fn(&Pair) -> f64| quantile(pairs.iter().map(of).collect(), 0.5);
         let theirs = |pair: &Pair| get(&pair.reference) * share;
@@ -72,7 +73,7 @@ impl Row {
         }
     }
 
-    /// Returns whether the ratio meets the goal. NaN meets no goal.
+    /// Returns whether the measured ratio meets the benchmark's goal. A NaN ratio never does.
     fn is_reached(&self) -> bool {
         match self.goal {
             Goal::AtLeast(goal) => self.ratio >= goal,
@@ -145,7 +146,7 @@ mod tests {
             reference: JobMetrics { iops: reference, ..JobMetrics::default() },
             cpu_us: 7.0,
         };
-        // The second pair of measurements simulates a busy machine, which slows down both sides.
+        // The second pair simulates a busy machine, which slows down both our measurement and the reference.
         let pairs = [pair(60.0, 300.0), pair(10.0, 60.0), pair(80.0, 300.0)];
         let row =
             Row::new("job", "IOPS", "raw").of_pairs(&pairs, |one| one.iops, 1.0 / 3.0, Goal::AtLeast(0.6));

@@ -44,7 +44,7 @@ impl Cluster {
         Ok(Self { owner, input, output: lines, replicas, socket })
     }
 
-    /// Returns the cluster's volume as a fio target.
+    /// Returns the NBD export of the benchmark's replicated volume as a fio target.
     pub fn volume(&self) -> Target {
         Target::Nbd { socket: self.socket.clone(), export: "volume".to_owned() }
     }
@@ -55,8 +55,8 @@ impl Cluster {
         pids.map(|pid| cpu_of(i32::try_from(pid)?)).sum()
     }
 
-    /// Sends the owner a command for the replica on `host`, and returns the bytes that the owner has sent to that
-    /// replica.
+    /// Tells the volume's owner process to run `command` for the replica on `host`. Returns the number of bytes that
+    /// the owner has sent to that replica.
     pub fn send_command(&mut self, command: &str, host: u64) -> Result<u64> {
         let input = self.input.as_mut().context("the volume process has no stdin")?;
         writeln!(input, "{command} {host}")?;
@@ -65,7 +65,7 @@ impl Cluster {
         Ok(sent.with_context(|| format!("unexpected output from the volume process: `{line}`"))?.parse()?)
     }
 
-    /// Shuts the cluster down gracefully.
+    /// Shuts down the benchmark's volume owner and replica processes gracefully.
     pub fn stop(mut self) -> Result<()> {
         drop(self.input.take());
         let status = self.owner.wait()?;
@@ -77,7 +77,8 @@ impl Cluster {
 
     /// Kills all replicas and the owner to simulate a crash.
     pub fn kill(self) -> Result<()> {
-        // Kill the replicas first: they would exit by themselves once the owner closes their standard input.
+        // Kill the replicas before the owner. Otherwise its death would close their standard input, and they would exit
+        // cleanly.
         for pid in &self.replicas {
             let pid = nix::unistd::Pid::from_raw(i32::try_from(*pid)?);
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL)?;

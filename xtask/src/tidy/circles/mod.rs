@@ -1,7 +1,7 @@
 //! Rejects import cycles. Modules that use each other can only be understood, tested and moved together.
 //!
 //! A module *uses* a sibling if it, or any of its descendants, names an item that the sibling or one of its descendants
-//! defines. So a folder counts as one module among its siblings, and no cycle can hide behind a `mod.rs`.
+//! defines. So a directory counts as one module among its siblings, and no cycle can hide behind a `mod.rs`.
 //!
 //! - Names are followed through `use`, `pub use` and globs to the file that defines them. A re-export is not a use.
 //! - A module and its own descendants may use each other, since they often share the methods of one type.
@@ -39,7 +39,8 @@ pub fn check(crates: &[Crate], mut allowed: Allowlist<'_>, wrong: &mut Vec<Strin
     allowed.end(wrong);
 }
 
-/// Describes a cycle. Dependencies with the fewest names come first, because they are the easiest to remove.
+/// Describes a dependency cycle between source files. Dependencies that import the fewest names are listed first,
+/// because they are the easiest to remove.
 fn describe(circle: &BTreeSet<&Path>, ties: &FileDependencies) -> String {
     let is_inside = |(from, to): &(PathBuf, PathBuf)| circle.contains(&**from) && circle.contains(&**to);
     let mut inside: Vec<_> = ties.iter().filter(|(tie, _)| is_inside(tie)).collect();

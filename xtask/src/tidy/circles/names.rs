@@ -18,14 +18,15 @@ enum Target {
 type Followed = BTreeSet<(usize, String)>;
 
 impl Crate {
-    /// Records each use of an item as a dependency between the two sibling modules that contain the user and the item.
+    /// Adds a dependency to `ties` for each item that this crate's modules use. It links the two sibling modules under
+    /// which the use and the item's definition lie.
     pub fn collect_dependencies(&self, ties: &mut FileDependencies) {
         for (id, ModuleNode { module, .. }) in self.modules.iter().enumerate() {
             for target in module.uses.iter().flat_map(|path| self.resolve(id, path, &mut Followed::new())) {
                 let Target::Item(module, name) = target else { continue };
                 let (from, to) = (self.files_from_root(id), self.files_from_root(module));
-                // Record the dependency where the two modules' ancestries diverge. Skip it if one file is an ancestor
-                // of the other.
+                // Record the dependency between the first two files in which the modules' paths from the crate root
+                // differ. There is none if one module's file is an ancestor of the other's.
                 if let Some((from, to)) = from.into_iter().zip(to).find(|(from, to)| from != to) {
                     ties.entry((from.clone(), to.clone())).or_default().insert(name);
                 }
@@ -54,8 +55,8 @@ impl Crate {
                         "super" => next.extend(self.modules[id].parent.map(Target::Module)),
                         name => next.extend(self.look_up(id, name, followed)),
                     },
-                    // Path segments after an item name its enum variant or associated item, so they resolve to the item
-                    // itself.
+                    // Once a path has reached an item, its remaining segments name a variant or associated item.
+                    // Resolve them to the item itself.
                     item @ Target::Item(..) => next.extend([item]),
                 }
             }
@@ -79,7 +80,8 @@ impl Crate {
         if found.is_empty() {
             for path in &module.globs {
                 for target in self.resolve(id, path, followed) {
-                    // Follow only globs of modules: a glob import of enum variants already counts as a use of the enum.
+                    // Follow glob imports only into modules. A glob import of an enum's variants already counts as a
+                    // use of that enum.
                     if let Target::Module(other) = target {
                         found.extend(self.look_up(other, name, followed));
                     }

@@ -50,11 +50,13 @@ fn a_parent_works_with_its_children_and_they_with_what_it_defines() {
     let other = ("other.rs", "pub struct Other(super::Parent); pub fn make() {}");
     let stranger = ("stranger.rs", "pub struct Stranger;");
     assert_fine(&[("lib.rs", parent), child, other, stranger]);
-    // An item that a child imports through its parent counts as a use of the sibling that defines it.
+    // When a module imports an item through its parent's re-export, it depends on the sibling module that defines the
+    // item.
     let brother = ("other.rs", "use super::Child; pub struct Other(Child);");
     let ties = ["child.rs uses Other of a/src/other.rs", "other.rs uses Child of a/src/child.rs"];
     assert_circle(&[("lib.rs", parent), child, brother, stranger], &ties);
-    // A child that uses an outside module, which in turn uses the child's parent, forms a dependency cycle.
+    // Check that a cycle is reported when a child module uses an unrelated module, which in turn uses the child's
+    // parent.
     let (root, user) = ("mod stranger; mod parent;", "use crate::parent::make; pub struct Stranger;");
     let parent = "mod child; pub fn make() { child::make(); }";
     let child = "pub fn make() -> crate::stranger::Stranger {}";

@@ -11,7 +11,8 @@ const EXTENTS_FLAG: u32 = 0x8_0000;
 const EXTENTS_MAGIC: u16 = 0xf30a;
 const DEPTH_MAX: u16 = 5;
 
-/// Maximum number of block runs: enough for a fully fragmented 1 GiB journal with the smallest block size.
+/// Maximum number of block runs in an ext4 file: enough for a fully fragmented 1 GiB journal with the smallest block
+/// size.
 const RUNS_MAX: usize = 1 << 20;
 
 /// A run of blocks that are contiguous both in the file and on the device.
@@ -35,7 +36,8 @@ impl BlockMap {
             map.add_extents(window, shape, root, DEPTH_MAX)?;
             return Ok(map);
         }
-        // A journal is smaller than 4 GiB, so the low half of its size suffices.
+        // Read only the low 32 bits of the inode's size. This code maps only ext journals, which are smaller than 4
+        // GiB.
         let mut left = u64::from(u32_at(inode, 4)).div_ceil(shape.block_bytes);
         for (index, entry) in root.chunks_exact(4).enumerate() {
             let block = u32_at(entry, 0);
@@ -85,20 +87,21 @@ impl BlockMap {
         for at in (1..=entries).map(|entry| entry * 12) {
             if depth == 0 {
                 let start = u64::from(word(at + 8)) | u64::from(half(at + 6)) << 32;
-                // Take the extent's length as is: journals are initialised at creation, so they have no unwritten
-                // extents.
+                // Don't check the extent's length for the "unwritten" flag: an ext4 journal is fully initialised when
+                // it is created.
                 self.add(Run { first: word(at).into(), blocks: half(at + 4).into(), start })?;
                 continue;
             }
             let child = u64::from(word(at + 4)) | u64::from(half(at + 8)) << 32;
             let child = read_block(window, shape, child)?;
-            // The depth limit decreases at each level, so the recursion terminates.
+            // Recurse with a lower depth limit, so that even a cyclic extent tree ends the recursion.
             self.add_extents(window, shape, &child, depth - 1)?;
         }
         Ok(())
     }
 
-    /// Adds a data block (`depth` 0), or all data blocks below an indirect block of that depth.
+    /// Appends blocks to the journal's block map: `block` itself if `depth` is 0, or else all data blocks below that
+    /// indirect block.
     fn add_blocks(
         &mut self,
         window: &VolumeReader,

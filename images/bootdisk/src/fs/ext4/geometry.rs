@@ -46,10 +46,10 @@ const INODE_WITH_CHECKSUM_BYTES: u16 = 0x84;
 
 /// The ext4 `INCOMPAT` feature flags that the ext4 library supports.
 const SUPPORTED: u32 = FILETYPE | EXTENTS | BITS_64 | FLEX_BG | CSUM_SEED | ENCRYPT;
-/// Incompatible features that are hidden from the library, because they don't affect reading or this module handles
-/// them.
+/// ext4 `INCOMPAT` feature flags that are hidden from the ext4 library, because they don't affect reading or are
+/// handled by this module.
 const HIDDEN: u32 = RECOVER | META_BG | MMP | EA_INODE | LARGEDIR | CASEFOLD;
-/// Unsupported features, with their names for messages.
+/// The ext4 incompatible features that this reader rejects, with their names for error messages.
 const REFUSED: [(u32, &str); 4] = [
     (COMPRESSION, "compression"),
     (JOURNAL_DEVICE, "journal_dev"),

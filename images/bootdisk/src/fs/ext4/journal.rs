@@ -46,12 +46,13 @@ const UUID_BYTES: usize = 16;
 /// Default number of fast-commit blocks at the end of the journal.
 const FAST_COMMIT_BLOCKS: u64 = 256;
 
-/// The journal's latest version of a file system block.
+/// The location in the ext4 journal of the latest version of a file system block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournaledBlock {
-    /// Physical block that holds the journaled content.
+    /// Number of the physical block in the journal that holds this version's content.
     pub block: u64,
-    /// Whether the content began with the journal's magic number, which the journal stores as zeros.
+    /// Whether the block's content starts with the journal's magic number, which the journal's copy replaces with
+    /// zeros.
     pub is_escaped: bool,
     checksum: Option<DataChecksum>,
 }
@@ -59,9 +60,9 @@ pub struct JournaledBlock {
 /// Checksum of a journaled data block, over the sequence number and the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DataChecksum {
-    /// CRC of the transaction's sequence number, which seeds the CRC of the block content.
+    /// CRC of the journal transaction's sequence number. It is the initial value for the CRC of the block's content.
     start: u32,
-    /// Bits to compare: checksum version 2 stores only the low 16 bits.
+    /// Mask of the CRC bits to compare with `expected`; journal checksum version 2 stores only the low 16 bits.
     mask: u32,
     expected: u32,
 }
@@ -85,7 +86,7 @@ pub fn replay(window: &VolumeReader, shape: &Geometry, inode: u32) -> Result<Rep
     let map = BlockMap::read(window, shape, &inode)?;
     let Some(mut log) = Log::open(window, shape, map)? else { return Ok(ReplayedBlocks::new()) };
     let mut all = ReplayedBlocks::new();
-    // Each iteration consumes at least one block, so the journal's length bounds the loop.
+    // Replay the transactions in order. The loop terminates, because each one consumes at least one journal block.
     while let Some(transaction) = log.transaction()? {
         all.extend(transaction.written);
         for block in transaction.revoked {
@@ -113,7 +114,7 @@ struct Log<'a> {
     ring: std::ops::Range<u64>,
     next: u64,
     sequence: u32,
-    /// Number of blocks left to read before the log has wrapped around completely.
+    /// Number of blocks that may still be read before the scan has gone once around the circular journal.
     left: u64,
     block: Vec<u8>,
 }
@@ -182,7 +183,7 @@ impl<'a> Log<'a> {
         self.has(CSUM_V2 | CSUM_V3)
     }
 
-    /// Returns the next complete transaction. A torn, stale or unreadable transaction ends the journal.
+    /// Returns the journal's next complete transaction, or `None` at the first one that is torn, stale or unreadable.
     fn transaction(&mut self) -> Result<Option<Transaction>, OpenError> {
         let mut transaction = Transaction::default();
         let mut sum = !0;
@@ -221,7 +222,8 @@ impl<'a> Log<'a> {
         }
     }
 
-    /// Returns the index of the next log block, or `None` when all blocks are consumed.
+    /// Advances to the next block of the circular journal and returns its index, or `None` once the whole journal has
+    /// been read.
     fn take(&mut self) -> Option<u64> {
         self.left = self.left.checked_sub(1)?;
         let taken = self.next;
@@ -260,8 +262,8 @@ impl<'a> Log<'a> {
         (kind, len, expected) == (0, 0, 0) || (kind, len, expected) == (1, 4, sum)
     }
 
-    /// Parses the tags of a descriptor block and skips their data blocks. Returns false if they extend past the
-    /// journal.
+    /// Parses the tags of a journal descriptor block and skips the data blocks that they describe. Returns false if
+    /// those blocks extend past the journal.
     fn parse_descriptor(&mut self, written: &mut Vec<(u64, JournaledBlock)>) -> bool {
         let tag_bytes = match () {
             () if self.has(CSUM_V3) => 16,

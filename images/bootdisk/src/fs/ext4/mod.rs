@@ -16,7 +16,7 @@ use journal::ReplayedBlocks;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// A view of the volume as if the file system had been cleanly unmounted.
+/// A view of an ext4 volume with its journal replayed in memory, as if the file system had been cleanly unmounted.
 struct CleanView {
     window: VolumeReader,
     geometry: Geometry,

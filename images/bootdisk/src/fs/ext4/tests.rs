@@ -74,7 +74,8 @@ fn block_bytes(image: &Path) -> u64 {
     line.trim().parse().unwrap()
 }
 
-/// Returns the list of changed blocks in debugfs syntax, and their new content.
+/// Compares two file system images. Returns the numbers of the blocks that differ, in debugfs syntax, and their new
+/// content.
 fn changes(before: &[u8], after: &[u8], block_bytes: usize) -> (String, Vec<u8>) {
     let pairs = before.chunks(block_bytes).zip(after.chunks(block_bytes)).enumerate();
     let changed: Vec<_> = pairs.filter(|(_, (before, after))| before != after).collect();
@@ -191,7 +192,8 @@ fn after_a_power_cut_everything_is_there_that_was_synced() {
             let copy = tempfile::NamedTempFile::new().unwrap();
             fs::write(copy.path(), kernel).unwrap();
             let sum = run(&["sha256sum", copy.path().to_str().unwrap()]);
-            // `/boot/sum`, written last, may exist only in an ext4 fast commit, which the reader ignores.
+            // Tolerate a missing `/boot/sum` with fast commits: it was written last, so it may exist only in an ext4
+            // fast commit, which our ext4 reader ignores.
             if let Some(expected) = system.read("/boot/sum", 100).unwrap() {
                 assert_eq!(sum.as_bytes()[..64], expected[..64], "{name}, {mode}");
             } else {

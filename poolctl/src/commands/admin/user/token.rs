@@ -127,7 +127,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
     }
 }
 
-/// Output of a revocation: the token, and the access created with it that was revoked or remains valid.
+/// Output of revoking an access token: the token, and the grants created with it, split into revoked and still valid.
 #[derive(Serialize)]
 struct Revocation {
     #[serde(flatten)]
@@ -194,8 +194,8 @@ impl Object for v1::AccessToken {
     const COLUMNS: &'static [&'static str] = &["ID", "USER", "ROLE", "STATE", "EXPIRES"];
     const WIDE: &'static [&'static str] = &["CREATED", "RESTRICTED"];
 
-    /// Returns the secret token if known, which is only at creation, and otherwise its id. Scripts need the secret and
-    /// can get the id from the list.
+    /// Returns the token's secret if it was just created, and otherwise its id. The secret is available only at
+    /// creation, whereas scripts can get the id from the token list at any time.
     fn name(&self) -> String {
         if self.token.is_empty() { TokenId(self.id).to_string() } else { self.token.clone() }
     }

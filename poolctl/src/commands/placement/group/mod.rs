@@ -213,7 +213,7 @@ pub async fn run(command: GroupCommand, session: &mut Session) -> Result<(), Fai
     }
 }
 
-/// Reports that a group has no VMs to start or stop.
+/// Tells the user that a group has no VMs to start or stop, and how to add some.
 fn no_vms(session: &mut Session, group: &v1::Group) -> Result<(), Failure> {
     let name = &group.name;
     let sentence = format!("group {name} has no VMs; to add some, run `poolctl group add {name} --vm VM`");

@@ -38,7 +38,7 @@ impl fmt::Display for Escape {
     }
 }
 
-/// Parses a letter or one of `\`, `]` and `_`. `^b` and `ctrl-b` are the same as `b`.
+/// Parses the console's escape key: a letter or one of `\`, `]` and `_`, optionally prefixed with `^` or `ctrl-`.
 impl FromStr for Escape {
     type Err = ParseEscapeError;
 

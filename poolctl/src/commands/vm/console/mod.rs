@@ -66,7 +66,8 @@ pub async fn run(command: ConsoleCommand, session: &mut Session) -> Result<(), F
 /// Runs an interactive console session: sends keystrokes to the guest and prints its output from now on.
 async fn serial(vm: String, escape: Escape, session: &mut Session) -> Result<(), Failure> {
     let request = VmRef { r#ref: vm.clone() };
-    // A stopped VM has a log but accepts no input. Detect that before switching the terminal to raw mode.
+    // Probe the live console first: a stopped VM has a console log but accepts no input, and that must fail before the
+    // terminal is switched to raw mode.
     drop(call!(session.client, ConsoleServiceClient, follow, request.clone()).await?);
     let log = call!(session.client, ConsoleServiceClient, log, request).await?;
     let seen = Cursor { end: log.offset + log.data.len() as u64, ..Cursor::default() };
@@ -113,11 +114,11 @@ async fn follow(
         Format::Json | Format::Yaml => output.stream(&ConsoleView::new(&vm, &piece)),
     };
     let mut seen = false;
-    // A VM that stops while it is being followed ends the command normally.
+    // If the VM stops after following has begun, end the command normally instead of failing.
     let is_end = |failure: &Failure, seen: bool| seen && failure.exit == Exit::Blocked;
     loop {
         let request = VmRef { r#ref: vm.clone() };
-        // Open the stream before reading the log, so that no output falls between the two.
+        // Subscribe to live console output before reading the stored log, so that no output is missed in between.
         let mut stream = match call!(client, ConsoleServiceClient, follow, request.clone()).await {
             Err(failure) if is_end(&failure, seen) => return Ok(()),
             other => other?,
@@ -140,17 +141,17 @@ async fn follow(
 /// Position up to which a VM's serial output has been printed.
 #[derive(Default)]
 struct Cursor {
-    /// Offset after the last byte printed.
+    /// Offset in the console output just past the last byte printed.
     end: u64,
-    /// Whether the live output may still repeat the end of the log.
+    /// Whether the live console stream may still repeat output that was already printed from the console log.
     overlaps: bool,
     /// Whether the empty message that marks the start of the console stream is still expected.
     begins: bool,
 }
 
 impl Cursor {
-    /// Returns the part of a log that has not been printed. A log that ends before the cursor belongs to a new VM
-    /// process.
+    /// Returns the part of a console log that has not been printed yet. A log that ends before the cursor comes from a
+    /// new VM process, and is returned whole.
     fn unseen_of_log(&mut self, log: ConsoleLogResponse) -> ConsoleLogResponse {
         let log_end = log.offset + log.data.len() as u64;
         if log_end < self.end {
@@ -187,7 +188,7 @@ impl Cursor {
 pub struct ConsoleView {
     /// Name of the VM as the operator gave it.
     vm: String,
-    /// Total number of bytes that the guest wrote before `text`.
+    /// Offset of `text` in the VM's serial output, in bytes.
     offset: u64,
     /// The serial output, with invalid UTF-8 replaced.
     text: String,
@@ -246,7 +247,7 @@ mod tests {
         let mut cursor = Cursor::default();
         cursor.unseen_of_log(piece(0, "abcd"));
         assert_eq!(cursor.unseen_of_stream(piece(3, "")), Some(piece(3, "")));
-        // The VM migrates without producing output, then migrates again.
+        // The VM migrates twice. No output is missed in the first migration, but two bytes are missed in the second.
         assert_eq!(cursor.unseen_of_stream(piece(4, "")), Some(piece(4, "")));
         assert_eq!(cursor.unseen_of_stream(piece(6, "")), None, "nothing else may ever come");
         assert_eq!(cursor.unseen_of_log(piece(0, "abcdef")), piece(4, "ef"));
@@ -258,10 +259,12 @@ mod tests {
     fn a_new_process_is_printed_from_its_beginning() {
         let mut cursor = Cursor::default();
         cursor.unseen_of_log(piece(0, "abcd"));
-        // The new process's log is shorter than the output printed from the old process.
+        // A console log that is shorter than what was already printed must come from a new VM process, so it is printed
+        // from its start.
         assert_eq!(cursor.unseen_of_log(piece(0, "x")), piece(0, "x"));
         assert_eq!(cursor.unseen_of_stream(piece(1, "y")), Some(piece(1, "y")));
-        // A stream that restarts at offset 0 counts as a gap until the log is read again.
+        // If the console stream restarts at offset 0, the cursor must report a gap, so that the console log is read
+        // again.
         assert_eq!(cursor.unseen_of_stream(piece(1, "")), Some(piece(1, "")));
         assert_eq!(cursor.unseen_of_stream(piece(0, "")), None);
     }

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 /// Maximum number of UDP addresses that a host has besides its control address: storage and migration.
 const UDP_ADDRESSES_MAX: usize = 2;
 
-/// gRPC service `CheckAgentService`.
+/// Implements `CheckAgentService`, which runs this host's part of a host check for the coordinating host.
 pub struct CheckAgentApi {
     context: NodeContext,
 }

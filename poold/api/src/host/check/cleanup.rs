@@ -19,21 +19,21 @@ const RUNS_MAX: usize = 4;
 /// Interval between searches for leftovers of host checks.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Delay between the steps of a check's own cleanup.
+/// Delay between the steps in which a host check deletes its own temporary objects.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The set of host checks that this daemon is coordinating. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub struct Runs(Arc<Mutex<BTreeSet<RunName>>>);
 
-/// Guard that keeps a check registered as running until it is dropped.
+/// Guard that keeps a host check registered as running; dropping the guard unregisters it.
 pub struct RunGuard {
     runs: Runs,
     name: RunName,
 }
 
 impl Runs {
-    /// Registers a new check, or returns `None` if too many are running.
+    /// Registers a new run of the host check, or returns `None` if too many are in progress.
     pub(super) fn begin(&self, coordinator: HostId) -> Option<RunGuard> {
         let name = RunName { coordinator, number: uuid::Uuid::new_v4().as_fields().0 };
         let mut names = self.lock();
@@ -57,12 +57,13 @@ impl Drop for RunGuard {
     }
 }
 
-/// Returns the next commands that delete the VMs and images of the selected checks, or `None` if nothing is left.
+/// Returns the next commands for deleting the VMs and images of the host checks that `is_chosen` selects, or `None` if
+/// none are left.
 fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<Vec<Command>> {
     let is_due = |name: &str| RunName::of_object(name).is_some_and(&is_chosen);
     let vms: Vec<_> = state.vms.values().filter(|vm| is_due(&vm.name)).collect();
     if vms.is_empty() {
-        // Keep any image that an operator has assigned to another VM.
+        // Delete the check's images, except any that an operator has since assigned to another VM.
         let is_used = |id| state.vms.values().any(|vm| [vm.spec.kernel, vm.spec.initrd].contains(&Some(id)));
         let images = state.images.values().filter(|image| is_due(&image.name) && !is_used(image.id));
         let steps: Vec<_> =
@@ -74,7 +75,7 @@ fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<
         let Some(host) = vm.placement else {
             return Some(if vm.is_suspended() { stop } else { VmCommand::DeleteVm { vm: vm.id } });
         };
-        // Repeat the stop if the host is down: it then completes immediately.
+        // If the VM's host is down, propose the stop again even if one is pending: the new one completes immediately.
         let is_stopping =
             vm.desired == Desired::Stopped && vm.stop_mode == StopMode::Force && is_up(state, host);
         (!is_stopping).then_some(stop)
@@ -86,7 +87,7 @@ fn is_up(state: &PoolState, host: HostId) -> bool {
     state.hosts.get(&host).is_some_and(Host::is_up)
 }
 
-/// Deletes the VMs and images of a check and waits until they are gone.
+/// Deletes the test VMs and images that the host check `name` created, and waits until they are gone.
 pub async fn remove(context: &NodeContext, name: RunName) {
     while let Some(steps) = next_steps(&context.consensus.local(), |run| run == name) {
         for step in steps {
@@ -96,7 +97,7 @@ pub async fn remove(context: &NodeContext, name: RunName) {
     }
 }
 
-/// Periodically deletes the leftovers of checks that no longer run, until the daemon stops.
+/// Periodically deletes the objects left behind by host checks that are no longer running, until the daemon stops.
 pub async fn sweep(context: NodeContext, runs: Runs) {
     if !context.caught_up().await {
         return;

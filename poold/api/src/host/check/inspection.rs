@@ -23,12 +23,13 @@ const CLOCK_READINGS: usize = 3;
 /// Clock offset that causes a warning; NTP normally achieves far less.
 const OFFSET_MS_NOTABLE: u64 = 1_000;
 
-/// The inspection results on which the tests with a VM depend.
+/// The results of a host check's inspection that determine how its later tests with a VM can run.
 #[derive(Debug, Default)]
 pub struct InspectionSummary {
     /// KVM emulates guest instructions instead of running them in hardware.
     pub kvm_is_slow: bool,
-    /// The host does not answer, or TCP stalls on one of its paths, so a test VM might be impossible to delete.
+    /// Whether the checked host does not answer, or TCP stalls on one of its network paths. A test VM on it might then
+    /// be impossible to delete.
     pub is_isolated: bool,
     /// Peers with a broken network path from or to the checked host.
     pub unreachable: BTreeSet<HostId>,
@@ -36,7 +37,7 @@ pub struct InspectionSummary {
     pub old: BTreeSet<HostId>,
 }
 
-/// The offset of a host's clock from the coordinator's clock.
+/// The offset of a host's clock from the clock of the host that coordinates the host check.
 #[derive(Debug, Clone, Copy)]
 struct Offset {
     ahead_ms: i64,
@@ -116,7 +117,7 @@ fn membership(run: &Run) -> Vec<CheckFinding> {
     });
     let state = run.context.consensus.local();
     for (network, unready) in &host.network.unready {
-        // A missing network is only a warning, since it may be meant for some hosts only.
+        // Only warn if a network is missing on this host, since the operator may have set it up on some hosts only.
         let grade = if unready.fault == NetworkFault::Missing { Grade::Warning } else { Grade::Failed };
         let name = state.network_name(*network);
         let sentence = format!("it is {} on this host, since {}", unready.fault.as_str(), unready.reason);
@@ -217,7 +218,8 @@ impl Traffic {
     }
 }
 
-/// Measures the paths from one host to the addresses of another. A witness has only control traffic.
+/// Measures the path MTU from one host to each of another's addresses: control, storage and migration. If either is a
+/// witness, only the control path is measured.
 async fn paths(run: &Run, from: &Host, to: &Host) -> Result<Vec<(Traffic, PathMtu)>, Status> {
     let (mut kinds, mut udp) = (vec![Traffic::Control], Vec::new());
     if !from.is_witness() && !to.is_witness() {
@@ -237,7 +239,8 @@ async fn paths(run: &Run, from: &Host, to: &Host) -> Result<Vec<(Traffic, PathMt
     Ok(kinds.into_iter().zip(measured.paths).collect())
 }
 
-/// Returns one finding for each path problem, or a single passing finding if all paths work.
+/// Returns one finding for each problem with the network paths between two hosts, or a single passing finding if all
+/// work.
 fn judge_paths(topic: &Topic, (from, to): (&Host, &Host), paths: &[(Traffic, PathMtu)]) -> Vec<CheckFinding> {
     let (from, to) = (format!("host {}", from.name), format!("host {}", to.name));
     let (mut problems, mut working) = (Vec::new(), Vec::new());

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::{sync::mpsc, time::Instant};
 use tonic::{Code, Response, Status, transport::Channel};
 
-/// Timeout for a call to a host, longer than any of the tests that the host runs for the call.
+/// Timeout for a call to a host during a host check; longer than any test that such a call makes the host run.
 const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The remedy for a failure that is probably a bug.
@@ -25,20 +25,20 @@ pub struct Run {
     pub images: ImageStore,
     pub principal: Principal,
     pub name: RunName,
-    /// The checked host.
+    /// The host that `poolctl host check` is testing.
     pub host: Host,
     /// The members of the pool other than the checked host.
     pub peers: Vec<Host>,
     pub began: Instant,
     pub within: Duration,
-    /// Channel to the client. It is unbounded so that a slow client delays no step; there are only a few findings per
-    /// host and disk.
+    /// Channel that carries the host check's findings to the client. It is unbounded so that a slow client can't delay
+    /// the check; there are only a few findings per host and disk.
     pub client: mpsc::UnboundedSender<Result<HostCheck, Status>>,
     pub has_failed: AtomicBool,
 }
 
 impl Run {
-    /// Sends a part of the report to the client.
+    /// Streams a partial result of the host check to the client, and records whether any of its findings is a failure.
     pub fn send(&self, part: HostCheck) {
         if part.findings.iter().any(|finding| Grade::Failed.is_of(finding)) {
             self.has_failed.store(true, Ordering::Relaxed);
@@ -47,7 +47,7 @@ impl Run {
         let _ = self.client.send(Ok(HostCheck { host: self.host.name.clone(), ..part }));
     }
 
-    /// Sends one finding to the client.
+    /// Sends one finding of the host check to the client that requested the check.
     pub fn report(&self, finding: CheckFinding) {
         self.send(HostCheck { findings: vec![finding], ..HostCheck::default() });
     }
@@ -77,7 +77,7 @@ pub fn is_too_old(status: &Status) -> bool {
     status.code() == Code::Unimplemented
 }
 
-/// Builds the finding for a test that a host failed to run.
+/// Builds the host check finding for a test that `host` could not run, because it is too old or didn't answer.
 pub fn unanswered(topic: &Topic, host: &Host, status: &Status) -> CheckFinding {
     let name = &host.name;
     if is_too_old(status) {

@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 const WITHIN_DEFAULT: Duration = Duration::from_secs(50);
 const WITHIN: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
 
-/// A host check waits for its cleanup for its time budget divided by this number, but at least `CLEANUP_TIME_MIN`.
+/// A host check waits for its cleanup for `1 / CLEANUP_DIVISOR` of its time budget, but at least `CLEANUP_TIME_MIN`.
 const CLEANUP_DIVISOR: u32 = 10;
 const CLEANUP_TIME_MIN: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,7 @@ pub struct CheckApi {
 }
 
 impl CheckApi {
-    /// Creates the service. `runs` is shared with [`sweep`](super::sweep).
+    /// Creates the host check's gRPC service. `runs` is shared with [`sweep`](super::sweep).
     #[must_use]
     pub fn new(context: NodeContext, agents: Agents, images: ImageStore, runs: Runs) -> Self {
         Self { context, agents, images, runs }
@@ -70,7 +70,7 @@ async fn check(run: Run, kernel: Kernel) {
     tokio::select! {
         () = tests => {}
         () = run.client.closed() => {}
-        // On shutdown, leave the cleanup to the restarted daemon or the leader.
+        // If the daemon shuts down, skip the cleanup; the restarted daemon or the leader deletes the temporary VM.
         () = run.context.shutdown.cancelled() => return,
     }
     let limit = CLEANUP_TIME_MIN.max(run.within / CLEANUP_DIVISOR);
@@ -92,7 +92,8 @@ impl CheckService for CheckApi {
         let principal = require_user(&request)?;
         let request = request.into_inner();
         let within = within(request.within_ms)?;
-        // Don't require quorum: the network path tests are most needed when it is lost.
+        // Accept a stale pool state instead of requiring a quorum: the host check's network tests are most needed when
+        // quorum is lost.
         let state = self.context.fresh().await;
         let host = status::found(state.find_host(&request.host))?.clone();
         let kernel = kernel(&state, request.kernel)?;

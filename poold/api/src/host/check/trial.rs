@@ -27,11 +27,11 @@ use tonic::{Code, Status};
 const LINUX_MEMORY: ByteCount = ByteCount(256 << 20);
 const SMALL_MEMORY: ByteCount = ByteCount(64 << 20);
 
-/// A second vCPU tests SMP startup and inter-processor interrupts.
+/// Number of vCPUs of the Linux test guest. Using two exercises SMP startup and inter-processor interrupts.
 const LINUX_VCPUS: u32 = 2;
 
-/// Fractions of the host check's time budget for each of the two test boots and for one migration. No migration starts
-/// with less than `RESERVE_SHARE` left.
+/// Time limits of the two test boots and of one migration, as fractions of the host check's time budget. No migration
+/// starts once less than `RESERVE_SHARE` of the budget is left.
 const BOOT_SHARE: f64 = 0.4;
 const SMALL_BOOT_SHARE: f64 = 0.2;
 const MIGRATION_SHARE: f64 = 0.3;
@@ -50,7 +50,7 @@ pub enum Kernel {
     File(Vec<u8>),
 }
 
-/// Runs the boot and migration tests and reports their findings.
+/// Runs the host check's VM boot and live migration tests, and reports their findings.
 pub async fn run(run: &Run, kernel: Kernel, summary: &InspectionSummary) {
     if let Some((cause, remedy)) = obstacle(run, summary) {
         for check in ["boot", "migration"] {
@@ -154,7 +154,7 @@ async fn boot_linux(run: &Run, kernel: Kernel, summary: &InspectionSummary) -> O
     boot(run, &Topic::of("boot", subject), ("vm", BOOT_SHARE), spec, &remedy).await
 }
 
-/// Fetches the kernel that the checked host runs. The file is large, so the timeout scales with the check's time
+/// Fetches the kernel image of the host under test. The file is large, so the timeout scales with the host check's time
 /// budget.
 async fn own_kernel(run: &Run) -> Result<KernelFile, Status> {
     let (mut agent, limit) = (run.agent(run.host.id)?, run.within.mul_f64(SMALL_BOOT_SHARE));
@@ -182,8 +182,8 @@ fn spec(run: &Run, kernel: ImageId) -> VmSpec {
     }
 }
 
-/// Imports a kernel with the check's name appended, which boot loaders ignore. Images are content-addressed, so
-/// otherwise one check could delete the file that another has just written.
+/// Imports a kernel with the host check's name appended, which boot loaders ignore. Images are content-addressed, so
+/// without the suffix one check could delete the kernel that another has just imported.
 async fn import_kernel(run: &Run, word: &str, mut data: Vec<u8>) -> Result<ImageId, Status> {
     data.extend(run.name.to_string().bytes());
     import(run, word, &data).await
@@ -373,8 +373,8 @@ fn migrated(topic: &Topic, migration: &Migration, summary: &InspectionSummary) -
     let Some(record) = migration.record.as_ref().filter(|record| record.memory_proved) else {
         return topic.finding(Grade::Failed, "the guest resumed, but its memory was not verified", REPORT_IT);
     };
-    // A source on an older release does not recognise the host check's test VM, so it verifies only as much memory as
-    // its poold.toml specifies.
+    // A migration source on an older release does not know to verify all memory of the host check's test VM, and
+    // verifies only as much as its poold.toml specifies.
     let verified =
         if summary.old.contains(&migration.source) { "at least a sample of memory" } else { "all memory" };
     let (total_ms, downtime_ms) = (record.total_ms, record.blackout_ms);

@@ -1,4 +1,4 @@
-//! Watches the console of a check's VM for signs that its guest runs.
+//! Watches the console of a host check's test VM for signs that its guest is running.
 
 use super::run::Run;
 use pool_state::state::{Host, StartCause};
@@ -9,8 +9,8 @@ use std::time::Duration;
 /// Interval between reads of the test VM's console.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Increments of the guest's console counter that prove that it runs; by then a Linux guest has slept and has run on
-/// both vCPUs.
+/// Number of times that the counter on the test guest's console must increase to show that the guest runs. By then a
+/// Linux guest has slept and has run on both vCPUs.
 const COUNTS_MIN: u32 = 3;
 
 /// Number of final console lines included in a report, enough for a kernel stack trace.
@@ -30,7 +30,8 @@ pub async fn alive(run: &Run, vm: VmId, host: HostId, limit: Duration) -> Result
     let cause = match tokio::time::timeout(limit, follow(run, vm, host, &mut console)).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(cause)) => {
-            // The guest may have printed more since the last read.
+            // Fetch the console output once more, since the guest may have printed the cause of its failure after the
+            // last read.
             tokio::time::sleep(POLL_INTERVAL).await;
             let last = match check_placed(run, vm, host) {
                 Ok(()) => run.agents.console_log(host, vm).await.map(|log| log.data),
@@ -52,7 +53,7 @@ async fn follow(run: &Run, vm: VmId, host: HostId, console: &mut String) -> Resu
     let mut first = None;
     loop {
         check_placed(run, vm, host)?;
-        // Ignore errors: the VM process may not have started yet.
+        // Ignore a failure to read the console log: the VM process may not have started yet.
         if let Ok(log) = run.agents.console_log(host, vm).await {
             *console = String::from_utf8_lossy(&log.data).into_owned();
         }

@@ -32,8 +32,8 @@ use tonic::{Request, Response, Status};
 /// Interval between checks for alert conditions.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Conditions that clear within this many milliseconds are never written to the Raft log; a starting VM, for example,
-/// is down for a few seconds.
+/// Time in milliseconds that an alert condition must last before it is written to the Raft log. This filters out brief
+/// conditions, such as a starting VM being down for a few seconds.
 const SETTLE_MS: u64 = 10_000;
 
 /// Time in milliseconds that a new leader waits, to hear from every host, before it evaluates alert conditions.
@@ -125,7 +125,7 @@ pub async fn watch(context: NodeContext, leader: LeaderHandle, agents: Agents) {
     tokio::join!(detect(&context, &leader, &agents, program.as_ref()), notify(&context, program.as_ref()));
 }
 
-/// Waits for the timer. Returns false if the daemon shuts down first.
+/// Sleeps until `time` expires. Returns `false` if the daemon shuts down first.
 async fn pause(context: &NodeContext, time: Sleep) -> bool {
     tokio::select! {
         () = time => true,
@@ -141,7 +141,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether two texts differ in more than their numbers.
+/// Returns whether two alert messages differ in anything other than the numbers that they contain.
 fn differs_in_words(one: &str, other: &str) -> bool {
     !words(one).eq(words(other))
 }
@@ -149,7 +149,7 @@ fn differs_in_words(one: &str, other: &str) -> bool {
 /// The alert conditions that the leader has observed, and when each began.
 #[derive(Default)]
 struct ConditionTracker {
-    /// The Raft term in which this host is leader, and the time at which it first noticed that.
+    /// The Raft term in which this host is leader, and the time at which it first observed its leadership.
     leads: Option<(u64, u64)>,
     since_ms: BTreeMap<String, u64>,
     /// The current message of each alert condition, and the time of its last update.
@@ -160,7 +160,8 @@ impl ConditionTracker {
     /// Returns whether this host has been leader long enough to evaluate alert conditions.
     fn may_evaluate(&mut self, term: Option<u64>, now_ms: u64) -> bool {
         match (term, self.leads) {
-            // Continue the leader's grace period only within the same term; restart it if the clock was stepped back.
+            // A new leader evaluates alerts only after a grace period. Restart that period if the Raft term changed or
+            // the clock was stepped back.
             (Some(term), Some((other, since_ms))) if term == other && since_ms <= now_ms => {
                 now_ms >= since_ms + LEADER_GRACE_MS
             }
@@ -171,8 +172,8 @@ impl ConditionTracker {
         }
     }
 
-    /// Returns the alert conditions that have lasted long enough to raise or are already raised, each with its start
-    /// time.
+    /// Returns those conditions in `found` that have lasted long enough to raise an alert or already have one, each
+    /// with its start time.
     fn settled(&mut self, found: Vec<Condition>, state: &PoolState, now_ms: u64) -> Vec<(Condition, u64)> {
         let keys: BTreeSet<String> = found.iter().map(Condition::key).collect();
         self.since_ms.retain(|key, _| keys.contains(key));
@@ -196,8 +197,8 @@ impl ConditionTracker {
     }
 }
 
-/// Returns a condition if the leader's wall clock differs from the pool's clock. After a step that no other host
-/// confirms, the pool's clock needs ten times the step to catch up.
+/// Returns an alert condition if the leader's wall clock differs from the pool's clock. If only the leader's clock was
+/// stepped, the pool's clock takes ten times the size of the step to catch up.
 fn stepped_clock(state: &PoolState, host: proto::HostId, difference_ms: u64) -> Option<Condition> {
     (difference_ms > pool_state::alerts::CLOCK_MS_MAX).then(|| {
         let message = format!(
@@ -208,7 +209,8 @@ fn stepped_clock(state: &PoolState, host: proto::HostId, difference_ms: u64) -> 
     })
 }
 
-/// Queries the owners of the volumes that a task or a resync is waiting for. An idle pool needs no queries.
+/// Fetches fault reports from the owners of volumes that have a running task or an out-of-sync replica. An idle pool
+/// sends no queries.
 async fn owner_reports(state: &PoolState, agents: &Agents) -> OwnerReports {
     let behind =
         state.volumes.values().filter(|it| it.replicas.iter().any(|store| state.is_behind(it, *store)));
@@ -222,7 +224,8 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
     let mut seen = ConditionTracker::default();
     while pause(context, polling::next(POLL_INTERVAL)).await {
         let consensus = &context.consensus;
-        // Query the owners before reading the state, so that the state is not older than a slow host's answer.
+        // Query the volume owners before reading the pool state, so that the state is at least as recent as the slowest
+        // host's answer.
         let owners = match consensus.may_accept() {
             true => owner_reports(&consensus.local(), agents).await,
             false => OwnerReports::new(),
@@ -239,7 +242,7 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
         let mut found = conditions(&state, &view);
         found.extend(certificates::conditions(&state));
         let own_clock = stepped_clock(&state, context.host, now_ms.abs_diff(unix_ms()));
-        // Don't duplicate an alert condition that already reports this host's clock as differing from the other hosts'.
+        // Drop the alert about this host's stepped clock if a clock skew alert for the same host already exists.
         let own_clock = own_clock.filter(|own| found.iter().all(|other| other.key() != own.key()));
         found.extend(own_clock);
         found.extend(program.and_then(Program::problem).map(|problem| {
@@ -256,11 +259,12 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
     }
 }
 
-/// Returns the next notification for the alert program: the oldest undelivered alert, or end of a delivered alert.
+/// Returns the oldest notification that the alert program has yet to receive: either a newly raised alert, or the end
+/// of an alert that the program was notified of.
 fn next_notification(state: &PoolState) -> Option<(String, Alert)> {
     let is_due = |alert: &Alert| match alert.ended_ms {
         Some(_) => alert.is_notified,
-        // Don't notify the alert program of its own failure.
+        // Exclude `ProgramFailed`: the operator's alert program is not notified of its own failure.
         None => alert.raised_ms.is_some() && !alert.is_notified && alert.kind != AlertKind::ProgramFailed,
     };
     let due = state.alerts.iter().filter(|(_, alert)| is_due(alert));
@@ -268,8 +272,8 @@ fn next_notification(state: &PoolState) -> Option<(String, Alert)> {
     oldest.map(|(key, alert)| (key.clone(), alert.clone()))
 }
 
-/// Returns the alert's new record after its start or end was delivered. The alert may have ended or recurred during the
-/// call.
+/// Returns the record to store for an alert after the alert program was notified of its start or end, or `None` to
+/// remove it. `now` is the current record, since the alert may have ended or recurred while the program ran.
 fn after_notification(notified: &Alert, now: Option<&Alert>, now_ms: u64) -> Option<Alert> {
     match (notified.ended_ms, now) {
         (None, Some(now)) => Some(Alert { is_notified: true, ..now.clone() }),
@@ -337,8 +341,8 @@ mod tests {
         set(&mut state, ended.clone());
         assert_eq!(next_notification(&state).map(|(_, alert)| alert), Some(ended.clone()));
         assert_eq!(after_notification(&ended, Some(&ended), 10), None);
-        // Check an alert that ends while its start notification is in flight, then one that recurs while its end
-        // notification is.
+        // Check an alert that ends while the notification of its start is being sent, and one that recurs while the
+        // notification of its end is being sent.
         assert_eq!(after_notification(&raised, None, 11).and_then(|alert| alert.ended_ms), Some(11));
         let back = alert(Some(12), None, true);
         assert!(!after_notification(&ended, Some(&back), 13).unwrap().is_notified);

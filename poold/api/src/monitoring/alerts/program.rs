@@ -32,7 +32,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Takes the program and its arguments. Returns `None` if no program is configured.
+    /// Creates the event command from `words`, the program followed by its arguments. Returns `None` if `words` is
+    /// empty.
     pub fn new(words: Vec<String>) -> Option<Self> {
         (!words.is_empty()).then(|| Self { words, failure: Mutex::default() })
     }
@@ -57,7 +58,7 @@ impl Program {
         missing.or_else(|| self.failure().clone())
     }
 
-    /// Notifies the program of an alert's start or end. Returns whether the call succeeded.
+    /// Runs the operator's `event_command` for the start or end of an alert. Returns whether it succeeded.
     pub async fn run(&self, pool: &str, alert: &v1::Alert) -> bool {
         let result = self.call(pool, alert).await;
         if let Err(problem) = &result {
@@ -105,7 +106,7 @@ impl Program {
 
 async fn talk(child: &mut Child, content: &[u8]) -> std::io::Result<std::process::ExitStatus> {
     if let Some(mut input) = child.stdin.take() {
-        // Ignore write errors: a program that doesn't read its input may still succeed.
+        // Ignore errors writing to the alert program's standard input: it may succeed without reading it.
         let _ = input.write_all(content).await;
     }
     child.wait().await

@@ -112,7 +112,8 @@ fn plan(
     })
 }
 
-/// Builds the creation request for a plan's VMs, given the sizes of all their disks in order.
+/// Builds the request that creates the VMs of an appliance import plan. `disk_bytes` yields the sizes of all their
+/// disks in order.
 fn new_vms(plan: &Plan, mut disk_bytes: impl Iterator<Item = u64>) -> NewVms {
     let vms = plan.machines.iter().cloned().map(
         |PlannedVm { name, vcpus, memory_bytes, networks, macs, disks }| {

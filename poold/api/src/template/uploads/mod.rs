@@ -44,7 +44,8 @@ pub const OFFSET_HEADER: &str = "upload-offset";
 /// Maximum number of chunks received concurrently; each is held in memory until it is written.
 const PIECES_MAX: usize = 8;
 
-/// Timeout for receiving one chunk, after which its slot is freed; 60 KB/s is fast enough.
+/// Timeout for receiving one chunk of an upload, so that a stalled client doesn't hold one of the `PIECES_MAX` slots. A
+/// client sending 60 KB/s meets it.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Maximum number of progress messages queued for a slow client.
@@ -253,7 +254,7 @@ async fn import(
 ) -> Result<ImportUploadPart, Status> {
     let ImportUploadRequest { meta, upload: id, template, volume: name, replicas } = request;
     let state = copies.context.read().await?;
-    // Validate the template now rather than after reading the whole image.
+    // Validate the new template's settings first, so that an invalid request fails before the whole image is read.
     let template = template.map(|named| new_template(&state, state.new_spec(), named)).transpose()?;
     if let Some(template) = &template {
         found(state.check_new_template(template))?;
@@ -268,7 +269,7 @@ async fn import(
             DownloadEvent::Reached { .. } | DownloadEvent::Unchanged => {}
         }
     };
-    // Ignore send errors: the caller detects that the client has disconnected.
+    // Send the disk size to the client. A send error means that the client has disconnected, which the caller detects.
     drop(client.send(Ok(ImportUploadPart { disk_bytes: size_bytes, ..ImportUploadPart::default() })).await);
     let is_template = template.is_some();
     let header = ImportVolumeHeader { meta, name, size_bytes, replicas, ..Default::default() };
@@ -281,7 +282,7 @@ async fn import(
         let Outcome::Volume(volume) = outcome else { return Err(views::unexpected(outcome)) };
         part.volume = Some(v1::Volume { boot, ..views::volume(&state, found(state.volume(volume))?) });
     }
-    // Delete in the background, since removing a large file is slow.
+    // Delete the uploaded file in the background, since removing a large file is slow.
     drop(tokio::task::spawn_blocking(move || upload.remove()));
     Ok(part)
 }

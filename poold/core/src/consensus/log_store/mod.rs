@@ -38,8 +38,8 @@ use std::time::{Duration, Instant};
 /// Size of sled's page cache in bytes. It is small because the log is read only at startup and for lagging peers.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// Limits on the entries and bytes in one append request, so that it arrives within a heartbeat on an ordinary network.
-/// The last entry may exceed the byte limit.
+/// Maximum number of entries and of bytes in one Raft append request, so that it arrives within a heartbeat on an
+/// ordinary network. The last entry may exceed the byte limit.
 const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -72,16 +72,16 @@ pub enum LogOpenError {
     /// An I/O error on the log's files.
     #[error("the Raft log can't be opened")]
     Io(#[from] io::Error),
-    /// The log is missing although the host has joined a pool.
+    /// The Raft log is missing although the host has joined a pool.
     #[error(
         "the Raft log of {host} is gone, and with it the votes and entries that the host had acknowledged: remove the host \
          with `poolctl host forget` and let it join again with an empty data directory"
     )]
     Lost {
-        /// The host whose log is missing.
+        /// The host whose Raft log is missing.
         host: HostId,
     },
-    /// The log has lost entries or a vote that the host had acknowledged.
+    /// The Raft log has lost entries that this host had acknowledged, or a vote that it had cast.
     #[error(
         "the Raft log of {host} ends at entry {last} and term {term}, but {host} had acknowledged entry {acknowledged} and \
          voted in term {voted}: its disk has lost or corrupted written data. Remove the host with `poolctl host forget` and \
@@ -92,7 +92,7 @@ pub enum LogOpenError {
         host: HostId,
         /// Index of the last entry in the log.
         last: u64,
-        /// Term of the vote stored in the log.
+        /// Raft term of the last vote that the log still holds.
         term: u64,
         /// Index of the last entry that the host had acknowledged.
         acknowledged: u64,
@@ -102,9 +102,9 @@ pub enum LogOpenError {
     /// The log belongs to another host or pool.
     #[error("the Raft log belongs to {} of pool {}, not to {} of pool {}", found.host, found.pool_id, wanted.host, wanted.pool_id)]
     Foreign {
-        /// The host and pool that the Raft log records as its owner.
+        /// The host and pool to which the Raft log on disk belongs.
         found: LogOwner,
-        /// The host that is trying to open the log.
+        /// The host, and its pool, that is trying to open the Raft log.
         wanted: LogOwner,
     },
 }
@@ -159,7 +159,7 @@ impl LogStore {
         }
         store.finish_purge().await?;
         store.check_high_water(wanted.host)?;
-        // All existing entries are durable, since the files were synced on opening.
+        // Mark all existing Raft entries as durable, since the log's files were synced when they were opened.
         if let Some(last) = store.last()?.max(store.purged()?) {
             store.shared.durability.reached(last.index);
         }
@@ -194,13 +194,13 @@ impl LogStore {
         })
     }
 
-    /// Returns the tracker of the log's durable prefix.
+    /// Returns a handle that tracks up to which entry the Raft log is durable.
     #[must_use]
     pub fn durability(&self) -> Durability {
         self.shared.durability.clone()
     }
 
-    /// Completes a purge that was interrupted after writing its mark.
+    /// Removes the Raft log entries that remain if a purge was interrupted after it recorded the last purged index.
     async fn finish_purge(&self) -> io::Result<()> {
         let Some(purged) = self.purged()? else { return Ok(()) };
         self.remove(..key(purged.index + 1))?;
@@ -268,15 +268,15 @@ impl LogStore {
     /// The entry can't be read.
     pub fn last(&self) -> io::Result<Option<LogId<u64>>> {
         let Some((last, _)) = self.shared.log.last().map_err(io::Error::other)? else { return Ok(None) };
-        // The last key may hold only the final piece of a split entry, so read all keys from that entry's index on.
+        // A large log entry is split across several keys, so reassemble the last entry from all keys with its index.
         let index = last.first_chunk::<8>().copied().unwrap_or_default();
         let whole = Reassembler::of(self.shared.log.range(index..)).next().transpose()?;
         whole.map(|bytes| Ok(open::<Entry<TypeConfig>>(&bytes)?.log_id)).transpose()
     }
 }
 
-/// Waits for the database lock, then removes the leftovers of an interrupted start. If the files stay in use, the later
-/// open reports that.
+/// Waits until the Raft log's database is unlocked, then removes unfinished snapshot files. If it stays locked, does
+/// nothing; opening the database reports that error later.
 async fn clear_when_released(dir: &Path) -> io::Result<()> {
     match released(dir).await {
         Ok(Some(_lock)) => remove_unfinished_snapshots(dir),
@@ -411,8 +411,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>> {
         let read = || -> io::Result<_> {
             let committed = self.get::<Option<LogId<u64>>>(COMMITTED)?.flatten();
-            // Clamp the commit index to the end of the log: on a sole voter, the index may have survived a crash in
-            // which its entry, not yet published, was lost.
+            // Clamp the saved commit index to the end of the log. On a sole voter, a crash can preserve the index but
+            // lose the entry that it points to, which had not been published yet.
             Ok(committed.min(self.last()?.max(self.purged()?)))
         };
         read().map_err(|e| failed(ErrorSubject::Store, ErrorVerb::Read, &e))
@@ -448,8 +448,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 Err(error) => durability.failed(&error),
             }
         }));
-        // Report the append as complete before it is durable; operations that expose these entries to others wait for
-        // the disk (see `durability`).
+        // Report the append to openraft as complete before it is durable. Operations that expose these entries outside
+        // this host wait for the disk (see `durability`).
         callback.log_io_completed(Ok(()));
         Ok(())
     }

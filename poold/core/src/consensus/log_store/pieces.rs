@@ -18,18 +18,18 @@ use sled::IVec;
 use std::io;
 use std::iter::Peekable;
 
-/// Length of a log index as a key, in bytes.
+/// Size in bytes of a Raft log index encoded as a database key.
 const INDEX_BYTES: usize = 8;
 
-/// Maximum size of one piece of a split Raft log entry. A sled tree page can hold 31 such values before sled moves it
-/// to a separate file.
+/// Maximum size of each piece into which a large Raft entry is split. 31 pieces fit into a sled tree page before sled
+/// stores that page in a separate file.
 const PIECE_BYTES: usize = 4 << 10;
 
-// The pieces of a split Raft entry must be numbered in 16 bits; the factor 2 amply covers encoding overhead.
+// Check that the number of pieces of a split Raft entry fits in 16 bits; the factor 2 amply covers encoding overhead.
 const _: () = assert!(2 * RAFT_ENTRY_BYTES_MAX / PIECE_BYTES < u16::MAX as usize);
 
-/// Returns whether a Raft entry may be stored in pieces, which requires that every daemon that may open this log can
-/// read them.
+/// Returns whether a Raft entry may be stored in pieces. That is allowed only if every daemon version that might open
+/// this log can read split entries.
 fn may_split(entry: &Entry<TypeConfig>) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(entry) if entry.form == EntryForm::Names)
 }
@@ -52,7 +52,7 @@ pub struct Reassembler<I: Iterator> {
 }
 
 impl<I: Iterator<Item = sled::Result<(IVec, IVec)>>> Reassembler<I> {
-    /// Wraps an iterator over the tree's key-value pairs, which must start at an entry's first piece.
+    /// Wraps an iterator over the Raft log's key-value pairs in sled. It must start at the first piece of a log entry.
     pub fn of(pairs: I) -> Self {
         Self { pairs: pairs.peekable() }
     }

@@ -92,7 +92,7 @@ fn a_voter_that_comes_and_goes_deposes_nobody() {
                 longest = longest.max(pool.work(Duration::from_secs(away)).await);
                 pool.world.net.cut.lock().unwrap().clear();
                 longest = longest.max(pool.work(Duration::from_secs(6)).await);
-                // Take the same voter away again, by a power cut instead of a partition.
+                // Make the same voter unreachable again, this time by a power cut instead of a network partition.
                 pool.world.stop(flapping).await;
                 pool.work(Duration::from_secs(away)).await;
                 pool.world.start(flapping).await;

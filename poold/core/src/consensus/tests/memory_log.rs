@@ -25,16 +25,17 @@ pub struct MemoryLog {
 #[derive(Default)]
 struct Data {
     entries: BTreeMap<u64, Entry<TypeConfig>>,
-    /// Entries up to this index survive a crash.
+    /// Raft log entries up to this index survive a simulated crash.
     durable: u64,
-    /// Writes in flight, in start order, each with the last entry that it makes durable.
+    /// Simulated log writes in flight, in start order, each with the index of the last entry that it makes durable.
     in_flight: BTreeMap<u64, u64>,
     begun: u64,
-    /// Number of crashes so far; a vote saved before a crash is never written after it.
+    /// Number of simulated crashes so far. Used to drop a vote write that was still in flight at a crash.
     life: u64,
-    /// End times of the running sync and of the next one, which covers everything written in the meantime.
+    /// Times at which the running sync and the following one will finish. The following sync covers all writes made
+    /// until it starts.
     sync_ends: (Option<TestInstant>, Option<TestInstant>),
-    /// The durability tracker of the node's current incarnation.
+    /// Tracks which log entries are durable since the simulated node last started.
     durability: Durability,
     vote: Option<Vote<u64>>,
     committed: Option<LogId<u64>>,
@@ -47,7 +48,7 @@ impl MemoryLog {
         Self { data: Arc::default(), syncs }
     }
 
-    /// Starts a new incarnation of the node, and returns its durability tracker.
+    /// Simulates a restart of the Raft node that owns this log, and returns a new tracker of which entries are durable.
     pub fn start(&self) -> Durability {
         let mut data = self.data();
         data.durability = Durability::default();
@@ -69,7 +70,7 @@ impl MemoryLog {
         data.entries.split_off(&lost_from);
     }
 
-    /// Schedules a sync after any that is running, and waits for it.
+    /// Simulates a sync of the log, queued behind any sync in progress. The returned future completes when it ends.
     fn sync(&self) -> TestSleep {
         self.sync_of(&mut self.data())
     }

@@ -27,7 +27,7 @@ use storage::simulation::agenda::{Agenda, Ticket};
 use storage::simulation::random::Random;
 use tokio::sync::oneshot;
 
-/// The state of one thread's simulation.
+/// Per-thread state of the simulated async runtime.
 struct Simulation {
     now: Duration,
     timers: Agenda<Waker>,
@@ -68,7 +68,8 @@ pub fn simulate<T: 'static>(seed: u64, history: impl Future<Output = T> + 'stati
         });
         next.flatten().expect("a history goes on until its end").wake();
     };
-    // Drop the simulation state first. Unfinished tasks are dropped later with the executor, and don't need it.
+    // Drop the simulation state before the executor. The executor then drops its unfinished tasks, which don't need
+    // that state.
     drop(SIMULATION.take());
     end
 }
@@ -134,8 +135,8 @@ impl Future for TestSleep {
         match self.get_mut() {
             Self::Machine(sleep) => sleep.as_mut().poll(context),
             Self::Simulated { deadline, set } => {
-                // Return the replaced timer's waker from the closure, so that it is dropped after the borrow of the
-                // simulation ends.
+                // Return the cancelled timer's waker out of the closure, so that it is dropped only after the
+                // simulation is no longer borrowed.
                 let looked = simulated(|simulation| {
                     let before = set.take().and_then(|old| simulation.timers.cancel(old));
                     if simulation.now >= *deadline {
@@ -164,7 +165,7 @@ pub fn pass(time: Duration) -> TestSleep {
     TestRuntime::sleep(time)
 }
 
-/// Error for an expired timeout.
+/// The error that a `TestTimeout` returns when it expires.
 #[derive(Debug, thiserror::Error)]
 #[error("it took too long")]
 pub struct Elapsed;

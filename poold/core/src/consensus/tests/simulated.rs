@@ -45,7 +45,7 @@ use tokio::sync::watch;
 
 /// Number of simulated nodes, all of them voters.
 pub(super) const NODES: u64 = 5;
-/// Number of seeds in a default test run.
+/// Number of simulations, each with its own random seed, in a default test run.
 const SEEDS: u64 = 12;
 /// Number of simulations run in parallel, one per CPU of a small machine.
 const TOGETHER: usize = 2;
@@ -58,12 +58,13 @@ const PATIENCE: Duration = ANSWER_TIMEOUT;
 const RECOVERY: Duration = Duration::from_secs(60);
 /// Maximum think time of a client between requests, in milliseconds.
 const THOUGHT_MS: u64 = 1_500;
-/// Entries between snapshots; few, so that nodes that were down need a snapshot transfer.
+/// Number of log entries between Raft snapshots. It is small, so that a node that was down needs a snapshot to catch
+/// up.
 const SNAPSHOT_ENTRIES: u64 = 60;
 /// Maximum number of groups that one simulation creates, below the pool's limit.
 const CHANGES_MAX: u64 = 600;
 
-/// Sync latencies of an idle disk, and of one that guests write to.
+/// Ranges of sync latency for an idle disk, and for a disk that guests are writing to.
 pub(super) const FREE_DISK: SyncTimes = 100..3_000;
 pub(super) const BUSY_DISK: SyncTimes = 700_000..1_300_000;
 
@@ -78,7 +79,7 @@ struct Node {
 pub(super) struct Net {
     rng: Mutex<Random>,
     nodes: Mutex<BTreeMap<u64, Node>>,
-    /// Directed links that currently drop all messages.
+    /// Pairs of nodes between which all messages are currently dropped, in one direction for each pair.
     pub(super) cut: Mutex<BTreeSet<(u64, u64)>>,
 }
 
@@ -206,7 +207,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 }
 
-/// The state of a node that survives its crashes.
+/// The parts of a simulated Raft node that survive its crashes.
 struct Host {
     log: MemoryLog,
     dir: TempDir,
@@ -258,7 +259,7 @@ fn name(number: u64) -> String {
     format!("g{number}")
 }
 
-/// Returns the first number in `changes` whose group is missing from the pool state.
+/// Returns the first of `changes` that is missing from the pool state. Change N creates the group named `gN`.
 fn unknown(state: &PoolState, changes: &BTreeSet<u64>) -> Option<u64> {
     let known: BTreeSet<&str> = state.groups.values().map(|group| group.name.as_str()).collect();
     changes.iter().copied().find(|number| !known.contains(name(*number).as_str()))
@@ -321,8 +322,8 @@ impl World {
         }
     }
 
-    /// Proposes a change at each node in turn, and returns whether it was acknowledged. An unacknowledged change may
-    /// still have been committed.
+    /// Proposes `command` to each Raft node until it finds the leader, and returns whether the command was
+    /// acknowledged. An unacknowledged command may still have been committed.
     async fn change(&self, command: Command) -> bool {
         let entry = || Entry {
             form: EntryForm::Names,
@@ -387,7 +388,8 @@ impl World {
         }
     }
 
-    /// Performs one client operation: a change, or a read that must include all changes acknowledged before it began.
+    /// Performs one random client operation: a write to the pool state, or a read that is checked to include every
+    /// previously acknowledged write.
     pub(super) async fn step(&self, number: u64) {
         assert_eq!(self.checks.lock().unwrap().violation, None);
         if self.net.roll(|rng| rng.random_ratio(1, 4)) {
@@ -454,7 +456,7 @@ async fn follow(
 }
 
 async fn play(seed: u64) -> RunSummary {
-    // Every third seed simulates busy disks.
+    // In every third simulation run, give the nodes busy disks with slow syncs.
     let syncs = if seed % 3 == 2 { BUSY_DISK } else { FREE_DISK };
     let mut world = World::new(seed, &syncs).await;
     let end = TestInstant::now() + FAULTS;
@@ -470,7 +472,8 @@ async fn play(seed: u64) -> RunSummary {
         }
     }
     world.heal().await;
-    // Use a new name for each attempt, since an unacknowledged change may have taken the previous one.
+    // Use a new number, and so a new name, for each attempt: an unacknowledged earlier change may have taken the
+    // previous name.
     let next = std::sync::atomic::AtomicU64::new(number);
     let answered = async || {
         let number = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

@@ -25,7 +25,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Interval between checks when no change was notified; legacy iptables and sysctl send no notifications.
+/// Interval between periodic firewall checks. They are needed because legacy iptables and sysctl send no change
+/// notifications.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// All inputs that the firewall rules depend on.
@@ -72,7 +73,7 @@ impl FirewallInputs {
 /// The result of one reconciliation of the host's firewall rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Networks whose rules can't be set.
+    /// Networks whose firewall rules can't be installed, each with the reason.
     pub problems: BTreeMap<NetworkId, Problem>,
     /// Networks whose packets are dropped by another program's firewall chain, each with the remedy.
     pub drops: BTreeMap<NetworkId, String>,
@@ -145,7 +146,8 @@ impl Firewall {
         let loaded =
             programs::run("nft", &["-f", "-"], &needs.nat.script(&needs.table, &needs.own_dns, limit));
         if loaded.is_err() && !routing::is_on() {
-            // Forget that the pool enables IP forwarding, since another program may enable it before the next attempt.
+            // Loading the table failed and IP forwarding is off, so drop the record that the pool controls forwarding.
+            // Another program may enable it before the next attempt.
             self.routing.forget();
         }
         match loaded {
@@ -158,8 +160,8 @@ impl Firewall {
             Err(error) => return Err(Problem::Failed(error.to_string())),
         }
         if needs.has_nat() && !routing::is_on() {
-            // IP forwarding may have been disabled since it was last checked. Enable it only with a table that
-            // restricts it to the pool's links.
+            // IP forwarding may have been disabled since it was last checked. Before enabling it, make sure that the
+            // nftables table restricts forwarding to the pool's links.
             if limit.is_none() {
                 return self.set_table(needs, ruleset);
             }
@@ -191,7 +193,8 @@ fn open_shared_chains(needs: &FirewallInputs, ruleset: Option<&Ruleset>) -> (Vec
                 has_edited |= is_edited;
                 opened.extend(chain.name());
             }
-            // Log only at debug level: the later evaluation of the ruleset reports this chain if it drops packets.
+            // Log only at debug level: if this chain does drop guest packets, the later evaluation of the ruleset
+            // reports it.
             Err(error) if chain.name().is_some() => tracing::debug!(%error, "can't open the FORWARD chain"),
             Err(error) => tracing::warn!(%error, chain.program, "can't open the FORWARD chain"),
         }

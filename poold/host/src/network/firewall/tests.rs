@@ -135,7 +135,7 @@ fn nat_makes_no_open_router_and_forwarding_ends_with_the_last_network() {
         assert!(!host.lan.reaches(&web, "10.7.0.2:7") && !other.reaches(&web, "10.7.0.2:7"));
         assert!(!web.reaches(&host.storage, "198.51.100.9:7"));
 
-        // Add a port forward by the administrator, and a bridge that is not the pool's.
+        // Check that an administrator's own port forward, and a bridge that the pool didn't create, keep working.
         nft(
             "table ip own { chain pre { type nat hook prerouting priority dstnat; udp dport 8 dnat to 10.7.0.2; }\n}",
         );
@@ -222,8 +222,8 @@ fn a_host_that_is_meant_to_route_keeps_routing() {
         assert!(host.routes_lan_to_storage() && !host.lan.reaches(&guest(7, 2), "10.7.0.2:7"));
         fs::write(routing::SWITCH, "0").unwrap();
         assert!(host.pass().is_limiting && routing::is_on());
-        // Once the administrator configures the host as a router, it keeps routing after its last NAT network is
-        // deleted.
+        // Once the administrator configures the host as a router, IP forwarding must stay on after the last NAT network
+        // is deleted.
         host.configure_forwarding();
         host.wanted = wanted(&[]);
         host.pass();
@@ -283,8 +283,8 @@ fn the_host_is_not_present_on_a_bridge_where_it_has_no_address() {
         let mut host = Host::new();
         host.lab().open = None;
         host.pass();
-        // Mimic a VLAN network's bridge, since not every kernel can create VLANs. The sender knows the bridge's MAC
-        // address.
+        // Imitate a VLAN network's bridge by removing this bridge's IP address, since not every kernel can create
+        // VLANs. Give the guest a static neighbour entry for the bridge's MAC address.
         let machine = guest(7, 2);
         sh("ip address flush dev pnet7");
         let mac = ours().bridge_address("pnet7");

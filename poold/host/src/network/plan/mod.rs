@@ -13,7 +13,7 @@ use std::{
 /// A problem that prevents a network from being set up on this host. Each message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// The operator-managed bridge does not exist.
+    /// The network uses a bridge that the operator must create, and it doesn't exist on this host.
     #[error(
         "there is no bridge {0}; create it with `poold bridge create {0} --uplink INTERFACE`, or with `ip link add {0} type bridge` \
          for VMs of this host alone"
@@ -25,8 +25,8 @@ pub enum Problem {
     /// The uplink of a VLAN network does not exist.
     #[error("there is no interface {0}; add it or delete the network")]
     NoUplink(String),
-    /// The host already uses this VLAN. Linux passes tagged frames to a port's VLAN interface before the port's bridge
-    /// or bond sees them.
+    /// The host already has an interface on this VLAN. A second one on the uplink would steal its traffic, because
+    /// Linux passes tagged frames to a port's VLAN interface before the port's bridge or bond.
     #[error(
         "VLAN {tag} on {uplink} would intercept the frames of this host's interface {interface}; make {interface} a port of \
          a bridge and use that with `--bridge`, or choose another VLAN"
@@ -39,7 +39,7 @@ pub enum Problem {
         /// The interface that receives this VLAN.
         interface: String,
     },
-    /// A link that belongs to another owner has the name that the pool needs.
+    /// The interface name that the pool needs is taken by an interface that doesn't belong to the pool.
     #[error("{0} exists and does not belong to this pool; remove it with `ip link delete {0}`")]
     Foreign(String),
     /// The guests' subnet contains an address of this host, of its gateway or of another host of the pool.
@@ -49,9 +49,9 @@ pub enum Problem {
     SubnetInUse {
         /// The guest subnet that contains `address`.
         subnet: Ipv4Subnet,
-        /// The address within the subnet that the host itself needs.
+        /// An address in the guest subnet that the host needs for itself.
         address: Ipv4Addr,
-        /// What the host uses the conflicting address for.
+        /// Description of the host's own use of the conflicting address, for the error message.
         what: String,
     },
     /// A step of the host's network configuration failed.
@@ -87,7 +87,7 @@ fn tap_address(nic: MacAddress) -> MacAddress {
     MacAddress([HIGHEST, a, b, c, d, e])
 }
 
-/// The bridge of a network.
+/// The Linux bridge that carries a pool network on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Bridge {
     name: String,
@@ -102,7 +102,8 @@ enum BridgeKind {
 }
 
 impl DesiredNetworks {
-    /// Derives the desired configuration from the pool state, including the taps of the given processes.
+    /// Derives the host's desired network configuration from the pool state, including the taps of the processes in
+    /// `keys`.
     pub fn of(state: &PoolState, keys: &[ProcessKey]) -> Self {
         let own = |id: NetworkId| own_bridge(id.0);
         let mut wanted = Self { nat: NatPolicy::of(state), ..Self::default() };
@@ -159,7 +160,7 @@ impl DesiredNetworks {
     }
 }
 
-/// One change to the kernel's links.
+/// One change to the host's network interfaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Creates a bridge.
@@ -168,7 +169,8 @@ pub enum Step {
     AddVlan { network: NetworkId, name: String, vlan: Vlan },
     /// Sets the alias that marks a link as the pool's.
     Mark { link: u32, alias: String },
-    /// Keeps the host's IP stack off a bridge or VLAN of the pool: no IPv6, and IPv4 only with an address on that link.
+    /// Isolates one of the pool's bridges or VLAN interfaces from the host's IP stack. Disables IPv6, and allows IPv4
+    /// only if the host has an address on that link.
     Isolate { network: NetworkId, name: String },
     /// Disables IPv6 on a tap. A failure is harmless, since a bridge port receives nothing for the host.
     DisableIpv6 { name: String },
@@ -176,28 +178,28 @@ pub enum Step {
     SetUpTap { network: NetworkId, link: u32, address: MacAddress, mtu: u32 },
     /// Attaches a link to a bridge.
     Enslave { network: NetworkId, link: u32, bridge: u32 },
-    /// Sets a link up.
+    /// Brings a network interface up.
     Up { link: u32 },
     /// Adds an address to a link.
     AddAddress { network: NetworkId, link: u32, address: Ipv4Addr, prefix_len: u8 },
-    /// Removes an address from a link.
+    /// Removes an IP address from a network interface.
     RemoveAddress { link: u32, address: Ipv4Addr, prefix_len: u8 },
-    /// Removes a link.
+    /// Deletes a network interface.
     Remove { link: u32 },
 }
 
 /// The planned link changes, and the problems that block networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LinkPlan {
-    /// The changes to apply, in order.
+    /// The steps that change the host's network links, in the order in which to apply them.
     pub steps: Vec<Step>,
-    /// The problem that blocks each network, if any.
+    /// The networks that can't be set up on this host, each with the cause.
     pub problems: BTreeMap<NetworkId, Problem>,
 }
 
 impl LinkPlan {
-    /// Records that a link configuration step failed. Its network is not ready unless the next reconciliation pass
-    /// finds the step done.
+    /// Records that an interface configuration step failed. The step's network counts as not ready, unless the next
+    /// reconciliation pass finds the step done.
     pub fn note_failure(&mut self, step: &Step, cause: &str) {
         let network = match step {
             Step::AddBridge { network, .. }
@@ -216,7 +218,7 @@ impl LinkPlan {
     }
 }
 
-/// The existing links, with lookup by name and owner.
+/// The network interfaces that exist on this host, with lookup by name and by owner.
 struct ExistingLinks<'a> {
     links: &'a [Link],
     ours: &'a LinkOwner,
@@ -228,8 +230,8 @@ impl<'a> ExistingLinks<'a> {
         self.links.iter().find(|link| link.name == name)
     }
 
-    /// Returns whether a link can be treated as the pool's: it has the pool's alias, or was just created and has none
-    /// yet.
+    /// Returns whether a network interface belongs to the pool: it has the pool's alias, or was just created and has no
+    /// alias yet.
     fn is_ours(&self, link: &Link) -> bool {
         link.alias == self.alias || link.alias.is_empty()
     }
@@ -286,11 +288,11 @@ fn reconcile_bridge(
     match &bridge.made_by {
         BridgeKind::Operator => {}
         BridgeKind::Vlan { uplink, vlan, link } => {
-            // The VLAN interface is kept as long as the network exists, even if its uplink is missing.
+            // Keep the network's VLAN interface for as long as the network exists, even if the uplink is missing.
             let port = seen.named(link);
             if let Some(uplink) = seen.named(uplink) {
-                // Check for a VLAN conflict before keeping the existing port, so that a conflict removes the port and
-                // the host receives that VLAN's frames again.
+                // Check for a VLAN conflict before marking the existing bridge port as kept. A conflict then removes
+                // the port, so that the host receives that VLAN's frames again.
                 check_vlan_is_free(seen, uplink, *vlan, link)?;
             }
             steps.extend(
@@ -302,7 +304,8 @@ fn reconcile_bridge(
             let vlan = Vlan { uplink: uplink.index, tag: *vlan };
             match port {
                 None => steps.push(Step::AddVlan { network, name: link.clone(), vlan }),
-                // The network's uplink or tag has changed: remove the port, and the next pass recreates it.
+                // The network's uplink or VLAN tag has changed. Remove the VLAN interface; the next reconciliation pass
+                // recreates it.
                 Some(port) if port.vlan != Some(vlan) => steps.push(Step::Remove { link: port.index }),
                 Some(port) => steps.extend(reconcile_port(network, port, found)),
             }
@@ -313,13 +316,14 @@ fn reconcile_bridge(
             let present =
                 present.map(|&(address, prefix_len)| Step::RemoveAddress { link, address, prefix_len });
             if let Err(problem) = check_subnet_is_free(seen, wanted, *subnet) {
-                // The subnet conflict may have arisen after the network was created, so remove the bridge's addresses.
+                // The subnet may have become conflicting after the bridge got its addresses, so remove them.
                 steps.extend(present);
                 return Err(problem);
             }
             let (address, prefix_len) = (*gateway, subnet.prefix_len());
             if !found.addresses.contains(&(address, prefix_len)) {
-                // Remove the addresses from before the network was changed.
+                // The network's gateway address has changed, so remove the bridge's old addresses before adding the new
+                // one.
                 steps.extend(present);
                 steps.push(Step::AddAddress { network, link: found.index, address, prefix_len });
             }
@@ -364,7 +368,8 @@ fn check_subnet_is_free(
     }
 }
 
-/// Plans the steps that keep a pool-created link marked, isolated and up.
+/// Plans the steps that repair a network interface created by the pool: restore its ownership alias, isolate it from
+/// the host's IP stack, and bring it up.
 fn reconcile_own_link(
     seen: &ExistingLinks<'_>,
     network: NetworkId,
@@ -396,7 +401,7 @@ fn reconcile_tap(tap: &Link, desired: Tap, bridge: &Link) -> Vec<Step> {
     let (Tap { network, address }, mtu) = (desired, bridge.mtu.min(MTU_MAX));
     let is_set_up = tap.mac == Some(address) && tap.mtu == mtu;
     if tap.master.is_none() && !is_set_up {
-        // Set the tap's MAC address and MTU first. The next reconciler pass attaches it to the bridge.
+        // Set the tap's MAC address and MTU first; the next reconciler pass then attaches the tap to the bridge.
         return vec![Step::SetUpTap { network, link: tap.index, address, mtu }];
     }
     reconcile_port(network, tap, bridge)

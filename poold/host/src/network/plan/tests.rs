@@ -41,7 +41,7 @@ fn bridge(index: u32, name: &str) -> Link {
     Link { is_bridge: true, ..link(index, name) }
 }
 
-/// Applies a step to the list of links, as the kernel would.
+/// Applies one step of a network plan to a simulated list of network interfaces, as the kernel would.
 fn carry_out(links: &mut Vec<Link>, step: &Step) {
     let next = links.iter().map(|link| link.index).max().unwrap_or(0) + 1;
     let mut change = |index: u32, change: &dyn Fn(&mut Link)| {
@@ -204,8 +204,8 @@ fn a_network_behind_nat_never_takes_what_the_host_needs() {
         let mut links = vec![uplink.clone()];
         assert!(matches!(converge(&nat, &mut links)[&LAN], Problem::SubnetInUse { .. }));
         assert_eq!(links, std::slice::from_ref(&uplink), "nothing is made");
-        // The host later joins a conflicting subnet through DHCP: the NAT bridge loses its address until the conflict
-        // is gone.
+        // If the host gets an address in a conflicting subnet later, e.g. by DHCP, the NAT bridge must lose its address
+        // until the conflict is gone.
         let mut links = vec![link(2, "eth0")];
         assert!(converge(&nat, &mut links).is_empty());
         links[0] = uplink;
@@ -228,7 +228,8 @@ fn a_vlan_never_takes_the_frames_of_the_host() {
         let own = Link { vlan: Some(Vlan { uplink: carrier, tag: 20 }), ..link(50, "mgmt") };
         let mut links = vec![port.clone(), bond.clone(), bridge(4, "br0")];
         assert!(converge(&vlan(20), &mut links).is_empty());
-        // Add the host's own VLAN interface after the network's port exists, as can also happen after an upgrade.
+        // Add the host's own interface for the same VLAN after the pool has created its port, as can also happen after
+        // an upgrade.
         links.push(own);
         let problem = converge(&vlan(20), &mut links).remove(&LAN).unwrap();
         assert!(problem.to_string().contains("the frames of this host's interface mgmt"), "{problem}");

@@ -23,19 +23,20 @@ use std::path::{Path, PathBuf};
 /// File name of the disk label in the store's directory.
 const LABEL: &str = "disk";
 
-/// First line of a disk label, with the format version.
+/// First line of the label file that identifies a store's disk; it includes the format version.
 const LABEL_VERSION: &str = "pool-disk 1";
 
-/// First line of a start record, with the format version.
+/// First line of a disk's start counter file, with the format version.
 const RECORD_VERSION: &str = "pool-disk-starts 1";
 
-/// Subdirectory of the data directory that holds the start records.
+/// Subdirectory of the data directory that holds each disk's start counter file.
 const RECORDS: &str = "disks";
 
-/// Name of the directory that even an empty file system has in its root.
+/// Name of the directory that `mkfs` creates in the root of an otherwise empty file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The entries of a store's directory, except the label, which is deleted last.
+/// Names of the files and subdirectories in a store's directory. The disk label is not listed, because it is deleted
+/// last.
 const STORE_ENTRIES: [&str; 10] = [
     "segments",
     "promises",
@@ -76,13 +77,13 @@ pub enum FolderError {
     /// The disk's label names another pool, host or store.
     #[error("the disk at {path} is another one: it belongs to {owner}")]
     Another { path: PathBuf, owner: String },
-    /// The disk at this path once backed this store, but has since been replaced by another disk.
+    /// The disk at `path` is a former disk of this store, which has since been replaced.
     #[error("the disk at {path} was used here earlier, but has since been replaced")]
     Earlier { path: PathBuf },
     /// Another disk is now mounted in place of the removed one.
     #[error("another disk was mounted at {path} meanwhile")]
     Exchanged { path: PathBuf },
-    /// The disk is a copy that was made before the store's last start.
+    /// The disk is a stale copy: it records fewer starts of its store than the original had.
     #[error("the disk at {path} is an older copy: it was started {found} times, the original {known} times")]
     OlderCopy { path: PathBuf, found: u64, known: u64 },
     /// The disk can't be replaced, because it is in use and healthy.
@@ -106,7 +107,8 @@ impl FolderError {
         if let Self::Volatile { .. } = self { "DISK_IN_MEMORY" } else { "DISK_NOT_USABLE" }
     }
 
-    /// Returns the remedy for a refused command, which the operator must repeat since nothing retries it.
+    /// Returns the remedy to show when this error makes an operator's command fail. Nothing retries such a command, so
+    /// the operator must repeat it.
     pub fn remedy_of_command(&self) -> String {
         match self {
             Self::Missing { .. } | Self::NotMounted { .. } => {
@@ -159,8 +161,8 @@ struct Label {
     disk: String,
     /// Number of times that the disk's store was started.
     starts: u64,
-    /// Whether the daemon created the directory and so removes it with the disk. Older releases ignore and drop this
-    /// line.
+    /// Whether the daemon created the disk's directory, and so deletes it when the disk is removed. Older releases
+    /// ignore this field and drop it when they rewrite the label.
     owns_folder: bool,
 }
 
@@ -194,20 +196,19 @@ impl DiskFolder {
         Self { others, ..self }
     }
 
-    /// Sets the minimum free space for a new disk. A store on a smaller one would be given replicas but couldn't hold
+    /// Sets the free space that a new disk must have. A disk with less would be assigned replicas but couldn't hold
     /// their data.
     pub fn with_free(self, free_min: u64) -> Self {
         Self { free_min, ..self }
     }
 
-    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Prepares an empty directory for a store of `owner`, on an operator's command. `store` is the store whose disk is
-    /// replaced, or `None` for a new disk. A disk whose store the pool no longer knows is reused as it is; `name`
-    /// returns the name of a known store.
+    /// Prepares an empty directory for a block store of `owner`, at an operator's request. `store` is the store whose
+    /// disk is being replaced, or `None` for a new disk. `name` looks up a store's name in the pool; a disk holding a
+    /// store that the pool no longer knows is reused as it is.
     ///
     /// # Errors
     /// Fails if the directory is unsuitable for a store or holds other data.
@@ -230,7 +231,7 @@ impl DiskFolder {
         prepared
     }
 
-    /// Writes the label into an existing directory.
+    /// Writes the label file that marks an existing directory as a disk of this pool.
     fn mark(
         &self,
         owner: &Owner,
@@ -308,7 +309,8 @@ impl DiskFolder {
             return Err(FolderError::Earlier { path: self.path.clone() });
         }
         self.check_age(&label, &record)?;
-        // Update the disk first: its start count may be one ahead of the record, but never behind.
+        // Increment the start count in the disk's label before the one in the data directory's record. After a crash,
+        // the label may then be one ahead of the record, but never behind it.
         let label = Label { store: Some(store), starts: label.starts + 1, ..label };
         self.write(&label)?;
         record.last = Some(label.disk.clone());
@@ -358,7 +360,8 @@ impl DiskFolder {
             }
         }
         if owns_folder {
-            // Ignore the error: the directory must stay if it holds other files by now.
+            // Remove the disk's directory if it is empty. Ignore a failure: the directory must stay if it holds other
+            // files.
             fs::remove_dir(&self.path).ok();
         }
         match fs::remove_file(Record::path(&self.data_dir, store)) {
@@ -371,7 +374,8 @@ impl DiskFolder {
         FolderError::Io { path: self.path.clone(), source }
     }
 
-    /// Creates the directory but not its parents, which belong to the mount point. Returns whether it was created.
+    /// Creates the disk's directory, and returns whether it was missing. Doesn't create its parents, since a missing
+    /// parent means a missing mount point.
     fn make(&self) -> Result<bool, FolderError> {
         match fs::DirBuilder::new().mode(0o700).create(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -382,8 +386,8 @@ impl DiskFolder {
         }
     }
 
-    /// Returns the root, data or other store's directory that is on the same file system as this one, if any. In that
-    /// case no disk is mounted here.
+    /// Returns a directory that shares this disk directory's file system, from among `/`, the data directory and the
+    /// other stores. A match means that no separate disk is mounted here.
     fn shared_with(&self) -> Result<Option<PathBuf>, FolderError> {
         let device = self.directory_id()?.device;
         let mut others = [self.data_dir.clone(), PathBuf::from("/")].into_iter().chain(self.others.clone());
@@ -411,7 +415,8 @@ impl DiskFolder {
         Ok(())
     }
 
-    /// Detects an older copy of a disk, which has the same id but a lower start count.
+    /// Fails if the disk is an outdated copy: its label has a known disk id, but a lower start count than this host has
+    /// recorded for that id.
     fn check_age(&self, label: &Label, record: &Record) -> Result<(), FolderError> {
         match record.starts.get(&label.disk) {
             Some(known) if label.starts < *known => {
@@ -470,12 +475,13 @@ fn words_of<'a>(text: &'a str, version: &str) -> Option<Vec<(&'a str, &'a str)>>
     lines(text, version)?.map(|line| line.split_once(' ')).collect()
 }
 
-/// Record of the disks that a store has had and how often each was started, kept in the host's data directory.
+/// Record of every disk that has backed a store, with the number of times that the store was started on each. It is
+/// kept in the host's data directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Record {
     /// ID of the disk on which the store was last started.
     last: Option<String>,
-    /// Number of times that each disk was started, by disk id.
+    /// Number of times that the store was started on each disk, by disk id.
     starts: BTreeMap<String, u64>,
 }
 
@@ -484,8 +490,8 @@ impl Record {
         data_dir.join(RECORDS).join(store.0.to_string())
     }
 
-    /// Reads a store's start record. If there is none, the data directory is newer than the disk, which is then
-    /// accepted as it is.
+    /// Reads a store's record of disks and start counts. A missing record means that the data directory is newer than
+    /// the store's disk; the default record then accepts any disk.
     fn read(data_dir: &Path, store: StoreId) -> Result<Self, FolderError> {
         let path = Self::path(data_dir, store);
         match fs::read_to_string(&path) {

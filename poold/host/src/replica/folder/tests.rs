@@ -114,7 +114,7 @@ fn a_disk_is_replaced_when_an_operator_says_so_and_may_come_back_the_same_way() 
     fs::remove_file(folder.path.join(LABEL)).unwrap();
     assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Empty { .. })));
     folder.prepare(&owner(1), Some(DISK), unknown).unwrap();
-    // The replacement disk was prepared for this store, so the host accepts it at startup.
+    // An operator has prepared the replacement disk for this store, so the host accepts the disk at startup.
     folder.claim(&owner(1), DISK, unknown).unwrap();
     host.restore(&first);
     assert!(matches!(folder.claim(&owner(1), DISK, unknown), Err(FolderError::Earlier { .. })));
@@ -131,7 +131,7 @@ fn only_an_empty_folder_becomes_a_disk_or_one_whose_store_nobody_knows() {
     let refused = folder.prepare(&owner(1), None, unknown);
     assert!(matches!(refused, Err(FolderError::NotEmpty { example, .. }) if example == "letter"));
     fs::remove_file(folder.path.join("letter")).unwrap();
-    // Repeating the command is idempotent.
+    // Preparing the same directory twice must succeed.
     folder.prepare(&owner(1), None, unknown).unwrap();
     folder.prepare(&owner(1), None, unknown).unwrap();
     folder.claim(&owner(1), DISK, unknown).unwrap();
@@ -151,7 +151,7 @@ fn a_disk_without_space_for_a_store_is_refused() {
     assert!(matches!(refused, Err(FolderError::TooSmall { needed: u64::MAX, .. })));
     assert!(!host.folder().path.exists());
     host.folder().with_free(1).prepare(&owner(1), None, unknown).unwrap();
-    // The free space check doesn't apply to an existing disk, which may have filled up.
+    // Check that an already prepared disk is accepted regardless of its free space, since it may have filled up in use.
     host.folder().with_free(u64::MAX).prepare(&owner(1), None, unknown).unwrap();
 }
 

@@ -15,7 +15,7 @@ impl Change<'_> {
             let before = self.state.alerts.get(key).cloned();
             match alert {
                 Some(alert) => {
-                    // Drop new alerts beyond the limit; the leader summarises the excess.
+                    // Drop new alerts beyond `ALERTS_MAX`; the leader reports the excess in a summary.
                     if before.is_none() && self.state.alerts.len() >= ALERTS_MAX {
                         continue;
                     }

@@ -48,7 +48,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that must be enabled for the command to be accepted.
 pub(crate) fn pool_feature(command: &PoolCommand) -> Feature {
     match command {
         PoolCommand::FailTask { .. } => Feature::NamedObstacles,
@@ -72,7 +72,7 @@ pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<
     })
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the feature that the pool must have enabled before it accepts this user command.
 pub(crate) fn user_feature(command: &UserCommand) -> Feature {
     match command {
         UserCommand::UserCertificate { .. } => Feature::CertificateEnds,

@@ -30,8 +30,8 @@ impl PoolState {
         (now_ms < known.expires_ms).then_some((known, known.role.min(role)))
     }
 
-    /// Returns the members that have finished joining. No operation waits for a host that is still joining, because it
-    /// may never come up.
+    /// Returns the hosts that have finished joining the pool. Pool operations wait only for these, because a host that
+    /// is still joining may never come up.
     fn established_members(&self) -> impl Iterator<Item = &Host> {
         self.members().filter(|host| host.state != HostState::Joining)
     }
@@ -129,8 +129,8 @@ impl Change<'_> {
             let (host, supported) = (host.name.clone(), host.feature_level);
             return Err(GovernRejection::LevelUnsupported { host, supported, level }.into());
         }
-        // A host that is still joining and is too old for the new level is removed; it must join again with a newer
-        // version.
+        // Remove any host that is still joining and doesn't support the new feature level; it must join again with a
+        // newer release.
         let left: Vec<HostId> =
             self.state.members().filter(|host| host.feature_level < level).map(|host| host.id).collect();
         for host in left {

@@ -17,8 +17,8 @@ use crate::{
 use std::{collections::BTreeSet, mem::discriminant};
 use types::TokenId;
 
-/// Maximum number of origin tokens per grant. A program that keeps replacing its own token creates an endless chain, of
-/// which the oldest and newest tokens are kept.
+/// Maximum number of access tokens that a grant records as its origins. A program that keeps creating a new token with
+/// its current one builds an endless chain, so only the oldest and newest tokens are kept.
 const ORIGINS_MAX: usize = 32;
 
 /// A hash that matches no key: a user with this hash can't authenticate with any certificate.
@@ -33,7 +33,8 @@ fn parse_principal(principal: &str) -> Option<(&str, Option<TokenId>)> {
     })
 }
 
-/// Returns whether two grants give the same access, ignoring the user's previous role.
+/// Returns whether two grants give the same access. Grants of the same kind to the same user count as equal, whatever
+/// role the user had before.
 fn is_same(one: &Granted, other: &Granted) -> bool {
     one == other
         || (discriminant(one) == discriminant(other) && one.user().is_some() && one.user() == other.user())
@@ -52,8 +53,8 @@ impl PoolState {
     pub fn origins_of(&self, principal: &str) -> BTreeSet<TokenId> {
         let Some((user, token)) = parse_principal(principal) else { return BTreeSet::new() };
         let token = token.filter(|id| self.access_tokens.get(id).is_some_and(|token| !token.is_session()));
-        // An access token derives from the same tokens as its creator. A certificate or a session derives from the
-        // tokens behind the grants to its user.
+        // Select the grants that gave the principal its access. An access token inherits the origins of whoever created
+        // it. A user who presents a certificate or a session inherits the origins of all grants to that user.
         let enables = |grant: &&Grant| match (token, &grant.granted) {
             (Some(_), Granted::Key(_) | Granted::Password(_)) => false,
             (Some(token), Granted::AccessToken(created)) => token == *created,
@@ -87,8 +88,8 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Returns the grant that a command creates if it is accepted, with the origins of its principal. Must be called
-    /// before the command is applied.
+    /// Returns a record of the access that `command` grants if it is accepted, with the origins of the requesting
+    /// principal. Must be called before the command is applied.
     ///
     /// # Errors
     /// Fails if the principal's token was revoked or expired while the command was in flight, because the grant would
@@ -124,19 +125,20 @@ impl Change<'_> {
         {
             return Err(Rejection::NotFound { kind: ObjectKind::Token, text: token.to_string() });
         }
-        // Drop stale grants before the command runs, because the command may reuse the name of a deleted object.
+        // Drop the records of ended access grants first, because the command may reuse the name of a deleted object.
         self.drop_ended_grants();
         Ok(Some(Grant { granted, origins: self.state.origins_of(self.principal).into_iter().collect() }))
     }
 
-    /// Records the grant of an accepted command.
+    /// Records the access that an accepted command has granted, such as a new key or password, together with its
+    /// origins.
     pub(crate) fn record_grant(&mut self, Grant { mut granted, origins }: Grant) {
         let mut origins = BTreeSet::from_iter(origins);
         let earlier = self.state.grants.iter().find(|(_, it)| is_same(&it.granted, &granted));
         if let Some((index, earlier)) = earlier.map(|(index, it)| (*index, it.clone())) {
             self.state.grants.remove(&index);
-            // A new key or password replaces the earlier grant. For other kinds of access, the grant also keeps its
-            // earlier origins.
+            // A new key or password invalidates the old one, so its grant starts afresh. Any other repeated grant still
+            // derives from the earlier tokens too.
             if !matches!(granted, Granted::Key(_) | Granted::Password(_)) {
                 origins.extend(earlier.origins);
                 granted = earlier.granted;
@@ -159,15 +161,16 @@ impl Change<'_> {
         }
     }
 
-    /// Revokes a token and its grants. Grants that the pool can't undo stay listed: joined hosts, backups and guest
-    /// logins.
+    /// Revokes an access token and all access that was granted through it. Grants that the pool can't undo stay listed:
+    /// hosts that joined, backups that were downloaded, and guest logins that were changed.
     pub(crate) fn revoke_with_grants(&mut self, token: TokenId) -> Applied {
         let grants = self.state.grants_of(token, self.time_ms);
         if grants.is_empty() || self.state.access_tokens.contains(&token) {
             self.delete_access_token(token)?;
         }
         for granted in &grants {
-            // Skip grants that have already ended: deleting a user also ends that user's other grants.
+            // Skip grants that an earlier iteration has already ended: deleting a user also ends that user's other
+            // grants.
             if self.state.is_in_force(granted, self.time_ms) {
                 self.undo(granted)?;
             }

@@ -36,8 +36,8 @@ impl Change<'_> {
         self.put_user(User { login, ..user }, message)
     }
 
-    /// Enables or disables TOTP for a user's logins. `step` is the time step of the code with which the user proved
-    /// possession of the secret.
+    /// Enables TOTP for a user's logins with `secret`, or disables it. `step` is the TOTP time step of the code that
+    /// the user entered to prove possession of the secret.
     pub(crate) fn set_totp(&mut self, name: &str, secret: Option<&[u8]>, step: u64) -> Applied {
         let user = self.state.user(name)?;
         let no_password = || GovernRejection::NoPassword { user: name.to_owned() };

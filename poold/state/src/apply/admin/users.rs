@@ -20,7 +20,7 @@ impl PoolState {
     #[must_use]
     pub fn role_of(&self, name: &str, key_hash: &[u8; 32]) -> Option<Role> {
         match self.users.get(&name.to_owned()) {
-            // The founding user's key is not recorded until it is first replaced.
+            // Accept any key if none is recorded, as for the founding user until that user's key is first replaced.
             Some(user) if user.key_hash.is_none_or(|known| known == *key_hash) => user.role,
             Some(_) => None,
             None => (name == FOUNDER).then_some(Role::Admin),

@@ -49,7 +49,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the feature that the pool must have enabled before it accepts this host command.
 pub(crate) fn host_feature(command: &HostCommand) -> Feature {
     match command {
         HostCommand::HostSilent { .. } | HostCommand::HostResponded { .. } => Feature::Silences,

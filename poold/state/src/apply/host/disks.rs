@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 use types::{HostId, StoreId, TaskId};
 
 impl PoolState {
-    /// Returns the replica policy with which a store is being drained because its host or its disk is being removed, or
-    /// `None` if it is not being drained.
+    /// If a store is being drained for the removal of its host or disk, returns whether its volumes may end up with
+    /// fewer replicas. Returns `None` for any other store.
     #[must_use]
     pub fn store_removal_policy(&self, id: StoreId) -> Option<Copies> {
         let store = self.store(id)?;
@@ -226,7 +226,8 @@ impl Change<'_> {
         }
     }
 
-    /// Returns whether a disk that is being removed holds no more replicas, including those in the replica inventory.
+    /// Returns whether a disk that is being removed is empty: neither a volume nor the post-recovery replica inventory
+    /// lists a replica on it.
     pub(crate) fn disk_is_empty(&self, id: StoreId) -> bool {
         self.state.replicas_on(id) == 0 && self.state.inventory_volumes_on(id).is_empty()
     }
@@ -271,14 +272,15 @@ impl Change<'_> {
             let is_there = |store: &StoreId| *store != id && self.state.host_of_store(*store) == host;
             let stays = |store: &StoreId| self.state.store_removal_policy(*store).is_none();
             let twin = volume.replicas.iter().copied().find(|store| is_there(store) && stays(store))?;
-            // Keep the better replica: the one that is up to date, or that is the last member of the in-sync set.
+            // Of the host's two replicas, keep the one that is up to date, or failing that, the one that is still in
+            // the in-sync set.
             let worth = |store| volume.isr_member(store).map(|member| self.state.is_current(member));
             Some((volume.id, if worth(twin) > worth(id) { id } else { twin }))
         };
         let here = self.state.volumes.values().filter(|volume| volume.replicas.contains(&id));
         for (volume, goes) in here.filter_map(twin).collect::<Vec<_>>() {
-            // Drop neither of the host's two replicas during a recovery's replica inventory: either may be the only one
-            // with the data.
+            // While the volume awaits the replica inventory after a pool recovery, refuse to drop one of the host's two
+            // replicas: either may be the only one with the data.
             if self.state.awaits_inventory(volume) && self.state.has_feature(Feature::RecoveredOperations) {
                 self.state.check_available(self.state.volume(volume)?)?;
             }

@@ -9,12 +9,12 @@ use crate::{
 };
 use types::{HostId, TokenId};
 
-/// The result of presenting a valid token together with a public key.
+/// Whether a valid join token is unused, or was already redeemed with the joining host's public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TokenUse {
     /// The token is unused and can be redeemed once.
     Fresh,
-    /// The same key has already redeemed the token for this host; the request is a retry after a lost response.
+    /// This key has already redeemed the token, for the given host. The request is a retry after a lost response.
     Repeated(HostId),
 }
 
@@ -81,7 +81,7 @@ impl Change<'_> {
         find_mut(&mut self.state.tokens, &id, ObjectKind::Token)?.state = TokenState::Used { host };
         let member = self.host_mut(host)?;
         member.public_key = public_key.to_vec();
-        // The host has not yet presented a certificate for the new key.
+        // Forget which CA signed the host's certificate, until the host presents a certificate for its new key.
         member.shows_ca = None;
         let object = format!("host {}", member.name);
         let message = self.state.wording(
@@ -119,7 +119,8 @@ impl Change<'_> {
         Ok(Outcome::Token(id))
     }
 
-    /// Removes expired, revoked and obsolete tokens when the token table is full.
+    /// If the join token table is full, removes the tokens that have expired, were revoked, or admitted a host that is
+    /// no longer a member.
     fn forget_dead_tokens(&mut self) {
         if self.state.tokens.len() < TOKENS_MAX {
             return;

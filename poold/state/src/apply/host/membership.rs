@@ -154,7 +154,7 @@ impl Change<'_> {
         host.replica_fingerprint = Some(update.replica_fingerprint);
         host.boot_id.clone_from(&update.boot_id);
         host.address.clone_from(&update.address);
-        // If the host now has less memory, still record at least as much as its VMs have reserved.
+        // Never record less VM memory than the host's VMs have reserved, even if the host now has less.
         host.vm_memory = update.vm_memory.max(reserved);
         if host.state == HostState::Joining {
             host.state = HostState::Up;
@@ -233,12 +233,13 @@ impl Change<'_> {
         self.abort_suspend(id, TaskState::Failed { problem: self.state.host_down_text(host) })?;
         let vm = self.state.vm(id)?;
         match (vm.ha(), vm.desired) {
-            // The host's lease has expired, so the VM is no longer running and its stop is complete.
+            // The VM was being stopped. Its host's lease has expired, so it is no longer running, and the stop is
+            // complete.
             (_, Desired::Stopped) if !vm.is_lease_exempt() => return self.finish_stop_of_lost(id),
             (HaPolicy::Restart, _) => {}
             (HaPolicy::None, _) => {
-                // Feature level 4 keeps the older message text, so that the pool state is identical on old and new
-                // hosts.
+                // At feature level 4, use the older message text, so that old and new hosts compute an identical pool
+                // state.
                 let why = match self.state.has_feature(Feature::NamedEntries) {
                     true => "automatic restart is disabled for this VM",
                     false => "the VM has ha none",
@@ -263,7 +264,8 @@ impl Change<'_> {
                 let arrived =
                     self.state.vms.get(&migration.vm).is_some_and(crate::state::Vm::is_reported_running);
                 let needs_source = !migration.is_committed() || arrived;
-                // A queued migration whose target the pool chose gets a new target when it starts.
+                // A queued migration whose target the pool chose doesn't depend on that host, since it gets a new
+                // target when it starts.
                 let needs_target = !(migration.is_queued() && migration.choice == TargetChoice::Pool);
                 (migration.target == host && needs_target) || (migration.source == host && needs_source)
             })
@@ -359,8 +361,8 @@ impl Change<'_> {
             let (host, count, example) = (host.name.clone(), inventoried.len() as u64, example.name.clone());
             return Err(Rejection::Volume(VolumeRejection::HostHasReplicas { host, count, example }));
         }
-        // The host's replicas must be relocated first. If it holds a volume's last in-sync replica, that more serious
-        // error is reported later instead.
+        // Reject the host if it still stores replicas. If one of them is a volume's last in-sync replica, skip this
+        // check, so that a later one reports that more serious problem.
         let held =
             self.state.volumes.values().filter(|volume| self.state.replica_at(volume, host.id).is_some());
         let held: Vec<&Volume> = held.collect();
@@ -404,11 +406,11 @@ impl Change<'_> {
             .collect();
         for volume_id in affected {
             let volume = self.state.volume(volume_id)?;
-            // An operator who confirms a host dead accepts the loss of writes that the other replicas had not flushed
-            // and that only this host still had.
+            // By confirming a host dead, the operator accepts losing the writes that only that host still had, because
+            // the other replicas had not flushed them.
             let is_dead = mode == RemoveMode::ConfirmDead && self.state.has_feature(Feature::ProvedCopies);
-            // After a pool recovery, the replica inventory determines what the other replicas hold, regardless of the
-            // in-sync set.
+            // While a pool recovery's replica inventory is pending, the in-sync set doesn't show what the other
+            // replicas hold, so assume that they still count.
             let awaits_inventory = self.state.awaits_inventory(volume_id);
             let counts = |member: &IsrMember| match is_dead {
                 true => awaits_inventory || self.state.still_holds_replica(volume, member),
@@ -424,7 +426,7 @@ impl Change<'_> {
             }
             let present: Vec<StoreId> =
                 volume.replicas.iter().copied().filter(|store| *store != id).collect();
-            // The volume may have had a surplus replica and so need no replacement.
+            // No replacement is needed if the volume still has enough replicas without this store.
             let is_enough = present.len() >= volume.replicas_wanted as usize;
             let is_enough = is_enough && self.state.has_feature(Feature::Changes);
             let replacement = self.state.place_for_replica(volume, &present).filter(|_| !is_enough);

@@ -34,7 +34,7 @@ impl PoolState {
         volume.replicas.iter().copied().filter(|store| self.store_removal_policy(*store).is_none()).collect()
     }
 
-    /// Returns how many replicas a volume must have on disks that are not being removed.
+    /// Returns the number of replicas that a volume needs, not counting those on disks that are being removed.
     #[must_use]
     pub fn replicas_needed(&self, volume: &Volume) -> usize {
         let wanted = volume.replicas_wanted as usize;
@@ -68,12 +68,13 @@ impl PoolState {
         let enough_without = |id: StoreId, counts: &dyn Fn(StoreId) -> bool| {
             serving.iter().filter(|other| **other != id && counts(**other)).count() >= needed.max(1)
         };
-        // Replicas on other stores that are being removed still count as in sync, so they are dropped one at a time.
+        // Pick one replica on a store that is being removed. Other such replicas still count as in sync here, so only
+        // one is dropped at a time.
         let goes = |id: &StoreId| !stays(*id) && enough_without(*id, &|_| true);
         let leaving = volume.replicas.iter().copied().find(goes);
         let too_many = self.staying_replicas(volume).len() > volume.replicas_wanted as usize;
-        // Prefer to drop, in this order: a replica that is out of sync, in the zone with most replicas, on a disk that
-        // the volume is outgrowing, on the fullest disk. The replica local to the owner goes last.
+        // Choose the replica to drop by these criteria, in order: it is out of sync, its zone has the most replicas,
+        // the volume is outgrowing its disk, its disk is the fullest, it is not on the owner's host.
         let chooses = self.has_feature(Feature::Changes);
         let space = |id: StoreId| self.store(id).and_then(|store| store.space()).filter(|_| chooses);
         let fullness = |id: StoreId| space(id).map_or(0, |space| space.percent() / STORE_STEP_PERCENT);
@@ -146,7 +147,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Returns whether the host is itself counted among the candidates for a volume's replicas.
+    /// Returns whether host `id` counts among the hosts that hold or could take a replica of `volume`.
     fn is_replica_candidate(&self, id: HostId, volume: &Volume) -> bool {
         self.state.host_removal_policy(id).is_none()
             && self

@@ -20,10 +20,11 @@ use crate::{
 use types::{HostId, TaskId, VmId};
 
 impl PoolState {
-    /// Returns the command with which a host that can't run a VM hands it off to boot elsewhere. The host must have no
-    /// process for the VM and must not start one.
+    /// Returns the command that moves a VM's pending boot to another host, because its current host can't run it. The
+    /// current host must have no process for the VM and must not start one.
     ///
-    /// If no other host fits, a start by an operator fails with the reason, and any other VM keeps waiting.
+    /// If no other host fits, a start that an operator requested fails with the reason; in all other cases the VM keeps
+    /// waiting.
     #[must_use]
     pub fn relocate_stranded(&self, vm: &Vm) -> Option<Command> {
         if !self.is_stranded(vm) {
@@ -56,8 +57,8 @@ impl Change<'_> {
         Ok(outcome)
     }
 
-    /// Places a stranded VM on another host; see [`PoolState::relocate_stranded`]. The start continues under the same
-    /// task.
+    /// Moves a VM that is due to boot on a host that can't run it to `target`; see [`PoolState::relocate_stranded`].
+    /// The VM's start continues under the same task.
     fn boot_elsewhere(&mut self, id: VmId, target: HostId) -> Applied {
         let vm = self.state.vm(id)?;
         let is_from_its_host = vm.placement.is_some_and(|host| self.principal == host.to_string());
@@ -72,7 +73,7 @@ impl Change<'_> {
         Ok(Outcome::Vm(id))
     }
 
-    /// Returns whether the drain, restore or balance task that a migration would serve is still running.
+    /// Returns whether the reason for a planned migration (a host drain, host restore or rebalance) still applies.
     fn migration_is_still_needed(&self, vm: &Vm, target: HostId, cause: MigrationCause) -> bool {
         let source = vm.placement.and_then(|host| self.state.hosts.get(&host));
         match cause {
@@ -104,7 +105,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Fails a drain or host removal that some VMs block. The host stays cordoned, as after a timeout.
+    /// Fails a drain or host removal that is blocked by VMs that can't leave the host. The host stays cordoned, as
+    /// after a timeout.
     pub(crate) fn fail_task(&mut self, id: TaskId, problem: &str) -> Applied {
         let task = self.state.task(id)?;
         if !task.is_running() {

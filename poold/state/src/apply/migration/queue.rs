@@ -35,7 +35,8 @@ impl PoolState {
         MigrationCounts::claimed(self).exceeded(self, source, target)
     }
 
-    /// Returns the limit that a queued migration is waiting for, or `None` if the migration can start or is not queued.
+    /// Returns the concurrency limit that keeps a migration queued, or `None` if the migration can start or is not
+    /// queued.
     #[must_use]
     pub fn waits_for(&self, migration: &Migration) -> Option<Rejection> {
         if !migration.is_queued() {
@@ -77,7 +78,8 @@ impl Change<'_> {
                     format!("its target is now host {name}"),
                 );
                 self.event(EventKind::Migration, format!("migration {id}"), message);
-                // If the migration must also wait for its new target, leave it queued at its current position.
+                // If the new target has no free concurrency slot either, the migration stays queued and keeps its place
+                // in the queue.
                 if self.state.waits_for(self.state.migration(id)?).is_some() {
                     return self.migration_outcome(id);
                 }
@@ -86,8 +88,8 @@ impl Change<'_> {
         if let Some(blocker) = blockers.into_iter().next() {
             return Err(blocker);
         }
-        // Every change of a VM's epoch or host ends its migrations. Check anyway, so that a leftover migration can't
-        // take the VM from its new host.
+        // Defensive check: a change of the VM's epoch or host should already have ended this migration. If it didn't,
+        // the migration must not take the VM from its new host.
         let (vm, expected) = (self.state.vm(vm)?, self.state.migration(id)?.from_epoch);
         if (vm.placement, vm.epoch) != (Some(source), expected) {
             return Err(Rejection::StaleEpoch { vm: vm.name.clone(), expected, actual: vm.epoch });
@@ -97,7 +99,7 @@ impl Change<'_> {
 }
 
 impl PoolState {
-    /// Returns all reasons why a queued migration can't start, ignoring its own claim on the VM.
+    /// Returns all reasons why a queued migration can't start, except that this very migration has locked the VM.
     fn blockers_of_queued(&self, migration: &Migration, target: HostId) -> Vec<Rejection> {
         let mut blockers = self.migration_blockers(migration.vm, Some(target));
         blockers.retain(|blocker| {

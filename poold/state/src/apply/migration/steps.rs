@@ -15,12 +15,12 @@ use crate::{
 use types::{HostId, MigrationId, Sequence, VmId, VolumeId};
 
 impl Migration {
-    /// Returns whether a rejected migration commit would be rejected on every retry, in which case the guest must not
-    /// be kept paused for it.
+    /// Returns whether retrying a rejected migration commit is pointless, so that the guest must not be kept paused for
+    /// a retry.
     #[must_use]
     pub fn is_permanent_commit_rejection(refused: &Rejection) -> bool {
-        // `WrongPhase` is transient, as the source's report of its copy phase may still be in flight. A migration that
-        // has ended needs no abort.
+        // `WrongPhase` is transient: the source's report that it started copying may still be in flight.
+        // `MigrationEnded` is excluded because such a migration needs no abort.
         !matches!(refused, Rejection::WrongPhase { .. } | Rejection::MigrationEnded { .. })
     }
 }
@@ -33,7 +33,7 @@ impl Change<'_> {
         options: MigrationOptions,
     ) -> Applied {
         let outcome = self.create_migration(id, target, options, MigrationCause::Operator)?;
-        // The operator now decides where the VM runs, so it no longer returns to the host it was drained from.
+        // A manual migration overrides the VM's placement, so cancel its return to the host that it was drained from.
         self.vm_mut(id)?.home = None;
         Ok(outcome)
     }
@@ -285,13 +285,14 @@ impl Change<'_> {
         self.migration_outcome(id)
     }
 
-    /// Extends the deadline for post-copy: once the VM runs on the target, the remaining pages get as much time as
-    /// pre-copy would have.
+    /// Sets a migration's deadline for post-copy: once the VM runs on the target, the remaining pages get the full
+    /// pre-copy timeout.
     pub(crate) fn set_post_copy_deadline(&mut self, id: MigrationId) -> Result<(), Rejection> {
         self.set_migration_deadline(id, self.state.settings.timing.migration_copy_ms)
     }
 
-    /// Sets the deadline for the final step, the migration record, once the VM runs on the target with all its memory.
+    /// Sets the deadline for a migration's final step, reporting its record. Called once the VM runs on the target with
+    /// all its memory.
     pub(crate) fn set_final_step_deadline(&mut self, id: MigrationId) -> Result<(), Rejection> {
         self.set_migration_deadline(id, self.state.settings.timing.migration_step_ms)
     }
@@ -327,8 +328,8 @@ impl Change<'_> {
     }
 }
 
-/// Checks that the commit gives exactly one last sequence number for each disk of the running VM, and none for any
-/// other volume.
+/// Checks that a migration's commit command has exactly one last write sequence number for each disk of the running VM,
+/// and none for any other volume.
 fn check_sequences(id: MigrationId, vm: &Vm, last_sequences: &[LastSequence]) -> Result<(), Rejection> {
     let mismatch = |volume| Rejection::LastSequenceMismatch { migration: id, volume };
     let disks: Vec<VolumeId> = vm.running_spec().volumes().collect();
@@ -337,7 +338,8 @@ fn check_sequences(id: MigrationId, vm: &Vm, last_sequences: &[LastSequence]) ->
             return Err(mismatch(*disk));
         }
     }
-    // Reject a sequence number so high that the next could overflow. No real writer comes near the 64-bit limit.
+    // Reject an entry for a volume that isn't one of the VM's disks, or with a sequence number so high that the next
+    // could overflow. No real writer comes near the 64-bit limit.
     let wrong = |last: &&LastSequence| !disks.contains(&last.volume) || last.sequence > Sequence::MAX;
     match last_sequences.iter().find(wrong) {
         Some(last) => Err(mismatch(last.volume)),

@@ -110,7 +110,8 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Picks an address for another NIC on a network, avoiding the addresses of the NICs in `new`.
+    /// Picks a free IP address on `network` for a new NIC. `new` lists NICs that are not in the pool state yet, whose
+    /// addresses also count as taken.
     pub(crate) fn free_address(
         &self,
         network: &Network,
@@ -138,7 +139,7 @@ impl Change<'_> {
     ) -> Applied {
         let vm = self.placed_at(vm, epoch)?.clone();
         let mut network = self.state.network(id)?.clone();
-        // The network's IP configuration may have been removed since the host probed for address conflicts.
+        // Ignore the report if the network's IP configuration was removed after the host probed for address conflicts.
         let Some(addressing) = network.addressing.clone() else { return Ok(Outcome::Network(id)) };
         let found: BTreeMap<Ipv4Addr, Neighbour> = found
             .iter()

@@ -21,7 +21,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that a network command requires.
 pub(crate) fn network_feature(command: &NetworkCommand) -> Feature {
     match command {
         command if command.needs_nat_isolation() => Feature::NatIsolation,

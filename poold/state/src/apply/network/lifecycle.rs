@@ -153,8 +153,7 @@ impl Change<'_> {
     }
 
     /// Returns a VM's requested NICs with addresses assigned: existing NICs keep theirs, and new NICs get unused ones.
-    /// A changed NIC keeps the address that it still names: its MAC address when it changes network, its IP address
-    /// when it changes MAC address.
+    /// A NIC that changes network may keep its MAC address, and one that changes MAC address may keep its IP address.
     pub(crate) fn with_addresses(&self, vm: VmId, wanted: &[NicSpec]) -> Result<Vec<NicSpec>, Rejection> {
         let present: Vec<&NicSpec> = self.state.vms.get(&vm).into_iter().flat_map(nics_of).collect();
         let mut nics: Vec<NicSpec> = Vec::with_capacity(wanted.len());

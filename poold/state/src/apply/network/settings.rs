@@ -83,13 +83,14 @@ fn changed_addressing(
     let gateway = match set.gateway {
         Some(NewGateway::At(gateway)) => Some(gateway),
         Some(NewGateway::Nothing) => None,
-        // Behind NAT the gateway is an address of the hosts, so it follows the subnet.
+        // Keep the current gateway. On a NAT network it is the hosts' own address, so drop it if it lies outside the
+        // new subnet.
         None => present
             .and_then(|present| present.gateway)
             .filter(|gateway| network.link != NetworkLink::Nat || subnet.contains_host(*gateway)),
     };
     let dns = set.dns.clone().or_else(|| present.map(|present| present.dns.clone())).unwrap_or_default();
-    // Drop address ranges that lie outside the new subnet.
+    // Keep the existing allocation range and excluded ranges only if they lie within the new subnet.
     let stays = |range: &Ipv4Range| subnet.contains(range.first()) && subnet.contains(range.last());
     let range = match set.range {
         Some(NewRange::Of(range)) => Some(range),

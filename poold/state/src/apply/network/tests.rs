@@ -68,7 +68,8 @@ fn a_card_brings_its_hardware_address_along_unless_another_one_has_it() {
 #[test]
 fn every_card_has_addresses_of_its_own_until_the_network_is_full() {
     let mut pool = Pool::new(1);
-    // The subnet has six host addresses, of which the first and the gateway are not allocated to guests.
+    // Use a subnet with six host addresses. The first and the gateway are never allocated, which leaves four for
+    // guests.
     let lan = NetworkAddressing { gateway: Some(Ipv4Addr::new(10, 7, 0, 3)), ..addressing("10.7.0.0/29") };
     let lan = network(&mut pool, create("lan", bridge("br0"), Some(lan)));
     let wild = network(&mut pool, create("wild", bridge("br1"), None));
@@ -155,7 +156,7 @@ fn networks_behind_nat_have_subnets_of_their_own() {
     pool.accept(nat("two", "10.7.1.0/24"));
     // A bridged network can't overlap a NAT subnet either, because hosts route that subnet to their own guests.
     assert_eq!(pool.reject(create("wire", bridge("br0"), Some(addressing("10.7.0.0/23")))), "SUBNET_TAKEN");
-    // Two bridged networks may use the same addresses.
+    // Two bridged networks may have the same subnet.
     pool.accept(create("one-wire", bridge("br0"), Some(addressing("10.9.0.0/24"))));
     pool.accept(create("another", bridge("br1"), Some(addressing("10.9.0.0/24"))));
     // At the oldest feature level, overlapping NAT subnets are accepted.
@@ -264,7 +265,7 @@ fn a_vm_that_boots_where_somebody_has_its_address_gets_another() {
     assert_eq!(ip(&pool), Some(4));
     let told = pool.state.events.iter().next_back().unwrap().message.clone();
     assert_eq!(told, "10.7.0.2 belongs to 52:54:00:00:00:01, outside the pool; vm web gets 10.7.0.4");
-    // Other NICs get unused addresses first, then addresses that outside machines may have released.
+    // New NICs get never-used addresses first, then addresses that machines outside the pool were seen using earlier.
     let create = vm_on(&pool, "db", &[lan; 3]);
     let db = made(pool.accept(create));
     assert_eq!(nics(&pool, db).iter().map(|nic| nic.ip.unwrap().octets()[3]).collect::<Vec<_>>(), [5, 6, 2]);
@@ -294,7 +295,7 @@ fn vms_come_only_where_none_of_their_networks_is_missing() {
     let to = |pool: &Pool, host| pool.state.migration_blockers(web, Some(host)).len();
     assert_eq!((to(&pool, hosts[0]), to(&pool, hosts[1])), (1, 0));
     assert_eq!(pool.state.migration_target(web), Ok(hosts[1]), "better than none");
-    // A network goes missing on another host: the VM stays where it runs, but now has no host to fail over to.
+    // The VM's network goes missing on its last possible failover host: the VM keeps running, but can't fail over.
     report(&mut pool, hosts[1], unready(NetworkFault::Missing));
     assert_eq!(pool.host_of(web), Some(hosts[2]));
     let worst = crate::capacity::worst_case(&pool.state, &[], 1);

@@ -23,13 +23,14 @@ use types::{Epoch, HostId, Sequence, VmId, VolumeId};
 
 /// How a VM's new epoch starts.
 pub(super) enum EpochStartKind<'a> {
-    /// The guest boots. As after a power loss, its disks hold the flushed writes.
+    /// The guest boots. As after a power loss, only flushed writes are guaranteed to be on its disks.
     Cold(StartCause),
     /// The guest resumes from saved memory. All writes to its disks were flushed before it was suspended.
     Stored(StartCause),
-    /// The guest continues after a live migration; its disks continue after these sequence numbers.
+    /// The guest continues after a live migration. Holds the sequence number of the source's last write to each disk.
     Live(&'a [LastSequence]),
-    /// The guest continues on the source of a failed migration. No other process has used its disks in between.
+    /// The guest resumes on the source after a failed migration. No other process has used its disks since the
+    /// handover.
     Reclaimed(&'a [LastSequence], Epoch),
 }
 
@@ -90,7 +91,8 @@ impl Change<'_> {
             {
                 self.state.check_available(self.state.volume(volume)?)?;
             }
-            // Drop the volume's dedicated process, if any; the VM's process takes over its work.
+            // Remove the process that serves only this volume, if any, because the VM's process becomes the volume's
+            // owner.
             self.drop_service(volume)?;
             let start = match beginning {
                 EpochStartKind::Cold(_) | EpochStartKind::Stored(_) => {
@@ -120,8 +122,8 @@ impl Change<'_> {
         self.raise_volume_epoch(volume, Some(VolumeOwner { holder: Holder::Vm(id), host }), None)
     }
 
-    /// Discards the configuration of a VM's running instance, so that the configured settings apply from now on.
-    /// Returns the disks that were detached while the VM ran, which are now free.
+    /// Discards the spec that a VM was running with, so that its configured spec applies from now on. Returns the disks
+    /// that were detached while the VM ran, which are now free.
     pub(super) fn discard_running_spec(&mut self, id: VmId) -> Result<Vec<VolumeId>, Rejection> {
         let vm = self.vm_mut(id)?;
         vm.boot_memory = None;
@@ -150,13 +152,14 @@ impl Change<'_> {
             volume.secret = None;
         }
         if self.settle_memory(id)? {
-            // The VM is suspended, so its running configuration must be kept.
+            // The VM is suspended, so keep the configuration that it was running with; it needs that to resume.
             return Ok(());
         }
         self.discard_running_spec(id).map(drop)
     }
 
-    /// Clears the placement of a VM whose process is unreachable, and raises the epochs to fence that process.
+    /// Clears the placement of a VM whose process is unreachable, and fences that process by raising the epochs of the
+    /// VM and its open volumes.
     pub(super) fn fence(&mut self, id: VmId) -> Result<(), Rejection> {
         let volumes: Vec<VolumeId> = self.state.vm(id)?.open_volumes().collect();
         self.release(id)?;
@@ -183,8 +186,8 @@ impl Change<'_> {
         self.own_by_service_unchecked(id, service)
     }
 
-    /// Makes a dedicated volume process the owner without checking for a usable replica, so that the process recovers
-    /// on its own when a replica returns.
+    /// Assigns a volume to a dedicated owner process, even if no replica is usable now. The process then recovers by
+    /// itself when a replica returns.
     pub(super) fn own_by_service_unchecked(
         &mut self,
         id: VolumeId,
@@ -207,7 +210,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Clears the owner of a volume whose dedicated process is unreachable, and raises the epoch to fence that process.
+    /// Clears the owner of a volume whose volume process is unreachable, and raises the volume's epoch to fence that
+    /// process.
     pub(super) fn fence_service(&mut self, id: VolumeId) -> Result<(), Rejection> {
         self.release_service(id)?;
         self.raise_volume_epoch(id, None, None)
@@ -225,8 +229,8 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.begin_epoch(volume.epoch.next(), start_seq);
         if start_seq.is_some() {
-            // The epoch's start is already known, so the new owner may write at once; replicas that were left out of
-            // the in-sync set are stale from now on.
+            // With its start sequence already known, the new owner may write at once. Replicas left out of the in-sync
+            // set are therefore stale and can't be readmitted.
             volume.left_out.clear();
         }
         volume.secret = owner.map(|_| derive_secret(seed, id, volume.epoch));
@@ -235,10 +239,11 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Determines the in-sync set for a new owner that starts from the flushed data.
+    /// Determines a volume's in-sync set for a new owner, which needs only the writes that were flushed.
     fn settle_in_sync_set(&mut self, id: VolumeId) -> Result<(), Rejection> {
         if self.state.awaits_inventory(id) {
-            // The in-sync set is decided when the replica inventory is complete; the owner waits until then.
+            // After a pool recovery, leave the in-sync set alone: it is decided once the replica inventory is complete,
+            // and the owner waits until then.
             return Ok(());
         }
         self.readmit_left_out(id)?;
@@ -246,8 +251,8 @@ impl Change<'_> {
         self.exclude_lost_replicas(id)
     }
 
-    /// Returns to the in-sync set the replicas that were excluded from an epoch that never started. They have all the
-    /// data that the in-sync replicas have.
+    /// Re-adds to the in-sync set the replicas that were excluded from an epoch that never started. This is safe
+    /// because they missed no writes.
     fn readmit_left_out(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let members = self.state.admissible_members(self.state.volume(id)?);
         let volume = self.volume_mut(id)?;
@@ -299,8 +304,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Admits the current incarnations of a blank volume's stores to the in-sync set. Nothing was ever written, so even
-    /// a recreated store is up to date.
+    /// Updates the in-sync set of a never-written volume to its stores' current incarnations. With no data to lose,
+    /// even a recreated store is in sync.
     fn admit_current_stores(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let present = |member: &IsrMember| {
             let incarnation = self.state.store(member.store)?.incarnation()?.clone();
@@ -316,9 +321,9 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Removes members on hosts that are down, or on failed disks, from the in-sync set; otherwise every recovery would
-    /// include the new owner's wait for them. The remaining members have every acknowledged write. The old owner, which
-    /// knows the larger set, is fenced by the epoch raised in this same entry.
+    /// Removes the replicas on down hosts or failed disks from the in-sync set, so that a new owner doesn't wait for
+    /// them when it activates the volume. The remaining replicas have every acknowledged write. The old owner still
+    /// uses the larger set, but is fenced by the epoch that this same log entry raises.
     fn exclude_lost_replicas(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let volume = self.state.volume(id)?;
         let store_of = |member: &IsrMember| self.state.store(member.store);
@@ -335,8 +340,8 @@ impl Change<'_> {
         }
         let object = format!("volume {}", volume.name);
         let names: Vec<String> = lost.iter().map(|member| self.state.store_name(member.store)).collect();
-        // Remember the excluded replicas for readmission: until a remaining in-sync replica has accepted the new owner,
-        // it is not known to still hold the data.
+        // Remember the excluded replicas so that they can be readmitted. The remaining in-sync replicas are not known
+        // to still hold the data until one of them has accepted the new owner.
         let may_return = self.state.has_feature(Feature::ProvedCopies);
         let volume = self.volume_mut(id)?;
         volume.left_out = if may_return { lost } else { Vec::new() };
@@ -348,7 +353,8 @@ impl Change<'_> {
     }
 }
 
-/// Derives the secret of one attachment. The inputs never repeat, because each epoch of a volume is issued only once.
+/// Derives the secret with which a volume's owner authenticates to the replicas in one epoch. Secrets never repeat,
+/// because each epoch of a volume is issued only once.
 fn derive_secret(seed: [u8; 32], volume: VolumeId, epoch: Epoch) -> AttachmentSecret {
     let mut hasher = blake3::Hasher::new_keyed(&seed);
     hasher.update(b"attachment of a volume");

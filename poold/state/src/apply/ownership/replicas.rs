@@ -23,18 +23,18 @@ use crate::{
 };
 use types::HostId;
 
-/// The reachability and data of a member of an in-sync set.
+/// Whether an in-sync replica is reachable, and which writes it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MemberStatus {
     /// The replica is reachable and has all writes.
     Serves,
-    /// The replica is reachable and has all flushed writes.
+    /// The replica is reachable but has lost power, so it is only known to have the flushed writes.
     Flushed,
-    /// The replica is unreachable and may have more writes than the other members.
+    /// The replica is unreachable and may hold writes that the other in-sync replicas lack.
     Away,
-    /// The replica is unreachable and has lost power earlier, so it has at most the flushed writes.
+    /// The replica is unreachable, and its host has lost power, so it has at most the flushed writes.
     AwayFlushed,
-    /// The host's current store is not the one that held the replica, so the data is gone.
+    /// The replica's data is gone, because its host now has a different store from the one that held it.
     Gone,
 }
 
@@ -69,7 +69,8 @@ impl PoolState {
         let Some(store) = self.store(member.store).filter(|store| store.host.is_member()) else {
             return MemberStatus::Gone;
         };
-        // After a pool recovery, a store has no incarnation until its host reports again.
+        // After a pool recovery, a store has no incarnation until its host reports again. Until then, treat the member
+        // as away with only its flushed writes.
         let Some(present) = store.incarnation() else { return MemberStatus::AwayFlushed };
         if store.is_up() && self.is_blank(volume) {
             return MemberStatus::Serves;
@@ -84,13 +85,14 @@ impl PoolState {
         }
     }
 
-    /// Returns whether an in-sync member is unreachable now but may hold newer data than a replica that an operator
-    /// chooses.
+    /// Returns whether an in-sync replica is unreachable but may come back. It may then hold newer data than a replica
+    /// that an operator picks for volume recovery.
     pub(crate) fn may_return(&self, volume: &Volume, member: &IsrMember) -> bool {
         matches!(self.member_status(volume, member), MemberStatus::Away | MemberStatus::AwayFlushed)
     }
 
-    /// Returns whether a member's store, reachable or not, is still the one that held the replica.
+    /// Returns whether the store of an in-sync member is still the one that held the replica, even if it is unreachable
+    /// now.
     pub(crate) fn still_holds_replica(&self, volume: &Volume, member: &IsrMember) -> bool {
         self.member_status(volume, member) != MemberStatus::Gone
     }
@@ -139,7 +141,7 @@ impl PoolState {
         Some(missing.collect::<Vec<_>>().join("; "))
     }
 
-    /// Returns whether some volume may have a replica on a store whose host is up but has not reported the store yet.
+    /// Returns whether the pool is still waiting for a running host to report a store that may hold a volume's replica.
     #[must_use]
     pub fn awaits_stores(&self) -> bool {
         let is_silent = |store: Store<'_>| store.is_up() && store.incarnation().is_none();
@@ -168,8 +170,8 @@ impl PoolState {
         }
     }
 
-    /// Returns whether all in-sync replicas have lost power but their flushed data is available, so that the volume
-    /// must be reopened.
+    /// Returns whether the volume must be reopened because all its in-sync replicas have lost power, while their
+    /// flushed data is still available.
     #[must_use]
     pub fn needs_reopen_after_power_loss(&self, volume: &Volume) -> bool {
         !volume.isr.iter().any(|member| self.is_current(member)) && self.why_unavailable(volume).is_none()

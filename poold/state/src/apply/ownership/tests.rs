@@ -24,7 +24,7 @@ fn serve(pool: &mut Pool, host: HostId, boot: &str, log: &str) {
     pool.accept(Command::Host(HostCommand::UpdateHost(update)));
 }
 
-/// Creates a pool whose hosts have the logs `log-0`, `log-1`, ….
+/// Creates a pool whose hosts' block stores have the log IDs `log-0`, `log-1`, ….
 fn pool_of(count: usize) -> (Pool, Vec<HostId>) {
     let mut pool = Pool::new(count);
     let hosts = pool.hosts();
@@ -42,7 +42,7 @@ fn why(pool: &Pool, volume: VolumeId) -> String {
     pool.state.why_unavailable(pool.state.volume(volume).expect("it exists")).unwrap_or_default()
 }
 
-/// Records the start of the volume's epoch, which an owner does before it serves any I/O.
+/// Records the first sequence number of the volume's current epoch, as an owner does before it serves any I/O.
 fn begins(pool: &mut Pool, volume: VolumeId) {
     let start = VolumeStart { epoch: pool.state.volume(volume).unwrap().epoch, start_seq: Sequence(7) };
     pool.accept(Command::Volume(VolumeCommand::RecordVolumeStart { volume, start }));
@@ -72,7 +72,7 @@ fn start(vm: VmId, host: HostId) -> Command {
     Command::Vm(VmCommand::StartVm { vm, host: Some(host) })
 }
 
-/// Applies a host's report that its store doesn't hold what the pool state records for a volume.
+/// Applies a host's report that its store has lost its in-sync replica of a volume.
 fn denies(pool: &mut Pool, volume: VolumeId, host: HostId) -> Result<Outcome, &'static str> {
     let data = pool.state.volume(volume).expect("it exists");
     let change = IsrChange {
@@ -112,7 +112,7 @@ fn without_any_of_its_stores_a_volume_is_not_opened_and_says_what_is_missing_unt
     let (host, key) = (hosts[0], TransferKey(1));
     let export = Command::Volume(VolumeCommand::ExportVolume { volume, host, key });
     assert_eq!(pool.reject(export.clone()), "VOLUME_UNAVAILABLE");
-    // Snapshots are rejected too, because they would wait for an owner until they time out.
+    // Snapshots of the unavailable volume are rejected too; otherwise they would time out waiting for a volume owner.
     let name = || "monday".to_owned();
     let snapshots: [Command; 2] = [
         VolumeCommand::TakeSnapshot { volume, name: name() }.into(),
@@ -128,7 +128,7 @@ fn without_any_of_its_stores_a_volume_is_not_opened_and_says_what_is_missing_unt
     );
     pool.plan();
     assert_eq!(pool.state.volume(volume).unwrap().owner, None, "the pool works on a volume without a copy");
-    // Return one host's original disk, which must make the volume available again.
+    // Give one host its original disk back, and check that the volume becomes available again.
     serve(&mut pool, hosts[1], "third", "log-1");
     assert_eq!(why(&pool, volume), "");
     pool.accept(export);
@@ -197,7 +197,8 @@ fn a_lost_host_that_was_left_out_counts_again_when_the_store_that_stayed_turns_o
     let (mut pool, hosts) = pool_of(2);
     let (vm, volume) = used_vm(&mut pool);
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[0] }));
-    // The second host's daemon has just restarted with an emptied store, which the pool doesn't know yet.
+    // Start the VM on the second host, whose daemon has just restarted with an empty store. The pool doesn't know that
+    // yet.
     pool.start(vm, Some(hosts[1]));
     assert_eq!(in_sync(&pool, volume), hosts[1..]);
     serve(&mut pool, hosts[1], "first", "log-9");
@@ -288,8 +289,8 @@ fn no_replica_is_made_where_a_host_holds_other_data_of_the_volume() {
     assert_eq!(pool.state.volume(volume).unwrap().replicas, replicas, "its data would be written over");
     let place = VolumeCommand::PlaceReplica { volume, store: other.into(), replaces: Some(replicas[2]) };
     assert_eq!(pool.reject(Command::Volume(place.clone())), "HOST_HAS_OTHER_DATA");
-    // Let the store report again that it lacks the replica, as after a misplaced disk went back to its own host.
-    // Placement must now succeed.
+    // A second report from the store clears its unclaimed data, as when a misplaced disk goes back to its own host.
+    // Placing a replica there must now succeed.
     denies(&mut pool, volume, other).unwrap();
     pool.accept(Command::Volume(place));
 }
@@ -312,13 +313,14 @@ fn a_volume_that_nobody_has_opened_yet_opens_on_whatever_disks_its_hosts_have_no
     let (mut pool, hosts) = pool_of(2);
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
     let volume = pool.disk(vm).id;
-    // After the volume's creation, one host gets a different disk and the other goes down.
+    // Before the volume is first opened, replace one host's disk and take the other host down.
     serve(&mut pool, hosts[0], "second", "log-a");
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     assert_eq!(why(&pool, volume), "");
     pool.accept(start(vm, hosts[0]));
     assert!(pool.state.is_current(&pool.disk(vm).isr[0]));
-    // Once an owner has started, the volume holds data, so another disk swap makes it unavailable.
+    // Once an owner has started its epoch, the volume may hold data, so replacing the host's disk again makes the
+    // volume unavailable.
     begins(&mut pool, volume);
     pool.runs(vm);
     stop(&mut pool, vm);

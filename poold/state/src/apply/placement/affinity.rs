@@ -104,8 +104,8 @@ impl Change<'_> {
         Ok(Outcome::Group(id))
     }
 
-    /// Deduplicates a group's members, sorts them unless their order matters, and checks that they exist and are
-    /// allowed by the rule.
+    /// Deduplicates a group's members and sorts them, unless they define a start order. Checks that they exist and suit
+    /// the group's rule.
     fn check_group(&self, group: &mut Group) -> Result<(), Rejection> {
         if let GroupRule::InOrder { delay_s } = group.rule {
             check_range(Field::GroupDelay, delay_s.into(), 0, TURN_MS / 1000)?;

@@ -185,8 +185,8 @@ impl Change<'_> {
         }
         let vm = self.vm_mut(id)?;
         vm.spec.cluster = cluster;
-        // Clear the home host: the VM must not return to the drained host it came from, which is in its previous
-        // cluster.
+        // Clear the VM's home host (the drained host to which it would return), because that host is in the VM's
+        // previous cluster.
         vm.home = None;
         let (vm, cluster) = (vm.name.clone(), self.state.cluster_name(cluster));
         let message = format!("has VM {vm} now, by {}", self.principal);

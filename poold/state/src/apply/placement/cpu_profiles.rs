@@ -43,7 +43,8 @@ impl PoolState {
         }
     }
 
-    /// Adapts the settings of a new template to a pool that can't store a CPU level yet: a lower profile is replaced by that level's.
+    /// Adapts a new template's settings if the pool's feature level can't store a required CPU level. The CPU level is
+    /// dropped, and a CPU profile below that level is raised to the level's profile.
     #[must_use]
     pub fn with_storable_cpu_level(&self, mut spec: VmSpec) -> VmSpec {
         if !self.has_feature(Feature::ConsistentCpus)
@@ -76,7 +77,8 @@ pub(crate) fn cpu_obstacles_of_migration(vm: &Vm, from: &Host, target: &Host) ->
     obstacles_between(vm, (&from.name, &from.cpu_vendor, &from.cpu), target)
 }
 
-/// Returns the CPU incompatibilities between `target` and the host (name, CPU vendor, CPU) on which the guest has run.
+/// Returns the CPU incompatibilities that keep a guest from continuing on `target`. The tuple holds the name, CPU
+/// vendor and CPU of the host on which it has run so far.
 fn obstacles_between(vm: &Vm, (from, vendor, cpu): (&str, &str, &HostCpu), target: &Host) -> Vec<Rejection> {
     let (source_host, target_name) = (|| from.to_owned(), || target.name.clone());
     let mut obstacles = Vec::new();

@@ -8,7 +8,7 @@ use crate::{
 use std::collections::BTreeMap;
 use types::{HostId, MigrationId};
 
-/// Numbers of migrations per source host, per target host and in total.
+/// Migration counts per source host, per target host and in total, for enforcing the concurrency limits.
 #[derive(Debug, Default)]
 pub(crate) struct MigrationCounts {
     out: BTreeMap<HostId, usize>,

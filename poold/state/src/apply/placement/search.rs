@@ -19,7 +19,7 @@ use std::{
 };
 use types::{ByteCount, HostId, StoreId, VmId};
 
-/// The reason why a VM needs a host.
+/// Why a host is being chosen for a VM: a cold start, a resume or a live migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementPurpose {
     /// The VM is to be cold-booted, so there is no running process to migrate.
@@ -43,8 +43,8 @@ impl PlacementPurpose {
         vm.memory_to_load().map_or(Self::ColdStart, |memory| Self::Resume { from: memory.host })
     }
 
-    /// Returns the VM's configuration on the new host: the configured settings for a boot, otherwise those it is
-    /// running with.
+    /// Returns the settings that the VM will have on the chosen host: its configured settings for a cold start, or its
+    /// running settings for a resume or migration.
     fn spec(self, vm: &Vm) -> &VmSpec {
         match self {
             Self::ColdStart => &vm.spec,
@@ -127,7 +127,7 @@ impl PoolState {
     fn best_host(&self, vm: &Vm, search: PlacementPurpose) -> Result<HostId, Rejection> {
         let reserved = self.reserved();
         let moves = MigrationCounts::claimed(self);
-        // A target for which the migration would be queued ranks below all targets for which it can start immediately.
+        // Prefer target hosts to which the migration can start immediately over those for which it would be queued.
         let goes_at_once = |host: &Host| match search {
             PlacementPurpose::ColdStart | PlacementPurpose::Resume { .. } => true,
             PlacementPurpose::Migration { source } => moves.exceeded(self, source, host.id).is_empty(),
@@ -138,8 +138,8 @@ impl PoolState {
             .max_by_key(|host| (goes_at_once(host), self.rank(vm, host, &reserved)))
             .map(|host| host.id)
             .ok_or_else(|| {
-                // If a host's only obstacle is its own fault or a missing network, report that rather than a lack of
-                // memory.
+                // No host fits. If a host is ruled out only by a problem of its own or a missing network, report that
+                // instead of a lack of memory.
                 let mut hosts = self.hosts.values().filter(|host| !host.is_witness());
                 let unable = hosts.find_map(|host| {
                     let mut obstacles = self.obstacles(vm, host, search, &reserved);

@@ -33,7 +33,8 @@ fn agent_is_silent(vm: &Vm) -> bool {
     vm.answered_ms != 0 && vm.answered_ms < vm.running_since_ms
 }
 
-/// Returns the time at which the VM after `vm` in the start order may start, or `None` if `vm` is not running.
+/// Returns the time at which `vm` counts as ready, so that its successor in the start order may start. Returns `None`
+/// if `vm` is not running.
 fn ready_ms(vm: &Vm, delay_ms: u64) -> Option<u64> {
     let ms = match vm.answered_ms {
         0 => vm.running_since_ms.saturating_add(delay_ms),
@@ -99,15 +100,17 @@ impl PoolState {
             }
             turn_ms = turn_ms.max(at_ms);
         }
-        // Bound the wait: a leader with a wrong clock may have recorded a start time years in the future.
+        // Ignore the start order if the wait would exceed the group's maximum: a leader with a wrong clock may have
+        // recorded a start time years in the future.
         let longest_ms = TURN_MS.saturating_mul(group.vms.len() as u64);
         awaited.filter(|_| turn_ms.saturating_sub(now_ms) <= longest_ms)
     }
 }
 
 impl Change<'_> {
-    /// Returns the time from which a VM waits for its start order, or 0 if it doesn't wait. Automatic restarts and
-    /// recoveries wait, because after a power failure all VMs of a group start together.
+    /// Returns the time from which a starting VM waits for its predecessor in its group's start order, or 0 if it
+    /// doesn't wait. Only automatic restarts and HA recoveries wait, because after a power failure they would start all
+    /// VMs of a group at once.
     pub(crate) fn start_order_since_ms(&self, id: VmId, cause: StartCause) -> u64 {
         let waits = matches!(cause, StartCause::Restart | StartCause::Recovery) && self.state.is_in_order(id);
         if waits { self.time_ms } else { 0 }
@@ -147,7 +150,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Emits an event if a VM started after timing out on a predecessor in its start order.
+    /// Emits an event if a VM was started because its wait for an earlier VM in its group's start order timed out.
     pub(crate) fn report_skipped_predecessor(&mut self, id: VmId) -> Result<(), Rejection> {
         let since_ms = self.state.vm(id)?.turn_since_ms;
         if since_ms == 0 || self.time_ms < since_ms.saturating_add(TURN_MS) {

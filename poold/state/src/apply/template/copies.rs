@@ -32,15 +32,15 @@ impl PoolState {
         let wanted = self.template_copies_wanted();
         let due = self.templates.values().map(|template| (template.id, template.newest()));
         let due = due.filter(|(_, version)| {
-            // A template copy doesn't count if one of its volumes or snapshots was lost.
+            // Count only intact copies of the template: those that still have all their volumes and snapshots.
             let whole = version.sets().filter(|disks| self.volumes_of(disks).is_some()).count();
             whole < wanted && version.copy_not_before_ms <= now_ms
         });
         due.map(|(id, version)| (id, version.number)).collect()
     }
 
-    /// Returns the template versions that have more copies than the number of hosts requires, counting hosts that are
-    /// down.
+    /// Returns the template versions that have more copies of their disks than the pool's size calls for. Hosts that
+    /// are down count towards that size.
     pub(crate) fn surplus_copies(&self) -> Vec<(TemplateId, u32)> {
         if self.templates.is_empty() {
             return Vec::new();
@@ -55,7 +55,8 @@ impl PoolState {
         surplus.map(|(id, version)| (id, version.number)).collect()
     }
 
-    /// Returns the number of host sets on which each template should be stored.
+    /// Returns how many copies of each template the pool should keep: one for every `TEMPLATE_COPY_HOSTS` hosts that
+    /// can hold replicas.
     fn template_copies_wanted(&self) -> usize {
         self.hosts_with(|store| store.may_have_replicas()) / TEMPLATE_COPY_HOSTS
     }
@@ -107,7 +108,7 @@ impl PoolState {
                 TemplateRejection::OutOfReach { template: name_of, version: number, hosts }.into()
             });
         };
-        // Find the host on which the VM would run regardless of where its disks are.
+        // Find the host on which the new VM would be placed if the location of its disks were ignored.
         let host = self.host_for(&Vm::unused(id, name, spec.clone())).ok();
         let clones = |disks: &[SnapshotId]| {
             let is_clone = |volume: &&Volume| volume.origin.is_some_and(|origin| disks.contains(&origin));
@@ -144,7 +145,8 @@ impl Change<'_> {
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::TemplateCopy, copy, disks)))
     }
 
-    /// Drops the newest copy of a template version; the leader deletes its volumes later.
+    /// Removes the newest surplus copy of a template version from the pool state; the leader deletes that copy's
+    /// volumes later.
     pub(crate) fn drop_template_copy(&mut self, id: TemplateId, number: u32) -> Applied {
         let name = self.state.template(id)?.name.clone();
         if !self.state.surplus_copies().contains(&(id, number)) {
@@ -172,10 +174,10 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Delays the next attempt at a template copy, because the cause of the failure is unlikely to go away immediately.
+    /// Delays the retry of a failed template copy, because the cause of the failure is unlikely to go away immediately.
     pub(crate) fn postpone_template_copy(&mut self, copy: &TemplateCopy) {
         let not_before_ms = self.time_ms.saturating_add(TEMPLATE_COPY_RETRY_MS);
-        // Tolerate a missing version: the copy may have failed because the template was deleted.
+        // Do nothing if the template version no longer exists: its deletion may be the reason why copying it failed.
         if let Ok(version) = self.version_mut(copy) {
             version.copy_not_before_ms = not_before_ms;
         }

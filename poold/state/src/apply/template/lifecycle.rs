@@ -1,5 +1,5 @@
-//! VM templates: import, deletion, creation of VMs from them, and the volumes that they own. The provisioning steps are
-//! in a module of their own.
+//! Applies commands for VM templates: import, deletion, creating VMs from them, and managing their volumes. The
+//! provisioning steps are in a separate module.
 
 use crate::{
     apply::{
@@ -119,8 +119,8 @@ impl Change<'_> {
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::TemplateCreate, product, disks)))
     }
 
-    /// Validates a new template and strips the VM-specific settings (NICs, host name, seed). Its disks are added during
-    /// provisioning.
+    /// Validates a new template and strips the VM-specific settings (NICs, host name, cloud-init seed). The template's
+    /// disks are added later, during provisioning.
     fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
         let NewTemplate { name, user, spec, source } = new;
@@ -129,8 +129,8 @@ impl Change<'_> {
         Ok(NewTemplate { name: name.clone(), user: user.clone(), spec, source: source.clone() })
     }
 
-    /// Starts provisioning a VM from a template. All checks that can be made in advance are made here, so that the
-    /// request fails early.
+    /// Starts provisioning a VM from a template. Validates as much as possible first, so that a bad request fails
+    /// before any disk is cloned.
     pub(crate) fn create_from_template(&mut self, id: TemplateId, number: u32, new: &NewVm) -> Applied {
         let template = self.state.template(id)?;
         let no_version = || TemplateRejection::NoVersion { template: template.name.clone(), version: number };
@@ -191,11 +191,11 @@ impl Change<'_> {
             return Err(TemplateRejection::DiskNeeded { volume: id.to_string() }.into());
         }
         self.state.template_disks.remove(&id);
-        // Abort an unfinished linked clone, which also deletes the volume.
+        // If the template disk is an unfinished linked clone, abort the cloning, which also deletes the volume.
         if self.state.volumes.contains(&id) {
             self.abort_rewrite(id, "the template is not needed any more")?;
         }
-        // Abort an unfinished full copy, which also deletes the volume.
+        // If the template disk is an unfinished full copy, abort the copying, which also deletes the volume.
         if self.state.volumes.get(&id).is_some_and(Volume::is_being_filled) {
             self.end_transfer_session(id, TaskState::Cancelled)?;
         }

@@ -1,4 +1,4 @@
-//! Provisioning of templates, and of VMs from templates, in one step for each log entry. The stored state is in
+//! Provisions templates, and VMs from templates. Each Raft entry performs one step; the stored state is defined in
 //! [`template`](crate::state::template::record).
 //!
 //! Provisioning is all or nothing: a rejected step aborts it, and the volumes and snapshots created for it are deleted.
@@ -30,17 +30,17 @@ enum DiskStep {
     SnapshotClone(VolumeId),
     /// Wait for the volume's owner to finish a snapshot or clone.
     Wait,
-    /// The disk is fully provisioned.
+    /// This disk is fully provisioned, so no step is left.
     Done,
     /// Abort the provisioning with this reason.
     Abort(&'static str),
 }
 
-/// The next step of a provisioning task.
+/// The next step of the task that provisions a template, or a VM from a template.
 enum Step {
-    /// Perform the given provisioning step on the disk with the given index.
+    /// Advance the provisioning of one disk, identified by its index, by the given `DiskStep`.
     Disk(usize, DiskStep),
-    /// Create the template or VM from the finished disks.
+    /// All disks are ready: create the template or VM from them.
     Finish,
     /// Wait for a volume's owner to finish a snapshot or clone.
     Wait,
@@ -104,8 +104,7 @@ impl PoolState {
         if waits { Step::Wait } else { Step::Finish }
     }
 
-    /// Returns whether the disks of the VM that `disk` is attached to can be snapshotted one at a time and stay
-    /// mutually consistent.
+    /// Returns whether separate snapshots of a source VM's disks are mutually consistent. `disk` is one of those disks.
     fn source_is_quiescent(&self, disk: VolumeId, disks: usize) -> bool {
         let vm = self.volumes.get(&disk).and_then(|volume| self.vms.get(&volume.attached_to?));
         disks < 2 || vm.is_none_or(|vm| self.disks_are_quiescent(vm.id, &vm.spec))
@@ -113,7 +112,7 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Starts a provisioning task, which the leader then drives step by step.
+    /// Creates the task that provisions a template, a template copy or a VM. The leader then drives it step by step.
     pub(crate) fn begin_provisioning(
         &mut self,
         kind: TaskKind,
@@ -125,7 +124,7 @@ impl Change<'_> {
             Product::Vm(vm) => format!("vm {}", vm.name),
             Product::Copy(copy) => format!("template {}", copy.name),
         };
-        // The deadline allows three waits for an owner per disk, plus one for the VM's start.
+        // Size the task's deadline as three waits for a volume owner per disk, plus one VM start.
         let steps = 3 * disks.len() as u64 + 1;
         let copies_ms = if kind == TaskKind::TemplateCopy { PLANNED_WORK_MS } else { 0 };
         let ms = self.state.settings.timing.vm_start_ms.saturating_mul(steps).saturating_add(copies_ms);
@@ -170,7 +169,7 @@ impl Change<'_> {
         step: &DiskStep,
     ) -> Result<(), Rejection> {
         let mut disk = provisioning.disks[position];
-        // The task of a snapshot or clone has the same numeric ID as the object it creates.
+        // Extract the ID of a new snapshot or clone from the command's outcome: its task has the same numeric ID.
         let begun = |outcome| match outcome {
             Outcome::Task(task) => Ok(task.0),
             _ => Err(Rejection::TaskEnded { task: provisioning.task }),
@@ -234,8 +233,8 @@ impl Change<'_> {
         match present.map(|template| template.id) {
             Some(id) => {
                 let template = find_mut(&mut self.state.templates, &id, ObjectKind::Template)?;
-                // Disable automatic updates if an operator made this version, so that a distributor's image doesn't
-                // replace it.
+                // If the new version has no download source, an operator created it. Disable automatic updates then, so
+                // that the distributor's image doesn't replace it.
                 template.update_at_ms = template.update_at_ms.filter(|_| version.source.is_some());
                 template.versions.push(version);
                 if template.versions.len() > TEMPLATE_VERSIONS_MAX {

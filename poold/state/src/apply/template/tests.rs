@@ -108,7 +108,7 @@ fn an_import_becomes_a_template_from_which_vms_start_at_any_size() {
     pool.accept(from_template(template, 1, large));
     assert_eq!(pool.reject(from_template(template, 1, new_vm(&pool, "small"))), "NAME_TAKEN");
     settle(&mut pool);
-    // A single task covers the VM's creation from the request until the guest runs, so it is still running.
+    // The task is still running, because it covers the VM's creation until the guest runs.
     assert_eq!(pool.task_state(small), "running");
     for (name, size) in [("small", GIB), ("large", 1024 * GIB)] {
         let vm = vm(&pool, name);
@@ -128,7 +128,7 @@ fn a_deleted_template_is_gone_at_once_and_its_vms_go_on() {
     let mut pool = Pool::new(3);
     let template = golden(&mut pool);
     let task = create_from(&mut pool, template, "web");
-    // Delete the template before the new VM's disk has been cloned from it.
+    // Delete the template while the new VM is still waiting for its disk to be cloned from that template.
     pool.accept(TemplateCommand::DeleteTemplate { template, version: None }.into());
     assert!(pool.state.resolve_template("golden").is_err());
     settle(&mut pool);
@@ -222,7 +222,8 @@ fn what_can_not_be_made_is_refused_before_anything_is_made() {
     assert_eq!(pool.reject(from_template(template, 2, new_vm(&pool, "new"))), "TEMPLATE_VERSION_NOT_FOUND");
     assert_eq!(pool.state.volumes.len(), before);
 
-    // At feature level 5 a clash of disk names is an error; from level 6 on, the disk gets another name.
+    // At feature level 5, creation is rejected if a volume already has the new disk's name. From level 6 on, the disk
+    // would get another name.
     let mut pool = Pool::at_level(3, 5);
     let template = golden(&mut pool);
     pool.volume("web-disk0");
@@ -333,7 +334,8 @@ fn what_is_refused_at_the_end_takes_the_disks_back() {
     let mut pool = Pool::new(3);
     let template = golden(&mut pool);
     let task = create_from(&mut pool, template, "web");
-    // Create a VM with the same name while the creation from the template is still running.
+    // While `web` is still being provisioned from the template, take its name with another VM, so that provisioning
+    // fails at the end.
     let create = pool.create_vm("web", Vec::new(), HaPolicy::Restart);
     pool.accept(create);
     settle(&mut pool);
@@ -344,7 +346,7 @@ fn what_is_refused_at_the_end_takes_the_disks_back() {
     assert_eq!(pool.state.volumes.len(), 1, "the template's");
 }
 
-/// Completes all transfer sessions that fill template copies.
+/// Ends, as successful, all transfer sessions that are copying template disks to other hosts.
 fn fill_copies(pool: &mut Pool) {
     for _ in 0..4 {
         settle(pool);
@@ -373,7 +375,7 @@ fn a_pool_of_six_hosts_has_each_template_on_all_of_them_and_vms_near_their_disks
     assert_eq!(sets.len(), 2, "{sets:?}");
     assert!(sets[0].is_disjoint(&sets[1]) && sets[1].len() == 3, "{sets:?}");
     assert!(pool.state.provisionings.is_empty());
-    // Each VM gets a local replica of its disk, whichever host it runs on.
+    // Check that each VM created from the template has a replica of its disk on the host where it runs.
     let mut used = BTreeSet::new();
     for name in ["a", "b", "c", "d"] {
         create_from(&mut pool, template, name);
@@ -386,7 +388,7 @@ fn a_pool_of_six_hosts_has_each_template_on_all_of_them_and_vms_near_their_disks
         used.insert(disk.replicas.clone());
     }
     assert_eq!(used.len(), 2, "both copies are used");
-    // With all hosts of the template's first copy down, new VMs use its second copy.
+    // Take down all hosts that store the template's first copy; a new VM must then be cloned from the second copy.
     for host in &sets[0] {
         pool.accept(Command::Host(HostCommand::HostLost { host: *host }));
     }
@@ -425,7 +427,7 @@ fn a_pool_that_has_become_smaller_gives_copies_up() {
     fill_copies(&mut pool);
     assert_eq!((hosts_of_sets(&pool).len(), pool.state.template_disks.len()), (2, 2));
     let host = pool.hosts()[5];
-    // The template copy is kept while its host is only down, because the host may return.
+    // A set of template replicas is kept while one of its hosts is merely down, because the host may return.
     pool.accept(Command::Host(HostCommand::HostLost { host }));
     settle(&mut pool);
     assert_eq!(hosts_of_sets(&pool).len(), 2);
@@ -463,7 +465,7 @@ fn a_template_is_updated_once_a_week_by_one_leader() {
     let step = |step| Command::from(TemplateCommand::UpdateTemplate { template, step });
     pool.accept(step(UpdateStep::Begun));
     assert_eq!((due(&pool), pool.reject(step(UpdateStep::Begun))), (0, "TEMPLATE_UPDATE_NOT_DUE"));
-    // Simulate a leader that dies during the update: after a timeout, the update can begin again.
+    // Simulate a leader that dies during the template update: after a timeout, the update must be able to begin again.
     pool.now_ms += TEMPLATE_UPDATE_CLAIM_MS;
     pool.accept(step(UpdateStep::Begun));
     let problem = "https://example.org/disk.qcow2: no answer".to_owned();
@@ -478,7 +480,7 @@ fn a_template_is_updated_once_a_week_by_one_leader() {
     assert_eq!(due(&pool), 0);
     pool.now_ms += 1;
     assert_eq!(due(&pool), 1);
-    // Add a template version manually, which must disable automatic updates.
+    // Add a template version manually, and check that this disables automatic updates.
     golden(&mut pool);
     assert_eq!(due(&pool), 0);
     assert_eq!(pool.reject(step(UpdateStep::Begun)), "TEMPLATE_UPDATE_NOT_DUE");

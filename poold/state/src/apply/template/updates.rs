@@ -35,7 +35,8 @@ impl Change<'_> {
             Updates::Weekly if !is_fetched => {
                 return Err(TemplateRejection::NotFetched { template: name }.into());
             }
-            // Schedule the first update check immediately, because the age of the template's image is unknown.
+            // If weekly updates are newly enabled, schedule the first check now, because the age of the template's
+            // image is unknown.
             Updates::Weekly => template.update_at_ms.or(Some(self.time_ms)),
         };
         find_mut(&mut self.state.templates, &id, ObjectKind::Template)?.update_at_ms = update_at_ms;

@@ -73,7 +73,8 @@ fn more_replicas_come_one_after_the_other_while_a_vm_writes() {
         sizes.push((volume(&pool, id).replicas.len(), volume(&pool, id).min_isr()));
         assert!(resynced(&mut pool, id));
     }
-    // Three replicas require two in sync, and the first two are in sync by the time the third is added.
+    // Each pair is (replicas, required in-sync replicas). The requirement rises to two only with the third replica,
+    // when two are already in sync.
     assert_eq!(sizes, [(2, 1), (3, 2)]);
     settle(&mut pool, id);
     assert_eq!(volume(&pool, id).isr.len(), 3);
@@ -160,7 +161,7 @@ fn no_replica_goes_before_enough_others_have_everything() {
     }
     let back = pool.reject(replicas(id, 3));
     assert_eq!(back, "REPLICA_NOT_IN_SYNC", "writes go on with one, and would wait again");
-    // With one replica wanted, the two out-of-sync replicas are dropped, never the in-sync one.
+    // Lowering the replica count to one must drop the two out-of-sync replicas and keep the in-sync one.
     pool.accept(replicas(id, 1));
     settle(&mut pool, id);
     assert_eq!(hosts_of(&volume(&pool, id).replicas), hosts[..1]);
@@ -203,7 +204,7 @@ fn a_volume_is_changed_as_a_whole_or_not_at_all() {
     let data = volume(&pool, id);
     assert_eq!((data.name.as_str(), data.replicas_wanted), ("logs", 2));
     assert_eq!((data.limits.operations_per_s, data.limits.bytes_per_s), (Some(500), None));
-    // Omitted settings are unchanged, and 0 removes a limit.
+    // `SetVolume` must leave omitted settings unchanged, and remove a limit that is set to 0.
     pool.accept(VolumeCommand::SetVolume(SetVolume { operations_per_s: Some(0), ..as_it_is(id) }).into());
     assert_eq!((volume(&pool, id).name.as_str(), volume(&pool, id).limits.operations_per_s), ("logs", None));
     let newest = pool.state.audit.since(0).last().expect("a user did it");
@@ -289,7 +290,8 @@ fn what_would_cut_a_running_vm_off_waits_until_it_has_stopped() {
             "{refusal}"
         );
     }
-    // The running VM keeps its address in a larger subnet, and gets the other changes at its next boot.
+    // Harmless changes are accepted while the VM runs. It keeps its address in the enlarged subnet, and gets the new
+    // gateway and DNS server at its next boot.
     let dns = vec![Ipv4Addr::new(9, 9, 9, 9)];
     let gateway = Some(NewGateway::At(Ipv4Addr::new(10, 7, 0, 1)));
     let name = Some("office".to_owned());
@@ -347,7 +349,8 @@ fn behind_nat_the_hosts_are_a_part_of_the_network() {
         (Some(Ipv4Addr::new(10, 8, 0, 1)), Some(Ipv4Addr::new(10, 8, 0, 2)))
     );
     pool.start(vm, None);
-    // Even a larger subnet changes the hosts' address on a NAT network, so it is rejected while a VM runs.
+    // Check that enlarging a NAT network's subnet is also rejected while a VM runs on it, because that changes the
+    // hosts' own address on the network.
     assert_eq!(
         pool.reject(set(SetNetwork { subnet: subnet("10.8.0.0/23"), ..nothing(lab) })),
         "VM_RUNS_ON_NETWORK"
@@ -406,7 +409,7 @@ fn a_group_gets_another_rule_with_its_hosts_at_once() {
     pool.accept(set(SetGroup { hosts: Some(hosts[1..2].to_vec()), ..licensed }));
     pool.start(vm, None);
     assert_eq!(pool.host_of(vm), Some(hosts[1]), "where the group says");
-    // Switching to a rule that takes no hosts clears the group's hosts.
+    // Changing the group's rule to one that has no host list, such as affinity, clears the group's hosts.
     pool.accept(set(SetGroup { rule: Some(GroupRule::Affinity), vms: Some(vec![]), ..same }));
     let now = pool.state.resolve_group("licence").expect("its new name");
     assert_eq!((now.rule, now.strength), (GroupRule::Affinity, GroupStrength::Must));

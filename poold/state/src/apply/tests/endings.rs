@@ -26,8 +26,8 @@ enum Cancel {
     Refused,
 }
 
-/// Returns the name and the expected cancellation result of a task kind. The match has no wildcard, so a new kind must
-/// be added here, and to [`begin`].
+/// Returns a task kind's name and the expected result of cancelling it. The match has no wildcard, which forces each
+/// new kind to be added here; add it to [`begin`] too.
 fn expectation(kind: TaskKind) -> (&'static str, Cancel) {
     match kind {
         TaskKind::VmStart => ("start", Cancel::Ends),
@@ -112,7 +112,7 @@ fn snapshot(pool: &mut Pool, volume: VolumeId) -> SnapshotId {
 
 /// Creates a pool in which a task of the given kind is running.
 fn begin(kind: &str) -> (Pool, TaskId) {
-    // The `copy-template` task needs six hosts, because a small pool doesn't copy templates.
+    // Use six hosts for the `copy-template` task, because a small pool never copies a template to further hosts.
     let mut pool = Pool::new(if kind == "copy-template" { 6 } else { 3 });
     let host = FIRST_HOST;
     let running = |pool: &mut Pool| pool.running_vm("web", host, HaPolicy::Restart);

@@ -6,7 +6,7 @@
 
 use crate::{Entry, PoolState, form};
 
-/// Length of each recorded state hash.
+/// Length in bytes of each pool state hash in the recorded logs.
 const HASH_BYTES: usize = 8;
 
 fn part<'a>(bytes: &mut &'a [u8]) -> &'a [u8] {
@@ -16,7 +16,7 @@ fn part<'a>(bytes: &mut &'a [u8]) -> &'a [u8] {
     part
 }
 
-/// Replays a recorded file, and returns the number of its pools and entries.
+/// Replays a file of recorded Raft logs, one per pool, and returns the number of pools and of log entries.
 fn replay(mut file: &[u8]) -> (usize, usize) {
     let (mut pools, mut entries) = (0, 0);
     while !file.is_empty() {

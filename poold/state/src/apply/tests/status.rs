@@ -1,4 +1,4 @@
-//! Tests that events and records describe accurately what happened.
+//! Tests that the pool state's events and records describe operations accurately, e.g. name the requesting user.
 
 use crate::apply::{
     template::tests::{create_from, golden},

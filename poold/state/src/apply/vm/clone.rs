@@ -17,9 +17,9 @@ use types::{SnapshotId, TaskId, VmId, VolumeId};
 
 /// The next step of a VM clone.
 enum Step {
-    /// Take a snapshot of the source VM's disk with this index.
+    /// Take a snapshot of one disk of the source VM; the value is the disk's index.
     Snapshot(usize),
-    /// Clone the snapshot of the VM's disk with this index.
+    /// Clone the snapshot that was taken of the source VM's disk `n`, where `n` is this variant's value.
     Clone(usize),
     /// Create the new VM with the given cloned volumes as its disks.
     Create(Vec<VolumeId>),
@@ -33,7 +33,8 @@ impl PoolState {
     /// Returns whether snapshots taken one disk at a time are mutually consistent: the VM has at most one disk or is
     /// not writing.
     pub(crate) fn disks_are_quiescent(&self, id: VmId, spec: &VmSpec) -> bool {
-        // A guest that is paused for lack of storage space resumes on its own, so it doesn't count as quiescent.
+        // A guest that is paused for lack of storage space can resume by itself at any time, so its disks don't count
+        // as quiescent.
         let is_still = |vm: &Vm| {
             vm.short_of_space.is_empty()
                 && matches!(
@@ -118,7 +119,8 @@ impl Change<'_> {
         Ok(outcome)
     }
 
-    /// Checks the new VM's name and the VM limit, then creates the task for a clone with `disks` disks.
+    /// Checks the clone's name and the pool's limit on the number of VMs, then creates the task that clones a VM with
+    /// `disks` disks.
     pub(crate) fn begin_vm_clone(
         &mut self,
         source: VmId,
@@ -158,7 +160,8 @@ impl Change<'_> {
         };
         match done {
             Ok(outcome) => Ok(outcome),
-            // The rejected snapshot or clone command changed no state, so the VM clone can be aborted cleanly.
+            // Abort the VM clone if one of its steps was rejected. A rejected step changes no state, so the abort is
+            // clean.
             Err(problem) => {
                 self.abort_vm_clone(task, TaskState::Failed { problem: self.state.rejection_text(&problem) })
             }
@@ -192,7 +195,8 @@ impl Change<'_> {
             // Keep the source VM's cluster only if it still exists: it may have been deleted while the disks were
             // cloned.
             cluster: of_origin.cluster.filter(|cluster| self.state.clusters.contains(cluster)),
-            // The clone never inherits the source VM's identity, even if the source has been deleted in the meantime.
+            // Reset the host name, NIC addresses and seed, so that the clone never takes over the source VM's identity,
+            // even if the source has been deleted meanwhile.
             hostname: None,
             nics: of_origin.nics.iter().map(|nic| NicSpec::on(nic.network)).collect(),
             seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy(self.index))),
@@ -201,8 +205,8 @@ impl Change<'_> {
         let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;
         self.mark_own_disks(disks.into_iter())?;
         if let Outcome::Vm(vm) = made {
-            // If the source guest has no cloud-init, neither has the clone. A guest with cloud-init reads the clone's
-            // seed when it boots.
+            // The clone inherits `SeedUse::Unread`, which means that the guest has no cloud-init. Otherwise the clone's
+            // guest reads its own seed when it boots.
             let origin = self.state.vms.get(&cloning.source).map(|origin| origin.seed_use);
             let is_copy = self.state.has_feature(Feature::OwnIdentities);
             let copy = self.vm_mut(vm)?;
@@ -249,8 +253,8 @@ impl Change<'_> {
     }
 
     fn delete_clone_snapshots(&mut self, cloning: &VmCloning) -> Result<(), Rejection> {
-        // Disk snapshots that belong to a VM snapshot predate the clone task. Keep them, even if the VM has since been
-        // deleted and they now stand alone.
+        // Delete only the snapshots that this clone task took. Older ones came from a VM snapshot and must stay, even
+        // if that VM has since been deleted.
         let is_own = |snapshot: &SnapshotId| snapshot.0 > cloning.task.0;
         let taken = cloning.disks.iter().filter_map(|disk| disk.snapshot()).filter(is_own);
         taken.into_iter().try_for_each(|snapshot| self.delete_temporary_snapshot(snapshot))

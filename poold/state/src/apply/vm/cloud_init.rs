@@ -41,8 +41,8 @@ impl PoolState {
 }
 
 impl Vm {
-    /// Applies `note` to the VM's cloud-init settings. Those of the running configuration are updated too, so that no
-    /// pending change appears.
+    /// Modifies the VM's cloud-init settings with `note`. The running configuration is modified too, so that the edit
+    /// doesn't show as a pending change.
     pub(crate) fn note_in_seed(&mut self, note: impl Fn(&mut GuestSeed)) {
         for spec in self.booted.as_deref_mut().into_iter().chain([&mut self.spec]) {
             if let Some(seed) = &mut spec.seed {
@@ -78,7 +78,7 @@ impl Change<'_> {
         Ok(seed)
     }
 
-    /// Makes cloud-init rewrite the guest's network configuration if the one from an earlier boot is out of date.
+    /// Makes cloud-init rewrite the guest's network configuration if a change to the VM has made it out of date.
     pub(crate) fn note_network_change(
         &mut self,
         before: &Vm,
@@ -111,7 +111,8 @@ impl Change<'_> {
         Ok(Outcome::Vm(id))
     }
 
-    /// Stores the seed texts of a new VM. If the VM is rejected, so is the whole entry, and the texts are discarded.
+    /// Stores the cloud-init texts of a new VM. If creating the VM is then rejected, the whole log entry is rejected
+    /// and the texts are discarded.
     pub(crate) fn store_seed_texts(&mut self, texts: &[SeedText]) -> Result<(), Rejection> {
         for text in texts {
             check_range(Field::SeedText, text.bytes().len() as u64, 1, SEED_TEXT_BYTES_MAX)?;
@@ -124,7 +125,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Removes the seed texts that no VM refers to any more.
+    /// Removes the stored cloud-init texts (user data and network configuration) that no VM refers to any more.
     pub(crate) fn prune_seed_texts(&mut self) {
         if self.state.seed_texts.is_empty() {
             return;

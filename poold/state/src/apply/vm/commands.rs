@@ -64,7 +64,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns the feature that introduced the command.
+/// Returns the pool feature that introduced a VM command.
 pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
     match command {
         VmCommand::SetVm(_) => Feature::VmSettings,

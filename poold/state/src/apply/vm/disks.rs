@@ -1,4 +1,4 @@
-//! Disks that are created with their VM: their names, and their deletion with the VM.
+//! Naming of the disks that are created together with a VM, and their deletion when the VM is deleted.
 
 use crate::{
     apply::{Applied, Change},
@@ -37,8 +37,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Deletes a VM, the disks that were created with it, and their parts of its VM snapshots. Fails if one of these
-    /// disks has a snapshot of its own that an operator took.
+    /// Deletes a VM and the disks that were created with it, including the disk snapshots that belong to the VM's
+    /// snapshots. Fails if an operator has taken a separate snapshot of one of these disks.
     pub(crate) fn delete_vm_with_disks(&mut self, id: VmId) -> Applied {
         let disks: Vec<VolumeId> = self.state.own_disks(self.state.vm(id)?).map(|disk| disk.id).collect();
         let goes = |snapshot: &&Snapshot| {

@@ -39,7 +39,7 @@ impl Vm {
         self.spec.volumes().filter(move |disk| !machine.contains(disk))
     }
 
-    /// Returns the disks that were removed by force and are still to be closed.
+    /// Returns the disks that were force-unplugged from the running VM but that its process has not closed yet.
     #[must_use]
     pub fn pulled_disks(&self) -> Vec<VolumeId> {
         let plugged: Vec<VolumeId> = self.running_spec().plugged_volumes().collect();
@@ -126,7 +126,7 @@ impl Change<'_> {
 
     pub(crate) fn vm_disk_released(&mut self, id: VmId, epoch: Epoch, volume: VolumeId) -> Applied {
         let vm = self.placed_at(id, epoch)?;
-        // Ignore the disk's release during a migration, whose target expects the disk; the host reports it again
+        // Ignore the report during a migration, whose target still expects the disk. The host repeats the report
         // afterwards.
         if vm.intent.is_none() && !vm.is_stored() && vm.disks_to_release().any(|disk| disk == volume) {
             self.finish_disk_unplug(id, volume)?;
@@ -192,8 +192,8 @@ impl Change<'_> {
             return Err(VmRejection::CannotForceUnplug { vm: vm.name.clone() }.into());
         }
         let mut machine = vm.running_spec().clone();
-        // Keep the VM as the removed disks' owner until their volumes are closed, because a VM is stopped if one of its
-        // volumes has another owner.
+        // Remove the devices from the PCI bus only. The VM stays the owner of the removed disks until their volumes are
+        // closed, because a VM is stopped if one of its volumes has another owner.
         if let Some(bus) = &mut machine.pci {
             bus.disks.retain(|disk, _| !disks.contains(disk));
             bus.nics.retain(|nic, _| !nics.contains(nic));
@@ -219,8 +219,8 @@ impl Change<'_> {
         Ok(stay)
     }
 
-    /// Frees the devices that a VM has released without a report, given the `disks` with which it was saved or
-    /// migrated.
+    /// Completes hot-unplugs that the VM's process did not report. `disks` lists the disks that the VM still had when
+    /// it was saved or migrated.
     pub(crate) fn free_unplugged_devices(
         &mut self,
         id: VmId,

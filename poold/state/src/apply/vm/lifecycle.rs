@@ -84,7 +84,7 @@ impl Change<'_> {
         }
     }
 
-    /// Places a VM on a host that has passed the start checks. The task ends when the VM is running.
+    /// Starts a VM by placing it on `host`, which the caller has already checked. `task` ends when the VM is running.
     pub(crate) fn begin_start(&mut self, id: VmId, host: HostId, task: TaskId) -> Result<(), Rejection> {
         let vm = self.vm_mut(id)?;
         vm.desired = Desired::Running;
@@ -152,7 +152,7 @@ impl Change<'_> {
         vm.reboot = None;
         vm.turn_since_ms = 0;
         vm.task = Some(task);
-        // A later clean stop never downgrades a forced stop.
+        // If the VM is already stopping, let a forced stop override a clean one, but not the other way round.
         if !stopping || mode == StopMode::Force {
             vm.stop_mode = mode;
         }
@@ -164,7 +164,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Completes the stop of a VM whose host is down, and raises the epochs to fence the old instance.
+    /// Completes the stop of a VM whose host is down. Raises the epochs of the VM and its volumes to fence any process
+    /// still running there.
     pub(crate) fn finish_stop_of_lost(&mut self, id: VmId) -> Result<(), Rejection> {
         self.fence(id)?;
         let vm = self.vm_mut(id)?;

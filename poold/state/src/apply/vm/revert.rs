@@ -4,7 +4,7 @@
 //!  RevertVm ─▶ current state snapshotted ─▶ one entry: revert all disks ─▶ each owner reverts ─▶ done
 //!                 └ failure: nothing changed                               └ failure: all disks roll back
 //! ```
-//! The VM can't start until the last disk is reverted, whichever host fails in between.
+//! The VM can't start until its last disk is reverted, even if a host fails during the revert.
 
 use crate::{
     apply::{Applied, Change, truncate_text},
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use types::{TaskId, VmId, VmSnapshotId, VolumeId};
 
 impl PoolState {
-    /// Returns the pre-revert snapshot of the VM revert that `task` performs, if it is such a task.
+    /// If `task` reverts a VM, returns the snapshot taken automatically before that revert.
     fn vm_revert_of(&self, task: TaskId) -> Option<&VmSnapshot> {
         self.vm_snapshots.get(&VmSnapshotId(task.0)).filter(|before| before.revert.is_some())
     }
@@ -55,8 +55,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Starts reverting all disks in one entry, once the pre-revert snapshot `before` is complete. From this entry on,
-    /// no disk can be used with other content than that of snapshot `to`.
+    /// Starts reverting all disks of a VM to snapshot `to`, once the pre-revert snapshot `before` is complete. A single
+    /// Raft entry marks all the disks, so from then on none can be used until it has the content of `to`.
     pub(crate) fn begin_vm_revert(
         &mut self,
         before: VmSnapshotId,
@@ -82,9 +82,9 @@ impl Change<'_> {
         self.restore_snapshot_memory(to)
     }
 
-    /// Records a revert in the VM. Its generation ID changes, so that from its next start the guest knows that its
-    /// state may be a repeat. SSH keys that were removed after log index `then`, at which the snapshot was requested,
-    /// are removed again.
+    /// Records that a VM was reverted to a snapshot requested at log index `then`. The VM gets a new generation ID,
+    /// which tells the guest at its next start that it was rolled back. SSH keys removed after `then` are removed
+    /// again.
     pub(crate) fn record_vm_revert(&mut self, vm: VmId, then: u64) -> Result<(), Rejection> {
         let index = self.index;
         self.vm_mut(vm)?.note_in_seed(|seed| seed.revert_keys(then, index));
@@ -107,7 +107,8 @@ impl Change<'_> {
         if vm.placement.is_some() {
             return Err(Rejection::VmNotStopped { vm: vm.name.clone() });
         }
-        // The VM may have run and been suspended since the revert was requested.
+        // Check again that the VM is not suspended: it may have been started and suspended since the revert was
+        // requested.
         if vm.is_suspended() {
             return Err(VmRejection::Suspended { vm: vm.name.clone() }.into());
         }
@@ -123,7 +124,8 @@ impl Change<'_> {
         Ok(parts)
     }
 
-    /// Checks that a VM is not being reverted. Deleting the VM then could leave its disks in inconsistent states.
+    /// Checks that a VM is not being reverted to a snapshot. Deleting it during a revert could leave its disks
+    /// inconsistent with each other.
     pub(crate) fn check_not_reverting(&self, vm: &Vm) -> Result<(), Rejection> {
         let goes_back = |it: &&VmSnapshot| it.is_ready() && it.revert.is_some();
         match self.state.snapshots_of_vm(vm.id).find(goes_back) {
@@ -159,12 +161,14 @@ impl Change<'_> {
     pub(crate) fn undo_vm_revert(&mut self, rewriting: Rewriting, problem: &str) -> Result<bool, Rejection> {
         let task = rewriting.task;
         let Some(before) = self.state.vm_revert_of(task).cloned() else { return Ok(false) };
-        // Drop the memory restored from the snapshot, because it won't match the disks after the rollback.
+        // Drop the guest memory restored from the VM snapshot, because it won't match the disks after they are rolled
+        // back.
         self.drop_memory(before.vm, TaskState::Cancelled)?;
         self.end_task(task, TaskState::Failed { problem: truncate_text(problem) });
         let undoes = |part| rewriting.work == VolumeWork::Revert { snapshot: part };
         if before.parts().any(undoes) {
-            // The failed revert was itself the rollback, so report it and give up.
+            // The disk failed while it was already being rolled back to the pre-revert snapshot, so report that and
+            // give up.
             let message = self.state.wording(
                 "a disk could not go back to it; look at each with `poolctl snapshot`",
                 "a disk could not be rolled back to it; check each disk with `poolctl snapshot`",
@@ -178,8 +182,9 @@ impl Change<'_> {
             "all disks are rolled back to it, since one could not be reverted",
         );
         self.vm_snapshot_event(before.id, message);
-        // Roll back only a stopped VM's attached disks. The VM may be running without disks that were detached
-        // meanwhile, and another VM with them; a disk must never change under a guest.
+        // Roll back only if the VM is stopped, and only the disks still attached to it, because a disk must never
+        // change under a guest. A disk that was detached meanwhile may be in use by another VM, and this VM may be
+        // running without it.
         let is_stopped = self.state.vms.get(&before.vm).is_some_and(|vm| vm.placement.is_none());
         for disk in before.disks.iter().filter(|_| is_stopped) {
             let volume = self.state.volumes.get_mut(&disk.volume);

@@ -39,7 +39,8 @@ impl Change<'_> {
         let vm = self.vm_mut(id)?;
         vm.set_desired_spec(spec);
         if changes.iter().any(|(setting, _)| *setting == Setting::Cluster) {
-            // Forget the drained host that the VM would return to, because that host is in the VM's previous cluster.
+            // Clear the VM's home (the drained host that it would return to), because that host is in the VM's previous
+            // cluster.
             vm.home = None;
         }
         let after = vm.clone();
@@ -79,7 +80,8 @@ impl Change<'_> {
         self.check_disks(id, spec)?;
         let seed = self.with_identity(id, spec.seed.as_deref())?;
         let nics = self.with_addresses(id, &spec.nics)?;
-        // Only a running or suspended VM occupies PCI slots. Otherwise slots are assigned for the next boot alone.
+        // A running or suspended VM's devices occupy PCI slots that the new layout must respect. For any other VM, only
+        // the next boot matters.
         let machine = self.state.vms.get(&id).filter(|vm| vm.placement.is_some() || vm.is_suspended());
         let machine = machine.and_then(|vm| vm.running_spec().pci.as_ref());
         let macs = nics.iter().filter_map(|nic| nic.mac);
@@ -95,8 +97,8 @@ impl Change<'_> {
                 return Err(Rejection::DuplicateDisk { volume: volume.name.clone() });
             }
             if volume.attached_to == Some(id) {
-                // The VM's saved-memory volume is also attached to the VM. Reject it as a disk, since it is deleted
-                // after use.
+                // A volume that is already attached to this VM may be the one that holds its saved memory. Reject that
+                // one as a disk, since it is deleted after use.
                 if self.state.has_feature(Feature::MemoryIsNoDisk) {
                     self.state.check_no_memory(*disk)?;
                 }
@@ -105,7 +107,8 @@ impl Change<'_> {
             self.check_no_transfer_session(*disk)?;
             self.check_not_template_disk(*disk)?;
             self.state.check_no_memory(*disk)?;
-            // Refuse a volume that is being cloned or reverted: an unfinished clone may still fail and be deleted.
+            // Refuse to attach a volume that is being cloned or reverted: an unfinished clone may still fail and be
+            // deleted.
             self.check_not_rewriting(*disk)?;
             if let Some(vm) = volume.attached_to {
                 let vm = self.state.vm(vm)?.name.clone();
@@ -185,7 +188,7 @@ impl Change<'_> {
 
 /// Describes for the event log which VM settings changed, and which of them take effect only at the next boot.
 fn describe(changes: &[(Setting, TakesEffect)], after: &Vm) -> String {
-    // Treat settings that can be hot-plugged as effective immediately; the hot-plug emits its own events.
+    // Describe hot-pluggable settings as taking effect now; the hot-plug itself emits separate events.
     let follows = |setting: &Setting| match setting {
         Setting::Disks | Setting::Nics => true,
         Setting::Memory => after.memory_now() == after.spec.memory,

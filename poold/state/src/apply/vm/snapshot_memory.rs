@@ -16,12 +16,13 @@ use crate::{
 };
 use types::{Sequence, VmId, VmSnapshotId, VolumeId};
 
-/// Returns whether a VM can be rebuilt with the snapshot's configuration `then`. Objects that it refers to may have
-/// been deleted, unless the current configuration `now` still uses them.
+/// Returns whether a VM can be restored with its snapshot's configuration `then`. Disks, images and networks that
+/// `then` refers to may have been deleted, unless the current configuration `now` still uses them.
 pub(crate) fn is_restorable(then: &VmSpec, now: &VmSpec) -> bool {
     let disks = |spec: &VmSpec| spec.volumes().collect::<Vec<VolumeId>>();
     let boots_from = |spec: &VmSpec| (spec.kernel, spec.initrd);
-    // Only the instance ID must match: the saved VM has its own seed disk, so the rest of the seed may change.
+    // Of the cloud-init settings, only the instance ID must match. The others may differ, because the saved VM has its
+    // own seed disk.
     let instance = |spec: &VmSpec| spec.seed.as_ref().map(|seed| seed.instance_id.clone());
     disks(then) == disks(now)
         && boots_from(then) == boots_from(now)
@@ -32,7 +33,7 @@ pub(crate) fn is_restorable(then: &VmSpec, now: &VmSpec) -> bool {
 
 impl Change<'_> {
     pub(crate) fn snapshot_vm_with_memory(&mut self, id: VmId, name: &str) -> Applied {
-        // The guest's file systems need no freeze, because their buffers are part of the saved memory.
+        // Don't freeze the guest's file systems: their unwritten buffers are part of the saved memory.
         let task = self.begin_vm_snapshot(id, name, false, None)?;
         let snapshot = VmSnapshotId(task.0);
         self.vm_snapshot_mut(snapshot)?.with_memory = true;
@@ -44,7 +45,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Transfers the saved memory to the VM snapshot once all disks are snapshotted, which lets the guest resume.
+    /// Reassigns a VM's saved memory from the VM to its snapshot, once all disks are snapshotted. The guest can then
+    /// resume.
     pub(crate) fn attach_memory_to_snapshot(&mut self, id: VmSnapshotId) -> Result<(), Rejection> {
         let snapshot = self.state.vm_snapshot(id)?;
         let vm = self.state.vm(snapshot.vm)?;
@@ -79,8 +81,9 @@ impl Change<'_> {
         }
     }
 
-    /// On a revert, leaves the VM suspended with the snapshot's memory, if the snapshot has memory and its
-    /// configuration can still be restored. Each disk's position is recorded when its revert completes.
+    /// Leaves a VM that is being reverted suspended with the snapshot's saved memory, if there is any and the
+    /// configuration saved with it is still restorable. Each disk's last sequence number is filled in when that disk's
+    /// revert completes.
     pub(crate) fn restore_snapshot_memory(&mut self, id: VmSnapshotId) -> Result<(), Rejection> {
         let snapshot = self.state.vm_snapshot(id)?.clone();
         let vm = self.state.vm(snapshot.vm)?;

@@ -19,11 +19,11 @@ use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
 
 /// The next step of a VM snapshot.
 enum Step {
-    /// Request a snapshot of the VM's disk with this index.
+    /// Request a snapshot of the disk at this index in the VM snapshot's list of disks.
     RequestSnapshot(usize),
     /// Retry the VM snapshot with fresh snapshots of all disks.
     Retry,
-    /// Wait for the owners to take the disk snapshots.
+    /// Wait until the volume owners have taken the snapshots of the VM's disks.
     Wait,
     /// Complete the VM snapshot, because all disk snapshots have been taken.
     Finish,
@@ -74,8 +74,8 @@ impl PoolState {
 
 impl Change<'_> {
     pub(crate) fn snapshot_vm(&mut self, vm: VmId, name: &str, freeze: bool) -> Applied {
-        // Reject while memory is being saved: a disk snapshot uses a sequence number, which would change the disk
-        // positions recorded with the memory.
+        // Reject the snapshot while the VM's memory is being saved. A disk snapshot consumes a write sequence number,
+        // so the disk positions recorded with the memory would no longer match.
         if let Some(vm) = self.state.vms.get(&vm).filter(|vm| vm.is_saved()) {
             return Err(VmRejection::MemoryBusy { vm: vm.name.clone() }.into());
         }
@@ -93,14 +93,15 @@ impl Change<'_> {
     ) -> Result<TaskId, Rejection> {
         let vm = self.state.vm(id)?;
         let others: Vec<&VmSnapshot> = self.state.snapshots_of_vm(id).collect();
-        // A revert must not overlap with another VM snapshot, because the disks must stay as its pre-revert snapshot
-        // captured them.
+        // Don't let a revert overlap with another snapshot of the VM: the disks must not change after the safety
+        // snapshot that precedes the revert.
         let is_in_the_way = |it: &&VmSnapshot| !it.is_ready() && (revert.is_some() || it.revert.is_some());
         if let Some(other) = others.iter().copied().find(is_in_the_way) {
             return Err(VmRejection::DisksBusy { vm: vm.name.clone(), task: other.task() }.into());
         }
         check_name(ObjectKind::Snapshot, name, others.iter().map(|other| other.name.as_str()))?;
-        // The planner deletes the oldest automatic snapshots before a disk reaches its own limit.
+        // Automatic snapshots don't count towards the VM's limit. The planner deletes the oldest of them before any
+        // disk reaches the per-volume snapshot limit.
         let counted = match (self.state.has_feature(Feature::AutomaticSnapshots), revert) {
             (false, _) => others.len(),
             (true, None) => others.iter().filter(|other| other.delete_ms == 0).count(),
@@ -161,7 +162,8 @@ impl Change<'_> {
     pub(crate) fn step_vm_snapshot(&mut self, task: TaskId) -> Applied {
         let id = VmSnapshotId(task.0);
         let snapshot = self.state.vm_snapshots.get(&id).cloned().ok_or(Rejection::TaskEnded { task })?;
-        // A finished snapshot has no more steps here: any revert that follows is carried out by the volumes' owners.
+        // Reject the step if the snapshot has already been taken. If its task continues with a revert, the volumes'
+        // owners carry that out.
         let VmSnapshotState::Taking { attempt, run } = snapshot.state else {
             return Err(Rejection::TaskNotFinished { task });
         };
@@ -183,8 +185,8 @@ impl Change<'_> {
                 match self.take_snapshot(snapshot.disks[position].volume, &name) {
                     Ok(Outcome::Task(part)) => self.add_part(id, position, SnapshotId(part.0))?,
                     Ok(other) => return Ok(other),
-                    // The disk snapshot was rejected before it changed any state, so the VM snapshot can be aborted
-                    // cleanly.
+                    // A rejected disk snapshot request leaves the pool state unchanged, so aborting the VM snapshot is
+                    // all that is needed.
                     Err(problem) => {
                         self.abort_vm_snapshot(
                             id,
@@ -211,7 +213,8 @@ impl Change<'_> {
         let id = taken.snapshot;
         let snapshot = self.state.vm_snapshot(id)?.clone();
         let vm = self.placed_at(snapshot.vm, taken.epoch)?;
-        // Reject the report of an earlier VM snapshot attempt, whose disk snapshots are from a different instant.
+        // Reject a report that belongs to an earlier attempt at the VM snapshot, since its disk snapshots were taken at
+        // a different instant.
         if self.state.vm_snapshot_due(vm).is_none_or(|due| due.id != id) {
             return Err(Rejection::TaskEnded { task: snapshot.task() });
         }
@@ -332,8 +335,8 @@ impl Change<'_> {
         Ok(Outcome::Vm(snapshot.vm))
     }
 
-    /// Checks that no clone or revert in progress needs these disk snapshots. `name` supplies the name for the
-    /// rejection.
+    /// Checks that no clone or revert in progress needs the disk snapshots in `parts`. `name` returns the snapshot name
+    /// to show in the rejection.
     pub(crate) fn check_not_being_cloned(
         &self,
         parts: &[SnapshotId],
@@ -389,7 +392,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Dissolves the VM snapshots of a VM that is being deleted. Their parts remain as ordinary volume snapshots.
+    /// Removes the VM snapshots of a VM that is being deleted, but keeps their per-disk snapshots as ordinary volume
+    /// snapshots.
     pub(crate) fn dissolve_vm_snapshots(&mut self, vm: VmId) -> Result<(), Rejection> {
         let all: Vec<VmSnapshot> = self.state.snapshots_of_vm(vm).cloned().collect();
         for snapshot in all {
@@ -405,8 +409,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Renames the disk snapshots after their VM snapshot, unless the volume already has a snapshot of that name. Until
-    /// then each attempt uses its own names, because the previous attempt's snapshots may still exist.
+    /// Gives each disk's snapshot the name of the VM snapshot, unless its volume already has a snapshot of that name.
+    /// Before this, each attempt uses unique names, because the disk snapshots of an earlier attempt may still exist.
     fn name_parts(&mut self, snapshot: &VmSnapshot) {
         for disk in &snapshot.disks {
             let is_taken = self.state.snapshots_of(disk.volume).any(|it| it.name == snapshot.name);
@@ -417,7 +421,7 @@ impl Change<'_> {
         }
     }
 
-    /// Turns the parts of a VM snapshot into standalone volume snapshots, which inherit its expiry time.
+    /// Turns a VM snapshot's per-disk snapshots into standalone volume snapshots, which inherit its expiry time.
     fn free_parts(&mut self, snapshot: &VmSnapshot) {
         self.name_parts(snapshot);
         for part in snapshot.parts() {
@@ -427,8 +431,8 @@ impl Change<'_> {
         }
     }
 
-    /// Dissolves a VM snapshot that has permanently lost a disk's part. The remaining parts become standalone volume
-    /// snapshots.
+    /// Removes a VM snapshot after the snapshot of one of its disks is lost for good. The snapshots of the other disks
+    /// remain as standalone volume snapshots.
     pub(crate) fn break_vm_snapshot(&mut self, id: VmSnapshotId) -> Result<(), Rejection> {
         let Some(snapshot) = self.state.vm_snapshots.get(&id).filter(|it| it.is_ready()).cloned() else {
             return Ok(());

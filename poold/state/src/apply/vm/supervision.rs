@@ -56,12 +56,13 @@ impl Change<'_> {
             return Ok(Outcome::Vm(id));
         }
         if vm.memory_to_load().is_some() {
-            // Reject the report until the saved memory is marked as used; otherwise the VM could resume from it twice.
+            // Don't accept that the VM is running until its saved memory is marked as used; otherwise the VM could
+            // resume from that memory twice.
             return Err(VmRejection::MemoryBusy { vm: vm.name.clone() }.into());
         }
         self.set_running(id)?;
-        // Normally the source host reports the end of the migration together with its record, but a source that is down
-        // can't.
+        // Normally the source host reports the end of a committed migration, with its statistics. If the source is
+        // down, finish the migration here without them.
         if let Some(intent) = self.state.vm(id)?.intent {
             let migration = self.state.migration(intent.migration)?;
             if migration.is_committed() && !self.state.host(migration.source)?.is_up() {
@@ -137,7 +138,7 @@ impl Change<'_> {
             StopReason::ProcessDied => Some("its process died".to_owned()),
         };
         self.end_run(id, problem)?;
-        // A VM that was still resuming keeps its saved memory, so the power cut lost nothing.
+        // Don't record a power cut for a VM that was still resuming: it keeps its saved memory, so nothing was lost.
         if reason == StopReason::PowerCut && !self.state.vm(id)?.is_suspended() {
             self.vm_mut(id)?.power_was_cut = true;
             let message = "its guest did not shut down in time, and its power was cut".to_owned();
@@ -153,7 +154,8 @@ impl Change<'_> {
         Ok(Outcome::Vm(id))
     }
 
-    /// Marks a VM whose process has ended as stopped: clears its placement and ends its migration and its task.
+    /// Marks a VM as stopped after its process has ended: clears its placement, and ends any migration or task of the
+    /// VM.
     fn end_run(&mut self, id: VmId, problem: Option<String>) -> Result<(), Rejection> {
         self.end_migration_of_stopped_vm(id)?;
         self.release(id)?;
@@ -192,10 +194,10 @@ impl Change<'_> {
         }
         let host = vm.placement.ok_or_else(|| self.state.without_host(vm))?;
         check_up(self.state.host(host)?)?;
-        // Restarts are unlimited when the VM is probably not at fault. A dead process points to a host problem, which
-        // will be fixed eventually; until then the back-off bounds the effort. A VM whose disks are on hosts that are
-        // down starts when they return. A VM that was started by a migration gets a fresh boot first, because the
-        // migration is the more likely cause.
+        // Limit the number of restarts only if the VM itself is probably at fault. That is not so in three cases. If
+        // its process died, the host has a problem that will be fixed eventually, and the back-off bounds the effort
+        // until then. If its disks are on hosts that are down, it can start once they return. If it was started by a
+        // migration, that is the more likely cause, so it gets a fresh boot first.
         let is_judged = *cause != RestartCause::ProcessDied
             && !vm.start_cause.is_live()
             && self.state.missing_disk(vm).is_none();
@@ -217,7 +219,8 @@ impl Change<'_> {
         vm.reboots = reboots;
         vm.failures = retry.failures;
         vm.not_before_ms = retry.not_before_ms;
-        // A paused guest's memory is lost with its process, so the restarted VM is not paused.
+        // Restart a paused VM as running: the paused guest's memory was lost with its process, so there is nothing to
+        // keep paused.
         vm.desired = Desired::Running;
         vm.problem = (!cause.is_wanted()).then(|| truncate_text(&describe(cause)));
         let beginning = self.epoch_start_kind(id, StartCause::Restart)?;
@@ -273,8 +276,8 @@ impl Change<'_> {
     }
 }
 
-/// Returns the number of consecutive failures, including this restart. A reboot is not a failure. The count resets once
-/// the VM has been up for `RESTART_STABLE_MS`; migrations, successful or not, don't interrupt that period.
+/// Returns a VM's number of consecutive failures, counting the restart for `cause` unless it is a reboot. The count is
+/// reset once the VM has been up for `RESTART_STABLE_MS`. Migrations, successful or not, don't interrupt that uptime.
 fn failures_after(vm: &Vm, cause: &RestartCause, now_ms: u64) -> u32 {
     let was_up = vm.is_reported_running() || vm.start_cause.is_live();
     let stable = was_up && now_ms.saturating_sub(vm.running_since_ms) >= RESTART_STABLE_MS;

@@ -60,7 +60,7 @@ impl PoolState {
     /// Returns whether a volume holds the saved memory of a suspended VM or of a VM snapshot.
     #[must_use]
     pub fn holds_memory(&self, volume: &crate::state::Volume) -> bool {
-        // Search all VM snapshots only for a volume that is not attached to a VM.
+        // If the volume is attached to a VM, check only that VM; otherwise search all VM snapshots.
         match volume.attached_to.and_then(|vm| self.vms.get(&vm)) {
             Some(vm) => vm.memory_volume() == Some(volume.id),
             None => self.snapshot_with_memory_in(volume.id).is_some(),
@@ -216,7 +216,7 @@ impl Change<'_> {
 
     /// Commits a suspend: from this entry on, the VM has no host and can continue only from its saved memory.
     fn commit_suspend(&mut self, id: VmId, disks: &[StoredDisk]) -> Result<(), Rejection> {
-        // Ignore disks that were just removed by force; the VM process may still report them.
+        // Ignore disks that were just force-detached from the VM; the VM process may still report them.
         let pulled = self.state.vm(id)?.pulled_disks();
         let disks = disks.iter().copied().filter(|disk| !pulled.contains(&disk.volume)).collect::<Vec<_>>();
         let reported: BTreeSet<VolumeId> = disks.iter().map(|disk| disk.volume).collect();
@@ -224,8 +224,8 @@ impl Change<'_> {
         let vm = self.state.vm(id)?;
         let has: BTreeSet<VolumeId> = vm.running_spec().volumes().collect();
         if has != reported || disks.len() != reported.len() {
-            // Fail the suspend instead of rejecting the report: the VM's process would repeat the same report forever
-            // while the guest stays paused.
+            // The reported disks differ from the VM's, so fail the suspend task. If the report were rejected instead,
+            // the VM's process would repeat it forever while the guest stays paused.
             let problem = self
                 .state
                 .wording(
@@ -261,8 +261,8 @@ impl Change<'_> {
         })
     }
 
-    /// Updates the saved memory of a VM whose process has ended. Returns whether the VM is suspended again because its
-    /// memory was not used.
+    /// Keeps or drops a VM's saved memory after its process has ended. Returns `true` if the guest never ran from that
+    /// memory, so that the VM is still suspended.
     pub(crate) fn settle_memory(&mut self, id: VmId) -> Result<bool, Rejection> {
         let Some(memory) = &mut self.vm_mut(id)?.memory else { return Ok(false) };
         match memory.stage {
@@ -326,8 +326,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Advances the disk position recorded for a suspended VM past an operation on that disk. Such an operation uses a
-    /// sequence number but changes nothing that the guest can see.
+    /// Updates a suspended VM's record of a disk's last sequence number after a volume operation, such as a snapshot.
+    /// Such an operation consumes a sequence number but changes nothing that the guest can see.
     pub(crate) fn note_operation(&mut self, volume: VolumeId, at: Position) -> Result<(), Rejection> {
         let vm = self.state.volume(volume)?.attached_to;
         let vm = vm.filter(|vm| self.state.vms.get(vm).is_some_and(Vm::is_suspended));

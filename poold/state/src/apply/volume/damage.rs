@@ -24,8 +24,8 @@ impl Change<'_> {
             !before.findings.overflows() || before.counted_epoch == report.epoch || report.scrub.is_some();
         findings.is_partial |= !knows_all;
         let counted_epoch = if knows_all { report.epoch } else { before.counted_epoch };
-        // A scrub also fails if a repair fails. The damage check then finds nothing, so keep the previously recorded
-        // scrub.
+        // Replace the recorded scrub task only if this report found damage. A scrub can also fail because of a failed
+        // repair, in which case the findings are empty.
         let scrub = report.scrub.filter(|_| !findings.is_empty()).or(before.scrub);
         let record = DamageRecord { findings, stamp: report.stamp, counted_epoch, scrub };
         self.volume_mut(report.volume)?.damage = Some(Box::new(record));

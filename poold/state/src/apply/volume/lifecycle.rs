@@ -1,5 +1,5 @@
-//! Volumes: creation, deletion, and changes to the in-sync set by compare-and-swap on (epoch, version). Other settings
-//! are changed in a module of their own.
+//! Applies volume creation and deletion, and changes to the in-sync set by compare-and-swap on (epoch, version).
+//! Changes to a volume's settings are in a separate module.
 
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, check_range},
@@ -73,8 +73,8 @@ impl Change<'_> {
         let wanted = replicas_wanted as usize;
         let counts_absent = self.state.counts_absent_hosts() && may > 0;
         let possible = if counts_absent { self.state.replica_hosts().count() } else { can };
-        // While hosts are unavailable, the volume starts degraded, and the planner adds replicas when they return. A
-        // full disk is still an error.
+        // If some hosts are unavailable, create the volume with fewer replicas; the planner adds the missing ones when
+        // those hosts return. Lack of disk space is still an error.
         let initial = if counts_absent && wanted <= possible { wanted.min(may) } else { wanted };
         if can < initial && may >= initial {
             return Err(self.state.no_space(initial as u64, can as u64));
@@ -147,7 +147,8 @@ impl Change<'_> {
             Some(EpochStart { start_seq: None, .. }) | None => {}
         }
         let volume = self.volume_mut(id)?;
-        // Replicas that were left out of this epoch miss writes from now on, so they can't be readmitted.
+        // The epoch has started, so the replicas excluded from it will miss writes and can't simply rejoin the in-sync
+        // set.
         volume.left_out.clear();
         (volume.chosen, volume.chosen_half_made) = (None, false);
         volume.epoch_history.pop();
@@ -159,7 +160,8 @@ impl Change<'_> {
         let volume = self.checked_volume(change)?;
         let leaving = IsrMember { store: change.store, incarnation: change.incarnation.clone() };
         if !volume.isr.contains(&leaving) {
-            // The special `gone` incarnation marks a host's report about its own store; a volume owner never sends it.
+            // A host uses the special `gone` incarnation to report a replica missing from its own store. Volume owners
+            // never send it.
             let denies = leaving == IsrMember::gone(change.store)
                 && self.principal == self.state.host_of_store(change.store).to_string();
             let is_member = volume.isr_member(change.store).is_some();
@@ -172,8 +174,8 @@ impl Change<'_> {
             let host = self.state.store_name(change.store);
             return Err(Rejection::NotInIsr { volume: volume.name.clone(), host });
         }
-        // Require another in-sync member that has not lost power, since one that has may lack the leaving member's
-        // writes.
+        // Refuse unless another in-sync member remains that has not lost power. A member that has lost power may lack
+        // writes that the leaving member holds.
         if !volume.isr.iter().any(|member| *member != leaving && self.state.is_current(member)) {
             return Err(Rejection::IsrWouldBeEmpty { volume: volume.name.clone() });
         }
@@ -185,23 +187,23 @@ impl Change<'_> {
     /// Handles a host's report that its store no longer holds its replica of a volume.
     fn record_lost_replica(&mut self, change: &IsrChange) -> Applied {
         let volume = self.volume_mut(change.volume)?;
-        // Drop the lost replica. Any remaining in-sync member has at least the flushed writes, which is all the data
-        // that still exists.
+        // Remove the lost replica from the in-sync set. Any remaining member has at least the flushed writes, and no
+        // later writes exist any more.
         volume.isr.retain(|member| member.store != change.store);
         if volume.isr.is_empty() {
             volume.isr = std::mem::take(&mut volume.left_out);
         }
         if volume.isr.is_empty() {
-            // Keep a placeholder member, so that the in-sync set shows which store's replica is missing.
+            // If the in-sync set would be empty, keep a placeholder member that shows which store lost the replica.
             volume.isr.push(IsrMember::gone(change.store));
         }
         self.isr_changed(change, self.state.wording("has lost its copy", "has lost its replica"))
     }
 
-    /// Handles a host's report that its store holds data of a volume that the pool doesn't know about. The store then
-    /// gets no replica, which would overwrite that data. If the data is already recorded, the report means that it is
-    /// gone, because the disk belonged to another host. The in-sync set's version keeps a duplicate report from being
-    /// mistaken for the second kind.
+    /// Handles a host's report that its store holds unclaimed data of the volume. The store then gets no replica, which
+    /// would overwrite that data. A report for data that is already recorded means that the data is gone, because the
+    /// disk belonged to another host. Each report carries the in-sync set's version, so a duplicate can't clear the
+    /// record by mistake.
     fn toggle_unclaimed_data(&mut self, change: &IsrChange) -> Applied {
         let volume = self.volume_mut(change.volume)?;
         if volume.unclaimed_at.contains(&change.store) {
@@ -243,7 +245,8 @@ impl Change<'_> {
         self.isr_changed(change, "entered the in-sync set")
     }
 
-    /// Returns the volume if its epoch and in-sync set version still match those that the proposer saw.
+    /// Returns the volume that `change` applies to, or a rejection if its epoch or in-sync set version has changed
+    /// since the proposal.
     fn checked_volume(&self, change: &IsrChange) -> Result<&Volume, Rejection> {
         let volume = self.state.volume(change.volume)?;
         if (volume.epoch, volume.isr_version) == (change.epoch, change.isr_version) {

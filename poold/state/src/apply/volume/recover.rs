@@ -30,8 +30,9 @@ impl PoolState {
         stores
     }
 
-    /// Returns why an operator may choose a replica to recover a volume from: no replica is usable, or no owner has
-    /// started from the chosen one yet.
+    /// Returns why an operator may manually choose the replica from which a volume is recovered, or `None` if that is
+    /// not allowed. It is allowed if no replica is usable, or if the volume has not been opened since an earlier
+    /// choice.
     #[must_use]
     pub fn manual_recovery_reason(&self, volume: &Volume) -> Option<String> {
         let chosen = || {
@@ -52,8 +53,8 @@ impl PoolState {
         stores
     }
 
-    /// Finds the store in `among` that `text` names, by its own name or by its host's. Returns `None` if that store is
-    /// not in `among`.
+    /// Resolves `text`, which is a store's name or id or a host's name, to one of the stores in `among`. Returns `None`
+    /// if none of them matches.
     ///
     /// # Errors
     /// Fails if `text` names an unknown host.
@@ -109,8 +110,8 @@ impl Change<'_> {
         Ok(Outcome::Volume(copy.volume))
     }
 
-    /// Checks that the chosen replica is complete, or that the operator has explicitly accepted its missing data by
-    /// listing its store in `given_up`.
+    /// Checks that the replica chosen for a volume's recovery is complete, or that the operator has accepted its
+    /// missing data by listing its store in `given_up`.
     pub(crate) fn check_replica_complete(
         &self,
         copy: &ChosenCopy,
@@ -124,7 +125,7 @@ impl Change<'_> {
         Err(CopyRejection::IncompleteReplica { volume, host }.into())
     }
 
-    /// Makes the chosen replica the only in-sync replica of a volume that is not open.
+    /// Recovers a volume that is not open by making the operator's chosen replica its only in-sync replica.
     pub(crate) fn recover_from_replica(&mut self, copy: &ChosenCopy) -> Result<(), Rejection> {
         let ChosenCopy { volume: id, store, incarnation, promised, .. } = copy;
         let name = self.state.store_name(*store);
@@ -143,8 +144,8 @@ impl Change<'_> {
         volume.isr = vec![IsrMember { store: *store, incarnation: incarnation.clone() }];
         volume.left_out.clear();
         volume.isr_version = volume.isr_version.next();
-        // Adopt the store's promised epoch: with a diverged history, it may be higher than any that this pool has
-        // issued.
+        // Raise the volume's epoch to the one that the store has promised. If the store's history has diverged, that
+        // epoch may be higher than any this pool has issued.
         volume.epoch = volume.epoch.max(*promised);
         volume.epoch_history.clear();
         self.raise_volume_epoch(*id, None, None)?;
@@ -155,8 +156,8 @@ impl Change<'_> {
 
     /// Adds a store that already holds a volume's data to the volume's replica set.
     pub(crate) fn adopt_replica(&mut self, id: VolumeId, store: StoreId) -> Result<(), Rejection> {
-        // Drop other replicas on the same host, since replicas never share a host, and any on a witness, which was only
-        // a placeholder during a pool recovery.
+        // First drop the volume's other replicas on this store's host, because a host holds at most one. Also drop any
+        // replica on a witness, where it was only a placeholder during a pool recovery.
         let host = self.state.host_of_store(store);
         let at_witness = |other: &StoreId| self.state.store(*other).is_some_and(|it| it.host.is_witness());
         let is_beside = |other: &StoreId| {
@@ -175,15 +176,15 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Replaces a volume's snapshots with those of the chosen replica. Snapshots that the pool doesn't know are added
-    /// under new names.
+    /// Replaces a volume's snapshots in the pool state with those of the replica that the operator chose for recovery.
+    /// Snapshots unknown to the pool are added under new names.
     fn adopt_replica_snapshots(&mut self, copy: &ChosenCopy) -> Result<(), Rejection> {
         let has = |snapshot: &Snapshot| {
             let same = |it: &ChosenSnapshot| it.snapshot == snapshot.id && Some(it.at) == snapshot.taken_at();
             copy.snapshots.iter().any(same)
         };
-        // Remove the snapshots that the chosen replica lacks; those still to be taken or deleted are left to the next
-        // owner.
+        // Remove the snapshots that the chosen replica lacks. Snapshots still being taken or deleted are left to the
+        // volume's next owner.
         let lost = self.state.snapshots_of(copy.volume).filter(|it| it.taken_at().is_some() && !has(it));
         for id in lost.map(|snapshot| snapshot.id).collect::<Vec<SnapshotId>>() {
             if let Some(user) = self.state.volume_using_snapshot(id) {

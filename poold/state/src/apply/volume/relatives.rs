@@ -48,8 +48,9 @@ impl PoolState {
         all.into_iter().flatten().filter(|other| other.id != clone.id && other.rewriting.is_none())
     }
 
-    /// Returns the related volume from which a new replica of a linked clone starts in `store`. The relative is either
-    /// in sync there, or resyncing and older than the clone, so that no two volumes wait for each other.
+    /// Returns the related volume in `store` whose blocks a new replica of a linked clone can share. That volume must
+    /// be in sync there, or else be resyncing and older than the clone; the age rule keeps two volumes from waiting for
+    /// each other.
     #[must_use]
     pub fn relative_at<'a>(&'a self, clone: &'a Volume, store: StoreId) -> Option<&'a Volume> {
         self.relatives(clone).filter(|other| other.replicas.contains(&store)).find(|other| {
@@ -58,8 +59,8 @@ impl PoolState {
         })
     }
 
-    /// Returns whether a new replica of a linked clone should wait until a related volume is in sync in its store. A
-    /// clone whose writes are stalled never waits, and the store ends a wait that makes no progress.
+    /// Returns whether a linked clone's new replica on `store` should wait until a related volume's replica there is in
+    /// sync. A clone whose writes are stalled never waits. The store itself ends a wait that makes no progress.
     #[must_use]
     pub fn awaits_relative(&self, clone: &Volume, store: StoreId) -> bool {
         let is_coming = |other: &Volume| self.is_behind(other, store);
@@ -67,8 +68,8 @@ impl PoolState {
             && (clone.is_being_cloned() || self.relative_at(clone, store).is_some_and(is_coming))
     }
 
-    /// Returns whether a volume's only pending work is resyncs that wait for related volumes, so that an owner would be
-    /// idle.
+    /// Returns whether a linked clone's only pending work is resyncs that wait for a related volume to be resynced
+    /// first. An owner process would then have nothing to do.
     pub(crate) fn only_awaits_relatives(&self, volume: &Volume) -> bool {
         let mut behind = volume.replicas.iter().filter(|store| self.is_behind(volume, **store)).peekable();
         volume.origin.is_some()

@@ -53,13 +53,15 @@ impl PoolState {
     /// Returns the members of a volume's in-sync set that are reachable now.
     pub fn serving_members<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a IsrMember> {
         let up = |member: &&IsrMember| self.store(member.store).is_some_and(|store| store.is_up());
-        // No in-sync replica counts during a recovery's replica inventory, because another replica may be more recent.
+        // Return no members while the volume awaits its replica inventory after a pool recovery, because a replica
+        // outside the in-sync set may be newer.
         let is_known = !self.awaits_inventory(volume.id);
         volume.isr.iter().filter(move |member| is_known && up(member) && self.is_current(member))
     }
 
-    /// Returns the store for a volume's next replica, which replaces `replaces` or is an additional one. A linked clone
-    /// prefers a store with a related volume, unless another store's zone has fewer of its replicas.
+    /// Chooses the store for a new replica of a volume, either an additional one or a replacement for `replaces`. A
+    /// linked clone prefers a store that holds a related volume, unless that would spread its replicas less evenly over
+    /// zones.
     #[must_use]
     pub fn next_replica_store(&self, volume: &Volume, replaces: Option<StoreId>) -> Option<StoreId> {
         let mut present = self.staying_replicas(volume);
@@ -75,8 +77,8 @@ impl PoolState {
         Some(shared.find(is_as_good).unwrap_or(best))
     }
 
-    /// Returns the best store for a replica in addition to `present`, excluding stores that already hold any data of
-    /// the volume.
+    /// Returns the best store for one more replica of `volume`, given its replicas in `present`. Stores that already
+    /// hold any of the volume's data are excluded.
     #[must_use]
     pub(crate) fn place_for_replica(&self, volume: &Volume, present: &[StoreId]) -> Option<StoreId> {
         let mut candidates = self.replica_stores();
@@ -84,14 +86,15 @@ impl PoolState {
         self.next_replica(volume.size, &candidates, present)
     }
 
-    /// Returns whether a store holds no data of a volume and the volume's owner could use a replica on it.
+    /// Returns whether a new replica of `volume` can be placed on `store`: the store holds no data of the volume, and
+    /// the volume's owner, if any, is able to connect to it.
     pub(crate) fn is_free_for(&self, volume: &Volume, store: StoreId) -> bool {
         let is_found = volume.owner.is_none() || volume.finds_disks || !self.disks.contains(&store);
         is_found && !volume.unclaimed_at.contains(&store) && !volume.replicas.contains(&store)
     }
 
-    /// Returns the host of a volume's dedicated owner process, if that process is stuck waiting for replicas that have
-    /// since lost power.
+    /// Returns the host of a volume's dedicated owner process, if that process is stuck because all in-sync replicas
+    /// have lost power and the volume must be reopened.
     #[must_use]
     pub fn stuck_service_host(&self, volume: &Volume) -> Option<HostId> {
         let service = volume.service.as_ref().filter(|service| service.wanted == ServiceWanted::Open)?;
@@ -119,8 +122,8 @@ impl Change<'_> {
             || Rejection::Volume(VolumeRejection::ReplicaNotWanted { volume: volume.name.clone() });
         let present: Vec<StoreId> =
             volume.replicas.iter().copied().filter(|replica| Some(*replica) != replaces).collect();
-        // Replicas on disks and hosts that are being removed don't count: they are dropped once their replacements are
-        // in sync.
+        // Don't count replicas on disks or hosts that are being removed toward the replica count. They are dropped once
+        // their replacements are in sync.
         let stays = |replica: &StoreId| self.state.store_removal_policy(*replica).is_none();
         let staying: Vec<StoreId> = present.iter().copied().filter(stays).collect();
         let room = staying.len() < volume.replicas_wanted.min(REPLICAS_MAX) as usize;
@@ -133,7 +136,8 @@ impl Change<'_> {
         // Allow at most `REPLICAS_MAX` + 1 replicas, the most that an owner supports, however many hosts are being
         // removed.
         let fits = present.len() <= REPLICAS_MAX as usize;
-        // Add replicas one at a time: adding a third would stall writes until the second is in sync.
+        // Add replicas one at a time: going from one replica straight to three would stall writes until a second is in
+        // sync.
         let stalls = volume.would_stall(present.len() + 1, volume.replicas_wanted)
             && self.state.has_feature(Feature::Changes);
         let host = self.state.host_of_store(store);
@@ -174,8 +178,8 @@ impl Change<'_> {
         Ok(Outcome::Volume(id))
     }
 
-    /// Checks that a store can take a replica in addition to `present`, and that no store in a zone with fewer replicas
-    /// could.
+    /// Checks that store `id` can take a replica of `volume` besides those in `present`, and that no eligible store is
+    /// in a zone with fewer of the volume's replicas.
     fn check_replica_store(
         &self,
         volume: &Volume,
@@ -211,8 +215,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Opens an idle volume in a dedicated process for background work such as a resync. Also reopens a volume whose
-    /// process is waiting for replicas that have since lost power.
+    /// Opens an idle volume in a dedicated process for background work such as a resync. If the volume's existing
+    /// process is stuck waiting for replicas that have since lost power, reopens the volume instead.
     pub(crate) fn work_on_volume(&mut self, id: VolumeId, host: HostId) -> Applied {
         let volume = self.state.volume(id)?;
         let proves = self.state.has_feature(Feature::ProvedCopies);

@@ -108,8 +108,8 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.last_scrub = Some(ScrubRecord { task, ended_ms, counts });
         if counts.left() == 0 {
-            // Clear the damage record, unless this scrub created it: the counts omit a replica that left the in-sync
-            // set, so the record is more accurate.
+            // No damage is left, so clear the volume's damage record, unless this scrub created it. Such a record may
+            // concern a replica that has left the in-sync set, which the scrub's counts omit.
             volume.damage.take_if(|record| record.scrub != Some(task));
         }
         if scrub.replica.is_none() {
@@ -131,7 +131,7 @@ impl Change<'_> {
         Ok(Outcome::Volume(id))
     }
 
-    /// Ends the scrub of a volume, if there is one.
+    /// Clears a volume's scrub, if it has one, and finishes the scrub's task in state `end`.
     pub(crate) fn end_scrub(&mut self, id: VolumeId, end: TaskState) -> Result<(), Rejection> {
         if let Some(scrub) = self.volume_mut(id)?.scrub.take() {
             self.end_task(scrub.task, end);

@@ -40,8 +40,8 @@ impl Change<'_> {
             }
             self.check_not_served(id)?;
         }
-        // Drop the previous owner, either background work or a process on a host that is down; the next epoch fences
-        // it.
+        // Remove the volume's previous owner, which is a background job or a process on a host that is down. The new
+        // epoch fences that owner.
         self.drop_service(id)?;
         let start_ms = self.state.settings.timing.vm_start_ms;
         let task = self.create_volume_task(TaskKind::VolumeServe { volume: id }, id, host, start_ms);
@@ -51,8 +51,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Creates a task for a repeated request to serve a volume. The task completes immediately if the volume is already
-    /// served.
+    /// Creates a task for a repeated request to serve a volume over NBD. The task completes immediately if the export
+    /// is already running.
     fn serve_again(&mut self, id: VolumeId, host: HostId, serves: bool) -> Result<TaskId, Rejection> {
         let start_ms = self.state.settings.timing.vm_start_ms;
         let task = self.create_volume_task(TaskKind::VolumeServe { volume: id }, id, host, start_ms);
@@ -124,7 +124,8 @@ impl Change<'_> {
             ServiceEnd::Closed => "its process closed it".to_owned(),
             ServiceEnd::Died { problem } | ServiceEnd::Failed { problem } => truncate_text(problem),
         };
-        // An interrupted import or export fails, whereas a full copy starts over.
+        // If the volume's process ended during an import or export, fail that transfer. A full copy keeps its transfer
+        // session and starts over.
         let purpose = self
             .state
             .volume(id)?
@@ -160,8 +161,8 @@ impl Change<'_> {
         self.start_service_again(id, &problem)
     }
 
-    /// Reopens a volume whose in-sync replicas have all lost power since it was opened, or reported the loss only
-    /// afterwards. Its process would otherwise wait forever for their old incarnations. The service keeps its settings.
+    /// Restarts a volume's owner process, with the same settings, after all in-sync replicas have lost power (or
+    /// reported a power loss) since it opened the volume. It would otherwise wait forever for their old incarnations.
     pub(crate) fn reopen_service(&mut self, id: VolumeId) -> Applied {
         self.start_service_again(id, "its replicas have lost power")
     }
@@ -178,8 +179,8 @@ impl Change<'_> {
         Ok(Outcome::Volume(id))
     }
 
-    /// Fences a volume's dedicated process, on whatever host, and cancels its task unless that task was to close the
-    /// volume.
+    /// Fences a volume's dedicated process, wherever it runs, and ends its task: as done if the volume was being
+    /// closed, otherwise as cancelled.
     pub(crate) fn drop_service(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let Some(service) = &self.state.volume(id)?.service else { return Ok(()) };
         let done = service.wanted == ServiceWanted::Closed;
@@ -187,8 +188,8 @@ impl Change<'_> {
         self.fence_service(id)
     }
 
-    /// Handles the volume services of a host that went down. Background work is restarted elsewhere; services that an
-    /// operator requested wait for the host or for the operator.
+    /// Handles the volume processes of a host that went down. Those doing background work are restarted elsewhere.
+    /// Those that an operator requested stay assigned until the host returns or the operator acts.
     pub(crate) fn services_lost_their_host(&mut self, host: HostId, name: &str) -> Result<(), Rejection> {
         for id in self.services_of(host) {
             let problem = self.state.host_down_text(name);
@@ -270,7 +271,8 @@ impl Change<'_> {
 
     /// Checks that no NBD client can write to any of several disks while they are snapshotted one at a time.
     pub(crate) fn check_none_served(&self, disks: &[VolumeId]) -> Result<(), Rejection> {
-        // Skip the check below the feature level of VM snapshots, because older releases don't make it.
+        // A single disk needs no NBD client check. Also skip it below the `VmSnapshots` feature level, because older
+        // releases don't perform it.
         if disks.len() < 2 || !self.state.has_feature(Feature::VmSnapshots) {
             return Ok(());
         }

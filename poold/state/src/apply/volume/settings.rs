@@ -26,7 +26,8 @@ impl PoolState {
             present.len() + self.hosts_with(|store| is_other(store) && fits(store))
         };
         let (may, can) = (count(|store| store.may_have_replicas()), count(|store| store.takes_replicas()));
-        // Count drained and down hosts as possible replica hosts too: their replicas are added when they return.
+        // Also count drained and down hosts as possible replica hosts; the volume gets its replicas on them when they
+        // return.
         let is_later = self.counts_absent_hosts() && wanted as usize <= self.replica_hosts().count();
         if can >= wanted as usize || is_later && can == may {
             return Ok(());

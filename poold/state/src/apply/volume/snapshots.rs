@@ -56,7 +56,7 @@ impl PoolState {
 impl Change<'_> {
     pub(crate) fn snapshot_volume(&mut self, id: VolumeId, name: &str) -> Applied {
         self.check_not_template_disk(id)?;
-        // Fail immediately if no owner could take the snapshot, because a user is waiting for it.
+        // Fail at once if the volume is unavailable, instead of leaving the user waiting for the snapshot.
         self.state.check_available(self.state.volume(id)?)?;
         self.take_snapshot(id, name)
     }
@@ -163,8 +163,8 @@ impl Change<'_> {
     /// Adds a snapshot to the pool state and to its volume's list.
     pub(crate) fn add_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Rejection> {
         let id = snapshot.id;
-        // Insert in ID order: a snapshot found in a chosen replica may come from a recovery that had reached higher
-        // IDs.
+        // Insert in ID order instead of appending: a snapshot adopted from a replica after a pool recovery may have a
+        // higher ID than snapshots created later.
         let listed = &mut self.volume_mut(snapshot.volume)?.snapshots;
         listed.insert(listed.partition_point(|other| *other < id), id);
         self.state.snapshots.insert(id, snapshot);
@@ -206,7 +206,8 @@ impl Change<'_> {
     pub(crate) fn complete_snapshot(&mut self, id: SnapshotId, at: Position) -> Result<(), Rejection> {
         self.end_snapshot_task(id, TaskState::Done)?;
         self.set_snapshot(id, SnapshotState::Ready { at })?;
-        // The volume may have been resized, and written in the new area, since the snapshot was requested.
+        // Record the volume's current size in the snapshot: since the snapshot was requested, the volume may have grown
+        // and been written in the new area.
         let size = self.state.volume(self.state.snapshot(id)?.volume)?.size;
         crate::apply::find_mut(&mut self.state.snapshots, &id, ObjectKind::Snapshot)?.size = size;
         self.snapshot_event(id, "taken".into());
@@ -223,8 +224,8 @@ impl Change<'_> {
         let failed = || TaskState::Failed { problem: truncate_text(problem) };
         match work {
             VolumeWork::Snapshot { snapshot } => self.abort_snapshot(snapshot, failed())?,
-            // Remove the snapshot from the state even though its deletion failed: one that the store lacks is gone
-            // anyway.
+            // Remove the snapshot from the pool state even though deleting it failed: if the store doesn't have it, it
+            // is gone anyway.
             VolumeWork::DeleteSnapshot { snapshot } => {
                 self.end_snapshot_task(snapshot, failed())?;
                 self.remove_snapshot(snapshot)?;
@@ -291,8 +292,8 @@ impl Change<'_> {
         snapshot.of_vm.filter(is_part).map_or(Ok(()), |of_vm| self.break_vm_snapshot(of_vm))
     }
 
-    /// Checks that a volume may have another snapshot. Stores of release 0.1 also search the snapshots of a clone's
-    /// ancestors, so these count at older feature levels.
+    /// Checks that a volume is below its snapshot limit. At older feature levels the snapshots of a clone's ancestors
+    /// count too, because stores of release 0.1 search all of them for a block.
     pub(crate) fn check_depth(&self, volume: &Volume) -> Result<(), Rejection> {
         let inherited = if self.state.has_feature(Feature::DeepClones) { 0 } else { volume.depth as usize };
         if inherited + volume.snapshots.len() < VOLUME_DEPTH_MAX {
@@ -331,8 +332,8 @@ impl Change<'_> {
         }
     }
 
-    /// Checks that a volume has no snapshots that would be lost with it, and removes those that are already being
-    /// deleted.
+    /// Prepares a volume for deletion: fails if it still has snapshots, except ones already being deleted, which are
+    /// removed now.
     pub(crate) fn check_no_snapshots(&mut self, id: VolumeId) -> Result<(), Rejection> {
         let is_kept = |it: &&Snapshot| !matches!(it.state, SnapshotState::Deleting { .. });
         let kept: Vec<String> =

@@ -23,7 +23,7 @@ use types::{ByteCount, HostId, SnapshotId, VolumeId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VolumeAfterTransfer {
     Exists,
-    /// The volume was deleted because its import or copy failed.
+    /// The volume was deleted because the import or copy that was filling it failed.
     Deleted,
 }
 
@@ -59,8 +59,8 @@ impl Change<'_> {
         Ok(outcome)
     }
 
-    /// Ends the disk imports and creates the VM in a single entry. Whenever the client or daemon fails, either the VM
-    /// exists with all its disks, or the disks are deleted like any failed import.
+    /// Completes the disk imports and creates the VM in one Raft log entry. If the client or daemon fails, either the
+    /// VM exists with all its disks, or the disks are deleted as after any failed import.
     pub(crate) fn import_vm(&mut self, create: &CreateVm, disks: &[ImportedDisk]) -> Applied {
         for disk in disks {
             self.end_transfer_session_by_key(disk.volume, disk.key, &TransferEnd::Done)?;
@@ -101,7 +101,7 @@ impl Change<'_> {
         let size = snapshot.size;
         let outcome = create(self, size)?;
         let Outcome::Volume(volume) = outcome else { return Ok(outcome) };
-        // Choose a host with a replica, so that its daemon writes that replica without using the network.
+        // Run the copy on a host that has a replica of the new volume, so that one replica is written locally.
         let host =
             self.state.host_for_copy(volume, None).ok_or(Rejection::NotEnoughHosts { wanted: 1, up: 0 })?;
         let key = TransferKey(self.index);
@@ -176,8 +176,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Restarts a full copy on another host after its host went down. Returns `false` if the session is not a copy or
-    /// no other host is available.
+    /// Restarts the full copy of a snapshot into volume `id` on another host, after the copying host `lost` went down.
+    /// Returns `false` if no such copy is in progress or no other host is available.
     pub(crate) fn restart_copy_elsewhere(&mut self, id: VolumeId, lost: HostId) -> Result<bool, Rejection> {
         let Some(service) = self.state.volume(id)?.service.clone() else { return Ok(false) };
         let Some(transfer_session) = service

@@ -14,11 +14,12 @@ impl PoolState {
     /// Returns the reason why a running task is blocked, as far as the state alone shows it.
     #[must_use]
     pub fn obstacle_of_task(&self, task: &Task) -> Option<String> {
-        // Evaluate as of the task's deadline, when any wait for a group's start order has long expired.
+        // Use the task's deadline as the current time, so that a temporary wait for a group's start order is not
+        // reported as an obstacle.
         self.reported_obstacle(task, &OwnerReports::new(), task.deadline_ms)
     }
 
-    /// Returns the reason why a running task is blocked, also using reports from the owners of
+    /// Returns why a running task is blocked, based on the pool state and on `reports` from the owners of
     /// [`volumes_of_task`](Self::volumes_of_task). `now_ms` is Unix time.
     #[must_use]
     pub fn reported_obstacle(&self, task: &Task, reports: &OwnerReports, now_ms: u64) -> Option<String> {
@@ -129,7 +130,7 @@ impl PoolState {
         }
     }
 
-    /// Returns the obstacle that blocks the owners of a task's volumes.
+    /// Returns the reason why the owners of a task's volumes can't make progress, if there is one.
     fn work_obstacle(&self, task: &Task, reports: &OwnerReports) -> Option<String> {
         let volumes = self.volumes_of_task(task);
         let only_reads = matches!(task.kind, TaskKind::VolumeExport { .. } | TaskKind::VolumeScrub { .. });
@@ -140,7 +141,8 @@ impl PoolState {
                 .or_else(|| writes.then(|| self.write_obstacle(volume, reports))?)
         };
         volumes.iter().find_map(obstacle).or_else(|| {
-            // A full clone reads its origin through a transfer session, and a volume has only one session at a time.
+            // A full clone may also be waiting for another task that reads its origin, since a volume has only one
+            // transfer session at a time.
             let TaskKind::VolumeCopy { volume: copy } = task.kind else { return None };
             let origin = volumes.iter().find(|volume| volume.id != copy)?;
             let service = origin.service.as_ref()?;
@@ -159,15 +161,15 @@ impl PoolState {
                 .or_else(|| self.placement_obstacle(volume))
         };
         volumes.iter().find_map(obstacle).or_else(|| {
-            // Only a few volumes are resynced at a time. Report that limit only if none of the task's volumes is being
-            // copied.
+            // The pool resyncs only a few volumes at a time. Report that limit as the obstacle only if none of the
+            // task's volumes is being resynced.
             let is_copied = |volume: &&Volume| volume.owner.is_some() && self.has_work(volume);
             let waiting = volumes.iter().find_map(|volume| self.concurrency_obstacle(volume));
             waiting.filter(|_| !volumes.iter().any(is_copied))
         })
     }
 
-    /// Returns the reason why a volume has too few other replicas to give up the replica that is being removed.
+    /// Explains why a volume's replica can't be removed yet, if the cause is that too few other replicas are available.
     fn placement_obstacle(&self, volume: &Volume) -> Option<String> {
         let name = &volume.name;
         let staying = self.staying_replicas(volume);
@@ -210,7 +212,7 @@ impl PoolState {
         Some(format!("{store} may have the newest replica of volume {}: {why}", volume.name))
     }
 
-    /// Returns the reason why a VM does not start or stop.
+    /// Returns what currently keeps a VM's pending start or stop from completing, if anything.
     fn vm_obstacle(&self, vm: &Vm, now_ms: u64) -> Option<String> {
         let name = &vm.name;
         if let Some(host) = vm.placement.and_then(|host| self.hosts.get(&host)).filter(|host| !host.is_up()) {
@@ -241,7 +243,8 @@ impl PoolState {
         target: Option<HostId>,
     ) -> Option<String> {
         vms.find_map(|vm| {
-            // Also report the last failed migration; otherwise each retry would hide the reason for a while.
+            // Fall back to the error of the VM's last failed migration. Otherwise that error would disappear whenever a
+            // retry is in progress.
             let ended = self.migrations.values().rfind(|it| it.vm == vm.id && !it.is_running());
             let failed = ended.filter(|it| it.outcome == MigrationOutcome::Failed);
             let failed =

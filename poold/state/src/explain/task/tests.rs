@@ -24,7 +24,8 @@ fn lose(pool: &mut Pool, host: HostId) {
     pool.accept(HostCommand::HostLost { host }.into());
 }
 
-/// Creates four hosts and starts removing the first disk, whose replica of `data` is being copied to the fourth host.
+/// Creates a pool of four hosts and starts removing the first host's disk, so that its replica of volume `data` is
+/// being rebuilt on the fourth host.
 fn removal() -> (Pool, VolumeId, TaskId) {
     let mut pool = Pool::new(4);
     let volume = pool.volume("data");
@@ -46,7 +47,7 @@ fn a_snapshot_that_nobody_can_take_names_the_hosts_that_are_missing() {
     pool.hosts().into_iter().for_each(|host| lose(&mut pool, host));
     let told = obstacle(&pool, task);
     assert!(told.contains("data") && told.contains("h1") && told.contains("h2"), "{told}");
-    // When the task expires, its error message also names what blocked it.
+    // When the task expires, its error message must name the volume and the down hosts that blocked it.
     pool.now_ms = pool.state.task(task).unwrap().deadline_ms;
     pool.accept(PoolCommand::ExpireTask { task }.into());
     let state = &pool.state.task(task).unwrap().state;

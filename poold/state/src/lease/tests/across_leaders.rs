@@ -30,7 +30,7 @@ struct State {
 struct Host {
     lease: HostLease,
     table: LeaseTable,
-    /// Index of the last entry that the host has applied.
+    /// Index of the last Raft log entry that this simulated host has applied.
     applied: usize,
     /// The term in which the host believes that it leads, and when a quorum last confirmed that.
     leads: Option<(u64, u64)>,
@@ -180,7 +180,7 @@ impl World {
             host.table.handle(now_ms, LeaseEvent::Tick { members, recovery_on_hold: false })
         });
         if renews.contains(&HostLeaseCommand::SendRenewal) {
-            // A partitioned leader still sends its lease renewals to itself.
+            // A host that is partitioned but still believes it is leader sends its lease renewal to itself.
             let to = if is_cut_off && self.hosts[&id].leads.is_some() { id } else { leader };
             self.send(Message::Renewal { from: id, to, sent_ms: now_ms });
         }
@@ -189,7 +189,8 @@ impl World {
                 && id == leader
                 && !is_cut_off
             {
-                // Schedule the commit no earlier than the previous proposal's, since proposals commit in order.
+                // Schedule this proposal's commit no earlier than that of the previous proposal, since proposals commit
+                // in order.
                 let last_ms = self.proposals.last().map_or(0, |(_, at_ms, _)| *at_ms);
                 let at_ms = last_ms.max(now_ms) + self.random.below(3) * STEP_MS;
                 self.proposals.push((term, at_ms, command));
@@ -213,7 +214,7 @@ impl World {
                 };
                 self.send(Message::Answer { to: from, sent_ms, ttl_ms });
             }
-            // Responses to lease renewals may arrive late, and are delivered even across a partition.
+            // Deliver the response to a lease renewal even if a partition has begun since, to model a late response.
             Message::Answer { to, sent_ms, ttl_ms } => {
                 let event = HostLeaseEvent::Answered { sent_ns: sent_ms * NS_PER_MS, ttl_ms };
                 self.hosts.get_mut(&to).unwrap().lease.handle(self.now_ms * NS_PER_MS, event);
@@ -241,7 +242,7 @@ fn no_host_is_lost_while_its_lease_may_be_valid_whoever_leads() {
         for _ in 0..40 {
             let (kind, host) = (world.random.below(4), HostId(world.random.below(HOSTS) + 1));
             match kind {
-                // Partition the leader, and elect another after a while.
+                // Cut the leader off from the other hosts, and elect a new leader three seconds later.
                 0 => {
                     let (old, ms) = (world.leader, world.random.below(20_000));
                     world.cut_off(old, 3_000 + ms);

@@ -279,7 +279,7 @@ fn a_leader_that_did_nothing_itself_takes_nobody_for_silent_because_of_it() {
     }
 }
 
-/// `tick_delay_ms` skips only those lease table ticks that would have produced no decision.
+/// The delay that `tick_delay_ms` returns must skip only ticks at which the lease table would have decided nothing.
 #[test]
 fn a_calm_lasts_until_somebody_could_be_missing() {
     let timing = Timing::default();
@@ -296,7 +296,8 @@ fn a_calm_lasts_until_somebody_could_be_missing() {
     let with_lost = [&members[..], &[(HostId(4), HostState::Lost)]].concat();
     assert_eq!(table.tick_delay_ms(1_500, &with_lost, false), 0, "it may return");
 
-    // Two hosts keep renewing their leases. No decision about the third may fall within the delay from `tick_delay_ms`.
+    // Two hosts keep renewing their leases and the third stops. `tick_delay_ms` must never postpone a tick past the
+    // time at which a decision about the third host is due.
     let mut at_ms = 1_500;
     let mut calm_until_ms = 0;
     while at_ms < 30_000 {

@@ -276,7 +276,7 @@ fn a_guest_waits_for_its_memory_as_long_as_there_is_a_source_and_then_starts_ane
     assert_eq!(step.at_target(step.receives(TargetPhase::Resumed)), [], "it has all of it");
 }
 
-/// The guest's memory is split between two hosts and the source is gone, so there is nothing to wait for.
+/// If the source dies during post-copy, part of the guest's memory is lost for good, so the VM is restarted at once.
 #[test]
 fn a_guest_whose_source_died_before_it_came_is_reported_and_starts_anew_at_once() {
     for is_host_lost in [false, true] {
@@ -370,7 +370,7 @@ fn a_target_that_dies_before_it_ran_gives_the_vm_back_to_its_source() {
         step.at_target(step.receives(TargetPhase::Ready)),
         step.destroyed(DestroyReason::MigrationEnded)
     );
-    // The VM restarts in a new epoch if the source fails to reclaim it or the source process is gone.
+    // Check that the VM is restarted in a new epoch if the migration's source process fails to take it back or is gone.
     let failed = ObservedProcess { state: Some(ProcessState::Failed), ..step.sends(SourcePhase::Committed) };
     assert!(matches!(report(&step.pool, step.source, &[failed]), Command::Vm(VmCommand::RestartVm { .. })));
     assert!(matches!(report(&step.pool, step.source, &[]), Command::Vm(VmCommand::RestartVm { .. })));
@@ -388,7 +388,8 @@ fn a_vm_that_was_given_back_moves_again_from_its_old_process() {
         (migration.source_process, migration.from_epoch),
         (process_epoch, process_epoch.next().next())
     );
-    // The source process is kept until the migration ends, although it was started under a much older epoch.
+    // The source VM process must be kept until the second migration ends, although its epoch is two behind the one that
+    // the migration started from.
     let source = ObservedMigration::Source {
         migration: again,
         phase: SourcePhase::Committed,
@@ -413,7 +414,7 @@ fn a_vm_that_was_given_back_is_stopped_in_its_old_process() {
     assert!(actions.iter().any(stops), "{actions:?}");
 }
 
-/// No host prepares, sends or aborts a queued migration.
+/// Checks that no host acts on a migration that is still queued: none prepares, starts or aborts it.
 #[test]
 fn a_move_that_waits_is_nobodys_work() {
     let mut pool = Pool::new(3);

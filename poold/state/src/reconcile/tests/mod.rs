@@ -16,10 +16,10 @@ use types::{
     process::{SourcePhase, TargetPhase},
 };
 
-/// The state of a process of which only the directory is left.
+/// The observed state of a VM process that has exited and left only its directory behind.
 const GONE: Option<ProcessState> = None;
 
-/// Returns the observation of a VM process after a normal start.
+/// Returns what the reconciler would observe of a VM process that started normally and is now in `state`.
 fn process(pool: &Pool, vm: VmId, state: impl Into<Option<ProcessState>>) -> ObservedProcess {
     ObservedProcess {
         certificate: Some(CertificateFingerprint([3; 32])),

@@ -88,8 +88,8 @@ fn an_older_copy_is_ended_before_the_next_epoch_begins() {
     let (mut pool, host, vm) = with_vm(HaPolicy::Restart);
     let older = process(&pool, vm, ProcessState::Running);
     let elsewhere = pool.hosts()[1];
-    // The VM fails over to another host and back. Its first process still exists, because its host was unreachable
-    // throughout.
+    // Fail the VM over to another host and back. Its original process still exists, because the first host was only
+    // unreachable.
     for (lost, target) in [(host, elsewhere), (elsewhere, host)] {
         pool.accept(Command::Host(HostCommand::HostLost { host: lost }));
         let expect_epoch = pool.epoch(vm);
@@ -271,7 +271,8 @@ fn changed_replica_sets_are_handed_over_until_the_process_has_them() {
     assert_eq!(actions(&pool, host, &[process(&pool, vm, ProcessState::Running)]), []);
 }
 
-/// A process state that this version does not know comes from a newer release, whose daemon can handle it.
+/// A process that reports an unknown state belongs to a newer release, so the reconciler leaves it alone until its VM
+/// is to be stopped.
 #[test]
 fn a_process_in_a_state_of_a_later_release_is_left_alone_until_it_is_to_end() {
     let (mut pool, host, vm) = with_vm(HaPolicy::Restart);
@@ -289,7 +290,7 @@ fn a_vm_starts_again_with_its_machine_whatever_its_policy_for_losses_is() {
     for ha in [HaPolicy::None, HaPolicy::Restart] {
         let (mut pool, host, vm) = with_vm(ha);
         let expect_epoch = pool.epoch(vm);
-        // Cover both a power cut and a guest that was shut down for the host's shutdown.
+        // Test both cases: the host lost power, or it shut the guest down during its own shutdown.
         for guest_exit in [GuestExit::None, GuestExit::Poweroff] {
             let ended = ObservedProcess { went_with_host: true, guest_exit, ..process(&pool, vm, GONE) };
             let cause = RestartCause::Requested;
@@ -306,7 +307,7 @@ fn a_vm_starts_again_with_its_machine_whatever_its_policy_for_losses_is() {
             [HostAction::Start { process: key(&pool, vm) }],
             "at its own host"
         );
-        // A VM that an operator stopped in the meantime stays off.
+        // Check that a VM is not restarted after its host's reboot if an operator has stopped it in the meantime.
         pool.accept(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Clean }));
         let ended = ObservedProcess { went_with_host: true, ..process(&pool, vm, GONE) };
         let stopped = report(&pool, host, &[ended]);

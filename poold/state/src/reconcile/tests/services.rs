@@ -105,7 +105,8 @@ fn the_next_process_of_a_volume_waits_for_the_one_before() {
     pool.accept(Command::Volume(VolumeCommand::VolumeServing { volume, epoch, uri: String::new() }));
     let end = ServiceEnd::Died { problem: "it did not answer".into() };
     pool.accept(Command::Volume(VolumeCommand::VolumeServiceEnded { volume, epoch, end }));
-    // The volume's old process must end before the new one starts, because both would listen at the same address.
+    // The volume's old process must be destroyed before its new one starts, because both would serve NBD at the same
+    // address.
     let destroy = HostAction::Destroy { process: older.key, reason: DestroyReason::NotPlacedHere };
     assert_eq!(acts(&pool, me, &[older]), [destroy]);
     let start = HostAction::Start { process: ProcessKey::volume(volume, epoch.next()) };

@@ -9,7 +9,8 @@ use crate::{
 };
 use types::{ProcessState, Sequence, VmId, VolumeId, process::MemoryPhase};
 
-/// Returns the observation of a VM process that reports the given memory volume and phase.
+/// Returns what the reconciler would observe of a VM process that is saving or restoring its memory. `memory` gives the
+/// volume that holds the memory, and the phase reached.
 fn seen(pool: &Pool, vm: VmId, state: ProcessState, memory: (VolumeId, MemoryPhase)) -> ObservedProcess {
     let (volume, phase) = memory;
     let disks = pool.vm(vm).running_spec().volumes();
@@ -34,7 +35,8 @@ fn a_vm_is_suspended_and_goes_on_step_by_step() {
     let commit = report(&pool, host, std::slice::from_ref(&saved));
     pool.accept(commit);
     assert_eq!(pool.vm_state(vm), "suspended");
-    // The suspended VM's last process is destroyed without a report and never resumes.
+    // Check that the process that saved the memory is destroyed rather than resumed, and that the host reports nothing
+    // about it.
     assert!(matches!(actions(&pool, host, &[saved])[..], [HostAction::Destroy { .. }]));
 
     pool.accept(VmCommand::WakeVm { vm, host: Some(host), discard: false }.into());
@@ -69,7 +71,7 @@ fn a_guest_that_stands_still_for_a_suspend_that_was_given_up_goes_on() {
     let saved = seen(&pool, vm, ProcessState::Paused, (memory, MemoryPhase::Saved));
     let end = HostAction::EndSave { process: key(&pool, vm) };
     assert_eq!(actions(&pool, host, std::slice::from_ref(&saved)), std::slice::from_ref(&end));
-    // The cancelled suspend's memory save is ended even if the next suspend has already begun.
+    // The host ends the cancelled suspend's memory save even if another suspend has already been requested.
     pool.accept(VmCommand::SuspendVm { vm }.into());
     assert!(actions(&pool, host, &[saved]).contains(&end));
 }

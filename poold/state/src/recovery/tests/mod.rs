@@ -16,7 +16,7 @@ use crate::{
 use std::collections::BTreeSet;
 use types::{ByteCount, Epoch, HostId, Incarnation, Sequence, SnapshotId, VolumeId};
 
-/// Returns the parameters of a recovery by these survivors, with no newer state to consult.
+/// Returns the parameters for recovering a pool on the `survivors` hosts, with no newer pool state to consult.
 fn of(survivors: &[HostId]) -> Recovery<'_> {
     Recovery { survivors, now_ms: 1_000_000, seed: Seed([5; 32]), newest: None, newcomer: None, stores: &[] }
 }
@@ -100,7 +100,7 @@ fn a_copy_that_may_never_have_been_filled_does_not_take_the_place_of_one_whose_d
     let (state, losses) = recovered(&pool, &hosts).unwrap();
     assert_eq!((losses.stale_volumes, losses.unavailable_volumes.len()), (Vec::new(), 1));
     assert_eq!(state.volume(volume).unwrap().isr, right);
-    // Without the in-sync replica's host, only stale replicas are left.
+    // If the only in-sync replica's host doesn't survive, the volume is recovered from a stale replica.
     let (_, losses) = recovered(&pool, &hosts[1..]).unwrap();
     assert_eq!(losses.stale_volumes, ["data"]);
 }
@@ -118,7 +118,7 @@ fn a_survivor_that_has_every_flushed_write_does_not_share_the_set_with_one_that_
         store: hosts[1].into(),
         incarnation: incarnation(hosts[1], 0),
     })));
-    // Both hosts lose power and reboot.
+    // Simulate a power loss and reboot of the first two hosts.
     pool.serve(hosts[0], 1);
     pool.serve(hosts[1], 1);
     let (state, losses) = recovered(&pool, &hosts[..2]).unwrap();
@@ -151,8 +151,8 @@ fn a_recovery_is_past_all_that_an_earlier_one_from_the_same_backup_gave_out_whoe
     let volume = pool.volume("data");
     let hosts = pool.hosts();
     let mut newest = (0, Epoch(0));
-    // Recover repeatedly from the same state, each time unaware of the earlier recoveries. In between, assume that the
-    // recovered pool appends log entries at the highest plausible rate.
+    // Recover the pool several times from the same backup, each time with no knowledge of the earlier recoveries.
+    // Assume that each recovered pool appends Raft entries at the highest plausible rate until the next recovery.
     for (leader, at_s) in [(0, 0_u64), (1, 1), (2, 60), (0, 90_000)] {
         let now_ms = 1_798_000_000_000 + at_s * 1000;
         let survivors = &hosts[leader..=leader];
@@ -207,7 +207,8 @@ fn a_recovered_pool_counts_on_no_store_and_chooses_none_before_its_host_has_told
     let volume = pool.volume("data");
     let replicas = pool.state.volume(volume).unwrap().replicas.clone();
     assert_eq!(hosts_of(&replicas), hosts[..3]);
-    // The third host is lost. The fourth could take over the lost replica, but may hold newer data.
+    // Recover without the third host. The fourth must not get a replacement replica yet, since it may hold newer data
+    // that it has not reported.
     let survivors = [hosts[0], hosts[1], hosts[3]];
     let (state, _) = recovered(&pool, &survivors).unwrap();
     assert_eq!(hosts_of(&state.volume(volume).unwrap().replicas), hosts[..2]);
@@ -341,7 +342,7 @@ fn a_second_recovery_before_the_survivors_have_told_of_their_stores_gives_no_cop
     let hosts = pool.hosts();
     let volume = pool.volume("data");
     pool.state = recovered(&pool, &hosts[..2]).unwrap().0;
-    // Recover again without the second surviving host, which has not come back either.
+    // Recover the pool a second time, now from the first host alone, before either survivor has reported its stores.
     let (state, losses) = recovered(&pool, &hosts[..1]).unwrap();
     assert_eq!((losses.lost_volumes, losses.stale_volumes), (vec![], vec![]));
     pool.state = state;

@@ -36,7 +36,7 @@ fn begin(pool: &mut Pool, command: impl Into<Command>) -> TaskId {
     task
 }
 
-/// Replaces the pool's state with one that all hosts recover from a backup, long after it was taken.
+/// Recovers the test pool from `backup` with all hosts surviving, long after the backup was taken. Returns the losses.
 fn restore(
     pool: &mut Pool,
     backup: &PoolState,
@@ -96,7 +96,8 @@ fn store_with(volume: VolumeId, size: u64, contents: CopyContents) -> [StoreInve
     [StoreInventory { store, incarnation, volumes: [(volume, stored)].into() }]
 }
 
-/// Lets the first host report how its replica differs from the state, and returns whether it does.
+/// Applies the first host's reports on how its replica's snapshots differ from the pool state. Returns whether there
+/// were any.
 fn report(pool: &mut Pool, volume: VolumeId, contents: &CopyContents) -> bool {
     let (stored, half_made, unclaimed) = ([volume].into(), BTreeSet::new(), BTreeSet::new());
     let incarnation = incarnation(FIRST_HOST, 0);
@@ -141,8 +142,8 @@ fn transfers_that_finished_after_the_backup_are_neither_deleted_nor_repeated() {
     }
 }
 
-/// A newer pool state that still lists the transfers doesn't prove them unfinished: it may come from a host that was
-/// down.
+/// Checks that a recovery keeps the data of unfinished imports and clones as lost-found. Even a newer pool state that
+/// still lists them doesn't prove that they never finished, because it may come from a host that was down.
 #[test]
 fn transfers_whose_end_is_unknown_become_unclaimed_data() {
     for (level, knows) in (OLDEST..=NEWEST).flat_map(|level| [(level, false), (level, true)]) {
@@ -177,7 +178,8 @@ fn vm_with_two_disks(pool: &mut Pool) -> (VmId, [VolumeId; 2]) {
     (vm, disks)
 }
 
-/// Takes a backup after every entry of an operation, and recovers from each, with and without the final state.
+/// Backs up the pool state after every log entry of an operation, then recovers from each backup twice: with and
+/// without knowledge of the final state.
 fn recover_from_every_step(pool: &mut Pool, check: impl Fn(&Pool, &PoolState, bool)) {
     let mut backups = vec![pool.state.clone()];
     for _ in 0..20 {
@@ -197,8 +199,8 @@ fn recover_from_every_step(pool: &mut Pool, check: impl Fn(&Pool, &PoolState, bo
         restore(pool, backup, knows.then_some(&newest), &[]);
         let first = pool.state.clone();
         resume(pool);
-        // No volume may disappear after the recovery: stores free any volume that the first recovered state lists and a
-        // later state does not.
+        // Check that no volume of the recovered state disappears afterwards, because the stores would then free its
+        // data.
         assert!(first.volumes.keys().eq(pool.state.volumes.keys()), "revision {}", backup.revision);
         assert!(pool.state.volumes.values().all(|volume| volume.rewriting.is_none()));
         assert!(
@@ -251,7 +253,7 @@ fn a_revert_of_a_vm_is_neither_repeated_nor_undone_and_its_automatic_snapshot_ge
     });
 }
 
-/// Creates volume `data`, which has snapshot `old` in the returned backup and only `new` afterwards.
+/// Creates volume `data` with snapshot `old` and backs up the pool state, then deletes `old` and takes snapshot `new`.
 fn exchanged_snapshots(pool: &mut Pool) -> (VolumeId, PoolState, SnapshotId, CopyContents) {
     let volume = pool.volume("data");
     let old = snapshot(pool, volume, "old");
@@ -337,7 +339,7 @@ fn memory_step(pool: &mut Pool, vm: VmId, step: MemoryStep) {
     pool.accept(VmCommand::VmMemoryMoved(VmMemoryMoved { vm, epoch, volume, step }).into());
 }
 
-/// Reports a VM's memory as saved, with 41 as the last write to its disk.
+/// Reports to the pool that a VM's memory is saved, and that the last write to its disk had sequence number 41.
 fn save(pool: &mut Pool, vm: VmId) {
     let disks = vec![StoredDisk { volume: pool.disk(vm).id, last: Sequence(41) }];
     memory_step(pool, vm, MemoryStep::Saved { disks });

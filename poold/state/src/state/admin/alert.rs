@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 /// The kind of problem that an alert reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlertKind {
-    /// A host has no quorum. Each host reports this itself; it is never stored in the state.
+    /// A host can't reach a quorum. The affected host reports this alert itself; it is never stored in the pool state.
     NoQuorum,
     /// A host is down.
     HostLost,
-    /// A recovery hold is waiting for an operator.
+    /// Automatic recovery from host failures is on hold until an operator lifts the hold.
     RecoveryHeld,
     /// The failure of one more voter would cost the pool its quorum.
     #[serde(rename = "MajorityAtRisk")]
@@ -25,7 +25,7 @@ pub enum AlertKind {
     VolumeDown,
     /// A volume has fewer in-sync replicas than it should.
     VolumeShort,
-    /// A disk can't be used, though its host is up.
+    /// A host is up, but one of its storage disks is unusable.
     DiskFailed,
     /// A disk is filling up and will soon get no new replicas.
     DiskFilling,
@@ -43,9 +43,9 @@ pub enum AlertKind {
     ProgramFailed,
     /// A volume is close to its snapshot limit.
     SnapshotsFull,
-    /// Lost-found data will soon be deleted.
+    /// Lost-found data, which no volume claims, will soon be deleted.
     UnclaimedEnds,
-    /// A host that was drained for maintenance is switched off.
+    /// A host that was drained for maintenance is now offline.
     HostMaintenance,
     /// A volume has blocks that no replica can read.
     VolumeDamaged,
@@ -53,7 +53,7 @@ pub enum AlertKind {
     ScrubFailed,
     /// A task is waiting because something blocks its progress.
     TaskWaiting,
-    /// Some volumes are configured with fewer replicas than the default, although no operator chose that count.
+    /// Some volumes have a replica count below the pool's default that no operator chose explicitly.
     ReplicasBelowDefault,
 }
 
@@ -71,13 +71,13 @@ pub struct Alert {
     pub kind: AlertKind,
     /// The object that the alert concerns, such as `host h2`.
     pub object: String,
-    /// One-sentence description of the problem.
+    /// One-sentence description of the problem that caused the alert.
     pub message: String,
     /// Unix time at which the problem was first seen.
     pub since_ms: u64,
     /// Unix time at which the problem had lasted long enough to raise the alert.
     pub raised_ms: Option<u64>,
-    /// Unix time at which the problem ended, kept until the end has been notified.
+    /// Unix time at which the problem ended. The alert is kept until the notification of its end has been sent.
     pub ended_ms: Option<u64>,
     /// Whether the operator's event command has been notified that the alert is raised.
     #[serde(rename = "is_told")]

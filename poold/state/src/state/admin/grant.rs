@@ -1,10 +1,11 @@
-//! Lasting access that was granted with an access token, so that it can be revoked together with a leaked token.
+//! Tracks credentials and other lasting access created by means of an access token, so that they can be revoked along
+//! with that token if it leaks.
 
 use crate::state::Role;
 use serde::{Deserialize, Serialize};
 use types::{TokenId, VmId, VolumeId};
 
-/// Lasting access that derives from access tokens, directly or through credentials that they created.
+/// Lasting access that was set up with an access token, or with a credential that such a token created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub granted: Granted,
@@ -12,7 +13,7 @@ pub struct Grant {
     pub origins: Vec<TokenId>,
 }
 
-/// An action that granted lasting access, with the user, token or other object that it concerns.
+/// A kind of lasting access that was granted, with the user, token or other object that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Granted {
     /// A user was created.
@@ -35,12 +36,13 @@ pub enum Granted {
     Nbd(VolumeId),
     /// A password or SSH key was set in a guest.
     GuestLogin(VmId),
-    /// A backup was downloaded. It contains the key of the CA whose certificate has this hash.
+    /// A backup of the pool state was downloaded, which includes the CA's private key. The value is the hash of that
+    /// CA's certificate.
     Backup([u8; 32]),
 }
 
 impl Granted {
-    /// Returns the user whose credentials or rights the grant changed.
+    /// Returns the user whose credentials or role this grant changed, or `None` if it concerns no user.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         match self {

@@ -10,7 +10,7 @@ use types::{
 /// The addresses at which users with the role `operator` may serve NBD. Admins are not restricted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum NbdPolicy {
-    /// Operators may serve NBD at any address.
+    /// Users with the role `operator` may serve NBD at any address.
     #[default]
     Any,
     /// Operators may serve NBD only in the given socket directory and TCP port range.
@@ -31,8 +31,8 @@ pub enum NbdPolicy {
 pub struct ParseNbdPolicyError;
 
 impl NbdPolicy {
-    /// Returns whether an operator may listen at this address. A socket must be directly in the directory, because a
-    /// subdirectory could be a symbolic link.
+    /// Returns whether the policy allows an operator to serve NBD at this address. A Unix socket must be directly in
+    /// the permitted directory, because a subdirectory could be a symbolic link.
     #[must_use]
     pub fn permits(&self, listen: &ListenAddress) -> bool {
         let Self::Only { folder, ports } = self else { return true };
@@ -74,7 +74,8 @@ impl FromStr for NbdPolicy {
 
 fn parse_directory(text: &str) -> Option<String> {
     let folder = text.trim_end_matches('/');
-    // Leave space for a slash and at least one byte of the socket's name.
+    // The directory's path must leave space for a slash and a socket name of at least one byte within the length limit
+    // of a Unix socket path.
     let fits = (2..=UNIX_PATH_BYTES_MAX - 2).contains(&folder.len());
     let is_plain = !folder.chars().any(char::is_control) && !folder.split('/').any(|part| part == "..");
     (fits && is_plain).then(|| folder.to_owned())

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use types::TokenId;
 
-/// Name of the pool's initial user, who has no record until it is first changed.
+/// Name of the administrator that is created with the pool. The pool state has no `User` record for this user until the
+/// user is first modified.
 pub const FOUNDER: &str = "admin";
 
 /// A user, identified by the key of a client certificate.
@@ -15,14 +16,16 @@ pub struct User {
     pub name: String,
     /// The user's role; `None` if the user was deleted, which invalidates the user's certificates.
     pub role: Option<Role>,
-    /// blake3 hash of the SubjectPublicKeyInfo of the user's key; `None` for the key that the pool was created with.
+    /// blake3 hash of the user's public key (SubjectPublicKeyInfo); `None` if the user has the key issued when the pool
+    /// was created.
     pub key_hash: Option<[u8; 32]>,
     /// Unix time at which the user was created.
     pub created_ms: u64,
     /// Unix time at which the user's last certificate expires; `None` if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub certificate_ends_ms: Option<u64>,
-    /// Expiry time of the certificate that the user was last warned about.
+    /// The certificate expiry time for which the last warning was issued, so that each certificate causes only one
+    /// warning.
     #[serde(default, skip_serializing_if = "is_default")]
     pub end_warned_ms: Option<u64>,
     /// Credentials for the web console; `None` if the user has no password.
@@ -35,7 +38,7 @@ pub struct User {
 pub struct Login {
     /// Hash of the password with its salt and parameters, as `$argon2id$…`.
     pub password_hash: String,
-    /// The second factor; `None` if the password alone is enough.
+    /// The TOTP second factor; `None` if the password alone is enough.
     pub totp: Option<Totp>,
 }
 
@@ -71,8 +74,8 @@ pub struct AccessToken {
     pub user: String,
     /// The token's role, capped by the user's role at the time of use.
     pub role: Role,
-    /// blake3 hash of the secret, which is never stored itself. For a session, random bytes from which its cookie is
-    /// derived and verified.
+    /// BLAKE3 hash of the token's secret; the secret itself is never stored. For a browser session, this instead holds
+    /// random bytes from which the session's cookie is derived and verified.
     pub secret_hash: [u8; 32],
     /// Unix time at which the token was created.
     pub created_ms: u64,
@@ -107,7 +110,7 @@ pub enum Role {
     Viewer,
     /// May manage VMs, volumes and host maintenance.
     Operator,
-    /// May do everything that an operator may, and also change the pool itself: members, users and backups.
+    /// Has all rights of the operator role, and may also manage the pool's membership, users and backups.
     Admin,
 }
 

@@ -21,9 +21,9 @@ const NAMED_MAX: usize = 3;
 pub struct Damage {
     /// Number of unreadable blocks in the volume's current content.
     pub blocks: u64,
-    /// Whether more blocks may be damaged; a scrub counts them all.
+    /// Whether `blocks` is only a lower bound. A scrub finds the exact number.
     pub is_partial: bool,
-    /// The known locations of the damaged blocks.
+    /// Block ranges of the volume that are known to be damaged.
     pub ranges: Vec<BlockRange>,
     /// Names of the snapshots with unreadable blocks.
     pub snapshots: Vec<String>,
@@ -32,15 +32,16 @@ pub struct Damage {
 }
 
 impl PoolState {
-    /// Returns the findings of a linked clone's origin volume, if the snapshot that they share is damaged.
+    /// Returns the damage findings of a linked clone's origin volume, if the snapshot that the clone was made from is
+    /// damaged.
     fn inherited_damage(&self, volume: &Volume) -> Option<&DamageFindings> {
         let origin = self.snapshots.get(&volume.origin?)?;
         let findings = &self.volumes.get(&origin.volume)?.damage.as_ref()?.findings;
         findings.snapshots.contains(&origin.id).then_some(findings)
     }
 
-    /// Returns the blocks that the owner must read in a damage check, besides those that it knows itself. The ranges
-    /// may overlap.
+    /// Returns the blocks that a damage check must read, in addition to those that the volume's owner already knows to
+    /// be unreadable. The ranges may overlap.
     #[must_use]
     pub fn suspect_blocks(&self, volume: &Volume) -> Vec<BlockRange> {
         let own = volume.damage.as_ref().map(|record| &record.findings);
@@ -48,8 +49,8 @@ impl PoolState {
         findings.flat_map(|found| found.ranges.iter().chain(&found.snapshot_ranges)).copied().collect()
     }
 
-    /// Returns a digest of everything that the result of a damage check depends on. `known` is the owner's digest of
-    /// its unreadable blocks.
+    /// Returns a digest of all inputs to a volume's check for damaged blocks, so that an outdated result can be
+    /// detected. `known` is the owner's digest of the blocks that it can't read.
     #[must_use]
     pub fn damage_stamp(&self, volume: &Volume, known: u64) -> u64 {
         let taken = self.snapshots_of(volume.id).filter(|snapshot| snapshot.taken_at().is_some());
@@ -67,8 +68,8 @@ impl PoolState {
         u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
     }
 
-    /// Returns whether the owner must check the volume for damage. `known` is its digest of unreadable blocks, or 0 if
-    /// it knows none.
+    /// Returns whether a volume's owner must check it for damage. `known` is the digest of the unreadable blocks that
+    /// the owner knows of, or 0 if there are none.
     #[must_use]
     pub fn needs_damage_check(&self, volume: &Volume, known: u64) -> bool {
         let record = volume.damage.as_ref();
@@ -85,7 +86,7 @@ impl PoolState {
         let record = volume.damage.as_ref();
         let located = record.and_then(|record| record.scrub);
         let unlocated = volume.last_scrub.filter(|scrub| Some(scrub.task) != located);
-        // A scrub counts a damaged block once for each replica, so divide by the number of replicas.
+        // A scrub counts a damaged block once per replica, so divide its unrepaired count by the number of replicas.
         let left = unlocated.map_or(0, |it| it.counts.left().div_ceil(volume.replicas.len().max(1) as u64));
         if record.is_none() && left == 0 {
             return None;

@@ -13,7 +13,7 @@ use crate::{
 };
 use types::{SnapshotId, TaskId, VolumeId};
 
-/// Creates a pool with a running VM, and returns the VM's disk.
+/// Creates a pool at feature level `level` with one running VM. Returns the pool and the VM's disk volume.
 fn pool_at(level: u32) -> (Pool, VolumeId) {
     let mut pool = Pool::at_level(3, level);
     let vm = pool.running_vm("web", pool.hosts()[0], HaPolicy::Restart);
@@ -48,7 +48,8 @@ fn begin(pool: &mut Pool, command: VolumeCommand) -> TaskId {
     task
 }
 
-/// Runs a scrub that ends with `end`, after a damage check with `findings` if given.
+/// Starts a scrub of the volume, reports `findings` as the result of its damage check if given, and finishes the scrub
+/// with `end`.
 fn scrub(pool: &mut Pool, id: VolumeId, end: ScrubEnd, findings: Option<DamageFindings>) {
     let task = begin(pool, VolumeCommand::ScrubVolume { volume: id, replica: None, bytes_per_s: None });
     if let Some(findings) = findings {

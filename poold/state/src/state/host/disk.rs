@@ -47,10 +47,9 @@ pub struct DiskProblem {
     pub since_ms: u64,
 }
 
-/// A view of a block store, whether it is on a host's first disk or an additional one.
+/// A reference to a block store in the pool state, on either a host's first disk or an additional one.
 #[derive(Debug, Clone, Copy)]
 pub struct Store<'a> {
-    /// The store's host.
     pub host: &'a Host,
     /// The additional disk that holds the store; `None` for the host's first store.
     pub disk: Option<&'a HostDisk>,
@@ -80,7 +79,8 @@ impl<'a> Store<'a> {
         self.disk.map_or(self.host.store, |disk| disk.space)
     }
 
-    /// Returns the Unix time at which the store was added, or 0 if unknown. A first store is added when its host joins.
+    /// Returns the Unix time at which the store was added, or 0 if unknown. For a host's first store, this is when the
+    /// host joined.
     #[must_use]
     pub fn created_ms(&self) -> u64 {
         self.disk.map_or(self.host.joined_ms, |disk| disk.added_ms)

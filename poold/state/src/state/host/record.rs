@@ -32,7 +32,7 @@ pub struct Host {
     pub version: String,
     /// blake3 hash of the PEM certificate of the CA that signed the host's certificate; `None` until reported.
     pub shows_ca: Option<[u8; 32]>,
-    /// Incarnation of the host's first block store; `None` until the store has reported.
+    /// Incarnation of the host's first block store; `None` until reported.
     pub incarnation: Option<Incarnation>,
     /// Fingerprint of the certificate that the host's block store server presents.
     pub replica_fingerprint: Option<CertificateFingerprint>,
@@ -55,7 +55,7 @@ pub struct Host {
     /// The host's cluster; `None` for the default cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cluster: Option<ClusterId>,
-    /// Usage of the disk of the host's first block store; `None` until reported.
+    /// Capacity and used space of the disk that holds the host's first block store; `None` until the host reports them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub store: Option<StoreSpace>,
     /// Memory that the host's kernel reserves as huge pages.
@@ -68,7 +68,7 @@ pub struct Host {
     /// an outdated copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub starts: u64,
-    /// Random ID of the daemon start that last raised `starts`; 0 if unknown.
+    /// Random ID of the daemon start attempt that last incremented `starts`; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start_attempt: u64,
     /// The host's own addresses and routes, and its readiness for the pool's networks. Empty at older feature levels.
@@ -90,32 +90,33 @@ pub struct HostAddresses {
     pub migration_ports: Option<(u16, u16)>,
 }
 
-/// Which daemon instance counted a host's latest start, as seen by a daemon running on that host.
+/// Which daemon process had the host's latest start recorded in the pool state, from the viewpoint of the running one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartCountedBy {
-    /// The running daemon itself counted the host's latest start.
+    /// The host's latest recorded start is that of the running daemon itself.
     Here,
-    /// An earlier daemon process recorded the host's latest start; this daemon's start is not recorded yet.
+    /// An earlier daemon process on this host counted the latest start; the running daemon's own start is not counted
+    /// yet.
     Before,
-    /// A daemon with another copy of the data directory counted the latest start.
+    /// The host's latest start was recorded by a daemon that runs on another copy of this data directory.
     Elsewhere,
 }
 
 /// The leader's record that a host has stopped renewing its lease. No leader has granted the host a lease since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silence {
-    /// Index of the Raft entry that recorded that the host had stopped renewing its lease.
+    /// Index of the Raft entry in which the leader recorded the host's missed lease renewals.
     pub noted_at: u64,
-    /// Time since the host's last lease renewal when the entry was proposed.
+    /// Milliseconds since the host's last lease renewal, at the time when the leader proposed this record.
     pub silent_ms: u64,
 }
 
 /// Disk usage of a block store, as last reported by its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSpace {
-    /// Used space, including data that is not the pool's.
+    /// Used space on the store's disk, including files that don't belong to the pool.
     pub used: ByteCount,
-    /// Total size of the disk.
+    /// Total size of the disk that holds the store.
     pub capacity: ByteCount,
 }
 
@@ -151,14 +152,14 @@ pub enum HostMaintenance {
     /// The host accepts VMs and replicas.
     #[default]
     Active,
-    /// The host accepts no new VMs.
+    /// The host keeps its current VMs, but no new VMs are placed on it.
     Cordoned,
     /// The host's VMs are being migrated away.
     Draining {
-        /// The drain or removal task.
+        /// The task that drains or removes the host.
         task: TaskId,
     },
-    /// The host has no VMs and accepts neither VMs nor replicas.
+    /// The host is fully drained: it runs no VMs, and accepts no new VMs or replicas.
     Maintenance,
 }
 
@@ -199,10 +200,10 @@ pub enum DiskMaintenance {
     Active,
     /// The disk's replicas are being relocated.
     Leaving {
-        /// The disk removal task.
+        /// The task that removes the disk.
         task: TaskId,
     },
-    /// The disk has no replicas and accepts none.
+    /// The disk is out of service: it holds no replicas and accepts no new ones.
     Unused,
 }
 
@@ -307,7 +308,7 @@ pub struct Token {
     pub expires_ms: u64,
     /// Whether the token is unused, used or revoked.
     pub state: TokenState,
-    /// The member whose key the token may replace; `None` for a token that admits a new host.
+    /// The existing host whose key may be replaced with this join token; `None` if the token admits a new host.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rekeys: Option<HostId>,
     /// Unix time of the token's creation; 0 if unknown.
@@ -315,12 +316,13 @@ pub struct Token {
     pub created_ms: u64,
 }
 
-/// The state of a join token: `Unused → Used | Revoked`.
+/// The state of a join token. It starts as `Unused` and then becomes either `Used` or `Revoked`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenState {
     /// The token is unused; it admits the first host that presents its secret.
     Unused,
-    /// The token is bound to a host and stays valid for it, so that an interrupted join can be retried.
+    /// A host has redeemed the join token. It stays valid for that host only, so that an interrupted join can be
+    /// retried.
     Used {
         /// The host that the token admitted.
         host: HostId,

@@ -30,18 +30,19 @@ pub struct Migration {
     pub vm_name: String,
     /// The host that the VM migrates from.
     pub source: HostId,
-    /// The host that the VM migrates to. Provisional while the migration is queued and the pool chooses the target.
+    /// The host that the VM migrates to. If the pool chooses the target, it may still change while the migration is
+    /// queued.
     pub target: HostId,
-    /// Whether the caller or the pool chooses the target.
+    /// Whether the target host is named in the migration request or chosen by the pool.
     pub choice: TargetChoice,
     pub options: MigrationOptions,
-    /// The reason for the migration.
+    /// The event or request that triggered the migration.
     pub cause: MigrationCause,
     /// The VM's epoch on the source; the target gets the next epoch.
     pub from_epoch: Epoch,
     /// The epoch under which the source process was started.
     pub source_process: Epoch,
-    /// The state of each volume as the source handed it over in the commit.
+    /// The state of each of the VM's volumes when the source handed them over at the migration's commit.
     pub handed: Vec<HandedVolume>,
     /// The latest phase that the migration has reached.
     pub phase: MigrationPhase,
@@ -53,7 +54,7 @@ pub struct Migration {
     pub task: TaskId,
     /// Fingerprint of the source process's certificate.
     pub source_fingerprint: Option<CertificateFingerprint>,
-    /// Endpoint of the target process; set from `Prepared` on.
+    /// Address and certificate of the VM process on the target host; set from the `Prepared` phase on.
     pub target_endpoint: Option<TargetEndpoint>,
     /// Unix time at which the migration was created.
     pub created_ms: u64,
@@ -101,9 +102,10 @@ pub struct TargetEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HandedVolume {
     pub volume: VolumeId,
-    /// Sequence number of the source's last write.
+    /// Sequence number of the last write that the migration source issued to the volume.
     pub last: Sequence,
-    /// Version of the in-sync set at the hand-over. An active new owner may change it.
+    /// Version of the volume's in-sync set when the source handed it over. The target may change the set once it has
+    /// activated the volume.
     pub isr_version: IsrVersion,
 }
 
@@ -123,7 +125,7 @@ pub struct MigrationOptions {
 /// How a migration converges when the guest dirties memory faster than the link carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum MigrationPolicy {
-    /// Never throttles the guest, and aborts the migration instead.
+    /// Aborts a migration that does not converge; never throttles the guest.
     Gentle,
     /// Throttles the guest's vCPUs, up to a limit, to make pre-copy converge.
     #[default]
@@ -192,7 +194,7 @@ impl Migration {
         self.is_running() && self.phase != MigrationPhase::Queued
     }
 
-    /// Returns whether the migration is waiting for others to end.
+    /// Returns whether the migration is queued until the concurrency limits allow it to start.
     #[must_use]
     pub fn is_queued(&self) -> bool {
         self.is_running() && self.phase == MigrationPhase::Queued
@@ -204,8 +206,8 @@ impl Migration {
         matches!(self.phase, MigrationPhase::Committed | MigrationPhase::Done)
     }
 
-    /// Returns the second host that reserves memory for the VM: the target until the commit, then the source until the
-    /// end, since the VM may have to return.
+    /// Returns the host that reserves memory for the VM in addition to the one it is placed on. That is the target
+    /// until the commit, and then the source until the migration ends, since the VM may have to return.
     #[must_use]
     pub fn reserves(&self) -> Option<HostId> {
         let host = if self.is_committed() { self.source } else { self.target };

@@ -22,7 +22,7 @@ pub struct MigrationRecord {
     pub pages: PageCounts,
     /// Statistics of the last pre-copy rounds, at most [`ROUNDS_MAX`](crate::limits::ROUNDS_MAX).
     pub per_round: Vec<RoundRecord>,
-    /// Whether memory verification ran and the hashes of both sides matched.
+    /// Whether memory verification ran and found the source's and the target's hashes equal.
     pub memory_proved: bool,
     /// Hex blake3 hash of the pages verified at the pause; empty if memory was not verified.
     pub memory_hash: String,
@@ -48,17 +48,17 @@ pub struct MigrationRecord {
 pub struct BlackoutParts {
     /// Time to stop the vCPUs.
     pub pause: f64,
-    /// Time to drain the devices' requests.
+    /// Part of the downtime spent waiting for the devices' in-flight requests to complete.
     pub drain: f64,
-    /// Time to send the last dirty pages.
+    /// Part of the downtime spent sending the last dirty pages.
     pub last_pages: f64,
     /// Time to transfer the vCPU and device state.
     pub state: f64,
     /// Time to verify memory by comparing hashes.
     pub proof: f64,
-    /// Time to commit the migration in the Raft log.
+    /// Part of the downtime spent committing the migration in the Raft log.
     pub commit: f64,
-    /// Time to activate the volumes on the target.
+    /// Part of the downtime spent activating the VM's volumes on the target.
     pub activate: f64,
     /// Time to start the vCPUs on the target.
     pub resume: f64,
@@ -89,8 +89,8 @@ pub struct RoundRecord {
     pub bytes: u64,
     /// Number of pages sent in the round, by encoding.
     pub pages: PageCounts,
-    /// Duration of the round in milliseconds.
+    /// Duration of the pre-copy round, in milliseconds.
     pub ms: f64,
-    /// Pages dirtied during the round.
+    /// Number of pages that the guest dirtied during this pre-copy round.
     pub dirty_pages_after: u64,
 }

@@ -12,7 +12,7 @@ pub struct Group {
     /// Name, unique among groups.
     pub name: String,
     pub rule: GroupRule,
-    /// Whether the rule is mandatory or a preference.
+    /// Whether the group's placement rule is mandatory or only a preference.
     pub strength: GroupStrength,
     /// The member VMs, sorted by id; in a start order group, in start order.
     pub vms: Vec<VmId>,
@@ -75,7 +75,7 @@ impl GroupRule {
 }
 
 impl GroupStrength {
-    /// Returns the strength's name as operators read and type it.
+    /// Returns the keyword for the group rule's strength, as used on the command line and in output.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -41,7 +41,7 @@ pub struct TemplateVersion {
     pub spec: VmSpec,
     /// The snapshots that new VMs' disks are cloned from, in device order.
     pub disks: Vec<SnapshotId>,
-    /// Independent full copies of `disks` on other hosts.
+    /// Full copies of the template's disks on other hosts. Each entry is one set of snapshots that parallels `disks`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub copies: Vec<Vec<SnapshotId>>,
     /// Unix time before which the template version is not copied again, because the last attempt failed.
@@ -55,17 +55,18 @@ pub struct TemplateVersion {
 /// The distributor's image that a template was created from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateSource {
-    /// The system's name in the catalogue.
+    /// The operating system's name in the image catalogue.
     pub system: String,
-    /// The catalogue entry, if it is from the operator's own catalogue. If empty, the daemon's built-in entry applies,
-    /// which a newer release may correct.
+    /// The image's catalogue entry, if it came from the operator's own catalogue. If empty, the daemon's built-in entry
+    /// is used, so that corrections in newer releases take effect.
     pub entry: String,
     /// The checksum that the distributor published for the template's image.
     pub checksum: String,
 }
 
 impl TemplateVersion {
-    /// Returns the template version's set of disk snapshots and each copy of that set; a VM is cloned from one set.
+    /// Returns the template version's sets of disk snapshots: the original set, then each copy of it. A VM's disks are
+    /// all cloned from one set.
     pub fn sets(&self) -> impl Iterator<Item = &[SnapshotId]> {
         std::iter::once(&self.disks).chain(&self.copies).map(Vec::as_slice)
     }
@@ -95,35 +96,34 @@ pub struct Provisioning {
     pub task: TaskId,
     /// The template, VM or template copy that is being provisioned.
     pub product: Product,
-    /// Progress of each disk, in device order.
+    /// Provisioning progress of each disk, in device order.
     pub disks: Vec<DiskProvisioning>,
 }
 
 /// The object that a provisioning task creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Product {
-    /// The next version of a template, or a new template.
+    /// A new template, or a new version of an existing one.
     Template(Box<NewTemplate>),
-    /// A VM created from a template.
+    /// The provisioning task creates a VM from a template.
     Vm(Box<NewVm>),
     /// A copy of a template's disks that places them on additional hosts.
     Copy(Box<TemplateCopy>),
 }
 
-/// A copy of a template's disks that is being provisioned.
+/// An additional copy of a template version's disks that is still being created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateCopy {
     pub template: TemplateId,
     /// Number of the template version being copied.
     pub version: u32,
-    /// The template's name, kept because the template may be deleted meanwhile.
+    /// The template's name, stored here because the template may be deleted during the copy.
     pub name: String,
 }
 
 /// A template version that is being provisioned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewTemplate {
-    /// Name of the template.
     pub name: String,
     /// Name of the guest's login user; see [`TemplateVersion::user`].
     pub user: String,
@@ -134,14 +134,14 @@ pub struct NewTemplate {
     pub source: Option<Box<TemplateSource>>,
 }
 
-/// Longest part of a template's name used in its volumes' names, which leaves space for a number and the disk's
-/// position.
+/// Maximum length of the template-name prefix in a template volume's name. It leaves space for a unique number and the
+/// disk's position.
 const NAME_PART_MAX: usize = 24;
 
 /// Returns the name of a template's volume; `number` makes it unique.
 #[must_use]
 pub fn template_volume_name(template: &str, number: u64) -> String {
-    // Valid names are ASCII; any other name is rejected together with its template.
+    // Truncate at a character boundary: the name is not validated yet, and a non-ASCII one is rejected only later.
     let part = &template[..template.floor_char_boundary(NAME_PART_MAX)];
     format!("{part}-template-{number}")
 }
@@ -150,7 +150,7 @@ pub fn template_volume_name(template: &str, number: u64) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewVm {
     pub name: String,
-    /// The VM's settings. Disks listed here follow those of the template.
+    /// The new VM's settings. Any disks listed here are attached after the disks cloned from the template.
     pub spec: VmSpec,
     /// Size of the VM's first disk; `None` keeps the template's size.
     pub disk_size: Option<ByteCount>,
@@ -168,7 +168,7 @@ pub enum AfterProvisioning {
     Stay,
 }
 
-/// A disk being provisioned; each step fills in one more field.
+/// Progress of provisioning one disk of a VM or template. Each provisioning step sets one more field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename = "DiskMaking")]
 pub struct DiskProvisioning {
@@ -178,10 +178,10 @@ pub struct DiskProvisioning {
     /// The snapshot that the disk is cloned from; `None` for an import.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origin: Option<SnapshotId>,
-    /// The volume created for the disk; its content may still be incomplete.
+    /// The volume created for this disk, once it exists. Its content may still be incomplete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volume: Option<VolumeId>,
-    /// The new volume's snapshot, if the disk is for a template.
+    /// If the disk is for a template, the snapshot taken of `volume`, which the template keeps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<SnapshotId>,
 }

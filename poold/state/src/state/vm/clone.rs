@@ -14,15 +14,15 @@ use types::{SnapshotId, TaskId, VmId, VolumeId};
 /// A VM clone in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmCloning {
-    /// The task that tracks the clone.
+    /// The task that tracks the cloning of the VM.
     pub task: TaskId,
     /// The VM being cloned.
     pub source: VmId,
-    /// The source VM's settings at the time of the request.
+    /// The source VM's settings at the time the clone was requested.
     pub spec: VmSpec,
     /// Name of the new VM.
     pub name: String,
-    /// Whether the disks are linked or full clones.
+    /// Whether the new VM's disks are linked or full clones of the source VM's.
     pub cloning: DiskCloning,
     /// Progress of each disk, in device order.
     pub disks: Vec<ClonedDisk>,
@@ -44,12 +44,12 @@ pub enum ClonedDisk {
     Wanted,
     /// A snapshot of the source disk has been requested, and may not be taken yet.
     Kept { snapshot: SnapshotId },
-    /// The new volume has been created, and may still be incomplete.
+    /// The volume that clones the source disk has been created, but may not be complete yet.
     Cloned { snapshot: SnapshotId, volume: VolumeId },
 }
 
 impl ClonedDisk {
-    /// Returns the snapshot of the source disk, once it has been requested.
+    /// Returns the snapshot from which the disk is cloned, or `None` if no snapshot has been requested yet.
     #[must_use]
     pub fn snapshot(self) -> Option<SnapshotId> {
         match self {
@@ -58,7 +58,7 @@ impl ClonedDisk {
         }
     }
 
-    /// Returns the new volume, once it has been created.
+    /// Returns the volume cloned for this disk, or `None` if it has not been created yet.
     #[must_use]
     pub fn volume(self) -> Option<VolumeId> {
         match self {

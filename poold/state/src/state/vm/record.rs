@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 use types::{ByteCount, CpuFeatures, Epoch, HostId, MachineVersion, MigrationId, TaskId, VmId, VolumeId};
 
-/// A virtual machine.
+/// A VM's record in the pool state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vm {
     /// Log index of the entry that created the VM.
@@ -38,13 +38,14 @@ pub struct Vm {
     pub spec: VmSpec,
     /// The power state that the operator requested.
     pub desired: Desired,
-    /// Whether a requested stop is clean or forced.
+    /// Whether a requested stop of the VM is a clean shutdown or a forced power-off.
     pub stop_mode: StopMode,
     /// A pending reboot: the VM is stopped in this mode and restarted on the same host.
     pub reboot: Option<StopMode>,
     /// The only host that may run the VM.
     pub placement: Option<HostId>,
-    /// Generation of the placement; raised by start, restart, recovery and the commit of a migration.
+    /// Generation number of the VM's placement on a host; raised by each start, restart, recovery and committed
+    /// migration.
     pub epoch: Epoch,
     /// The migration that locks the VM, if any.
     pub intent: Option<Intent>,
@@ -52,10 +53,10 @@ pub struct Vm {
     pub running_epoch: Option<Epoch>,
     /// Unix time at which the VM was first reported running after its boot; preserved by migrations.
     pub running_since_ms: u64,
-    /// The reason why the current epoch was started.
+    /// Why the VM was started or placed at its current epoch.
     pub start_cause: StartCause,
-    /// The epoch of the VM's process if it is older than the placement's epoch, which happens when a migration's source
-    /// takes the VM back.
+    /// The epoch of the VM's process, if it is older than the placement's. This happens when a committed migration is
+    /// reverted and the source resumes the VM.
     pub older_process: Option<Epoch>,
     /// Number of consecutive starts after which the VM did not stay up.
     pub failures: u32,
@@ -122,7 +123,7 @@ pub enum SeedUse {
     /// The guest has never run with a seed disk.
     #[default]
     Unknown,
-    /// The guest has run but not read its seed disk yet.
+    /// The guest has run, but has not read its cloud-init seed disk yet.
     Unread,
     /// The guest has read its seed disk.
     Read,
@@ -143,7 +144,7 @@ impl SeedUse {
 /// The power state that an operator requested for a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Desired {
-    /// The VM should run.
+    /// The VM should have a process with running vCPUs.
     Running,
     /// The VM should be powered off, with no process.
     Stopped,
@@ -171,12 +172,12 @@ pub enum StartCause {
     Recovery,
     /// The VM was live-migrated.
     Migration,
-    /// The VM returned to the source of a migration whose target died before running it.
+    /// The VM went back to the source host of a committed migration, because the target died before running it.
     Reclaim,
 }
 
 impl StartCause {
-    /// Returns whether this start cause keeps the guest running (a migration or reclaim) instead of booting it.
+    /// Returns whether the VM arrives already running (after a migration or a return to the source) instead of booting.
     #[must_use]
     pub fn is_live(self) -> bool {
         matches!(self, Self::Migration | Self::Reclaim)
@@ -193,7 +194,7 @@ pub struct Intent {
 /// State of a VM as operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum VmState {
-    /// The VM is placed, but its process is not running yet.
+    /// The VM has been assigned to a host, but its process is not running yet.
     Starting,
     /// The VM's process was reported running.
     Running,
@@ -214,7 +215,7 @@ pub enum VmState {
 }
 
 impl VmState {
-    /// Returns the state's name as shown to operators.
+    /// Returns the name of this VM state as shown to operators.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -297,8 +298,8 @@ impl Vm {
         changes.filter(|(_, when)| *when != TakesEffect::Now).map(|(setting, _)| setting)
     }
 
-    /// Returns the effective HA policy. A restart elsewhere requires that it is desired and that the running instance
-    /// is fenced by its lease.
+    /// Returns the effective HA policy. It is `Restart` only if the VM is configured so and also booted so, since only
+    /// then is the running instance fenced by a lease.
     #[must_use]
     pub fn ha(&self) -> HaPolicy {
         match (self.spec.ha, self.running_spec().ha) {
@@ -307,7 +308,7 @@ impl Vm {
         }
     }
 
-    /// Returns whether the running instance keeps running without a lease.
+    /// Returns whether the VM keeps running when its host loses its lease, because it was started without HA.
     #[must_use]
     pub fn is_lease_exempt(&self) -> bool {
         self.running_spec().ha == HaPolicy::None
@@ -363,9 +364,9 @@ impl Vm {
         self.memory.as_ref().filter(is_kept)
     }
 
-    /// Sets the desired settings. A running or suspended instance keeps the settings that it started with.
+    /// Sets the VM's desired settings. A running or suspended VM keeps using the settings that it started with.
     pub(crate) fn set_desired_spec(&mut self, spec: VmSpec) {
-        // Settings that only the control plane uses take effect immediately.
+        // Apply the settings that only the control plane uses to the running VM too, since they need no reboot.
         let (priority, stop_timeout_s, no_freeze) = (spec.priority, spec.stop_timeout_s, spec.no_freeze);
         let machine = VmSpec { priority, stop_timeout_s, no_freeze, ..self.running_spec().clone() };
         let has_machine = self.placement.is_some() || self.is_suspended();

@@ -32,7 +32,8 @@ pub struct VmSnapshot {
     /// Unix time at which the snapshot expires; 0 if it never does.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delete_ms: u64,
-    /// For a snapshot taken to preserve the VM's state before a revert: that pending revert.
+    /// The revert that is waiting for this snapshot, if the snapshot was taken to preserve the VM's state before a
+    /// revert.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revert: Option<VmRevert>,
     /// Whether the snapshot includes the VM's memory.
@@ -56,19 +57,20 @@ pub struct VmSnapshotDisk {
 pub enum VmSnapshotState {
     /// The snapshot is being taken.
     Taking {
-        /// Number of the current attempt to take the snapshot, starting at 1.
+        /// Number of the current attempt to take the VM snapshot, starting at 1.
         attempt: u32,
-        /// The VM's run during which all disk snapshots of this attempt must be taken.
+        /// The VM's epoch and placement state at this attempt. All disk snapshots must be taken while they stay the
+        /// same.
         run: VmRun,
     },
-    /// The snapshot is complete, with all disks from the same instant.
+    /// The VM snapshot is complete, and captures all disks at the same instant.
     Ready,
 }
 
-/// One run of a VM, or the stopped period between two runs.
+/// Identifies one period in which a VM is continuously running or continuously stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmRun {
-    /// The VM's placement epoch during this run or stopped period.
+    /// The VM's placement epoch during the period that this value identifies.
     pub epoch: Epoch,
     /// Whether the VM is placed on a host.
     pub is_placed: bool,
@@ -77,13 +79,13 @@ pub struct VmRun {
 /// Whether a guest's file systems are frozen while its disks are snapshotted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestFiles {
-    /// The guest agent will be asked to freeze the file systems.
+    /// The snapshot is still pending, and the guest agent will be asked to freeze the file systems for it.
     ToFreeze,
     /// The file systems were frozen, so the snapshot is file-system consistent.
     Frozen,
     /// The file systems were not frozen, so the snapshot is only crash-consistent.
     Running {
-        /// The reason why the freeze failed; empty if none was requested.
+        /// Why the guest's file systems couldn't be frozen; empty if no freeze was requested.
         why: String,
     },
 }
@@ -96,7 +98,7 @@ pub struct VmRevert {
 }
 
 impl VmRun {
-    /// Returns the VM's current epoch and whether it is placed, which together identify its run.
+    /// Identifies the VM's current run by the VM's epoch and whether it is placed on a host.
     #[must_use]
     pub fn of(vm: &Vm) -> Self {
         Self { epoch: vm.epoch, is_placed: vm.placement.is_some() }
@@ -104,7 +106,7 @@ impl VmRun {
 }
 
 impl VmSnapshot {
-    /// Returns the id of the snapshot's task.
+    /// Returns the id of the task that takes this VM snapshot.
     #[must_use]
     pub fn task(&self) -> TaskId {
         TaskId(self.id.0)

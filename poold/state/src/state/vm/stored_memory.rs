@@ -19,13 +19,15 @@ use types::{ByteCount, CpuFeatures, HostCpu, HostId, MachineVersion, Sequence, V
 /// The saved memory and machine state of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMemory {
-    /// The volume that holds the memory. It serves no other purpose and is deleted with it.
+    /// The volume that holds the VM's saved memory and nothing else. It is deleted when the saved memory is no longer
+    /// needed.
     pub volume: VolumeId,
-    /// Progress of the save or restore.
+    /// How far saving or restoring the VM's memory has progressed.
     pub stage: MemoryStage,
     /// The host on which the guest ran.
     pub host: HostId,
-    /// The last write to each disk when the memory was saved; empty while the save is in progress.
+    /// The sequence number of the last write to each of the VM's disks when the memory was saved; empty while the save
+    /// is in progress.
     pub disks: Vec<StoredDisk>,
     /// Unix time at which the VM was suspended; 0 until then.
     pub since_ms: u64,
@@ -49,15 +51,15 @@ pub struct Processor {
 /// The saved memory of a VM snapshot, with the machine configuration that it depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMemory {
-    /// The volume that holds the memory.
+    /// The volume that holds the saved guest memory.
     pub volume: VolumeId,
     /// The host on which the guest ran when its memory was saved.
     pub host: HostId,
-    /// The settings that the VM was running with.
+    /// The settings that the VM was running with when its memory was saved.
     pub spec: Box<VmSpec>,
     /// The CPU features exposed to the guest.
     pub cpu: CpuFeatures,
-    /// The machine version, which defines the devices that the guest saw.
+    /// The VM's machine version when its memory was saved; it determines the virtual devices.
     pub machine_version: MachineVersion,
     /// The memory size at boot, if hot-plug has changed it since.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -70,22 +72,22 @@ pub struct SnapshotMemory {
 /// The stage of saving or restoring a VM's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemoryStage {
-    /// The VM process is writing the memory while the guest runs.
+    /// The VM process is saving the guest's memory to a volume while the guest keeps running.
     Saving,
-    /// The memory is saved for a snapshot, and the guest is paused until its disks are snapshotted.
+    /// The VM's memory has been saved for a snapshot, and the guest stays paused until its disks are snapshotted too.
     Standing,
     /// The VM is suspended.
     Kept,
     /// A VM process is loading the saved memory; the guest is not running yet.
     Loading,
-    /// The guest has resumed; some of its pages may still have to be read from the volume.
+    /// The guest has resumed; some of its pages may still have to be read from the volume with its saved memory.
     Used,
 }
 
-/// The write position of a disk, which a VM's saved memory depends on.
+/// The write position of a VM's disk; the VM's saved memory is valid only with the disk at this position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredDisk {
     pub volume: VolumeId,
-    /// Sequence number of the disk's last write or operation.
+    /// Sequence number of the last write or other operation on the disk's volume when the memory was saved.
     pub last: Sequence,
 }

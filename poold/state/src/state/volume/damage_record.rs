@@ -18,15 +18,15 @@ pub struct BlockRange {
 /// The result of a damage check.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DamageFindings {
-    /// Unreadable blocks of the current content, ascending.
+    /// Unreadable blocks of the volume's current content (not of its snapshots), in ascending order.
     pub ranges: Vec<BlockRange>,
-    /// Further unreadable blocks of the current content, which did not fit into `ranges`.
+    /// Number of further unreadable blocks in the volume's current content that did not fit into `ranges`.
     pub unlisted: u64,
     /// Snapshots with unreadable blocks.
     pub snapshots: Vec<SnapshotId>,
-    /// Blocks that are readable in the current content and may be unreadable in `snapshots`, ascending.
+    /// Blocks that are readable in the live volume but may be unreadable in one of `snapshots`, in ascending order.
     pub snapshot_ranges: Vec<BlockRange>,
-    /// Whether more blocks may be damaged than were counted.
+    /// Whether the findings are incomplete, so that more blocks may be damaged than they report.
     pub is_partial: bool,
 }
 
@@ -35,16 +35,16 @@ pub struct DamageFindings {
 pub struct DamageRecord {
     /// The findings of the last damage check.
     pub findings: DamageFindings,
-    /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) before the check.
+    /// The volume's [`damage_stamp`](crate::PoolState::damage_stamp) at the time the damage check started.
     pub stamp: u64,
-    /// The last epoch whose owner knew all the damaged blocks that do not fit into the lists.
+    /// The last epoch whose owner knew every damaged block, including those that overflow the lists in `findings`.
     pub counted_epoch: Epoch,
-    /// The scrub task whose unrepaired blocks have been located by a damage check.
+    /// The scrub task for which a damage check has already located the blocks that the scrub could not repair.
     pub scrub: Option<TaskId>,
 }
 
 impl BlockRange {
-    /// Returns the byte offset of the range.
+    /// Returns the offset of the range's first block within the volume, in bytes.
     #[must_use]
     pub fn offset(self) -> u64 {
         self.first.saturating_mul(BLOCK_BYTES as u64)
@@ -68,14 +68,15 @@ impl DamageFindings {
         self.ranges.is_empty() && self.snapshots.is_empty() && !self.overflows()
     }
 
-    /// Returns whether some damaged blocks may be unlisted, so that a new owner could not find them all from this
-    /// record.
+    /// Returns whether this record may omit some damaged blocks, so that a new owner of the volume can't rely on it to
+    /// find them all.
     #[must_use]
     pub fn overflows(&self) -> bool {
         self.unlisted > 0 || self.is_partial
     }
 
-    /// Truncates both range lists to [`DAMAGED_RANGES_MAX`].
+    /// Truncates `ranges` and `snapshot_ranges` to [`DAMAGED_RANGES_MAX`] entries each, and records that entries were
+    /// dropped.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let cut = self.ranges.split_off(self.ranges.len().min(DAMAGED_RANGES_MAX));

@@ -16,17 +16,17 @@ use types::{ByteCount, Epoch, HostId, Incarnation, SnapshotId, StoreId, VolumeId
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename = "Survey")]
 pub struct ReplicaInventory {
-    /// The stores that the recovered pool started with, and any others that have reported.
+    /// Inventory state of each store that the pool had when it was recovered, or that has reported since.
     pub stores: Table<StoreId, InventoryStore>,
     /// The volumes that wait for the replica inventory, each with the replicas reported so far.
     pub volumes: Table<VolumeId, Vec<InventoryReplica>>,
-    /// For each volume recovered from an operator-chosen replica, the first epoch that may have written to that
-    /// replica. The recovered state does not record whether any such write happened.
+    /// For each volume recovered from an operator-chosen replica, the first epoch in which that replica may have been
+    /// written. The recovered pool state doesn't say whether it was.
     #[serde(default, skip_serializing_if = "is_default")]
     pub chosen: Table<VolumeId, Epoch>,
 }
 
-/// The initial knowledge about volumes in a pool recovery, before any store has reported its replicas.
+/// What a pool recovery knows about the volumes before any store has reported its replicas.
 #[derive(Debug)]
 pub(crate) struct InventoryBaseline<'a> {
     /// Volumes with no surviving replica.
@@ -38,7 +38,7 @@ pub(crate) struct InventoryBaseline<'a> {
     pub(crate) chosen: Table<VolumeId, Epoch>,
     /// The replica inventory that an earlier recovery left unfinished.
     pub(crate) before: &'a ReplicaInventory,
-    /// The recovered pool state as it was before the recovery cleared the stores' incarnations.
+    /// A copy of the pool state being recovered, taken before the recovery cleared the stores' incarnations.
     pub(crate) named: &'a PoolState,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct InventoryBaseline<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreInventory {
     pub store: StoreId,
-    /// The store's incarnation. Only its log ID matters; its boot ID is ignored.
+    /// The store's incarnation, of which only the log ID is used, not the boot ID.
     pub incarnation: Incarnation,
     /// The volumes for which the store has data.
     pub volumes: BTreeMap<VolumeId, StoredVolume>,
@@ -59,7 +59,7 @@ pub struct StoredVolume {
     pub name: String,
     /// The volume's size as recorded by the store; 0 if unknown.
     pub size: ByteCount,
-    /// The replica's contents; `None` if it is incomplete or damaged.
+    /// A summary of the replica's contents; `None` if the replica is incomplete or damaged.
     pub contents: Option<CopyContents>,
 }
 
@@ -72,15 +72,15 @@ pub struct CopyContents {
     pub snapshots: BTreeMap<SnapshotId, Position>,
 }
 
-/// The sources from which a recovery learns what happened after the state that it starts from.
+/// The sources from which a pool recovery learns what happened after the backup or stored state that it restores.
 #[derive(Debug)]
 pub(crate) struct Evidence<'a> {
     /// Revision of the state being recovered.
     pub(crate) revision: u64,
     /// A pool state at least as new as the one being recovered, though not necessarily the latest.
     pub(crate) newer: Option<&'a PoolState>,
-    /// Whether no recovery lies between the recovered state and `newer`, so that an object missing from `newer` was
-    /// deleted.
+    /// Whether `newer` directly continues the state being recovered, with no pool recovery in between. If so, an object
+    /// missing from `newer` was deleted.
     pub(crate) is_same_log: bool,
     /// Inventories of the recovering host's stores, limited to those whose log ID the pool knows.
     pub(crate) stores: Vec<&'a StoreInventory>,
@@ -91,7 +91,8 @@ pub(crate) struct Evidence<'a> {
 }
 
 impl<'a> Evidence<'a> {
-    /// Returns the newer pool state known to the recovery, if it descends from the state being recovered.
+    /// Returns the newer pool state that the recovery has found, if it comes from the same Raft log as the state being
+    /// recovered.
     pub(crate) fn descendant(&self) -> Option<&'a PoolState> {
         self.newer.filter(|_| self.is_same_log)
     }
@@ -102,32 +103,32 @@ impl<'a> Evidence<'a> {
     }
 }
 
-/// Differences between a recovered state and what happened since, each as an object (`volume data`) and a message.
+/// Changes that a recovered pool state doesn't reflect. Each is a pair of an object, such as `volume data`, and a
+/// message for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Differences {
-    /// Operations that were in progress at the time of the recovered state or happened later, except snapshot
-    /// operations.
+    /// Operations, other than on snapshots, that were still in progress in the recovered state or happened after it.
     pub operations: Vec<(String, String)>,
-    /// Snapshots that were taken or deleted.
+    /// Snapshots that were taken or deleted since the time of the recovered state.
     pub snapshots: Vec<(String, String)>,
 }
 
-/// A store's progress in the replica inventory.
+/// One store's reporting status in the replica inventory that follows a pool recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename = "SurveyedStore")]
 pub struct InventoryStore {
-    /// The store's incarnation when it completed its report; `None` until then.
+    /// The store's incarnation when it finished reporting its replicas; `None` until then.
     pub incarnation: Option<Incarnation>,
-    /// Whether the store has been unreachable for so long that only volumes with a replica listed on it still wait for
-    /// its report.
+    /// Whether the store has been unreachable for too long. If so, only volumes that list a replica on this store keep
+    /// waiting for its inventory report.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_given_up: bool,
-    /// The store's incarnation in the state from which the pool was recovered.
+    /// The store's incarnation as recorded in the pool state that the recovery restored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub known_as: Option<Incarnation>,
 }
 
-/// A replica reported in the inventory.
+/// A replica that a store reported in the replica inventory after a pool recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "SurveyedCopy")]
 pub struct InventoryReplica {
@@ -145,13 +146,14 @@ pub struct InventoryReplica {
     pub size: ByteCount,
 }
 
-/// The completeness of a replica.
+/// Whether a replica is complete, partly resynced or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyCondition {
-    /// The replica holds all writes up to its last one, without gaps.
+    /// The replica has no gaps: it holds every write up to the last one that it received.
     Whole,
-    /// The replica was being resynced, so some blocks are newer than others.
+    /// The replica's resync was unfinished, so it holds a mix of current and outdated blocks.
     Partial,
-    /// Part of the replica is lost. In an inventory, this also covers a replica whose disk was removed.
+    /// Part of the replica's data is lost. A store inventory also reports this condition for a replica whose disk was
+    /// removed.
     Damaged,
 }

@@ -14,20 +14,20 @@ use types::{ByteCount, StoreId, VolumeId};
 /// The lost-found replicas of one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnclaimedData {
-    /// The id of the volume that the data belonged to.
+    /// Id of the volume to which the lost-found replicas belonged.
     pub volume: VolumeId,
-    /// The unclaimed replicas, ordered by store.
+    /// The volume's lost-found replicas, ordered by store id.
     pub copies: Vec<UnclaimedCopy>,
 }
 
-/// An unclaimed replica in one store.
+/// A lost-found replica: data in one store that belongs to no volume in the pool state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnclaimedCopy {
     /// The store that holds the unclaimed replica.
     pub store: StoreId,
-    /// The former volume's name as recorded by the host; empty if unknown.
+    /// Name of the volume that the unclaimed replica belonged to, as its host recorded it; empty if unknown.
     pub name: String,
-    /// Disk space that the data uses.
+    /// Disk space that the unclaimed replica occupies.
     pub used: ByteCount,
     /// Unix time at which the host reported the lost-found data.
     pub since_ms: u64,
@@ -40,7 +40,7 @@ pub struct UnclaimedCopy {
 }
 
 impl UnclaimedData {
-    /// Returns the unclaimed replica in the given store.
+    /// Returns the volume's lost-found replica in `store`, if there is one.
     #[must_use]
     pub fn copy(&self, store: StoreId) -> Option<&UnclaimedCopy> {
         self.copies.iter().find(|copy| copy.store == store)

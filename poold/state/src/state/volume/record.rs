@@ -30,20 +30,21 @@ pub struct Volume {
     pub replicas_explicit: bool,
     /// The in-sync set: replicas that have every acknowledged write. A non-empty subset of `replicas`.
     pub isr: Vec<IsrMember>,
-    /// In-sync replicas that the current epoch began without, because their hosts were down. They miss no write until
-    /// the owner records the epoch's start, and rejoin the set if it never does.
+    /// Replicas that were in sync but were left out of the current epoch because their hosts were down. No write can
+    /// happen until the owner records the epoch's start, so they rejoin the in-sync set if it never does.
     #[serde(default, skip_serializing_if = "is_default")]
     pub left_out: Vec<IsrMember>,
-    /// Stores that hold lost-found data of this volume since an older state was recovered. They get no replica, which
-    /// would overwrite that data.
+    /// Stores that hold lost-found data of this volume, left by a recovery of an older pool state. No replica is placed
+    /// on them, because it would overwrite that data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unclaimed_at: Vec<StoreId>,
     /// Version of the replica sets, raised by every change to `isr` or `replicas`.
     pub isr_version: IsrVersion,
     /// Generation of the volume's ownership, used to fence previous owners.
     pub epoch: Epoch,
-    /// The epochs that were active and the current one, ascending. An epoch's start is unknown until its owner records
-    /// it, which it does before serving. A replica whose last epoch is older than all of these needs a full resync.
+    /// The volume's past active epochs and its current epoch, in ascending order. An epoch's start sequence is unknown
+    /// until its owner records it, which the owner does before it serves I/O. A replica whose last epoch is older than
+    /// all of these needs a full resync.
     pub epoch_history: Vec<EpochStart>,
     /// The VM that the volume is attached to.
     pub attached_to: Option<VmId>,
@@ -53,14 +54,14 @@ pub struct Volume {
     pub created_with: Option<VmId>,
     /// The process that may write to the volume.
     pub owner: Option<VolumeOwner>,
-    /// Whether the owner's process can reach all stores of a host. A process started by an older version knows only the
-    /// first.
+    /// Whether the volume's owner process supports the stores on a host's additional disks. A process started by an
+    /// older version can reach only each host's first store.
     #[serde(default, skip_serializing_if = "is_default")]
     pub finds_disks: bool,
     /// The replica that an operator chose as the only source for recovery; cleared once an owner has started with it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub chosen: Option<StoreId>,
-    /// Whether the chosen replica is incomplete and the operator accepted the loss.
+    /// Whether the replica in `chosen` is incomplete, and the operator has accepted the resulting data loss.
     #[serde(default, skip_serializing_if = "is_default")]
     pub chosen_half_made: bool,
     /// The secret that the owner presents to replicas, valid only in this epoch.
@@ -83,7 +84,7 @@ pub struct Volume {
     pub snapshots: Vec<SnapshotId>,
     /// The volume's dedicated process, if any; while it exists, it is the volume's owner.
     pub service: Option<VolumeService>,
-    /// The requested or running scrub.
+    /// The volume's pending or running scrub, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scrub: Option<Scrub>,
     /// Record of the volume's last completed scrub.
@@ -95,7 +96,7 @@ pub struct Volume {
     /// Unix time of the volume's creation; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub created_ms: u64,
-    /// The last check for blocks that no replica can read; `None` if no such block is known.
+    /// Result of the last check for blocks that no replica can read; `None` if no such block is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub damage: Option<Box<DamageRecord>>,
 }
@@ -172,7 +173,8 @@ pub struct VolumeLimits {
 pub struct IsrMember {
     #[serde(rename = "host")]
     pub store: StoreId,
-    /// The incarnation of the store that has every acknowledged write.
+    /// The incarnation under which the store is in sync. Only that incarnation is known to have every acknowledged
+    /// write.
     pub incarnation: Incarnation,
 }
 
@@ -180,16 +182,15 @@ pub struct IsrMember {
 const GONE: &str = ":";
 
 impl IsrMember {
-    /// Returns this in-sync set member with the incarnation `present` that its store has after a reboot, which
-    /// preserves all flushed writes. Returns `None` if `present` is a recreated or different store, which holds nothing
-    /// of this replica.
+    /// Returns this member updated to `present`, its store's incarnation after a reboot, which preserves all flushed
+    /// writes. Returns `None` if `present` belongs to a recreated or different store, which doesn't hold this replica.
     #[must_use]
     pub fn after_power_loss(&self, present: &Incarnation) -> Option<Self> {
         is_same_log(present, &self.incarnation)
             .then(|| Self { store: self.store, incarnation: present.clone() })
     }
 
-    /// Returns the in-sync entry for a replica that its host no longer holds.
+    /// Returns the in-sync set entry that marks the replica in `store` as no longer held by its host.
     #[must_use]
     pub fn gone(store: StoreId) -> Self {
         Self { store, incarnation: Incarnation(GONE.to_owned()) }
@@ -219,14 +220,14 @@ pub struct EpochStart {
 pub struct VolumeOwner {
     /// Whether the owner is a VM process or the volume's own process.
     pub holder: Holder,
-    /// The host that runs the owner process.
+    /// The host on which the volume's owner runs.
     pub host: HostId,
 }
 
 /// The kind of process that owns a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Holder {
-    /// The process of the given VM.
+    /// The volume is owned by the process that runs this VM.
     Vm(VmId),
     /// The volume's dedicated process, which serves it without a VM.
     Service,

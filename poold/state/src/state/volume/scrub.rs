@@ -26,13 +26,13 @@ pub struct Scrub {
 pub struct ScrubCounts {
     /// Number of blocks that the scrub has read.
     pub checked: u64,
-    /// Number of damaged blocks found.
+    /// Number of damaged blocks that the scrub has found.
     pub damaged: u64,
     /// Number of damaged blocks that were repaired from another replica.
     pub repaired: u64,
 }
 
-/// The record of a completed scrub.
+/// The end time and block counts of a completed volume scrub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubRecord {
     /// The task that tracked the scrub.
@@ -43,7 +43,7 @@ pub struct ScrubRecord {
 }
 
 impl ScrubCounts {
-    /// Returns the number of blocks that are still damaged.
+    /// Returns the number of damaged blocks that the scrub did not repair.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.damaged.saturating_sub(self.repaired)

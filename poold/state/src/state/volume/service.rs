@@ -15,7 +15,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Epoch, HostId, ListenAddress, SnapshotId, TaskId};
 
-/// The desired and reported state of the process that serves a volume without a VM.
+/// Desired and reported state of a volume process, which serves a volume that no VM has open.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeService {
     /// The host that runs the volume's own process.
@@ -25,17 +25,17 @@ pub struct VolumeService {
     /// The transfer session in progress, if any.
     #[serde(rename = "loan")]
     pub transfer_session: Option<TransferSession>,
-    /// Whether the service should keep running or close.
+    /// Whether the volume's process should keep running or close the volume.
     pub wanted: ServiceWanted,
     /// Epoch at which the process was last reported as serving.
     pub serving_epoch: Option<Epoch>,
     /// Unix time at which the process first reported serving; `None` if it never has.
     pub served_ms: Option<u64>,
-    /// Number of consecutive process exits without serving in between.
+    /// Number of times in a row that the volume process has exited before it served the volume.
     pub failures: u32,
     /// Unix time before which the process must not be restarted (back-off).
     pub not_before_ms: u64,
-    /// The reason why the process is not serving although it should.
+    /// Why the volume's process is not serving the volume although it should be.
     pub problem: Option<String>,
     /// The task that is starting or stopping the volume's process.
     pub task: Option<TaskId>,
@@ -47,17 +47,17 @@ pub struct VolumeService {
 pub struct TransferSession {
     pub task: TaskId,
     pub purpose: TransferPurpose,
-    /// Key that the daemon chose before requesting the session, to recognise its own sessions; after a restart it
-    /// recognises none. A session that copies a snapshot is not tied to one run of the daemon.
+    /// Key chosen by the requesting daemon so that it can recognise its own sessions. A restarted daemon recognises no
+    /// earlier key, but a session that copies a snapshot survives the restart.
     pub key: TransferKey,
 }
 
-/// The key by which a daemon recognises its own transfer sessions.
+/// A key that a daemon chooses for a volume import or export, by which it recognises that transfer session as its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename = "LoanKey")]
 pub struct TransferKey(pub u64);
 
-/// The kind of a transfer session.
+/// Whether a transfer session imports data into a volume, copies a snapshot into it, or exports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "LoanPurpose")]
 pub enum TransferPurpose {
@@ -65,7 +65,7 @@ pub enum TransferPurpose {
     Import,
     /// A snapshot is being copied into the volume, which is deleted if the copy fails.
     Copy {
-        /// The source snapshot, which must exist until the copy ends.
+        /// The snapshot being copied, which must not be deleted before the copy ends.
         snapshot: SnapshotId,
     },
     /// The volume is being read for an export.
@@ -75,23 +75,23 @@ pub enum TransferPurpose {
 /// The address at which a volume is served over NBD.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NbdExport {
-    /// The listen address that the operator requested.
+    /// The NBD server's listen address, as the operator requested it.
     pub listen: ListenAddress,
-    /// The NBD URI that the volume's process reported.
+    /// The URI of the NBD export; `None` until the volume's process has reported it.
     pub uri: Option<String>,
 }
 
-/// The desired state of a volume service.
+/// The desired state of a volume's dedicated process, which serves it without a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceWanted {
-    /// The service's process should keep the volume open.
+    /// The volume process should keep the volume open.
     Open,
-    /// The service's process should close the volume and exit.
+    /// The process that serves the volume should close it and exit.
     Closed,
 }
 
 impl TransferPurpose {
-    /// Returns whether the transfer fills the volume, which is then useless until the transfer completes.
+    /// Returns whether the transfer writes the volume's contents, so that the volume is unusable until it completes.
     #[must_use]
     pub fn fills(self) -> bool {
         match self {
@@ -102,7 +102,7 @@ impl TransferPurpose {
 }
 
 impl VolumeService {
-    /// Creates a service on a host, not yet started.
+    /// Creates the record of a process that will serve a volume on `host` but has not started yet.
     #[must_use]
     pub fn new(host: HostId, listen: Option<ListenAddress>) -> Self {
         Self {
@@ -119,13 +119,14 @@ impl VolumeService {
         }
     }
 
-    /// Returns whether a client requested the service and still wants it to run.
+    /// Returns whether a client needs the volume to stay open, for an NBD export or a transfer session.
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.wanted == ServiceWanted::Open && (self.nbd.is_some() || self.transfer_session.is_some())
     }
 
-    /// Returns whether the service exists only for the pool's background work, such as a resync.
+    /// Returns whether the volume's dedicated process runs only for the pool's background work, such as a resync, and
+    /// not for a client.
     #[must_use]
     pub fn is_work(&self) -> bool {
         self.nbd.is_none() && self.transfer_session.is_none()

@@ -24,10 +24,11 @@ pub struct Snapshot {
     /// Unix time at which the snapshot was requested.
     pub created_ms: u64,
     pub state: SnapshotState,
-    /// The VM snapshot that this snapshot is, or was meant to be, part of.
+    /// The VM snapshot that this volume snapshot belongs to, or was requested for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub of_vm: Option<VmSnapshotId>,
-    /// Unix time at which the snapshot expires; 0 if it never does. Part of a VM snapshot is deleted together with it.
+    /// Unix time at which the snapshot expires; 0 if it never does. A snapshot that belongs to a VM snapshot is deleted
+    /// together with that VM snapshot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delete_ms: u64,
 }
@@ -37,7 +38,7 @@ pub struct Snapshot {
 pub enum SnapshotState {
     /// The snapshot is requested but not taken yet.
     Taking {
-        /// The task that waits for the snapshot.
+        /// The task that completes once the snapshot has been taken.
         task: TaskId,
     },
     /// The snapshot is taken and contains all writes up to position `at`.
@@ -55,9 +56,9 @@ pub enum SnapshotState {
 /// A position in the order of a volume's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Position {
-    /// Epoch of the write.
+    /// Epoch of the owner that issued the write at this position.
     pub epoch: Epoch,
-    /// Sequence number of the write.
+    /// Sequence number of the write within its volume.
     pub sequence: Sequence,
 }
 
@@ -74,7 +75,8 @@ impl SnapshotState {
 }
 
 impl Snapshot {
-    /// Returns the position at which the snapshot was taken, if it is ready.
+    /// Returns the position in the volume's write order at which the snapshot was taken, or `None` if the snapshot is
+    /// not ready.
     #[must_use]
     pub fn taken_at(&self) -> Option<Position> {
         match self.state {
@@ -98,7 +100,7 @@ pub enum VolumeWork {
     Revert { snapshot: SnapshotId },
     /// Initialise the volume as a linked clone of another volume's snapshot.
     Clone {
-        /// The volume to clone from.
+        /// The origin volume, whose snapshot the linked clone is based on.
         origin: VolumeId,
         /// The snapshot of the origin volume to clone.
         snapshot: SnapshotId,
@@ -110,7 +112,7 @@ pub enum VolumeWork {
 /// A pending replacement of a volume's whole content. No other user may open the volume until it is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewriting {
-    /// The task that tracks the operation.
+    /// The task that tracks the revert or clone.
     pub task: TaskId,
     /// The operation that replaces the volume's content: a revert or a clone.
     pub work: VolumeWork,

@@ -40,7 +40,7 @@ impl BuiltinEngine {
         Ok(self.machine.cancel_unplug(position)?)
     }
 
-    /// Removes a device without asking the guest. An empty position is ignored. Blocks.
+    /// Hot-unplugs the device at `position` without asking the guest; does nothing if there is none. This call blocks.
     pub fn force_unplug(&self, position: DevicePosition) -> Result<(), EngineError> {
         self.machine.force_unplug(position)?;
         Ok(())

@@ -18,14 +18,14 @@ use vmm::{DemandPaging, Machine, MachineState, MemoryPrefaulter};
 pub struct IncomingVm {
     machine: Arc<Machine>,
     gate: SharedGate<dyn Engine>,
-    /// Prefaults guest memory; removed when post-copy starts.
+    /// The prefaulter for the guest's memory; `None` once post-copy has started.
     prefaulter: RwLock<Option<MemoryPrefaulter>>,
     demand: Mutex<Option<DemandPaging>>,
 }
 
 impl IncomingVm {
-    /// Builds a VM with empty or retained memory and installs it in the gate, held for the incoming migration. Returns its
-    /// engine and the migration's view of it. Blocks.
+    /// Builds the target VM of an incoming migration, with empty or retained memory, and installs it in the run gate
+    /// with its vCPUs held. Returns the VM's engine and the handle that the migration uses. Blocks the calling thread.
     ///
     /// # Errors
     /// The machine can't be built.
@@ -54,9 +54,10 @@ impl IncomingVm {
     }
 }
 
-/// Starts dirty logging, so that a return migration transfers only what the VM writes from now on; pages received from
-/// the source are not marked. This is done now rather than during the downtime, because it is slow for a large VM. It
-/// is skipped for huge pages, which the kernel would then map as small pages and which are never retained.
+/// Starts dirty logging on the migration target, so that a return migration sends only the pages that the VM writes
+/// here. Pages received from the source are not marked dirty. Logging starts before the downtime, because enabling it
+/// is slow for a large VM. VMs with huge pages are skipped: logging would split their mappings into small pages, and
+/// their memory is never retained for a return migration.
 fn log_writes(machine: &Machine) {
     if machine.memory().pages().is_huge() {
         return;
@@ -100,7 +101,8 @@ impl TargetVm for IncomingVm {
     }
 
     fn begin_on_demand(&self, missing: &PageBitmap, faults: FaultSink) -> Result<(), VmError> {
-        // Wait for prefaulting in progress and disable it, because a prefaulted missing page would read as zero.
+        // Wait for running prefaults and disable further ones: prefaulting a page that post-copy has yet to deliver
+        // would make it read as zero.
         drop(self.prefaulter.write().unwrap_or_else(PoisonError::into_inner).take());
         let runs = missing.runs(0..missing.words().len());
         let demand = DemandPaging::begin(self.machine.memory().clone(), &runs, faults)

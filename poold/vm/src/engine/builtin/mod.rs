@@ -36,7 +36,8 @@ pub struct BuiltinEngine {
 }
 
 impl BuiltinEngine {
-    /// Builds a paused machine. Its memory is `memory_file`, or empty if there is none. Blocks.
+    /// Builds a paused VM whose guest memory is backed by `memory_file`, or is newly allocated if that is `None`.
+    /// Blocks the calling thread.
     pub(super) fn new(config: EngineConfig, memory_file: Option<File>) -> Result<Arc<Self>, EngineError> {
         let machine = Machine::new(MachineConfig {
             version: config.version,

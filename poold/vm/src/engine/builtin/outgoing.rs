@@ -23,11 +23,11 @@ use vmm::{Machine, StateVersion};
 /// resumes, which avoids a long downtime.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for flushing the volumes before the pause. Pages dirtied in this time add less to the downtime than flushing
-/// a slow disk would.
+/// Timeout for flushing the VM's volumes before the migration pauses it. The pages dirtied during this wait add less
+/// downtime than flushing a slow disk during the pause would.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The VM on the source of one migration attempt.
+/// The source VM as seen by one migration attempt.
 pub struct OutgoingVm {
     machine: Arc<Machine>,
     gate: SharedGate<dyn Engine>,
@@ -35,8 +35,8 @@ pub struct OutgoingVm {
     /// Lock that is held while the VM's devices are being hot-plugged.
     bus: Arc<Mutex<()>>,
     throttle: Throttle<Machine>,
-    /// Migration by which the VM arrived, if no outgoing migration has been attempted since. Any attempt clears dirty
-    /// bits and ends the dirty log.
+    /// The migration that brought the VM to this host. `None` once an outgoing migration has been attempted, since any
+    /// attempt clears dirty bits and stops dirty logging.
     arrived_by: Option<MigrationId>,
     /// Runtime handle for calls from threads outside of the async runtime.
     runtime: Handle,
@@ -45,8 +45,9 @@ pub struct OutgoingVm {
 }
 
 impl OutgoingVm {
-    /// Creates a migration attempt from the VM, its volumes and its bus lock. `arrived_by` is the migration that
-    /// brought the VM here, if this is the first attempt since. Must be called within the async runtime.
+    /// Creates the source-side handle of a VM for one outgoing migration. `bus` is the lock of the VM's device bus.
+    /// `arrived_by` is the migration that brought the VM here, unless an outgoing one was attempted since. Must be
+    /// called within the async runtime.
     pub fn new(
         engine: &BuiltinEngine,
         gate: SharedGate<dyn Engine>,
@@ -192,8 +193,8 @@ impl SourceVm for OutgoingVm {
             self.is_over.store(true, Ordering::SeqCst);
         }
         self.runtime.block_on(self.volumes.resume());
-        // Clear the flag before the devices restart, so that they notify the guest of requests that were refused during
-        // the migration.
+        // Clear the migrating flag before the devices restart, so that they notify the guest of requests that were
+        // refused during the migration.
         self.machine.set_migrating(false);
         self.machine.undrain();
         lock(&self.gate).release(Hold::Outgoing).map_err(|error| VmError::new("resume its vCPUs", error))

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Length of one run-and-sleep cycle: short enough that the guest seems slow rather than frozen, and long compared with
-/// the tens of microseconds that a guest exit takes.
+/// Length of one cycle in which a throttled vCPU runs and then sleeps. It is short enough that the guest seems slow
+/// rather than frozen, and long compared with the tens of microseconds that a guest exit takes.
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// Maximum throttling. The guest must keep making some progress, or its clocks and watchdogs fail.
+/// Maximum vCPU throttling, in percent. The guest must keep making some progress, or its clocks and watchdogs fail.
 pub const PERCENT_MAX: u8 = 99;
 
-/// vCPUs that can be put to sleep: `vmm::Machine` in production, a recorder in tests.
+/// Interface for throttling vCPUs, implemented by `vmm::Machine` in production and by a mock in tests.
 pub trait ThrottleVcpus {
     /// Keeps one vCPU out of the guest until the given time.
     fn rest(&self, vcpu: usize, until: Instant);
@@ -62,7 +62,7 @@ impl<M: ThrottleVcpus + Send + Sync + 'static> Throttle<M> {
         }
         let percents = percents.iter().map(|percent| *percent.min(&PERCENT_MAX)).collect();
         match &*worker {
-            // This send can't fail, because the throttling thread ends only when the sender is dropped.
+            // Ignore the result: the send can't fail, because the throttling thread runs until this sender is dropped.
             Some(worker) => drop(worker.percents.send(percents)),
             None => *worker = Some(Worker::spawn(self.machine.clone(), percents)?),
         }
@@ -112,7 +112,7 @@ fn run<M: ThrottleVcpus>(machine: &M, inbox: &Receiver<Vec<u8>>, mut percents: V
 mod tests {
     use super::*;
 
-    /// Records the vCPU and length of each requested sleep.
+    /// A fake throttle that records each requested vCPU sleep: the vCPU's index and the duration.
     #[derive(Default)]
     struct Recorder(Mutex<Vec<(usize, Duration)>>);
 

@@ -67,8 +67,8 @@ pub fn check_address(listen: &ListenAddress, reserved: &[PathBuf]) -> Result<(),
             .contains(&address.port())
             .then(|| format!("ports below {UNPRIVILEGED_PORT_MIN} are reserved for system services")),
         ListenAddress::Unix(path) => {
-            // Compare inodes, which also sees through bind mounts. An unresolvable directory passes, since no socket
-            // can be created in it.
+            // Compare the socket's parent directories with the reserved ones by inode, which also detects bind mounts.
+            // A directory that can't be resolved is accepted, since no socket can be created in it.
             let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
             let folder = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).unwrap_or_default();
             let above: Vec<_> = folder.ancestors().filter_map(inode).collect();
@@ -155,7 +155,7 @@ impl Listener {
         &self.uri
     }
 
-    /// Returns the number of connected clients.
+    /// Returns the number of connected NBD clients.
     pub fn connections(&self) -> u32 {
         u32::try_from(CONNECTIONS_MAX - self.slots.available_permits()).unwrap_or(u32::MAX)
     }

@@ -69,7 +69,7 @@ async fn what_was_taken_from_a_client_is_done_and_answered_before_the_end() {
     while path.exists() {
         tokio::task::yield_now().await;
     }
-    // Send a second request after the shutdown has begun. It must be dropped without losing the first one's reply.
+    // Send a second write after the shutdown has begun. The server must drop it but still answer the first write.
     client.write(8, 8192, &[2; 4096]).await;
     assert!(!end.is_finished(), "a request is under way");
     export.go_on.notify_one();

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 /// Maximum number of console sessions remembered, far more than use one console at a time.
 const SESSIONS_MAX: usize = 16;
 
-/// Tracks how many bytes each console session has typed.
+/// Tracks how many bytes of serial console input each session has sent to the guest.
 #[derive(Debug, Default)]
 pub struct Keyboard {
     /// Name and next input offset of each session, most recently used last.
@@ -13,7 +13,8 @@ pub struct Keyboard {
 }
 
 impl Keyboard {
-    /// Forwards the part of `data` that has not been typed yet, and returns the offset of the next byte to type.
+    /// Passes console input to the guest, skipping the bytes that this session has already delivered. Returns the
+    /// session's next input offset.
     ///
     /// `type_in` returns how many bytes it accepted. An unknown session, for example after a migration, starts at
     /// `offset`.
@@ -29,7 +30,8 @@ impl Keyboard {
             Some((_, next)) => next,
             None => offset,
         };
-        // Input must not have gaps, so a request that starts beyond the next offset types nothing.
+        // Skip the bytes that this session has already typed. If `offset` lies beyond them, type nothing, since console
+        // input must have no gaps.
         let seen = next.checked_sub(offset).and_then(|seen| usize::try_from(seen).ok());
         let fresh = seen.and_then(|seen| data.get(seen..)).unwrap_or_default();
         let taken = if fresh.is_empty() { 0 } else { type_in(fresh) };
@@ -46,7 +48,8 @@ impl Keyboard {
 mod tests {
     use super::*;
 
-    /// Types `data` into a serial line that accepts at most `room` bytes.
+    /// Sends `data` as console input to a serial port that accepts at most `room` bytes. Returns the accepted text and
+    /// the next input offset.
     fn typed(keyboard: &mut Keyboard, session: &str, offset: u64, data: &str, room: usize) -> (String, u64) {
         let mut line = String::new();
         let next = keyboard.take(session, offset, data.as_bytes(), |bytes| {
@@ -63,7 +66,7 @@ mod tests {
         assert_eq!(typed(&mut keyboard, "a", 0, "root", 99), ("root".to_owned(), 4));
         assert_eq!(typed(&mut keyboard, "a", 0, "root", 99), (String::new(), 4));
         assert_eq!(typed(&mut keyboard, "a", 2, "ot\n", 99), ("\n".to_owned(), 5));
-        // Each console input session has its own input offset.
+        // Check that each console session tracks its own input offset.
         assert_eq!(typed(&mut keyboard, "b", 0, "ls", 99), ("ls".to_owned(), 2));
         assert_eq!(typed(&mut keyboard, "a", 5, "x", 99), ("x".to_owned(), 6));
     }

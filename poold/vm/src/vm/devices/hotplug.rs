@@ -40,7 +40,7 @@ pub(crate) struct HotplugState {
     pending: PendingChanges,
     /// Disks whose volumes will be closed once the guest has released them.
     going: BTreeSet<VolumeId>,
-    /// Disks in `going` (being hot-unplugged) whose volumes are already being closed.
+    /// The subset of `going` whose volumes are already being closed.
     closing: BTreeSet<VolumeId>,
 }
 
@@ -93,8 +93,8 @@ impl HotplugState {
         plugged
     }
 
-    /// Returns the volumes that migrate with the VM, without those of disks that the guest has released, and the bus
-    /// lock.
+    /// Returns the volumes that migrate with the VM, and the PCI bus lock. Volumes of disks that the guest has released
+    /// for hot-unplug are left out.
     pub(crate) fn leaving(&self, mut volumes: VolumeSet) -> (VolumeSet, Arc<Mutex<()>>) {
         self.closing.iter().for_each(|volume| volumes.remove(*volume));
         (volumes, self.locks.bus.clone())
@@ -179,7 +179,7 @@ impl Vm {
 }
 
 impl Process {
-    /// Hot-plugs and hot-unplugs devices until the VM matches the request.
+    /// Hot-plugs and hot-unplugs devices until the VM has the device set given in `request`.
     pub(crate) fn set_devices(&mut self, request: &v1::SetDevicesRequest, reply: Reply) {
         match self.change_devices(request) {
             Ok((at_work, work)) => {
@@ -218,7 +218,8 @@ impl Process {
         let leaving: Vec<_> = wanted.iter().filter(|disk| disk.is_leaving && is_here(disk)).collect();
         let nics = NicChanges::new(vm, &plugged, nics);
         let is_nothing = pulled.is_empty() && new.is_empty() && leaving.is_empty() && nics.is_empty();
-        // A disk can't be hot-plugged again while its volume is still being closed.
+        // Refuse device changes while the VM is migrating away, being saved or being restored. Also refuse to hot-plug
+        // a disk whose volume is still being closed after an earlier unplug.
         let is_closing = |disk: &DesiredDisk| self.changes.closing.contains(&disk.attachment.volume);
         if is_moving && !is_nothing || new.iter().any(|disk| is_closing(disk)) {
             return Err(refusal);
@@ -256,8 +257,8 @@ impl Process {
 
     /// Closes the volumes of disks that the guest has released, and forgets those that are closed.
     pub(crate) fn release_disks(&mut self) {
-        // Close no volume during a migration, which hands over every volume that its target expects, or while saved
-        // memory refers to the VM's disks.
+        // Don't close volumes during a migration, which must hand over every volume that the target expects, or while
+        // the VM's saved memory refers to its disks.
         let is_moving = self.is_leaving() || self.is_stored();
         let Some(vm) = self.vm.as_mut().filter(|vm| vm.engine.is_some()) else { return };
         vm.forget_released_nics(&self.changes.pending.coming);
@@ -289,7 +290,7 @@ impl Process {
     }
 }
 
-/// The hot-plug work of one request, executed by a task.
+/// The device changes that one hot-plug request asks for, which run in a background task.
 struct HotplugJob {
     engine: Arc<BuiltinEngine>,
     gate: SharedGate<dyn Engine>,

@@ -43,7 +43,8 @@ impl DesiredNic {
 pub(crate) struct NicChanges(Vec<Step>);
 
 impl NicChanges {
-    /// Plans the steps. `plugged` is what the bus will hold once all pending changes have finished.
+    /// Plans the hot-plug steps that give the VM the `wanted` NICs. `plugged` lists the devices on the bus once all
+    /// pending changes have finished.
     pub(crate) fn new(
         vm: &Vm,
         plugged: &[(DevicePosition, DevicePlugState)],
@@ -87,7 +88,8 @@ impl NicChanges {
         self.0.iter().filter_map(place)
     }
 
-    /// Applies the NIC hot-plug and hot-unplug steps. May block, because the VM and its I/O gate can be busy.
+    /// Applies the planned NIC hot-plugs and hot-unplugs to the VM. May block, because the VM and its I/O gate can be
+    /// busy.
     ///
     /// # Errors
     /// A NIC's tap has not been received, or the VMM fails to make a change.
@@ -113,8 +115,8 @@ impl NicChanges {
                     };
                     let tap = taps.take(mac).ok_or_else(missing)?;
                     engine.plug_nic(nic.place, nic.config, tap).map_err(failed)?;
-                    // Hold the gate's lock, so that the lease can't expire between reading the link state and raising
-                    // the link.
+                    // Keep the VM's run gate locked, so that a lease expiry can't take the link down between checking
+                    // its state and bringing it up.
                     let gate = lock(gate);
                     if gate.link() == LinkState::Up {
                         engine.set_link(LinkState::Up);
@@ -156,7 +158,8 @@ impl Vm {
         present.map(|(mac, _)| mac).collect()
     }
 
-    /// Removes NICs that the guest has released from the spec, except those in `coming`, which are about to be plugged.
+    /// Updates the VM's spec by removing NICs that the guest has released. Keeps those in `coming`, which are about to
+    /// be hot-plugged.
     pub(crate) fn forget_released_nics(&mut self, coming: &[MacAddress]) {
         let there = self.plugged_nics();
         let is_gone = |(mac, _): &(MacAddress, u8)| !there.contains(mac) && !coming.contains(mac);

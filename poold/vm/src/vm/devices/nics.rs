@@ -1,4 +1,4 @@
-//! The taps that this process inherits, and announcements of the VM's NICs.
+//! Tap devices that this process inherits from the daemon, and announcing the VM's NICs on the network.
 
 use crate::engine::Engine;
 use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};

@@ -19,10 +19,11 @@ use tokio::task::JoinHandle;
 /// Interval between retries of the guest writes that wait for storage space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A blocking action on the engine or its run gate.
+/// A blocking function that acts on the VM's engine, or on the gate that pauses its vCPUs.
 type GateAction = fn(&dyn Engine, &SharedGate<dyn Engine>) -> Result<(), EngineError>;
 
-/// State of the out-of-space handling: the running job and the time of the last retry.
+/// State for handling guest writes that are stalled because storage is full: the background job in progress, and the
+/// time at which the writes were last retried.
 #[derive(Default)]
 pub struct SpaceMonitor {
     work: Option<JoinHandle<()>>,
@@ -30,8 +31,8 @@ pub struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    /// Pauses, retries or resumes a running VM according to its disks' space. Must be called regularly, within the
-    /// async runtime.
+    /// Pauses the guest when a disk is out of space, retries its writes periodically, and resumes it once there is
+    /// space. Must be called regularly, within the async runtime.
     pub fn check_space(&mut self, engine: &Arc<dyn Engine>, gate: &SharedGate<dyn Engine>) {
         if self.work.as_ref().is_some_and(|work| !work.is_finished()) {
             return;

@@ -21,7 +21,7 @@ pub(crate) enum StartError {
     /// A volume could not be activated.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The engine failed, or the kernel image is unusable.
+    /// The VM's execution engine failed to start, or the kernel image is unusable.
     #[error("{}", with_causes(.0))]
     Engine(#[from] EngineError),
 }
@@ -75,7 +75,7 @@ impl Process {
         self.work_gate("Resume", reply, |gate| gate.release(Hold::Operator));
     }
 
-    /// Applies `work` to the run gate and replies once the vCPUs have been paused or resumed.
+    /// Calls `work` on the run gate, which pauses and resumes the vCPUs, and sends the reply when it has finished.
     fn work_gate(
         &self,
         action: &'static str,
@@ -105,8 +105,8 @@ impl Process {
         });
     }
 
-    /// Records the guest's exit once its volumes are drained. This can happen before the completion of its start or
-    /// incoming migration has been handled.
+    /// Records that the guest has exited, once its outstanding disk writes are drained. May be called before the
+    /// process has handled the completion of the VM's start or incoming migration.
     pub(crate) fn on_guest_quiesced(&mut self, exit: EngineExit) {
         let (exit, cause) = match exit {
             EngineExit::Poweroff => (GuestExit::Poweroff, String::new()),
@@ -119,8 +119,8 @@ impl Process {
     }
 }
 
-/// Takes over the volumes while the VM is being built, then releases the boot hold. A kernel on a disk is read only
-/// after this process owns the volume.
+/// Builds the VM and takes ownership of its volumes in parallel, then lets the vCPUs run. If the kernel is on a disk,
+/// it is read only once this process owns that volume.
 async fn boot(
     volumes: VolumeSet,
     gate: SharedGate<dyn Engine>,
@@ -169,7 +169,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Returns the process of a diskless VM, forced into the live phase.
+    /// Creates a VM process without disks, and forces it into the `Live` phase without starting a guest.
     fn live() -> Process {
         let views = SandboxPaths::jailed(Path::new("/vms/vm-7-e2"), Some(Path::new("/data/run")));
         let equipment = StartupResources { views, inbox: TapInbox::default(), taps: Vec::new(), kept: None };
@@ -198,7 +198,7 @@ mod tests {
         std::thread::spawn(move || {
             let _at_work = lock(&gate);
             tell.send(()).unwrap();
-            // Block until the sender is dropped; nothing is ever sent.
+            // Hold the gate's lock until the test drops `let_go`; nothing is ever sent on this channel.
             let _ = held.recv();
         });
         told.recv_timeout(PATIENCE).unwrap();

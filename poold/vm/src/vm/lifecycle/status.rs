@@ -40,7 +40,7 @@ impl Process {
                     full.filter_map(|place| vm.volume_at(place)).map(|volume| volume.0).collect();
                 let agent = vm.agent.as_ref().map(GuestAgent::view);
                 let named = agent.as_ref().map(|agent| agent.nics.as_slice()).unwrap_or_default();
-                // Report addresses only for NICs whose address the pool does not assign.
+                // Report the guest's observed IP addresses, but only for NICs whose address the pool does not assign.
                 let unmanaged =
                     |mac| vm.spec.nics.iter().any(|nic| nic.mac == mac && nic.addressing.is_none());
                 let nics = guest.addresses.into_iter().filter(|nic| unmanaged(nic.mac));
@@ -67,7 +67,7 @@ impl Process {
             memory_bytes: stats.memory.0,
             memory_resident_bytes: stats.resident.0,
             status: None,
-            // The daemon collects NIC statistics itself.
+            // Leave the NIC statistics empty, because the daemon collects them itself.
             nics: Vec::new(),
         })
     }
@@ -95,7 +95,7 @@ fn visible(text: &str) -> String {
 }
 
 impl Vm {
-    /// Returns the holds that pause the vCPUs, or `None` while another thread has the gate locked.
+    /// Returns the reasons for which the vCPUs are paused, or `None` while another thread holds the pause gate's lock.
     pub(crate) fn holds(&self) -> Option<BTreeSet<Hold>> {
         holds_of(&self.gate)
     }
@@ -130,7 +130,8 @@ fn migration_state(part: &MigrationRole) -> v1::MigrationState {
                 (Stage::Receiving, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
                 (Stage::Receiving, phase) => (phase.name(), String::new()),
                 (Stage::Resumed, TargetPhase::Failed { failure }) => ("failed", failure.to_string()),
-                // Report "activating" until it is known whether post-copy pages are still missing.
+                // Keep reporting "activating" after the VM resumes, until the target knows whether post-copy pages are
+                // still missing.
                 (Stage::Activating, _) | (Stage::Resumed, TargetPhase::Ready { .. }) => {
                     ("activating", String::new())
                 }

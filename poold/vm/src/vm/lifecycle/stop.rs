@@ -29,8 +29,8 @@ const BUTTON_INTERVAL: Duration = Duration::from_secs(10);
 const AGENT_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Process {
-    /// Asks the guest to shut down, and returns whether there is a running guest. If the guest can't be reached or
-    /// takes too long, an event reports this.
+    /// Asks the guest to shut down, and returns whether the process has a guest at all. A `ShutdownFailed` event
+    /// follows if the guest can't be reached or takes too long.
     pub(crate) fn press_power_button(&self, time: GuestShutdownTimeout) -> bool {
         let Some((engine, gate)) = self.guest() else { return false };
         let agent = self.agent();
@@ -51,7 +51,7 @@ impl Process {
         true
     }
 
-    /// Returns the live VM and its gate, if there is a guest that a hard stop could harm.
+    /// Returns the VM's engine and run gate if the VM is live, i.e. has a guest that powering off could harm.
     fn guest(&self) -> Option<(Arc<dyn Engine>, SharedGate<dyn Engine>)> {
         let vm = self.vm.as_ref().filter(|_| self.frame.phase() == ProcessPhase::Live)?;
         Some((vm.engine.clone()?, vm.gate.clone()))
@@ -86,8 +86,8 @@ impl Process {
     }
 }
 
-/// Returns whether the guest runs and can receive a shutdown request. A guest that the operator has paused is resumed
-/// if it handles the power button, because an orderly stop would otherwise lose its unwritten data.
+/// Returns whether the guest is running and can receive a shutdown request. First resumes an operator-paused guest that
+/// handles the power button, so that it can flush its data before it stops.
 fn wake_for_shutdown(
     engine: &dyn Engine,
     gate: &SharedGate<dyn Engine>,
@@ -149,7 +149,7 @@ async fn quiesce_vm(gate: SharedGate<dyn Engine>, engine: Option<Arc<dyn Engine>
     let has_run = engine.is_some();
     volumes.lift_limits();
     let stop = move || {
-        // Holding the run gate also keeps a VM that is still starting from running.
+        // Pause the vCPUs through the run gate. The hold also prevents a VM that is still starting from running.
         lock(&gate).hold(Hold::Shutdown)?;
         Ok(engine.is_none_or(|engine| engine.drain(Instant::now() + QUIESCE_TIMEOUT)))
     };

@@ -46,8 +46,8 @@ impl RetainedMemory {
         Ok(Self { memory: open(memory)?, index: open(index)? })
     }
 
-    /// Returns the memory file and its page hashes for a VM of `page_count` pages. Logs a warning and returns `None` if
-    /// the image does not fit.
+    /// Returns the retained memory file and its page hashes. Logs a warning and returns `None` if they are unusable for
+    /// a VM of `page_count` pages.
     pub fn open(self, page_count: u64) -> Option<(File, RetainedPages)> {
         match self.read_index(page_count) {
             Ok(pages) => Some((self.memory, pages)),
@@ -73,10 +73,12 @@ impl RetainedMemory {
     }
 }
 
-/// The index file that was handed to the daemon. It stays open for the life of the process.
+/// The file with the page hash index of the VM's memory, once it has been handed to the daemon. It stays open for the
+/// life of the process.
 pub type ExportedIndex = Arc<OnceLock<File>>;
 
-/// Builds the page hash index and returns the descriptors of the memory and the index, for the daemon to retain.
+/// Builds the page hash index of a migrated VM's memory. Returns the file descriptors of the memory and the index,
+/// which the daemon keeps for a return migration.
 pub async fn keep(
     handle: SourceHandle,
     engine: Arc<BuiltinEngine>,

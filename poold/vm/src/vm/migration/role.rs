@@ -21,7 +21,8 @@ pub(crate) struct Outgoing {
     pub(crate) progress: watch::Receiver<SourceProgress>,
     /// Last write sequence number of each volume, recorded at the pause.
     pub(crate) last_sequences: LastSequences,
-    /// Callers waiting for the VM to be taken back; `Some` while that is in progress.
+    /// Callers that wait for the source to resume the VM after the pool has returned it; `Some` only while that is in
+    /// progress.
     pub(crate) taking_back: Option<Vec<Reply>>,
 }
 
@@ -42,15 +43,15 @@ pub(crate) enum Stage {
     Receiving,
     /// The migration is committed and the volumes are being taken over.
     Activating,
-    /// The VM runs on this host, unless it is paused for another reason.
+    /// The migration has released the VM to run on this host, although it may still be paused for another reason.
     Resumed,
-    /// The migration is committed, but the VM can't run on this host.
+    /// The migration has committed, but the VM could not be resumed on this host, the target.
     Failed { error: String },
 }
 
 impl Outgoing {
-    /// Returns the last write sequence number of each volume. The values in `phase` take precedence, because the event
-    /// that records them may still be queued and a commit without them is refused.
+    /// Returns each volume's last write sequence number, preferring the values in `phase`. The event that stores them
+    /// in `self` may still be queued, and a migration commit without them is refused.
     pub(crate) fn last_sequences<'a>(&'a self, phase: &'a SourcePhase) -> &'a [(VolumeId, Sequence)] {
         last_of(phase, &self.last_sequences)
     }

@@ -26,7 +26,8 @@ impl Process {
             if outgoing.migration == migration {
                 return Ok(());
             }
-            // Another migration can start only if the previous one was aborted and the VM runs here again.
+            // Refuse a new outgoing migration unless the previous one was aborted, so that the VM runs on this host
+            // again.
             if !matches!(outgoing.progress.borrow().phase, SourcePhase::Aborted { .. }) {
                 return Err(self.wrong_state("StartOutgoing"));
             }

@@ -39,7 +39,7 @@ pub struct PreparedTarget {
     handle: TargetHandle,
 }
 
-/// Whether the operator has paused the VM. This is not part of the state that the source sends.
+/// Whether the operator has paused the migrating VM. The VM state sent by the migration source does not include this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OperatorPause {
     Kept,
@@ -53,8 +53,8 @@ impl Process {
         answer: Answer<v1::PrepareIncomingResponse>,
     ) {
         let migration = MigrationId(request.migration_id);
-        // Handle a repeated request, which the daemon sends if it missed the reply. Send errors can therefore be
-        // ignored.
+        // Handle a repeated request, which the daemon sends if it missed the reply. For the same reason, a reply that
+        // fails to send can be ignored.
         match (&mut self.preparing, &self.part) {
             (Some(preparing), _) if preparing.migration == migration => {
                 return preparing.waiting.push(answer);
@@ -115,7 +115,7 @@ impl Process {
         let Some(Preparing { migration, waiting }) = self.preparing.take() else { return };
         let answer = prepared.and_then(|prepared| self.wait_for(migration, prepared));
         self.publish();
-        // Ignore send errors: a caller that has disconnected repeats its request.
+        // Answer every waiting request. Ignore send errors: a daemon that has disconnected repeats its request.
         waiting.into_iter().for_each(|waiting| drop(waiting.send(answer.clone())));
     }
 
@@ -124,7 +124,7 @@ impl Process {
         migration: MigrationId,
         PreparedTarget { engine, handle }: PreparedTarget,
     ) -> Result<v1::PrepareIncomingResponse, Refusal> {
-        // Refuse the migration if the process was stopped while the target was being prepared.
+        // Refuse the incoming migration if this process was told to stop while it prepared to receive the VM.
         if self.frame.phase() != ProcessPhase::Configured {
             return Err(self.wrong_state("PrepareIncoming"));
         }
@@ -260,7 +260,8 @@ async fn run_here(
     };
     with_gate(&gate, open).await.map_err(|error| error.to_string())?;
     let parts = ResumedParts { activate, resume: begun.elapsed() };
-    // Notify the source in the background: it may be gone, and the daemon needs only this VM to be running.
+    // Tell the migration source in the background that the VM has resumed. Don't wait for that: the source may be gone,
+    // and the daemon only needs the VM to be running here.
     tokio::spawn(async move { handle.send_resumed(parts).await });
     Ok(())
 }

@@ -7,7 +7,8 @@
 
 use std::fmt::Write as _;
 
-/// Kernel argument that systemd reads. The last occurrence wins, so ours overrides one from the disk's boot menu.
+/// Kernel argument from which systemd takes the machine ID. The last occurrence wins, so the appended one overrides any
+/// from the disk's boot menu.
 const ARGUMENT: &str = "systemd.machine_id=";
 
 /// Appends the machine ID derived from `identity` to the kernel command line. The line stays unchanged if `identity` is

@@ -78,7 +78,7 @@ pub struct MachineSpec {
 pub enum LeaseNeed {
     /// No lease is needed, because the pool never restarts the VM elsewhere automatically.
     Exempt,
-    /// A lease is needed, and the vCPUs have `fence_exit_ns` to stop when it expires.
+    /// The VM runs only under a lease. When the lease expires, its vCPUs must stop within `fence_exit_ns`.
     Required { fence_exit_ns: u64 },
 }
 

@@ -23,7 +23,7 @@ pub fn from_message(nic: &v1::NicConfig) -> Result<NetConfig, Refusal> {
     let ipv6 = match nic.ipv6.as_str() {
         "lan" => Ipv6Use::Lan,
         "off" => Ipv6Use::Off,
-        // An older daemon leaves the IPv6 field empty.
+        // An older daemon sends no IPv6 mode, so default to `Lan` for a NIC without a pool-assigned address.
         "" if nic.ip.is_empty() => Ipv6Use::Lan,
         _ => Ipv6Use::LinkLocal,
     };

@@ -48,7 +48,7 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<See
         password_hash: given(&message.password_hash),
         user_data: message.user_data.clone(),
         network_config: given(&message.network_config),
-        // DHCP works on every NIC, including those on the pool's own networks.
+        // List all NICs for configuration by DHCP, which is available on every network, including the pool's own.
         nics: nics.iter().map(|nic| nic.mac).collect(),
         network_changed: message.network_changed,
         key_resets: message.key_resets.iter().map(reset).collect(),
@@ -56,7 +56,8 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<See
     Ok(SeedConfig { image: seed.image(), uuid: seed.machine_uuid() })
 }
 
-/// Appends the kernel arguments that the seed needs, unless the command line would become too long.
+/// Appends the kernel argument for a changed cloud-init network configuration, if one is needed and fits in
+/// `bytes_max`.
 pub fn cmdline(mut line: String, message: Option<&v1::MachineSeed>, bytes_max: usize) -> String {
     let fits = line.len() + 1 + REWRITE_NETWORK_ARGUMENT.len() <= bytes_max;
     if message.is_some_and(|seed| seed.network_changed) && fits {

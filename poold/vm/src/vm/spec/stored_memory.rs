@@ -5,7 +5,7 @@ use crate::volumes::LastSequences;
 use crate::volumes::attachment::Attachment;
 use proto::{Sequence, VolumeId, v1};
 
-/// The volume that holds a suspended VM, and the last write to each of its disks.
+/// The volume that holds a suspended VM's memory, and the sequence number of the last write to each of the VM's disks.
 #[derive(Debug, Clone)]
 pub struct StoredMemory {
     pub volume: Attachment,

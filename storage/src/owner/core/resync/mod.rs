@@ -33,7 +33,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{BlockIndex, Sequence, SnapshotId, StoreId, VolumeId};
 
-/// The kind of a resync request to the target or the source.
+/// The kind of request that a resync sends to the replica being rebuilt or to its source replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncRequestKind {
     Truncate,
@@ -43,14 +43,14 @@ pub enum SyncRequestKind {
     Begin,
     Voided,
     Changed,
-    /// Lists changed blocks like `Changed`, but runs ahead of the copying, only to count the remaining blocks.
+    /// Lists changed blocks as `Changed` does, but ahead of the copying, just to count how many remain.
     Count,
     Fetch(BlockRun),
     Copy(BlockRun),
     Complete,
-    /// Fetches a single block from a run that hit damaged data.
+    /// Fetches a single block, after fetching the run that contains it failed on damaged data.
     Rescue(BlockIndex),
-    /// Gets the version and checksum of a block that no source can read.
+    /// Fetches only the version and checksum of a block whose data is unreadable on every resync source.
     Inspect(BlockIndex),
     CopyDamaged(BlockIndex),
 }
@@ -62,7 +62,7 @@ pub enum Recipient {
     Source(StoreId, Generation),
 }
 
-/// A resync request that is ready to be sent.
+/// A request that a resync is ready to send, either to its source replica or to the replica being rebuilt.
 #[derive(Debug)]
 pub struct SyncRequest {
     pub recipient: Recipient,
@@ -71,7 +71,7 @@ pub struct SyncRequest {
     pub data: Bytes,
 }
 
-/// Error for a resync step that the target failed; a later attempt may succeed.
+/// Error for a resync step that failed on the target replica; a later attempt may succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the replica answered {ask:?} with {answer}")]
 pub struct SyncError {
@@ -121,10 +121,12 @@ pub struct Resync {
     /// The current resync pass, which rebuilds one snapshot or the live volume.
     pass: ResyncPass,
     stage: Stage,
-    /// Write stream position after which the resync target receives live writes; everything up to it is copied.
+    /// The position in the volume's write order that divides the resync: earlier writes and this one are copied, and
+    /// later ones reach the replica as live writes.
     last: Option<Tail>,
     source: Option<(StoreId, Generation)>,
-    /// Sources that failed to list their blocks or sent an invalid response.
+    /// Replicas that are no longer used as the resync's source, because they failed to list their blocks or sent an
+    /// invalid response.
     bad_sources: BTreeSet<StoreId>,
     voided: ListCursor,
     changed: ListCursor,
@@ -164,8 +166,8 @@ impl Resync {
         resync
     }
 
-    /// Enters the next resync stage: deleting an obsolete snapshot, or else truncating the replica's divergent writes.
-    /// Deletion comes first, so that data written on top of such a snapshot is not truncated with it.
+    /// Enters the next resync stage: deleting an obsolete snapshot or, once none is left, truncating the replica's
+    /// divergent writes. Snapshots go first, so that the truncation doesn't also drop data written on top of them.
     fn forget_next(&mut self) {
         self.stage = match self.forget.front() {
             Some(_) => Stage::Forgetting { asked: false },
@@ -187,13 +189,13 @@ impl Resync {
         };
     }
 
-    /// Returns the write sequence up to which the current resync pass copies.
+    /// Returns the sequence number of the last write that the current resync pass covers.
     fn upto(&self) -> Option<Sequence> {
         self.pass.tail.or(self.last).map(|tail| tail.sequence)
     }
 
-    /// Returns the current resync stage's request to the target replica, which must be answered before any other is
-    /// sent.
+    /// Returns the request that the current resync stage sends to the replica being resynced. No other request is sent
+    /// until it is answered.
     fn step(&mut self) -> Option<(SyncRequestKind, Request)> {
         let id = RequestId(0);
         let (asked, step) = match &mut self.stage {
@@ -228,7 +230,7 @@ impl Resync {
         self.last.is_some()
     }
 
-    /// Returns the number of blocks copied so far.
+    /// Returns the number of blocks that this resync has copied so far.
     pub fn copied(&self) -> u64 {
         self.copied
     }
@@ -246,7 +248,7 @@ impl Resync {
         ResyncStatus { store, copied: self.copied, left, counted, running: now.saturating_sub(self.begun) }
     }
 
-    /// Returns the obstacle that is blocking the resync, if any.
+    /// Returns the reason why the resync can't make progress, if there is one.
     pub fn obstacle(&self) -> Option<ResyncObstacle> {
         if self.needs_source().is_some() && self.source.is_none() {
             return Some(ResyncObstacle::NoSource);
@@ -254,8 +256,8 @@ impl Resync {
         self.rescues.obstacle()
     }
 
-    /// Returns the request that makes the resync target accept live writes after `issued`, once it is ready. The live
-    /// writes must follow the request on the same stream.
+    /// Returns the request that makes the replica being resynced accept live writes after position `issued`, or `None`
+    /// if the resync isn't ready for that. The live writes must follow the request on the same stream.
     pub fn begin(&mut self, issued: Tail) -> Option<SyncRequest> {
         let Stage::Ready = self.stage else { return None };
         self.stage = Stage::Beginning;
@@ -269,7 +271,8 @@ impl Resync {
         })
     }
 
-    /// Returns the sequence up to which a resync source must hold all writes, or `None` if no source is needed now.
+    /// Returns the sequence number up to which a replica must hold all writes to serve as this resync's source. Returns
+    /// `None` if the resync isn't copying blocks now.
     pub fn needs_source(&self) -> Option<Sequence> {
         match self.stage {
             Stage::Copying => self.upto(),
@@ -277,18 +280,18 @@ impl Resync {
         }
     }
 
-    /// Returns the source replica that is currently being read.
+    /// Returns the replica from which this resync currently reads, if any.
     pub fn source(&self) -> Option<(StoreId, Generation)> {
         self.source
     }
 
-    /// Returns whether a store may serve as the source, i.e. has not failed in this resync.
+    /// Returns whether `store` may be the source of this resync, i.e. has not already failed as its source.
     pub fn may_use(&self, store: StoreId) -> bool {
         !self.bad_sources.contains(&store)
     }
 
-    /// Switches the resync to another source replica, or to none, and requeues the requests pending on the previous
-    /// one.
+    /// Sets the resync's source replica (`None` if there is none), and requeues the requests pending on the previous
+    /// source.
     pub fn set_source(&mut self, source: Option<(StoreId, Generation)>) {
         if source == self.source {
             return;
@@ -327,7 +330,8 @@ impl Resync {
             self.changed.asked = true;
             return Some(self.list_changed(whom, SyncRequestKind::Changed, self.changed.from));
         }
-        // Count the changed blocks separately only if their list spans several pages; otherwise the total is known.
+        // Count the changed blocks with a separate query only if listing them takes several replies; otherwise the
+        // total is known.
         if self.changed.from > BlockIndex(0) && !self.count.done && !self.count.asked {
             self.count.asked = true;
             return Some(self.list_changed(whom, SyncRequestKind::Count, self.count.from));
@@ -400,7 +404,8 @@ impl Resync {
             }
             (SyncRequestKind::Changed, Answer::Blocks { blocks, full }) if is_list(&blocks) => {
                 if self.changed.from == BlockIndex(0) {
-                    // Count the first page of changed blocks here; the `Count` requests continue after it.
+                    // Add the first batch of changed blocks to the resync's total here; `Count` requests tally the
+                    // later batches.
                     self.copies.list(blocks.len());
                     self.count.take(blocks.clone(), full);
                 }
@@ -428,9 +433,9 @@ impl Resync {
         Ok(None)
     }
 
-    /// Returns a filter for the block versions that this resync pass copies. It skips blocks never written on the
-    /// source, which are void or unwritten on the target and read as zero either way. It also skips blocks written
-    /// since the target began to receive live writes, which reach it before the resync completes.
+    /// Returns a filter for the block versions that this resync pass copies. Blocks never written on the source are
+    /// skipped, because they already read as zero on the target (void or unwritten). So are blocks written since the
+    /// target began to receive live writes, because those writes arrive before the resync completes.
     fn wanted(&self) -> impl Fn(WireVersion) -> bool + use<> {
         let upto = self.upto().unwrap_or(Sequence::MAX);
         move |version| (Sequence(1)..=upto).contains(&version.sequence)
@@ -455,7 +460,7 @@ impl Resync {
     }
 }
 
-/// Builds the request that stores fetched blocks on the target.
+/// Builds the request that writes blocks fetched from the resync source to the replica being resynced.
 fn copy(asked: BlockRun, stored: FetchedBlocks) -> SyncRequest {
     let FetchedBlocks { runs, checksums, data } = stored;
     let request = Request::Copy { id: RequestId(0), runs, checksums };

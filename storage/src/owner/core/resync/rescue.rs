@@ -25,26 +25,28 @@ const UPGRADE_RETRY: Duration = Duration::from_secs(5);
 
 type Source = (StoreId, Generation);
 
-/// The members that can currently serve as sources for a block rescue.
+/// The in-sync replicas from which a resync can currently re-read a damaged block.
 #[derive(Debug, Default)]
 pub struct Sources {
     pub usable: Vec<Source>,
-    /// Whether every in-sync replica is usable. If not, an unreachable or lagging one might still have the block
-    /// intact.
+    /// Whether `usable` contains every in-sync replica. If not, an unreachable or lagging replica might still have an
+    /// intact copy of the damaged block.
     pub are_all: bool,
     pub now: Duration,
 }
 
-/// Outcome of re-reading a damaged block from other replicas during a resync, which the owner must then act on.
+/// Outcome of re-reading a damaged block from other replicas during a resync.
 #[derive(Debug)]
 pub enum RescueOutcome {
-    /// One in-sync replica had the block intact; the replicas in `damaged_at` need a repair.
+    /// An in-sync replica returned the block intact; the replicas in `damaged_at` have a damaged copy and need a
+    /// repair.
     Intact { block: BlockIndex, data: Bytes, damaged_at: BTreeSet<StoreId> },
     /// No member of the in-sync set can read the block.
     Unreadable { view: View, block: BlockIndex },
 }
 
-/// The blocks that a resync couldn't read from its source and seeks on other replicas; bounded by its in-flight limit.
+/// The blocks that a resync couldn't read from its source replica and is fetching from other replicas. The resync's
+/// in-flight limit bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Rescues {
     blocks: BTreeMap<BlockIndex, Rescue>,
@@ -55,9 +57,9 @@ pub(super) struct Rescues {
 #[derive(Debug, Default)]
 struct Rescue {
     damaged_at: BTreeSet<StoreId>,
-    /// The replica that was asked to read or store the block and has not responded yet.
+    /// The replica with an outstanding request to read or store this block, if any.
     asked: Option<Recipient>,
-    /// Time at which to retry the block's rescue; set after a replica has refused to store the block as damaged.
+    /// Time at which to retry copying this unreadable block; set after a replica has refused to store it as damaged.
     retry_at: Option<Duration>,
 }
 
@@ -72,7 +74,8 @@ impl Rescues {
 }
 
 impl Resync {
-    /// Sets the members from which damaged blocks may be re-read. Requests pending on any other member are reissued.
+    /// Sets the in-sync replicas from which the resync may re-read damaged blocks. Requests pending on any other
+    /// replica are reissued.
     pub fn set_rescue_sources(&mut self, sources: Sources) {
         let is_gone = |whom: &mut Recipient| match *whom {
             Recipient::Source(store, generation) => !sources.usable.contains(&(store, generation)),
@@ -84,7 +87,8 @@ impl Resync {
         self.rescues.sources = sources;
     }
 
-    /// Takes the rescue outcome of the last response, if any.
+    /// Takes the outcome of the last response concerning a block that the resync's source could not read, if there is
+    /// one.
     pub fn take_finding(&mut self) -> Option<RescueOutcome> {
         self.rescues.finding.take()
     }

@@ -15,7 +15,7 @@ fn asks(resync: &mut Resync) -> Vec<SyncRequestKind> {
     std::iter::from_fn(|| resync.next_request()).map(|request| request.ask).collect()
 }
 
-/// Returns a full resync that has reached its copying stage.
+/// Returns the state machine of a full resync, advanced to the stage in which it copies blocks.
 fn copying() -> Resync {
     let leg = ResyncPass { view: View::Live, since: None, after: Sequence(0), tail: None, rebase: None };
     let plan = Plan { forget: VecDeque::new(), passes: VecDeque::from([leg]) };
@@ -39,14 +39,15 @@ fn what_is_left_is_known_when_all_pages_were_listed_and_each_copy_makes_it_less(
     resync.answered(SyncRequestKind::Changed, from, answer, data).unwrap();
     let status = resync.status(TARGET, Duration::from_secs(3));
     assert_eq!((status.left, status.counted, status.running), (100, false, Duration::from_secs(3)));
-    // The resync counts the remaining blocks ahead of copying them.
+    // The resync must send a separate request that counts the remaining blocks before it copies them.
     assert!(asks(&mut resync).contains(&SyncRequestKind::Count));
     let (from, answer, data) = page(100..150, false);
     resync.answered(SyncRequestKind::Count, from, answer, data).unwrap();
     let status = resync.status(TARGET, Duration::ZERO);
     assert_eq!((status.left, status.counted), (150, true));
     let asked = BlockRun { first: BlockIndex(0), count: 16 };
-    // Half of the fetched blocks were written after the resync began. They arrive as live writes and aren't copied.
+    // Answer the fetch with 16 blocks, 8 of them written after the resync began. Those 8 reach the target as live
+    // writes and aren't copied.
     let runs = [(0, 9), (8, 10)].map(|(first, sequence)| {
         let version = WireVersion { epoch: LAST.epoch, sequence: Sequence(sequence) };
         WireRun { first: BlockIndex(first), count: 8, version, zero: true }

@@ -6,7 +6,8 @@ use crate::owner::faults::{ResyncObstacle, StalledResync};
 const UNWANTED: StoreId = StoreId(1);
 const SUCCESSOR: StoreId = StoreId(3);
 
-/// Returns an idle volume with one in-sync replica and two joining replicas, the first of which the pool refuses.
+/// Returns a scripted owner of an idle volume with one in-sync replica and two replicas waiting to join the in-sync
+/// set. The pool refuses `UNWANTED`.
 fn two_joining() -> Script {
     let mut script = Script::new(1);
     script.view.isr.retain(|member| member.store == StoreId(2));

@@ -1,9 +1,9 @@
-//! Tests with members that answer reads and queries late, as behind a slow link or on a busy disk.
+//! Tests with in-sync replicas that answer reads and queries late, as over a slow link or from a busy disk.
 
 use super::*;
 use crate::types::View;
 
-/// A delay longer than the initial timeouts of both reads and queries.
+/// Reply delay of a slow replica; longer than the owner's initial timeouts for both reads and queries.
 const LATE: Duration = Duration::from_secs(7);
 
 /// Time limit of a test; long enough for each member to be tried several times.
@@ -14,7 +14,7 @@ const ALLOCATED: BlockQuery =
     BlockQuery::Allocated { view: View::Live, from: BlockIndex(0), end: BlockIndex(9) };
 const VERIFY: BlockQuery = BlockQuery::Verify { store: StoreId(2), view: View::Live, from: BlockIndex(0) };
 
-/// Returns a healthy member's answer to a request.
+/// Returns the answer that a healthy in-sync replica would give to `request`.
 fn in_order(request: &Request) -> Answer {
     match request {
         Request::Read { .. } => Answer::Data,
@@ -23,8 +23,8 @@ fn in_order(request: &Request) -> Answer {
     }
 }
 
-/// Runs a command against members with the given delays and answers. Returns its error if any, its duration, and the
-/// number of requests sent.
+/// Runs an owner command against three scripted replicas that reply with `answer` after `delays`. Returns the command's
+/// error if any, its duration, and the number of requests sent.
 fn outcome(
     command: Command,
     delays: [Duration; 3],

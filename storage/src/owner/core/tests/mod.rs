@@ -22,7 +22,8 @@ struct Script {
     now: Duration,
     /// Write latency of each replica.
     delays: [Duration; 3],
-    /// Scheduled write confirmations of each replica.
+    /// For each replica, the write confirmations that it has yet to send: time, connection generation and sequence
+    /// number.
     confirms: [VecDeque<(Duration, Generation, Sequence)>; 3],
     view: VolumeView,
     proposals: Vec<(Duration, VolumeProposal)>,
@@ -32,15 +33,17 @@ struct Script {
     replied: Vec<CommandId>,
     /// Writes that failed for lack of space.
     refused: Vec<CommandId>,
-    /// Requests to replicas that the script doesn't answer automatically, left for the test to answer.
+    /// Requests that the owner sent to replicas and that the test must answer itself, because the harness has no
+    /// automatic reply.
     asked: Vec<(Duration, StoreId, Generation, Request)>,
-    /// Errors of failed reads and block queries.
+    /// Errors that the volume owner returned for failed reads and block queries.
     unread: Vec<VolumeError>,
     /// A replica that the scripted pool admits to the in-sync set.
     resynced: Option<StoreId>,
     /// A replica that the scripted pool refuses to add to the in-sync set.
     unwanted: Option<StoreId>,
-    /// The last write position that attaching replicas report, and whether they report being incomplete.
+    /// The state that each simulated replica reports when the owner attaches: its last write position, and whether it
+    /// is incomplete.
     standing: (Tail, bool),
     activated: Option<Result<Sequence, ActivateError>>,
     generations: u64,
@@ -210,7 +213,7 @@ impl Script {
         self.view.clone()
     }
 
-    /// Makes all replicas confirm the last write, and report writes up to `durable` as durable.
+    /// Makes each fake replica acknowledge its last write and report all writes up to `durable` as durable.
     fn confirm(&mut self, durable: Sequence) {
         for index in 0..3 {
             let Some((_, generation, written)) = self.confirms[index].pop_back() else { continue };
@@ -361,8 +364,8 @@ fn a_resynced_replica_is_no_member_before_it_has_what_others_had_acknowledged() 
     let mut script = Script::new(2);
     let content = Some(HashedBlocks::new(VOLUME, BlockIndex(7), Bytes::from_static(&[0; BLOCK])));
     script.command(Command::Write { first: BlockIndex(7), count: 1, content });
-    // Replica 3 was just resynced and has a slow disk; the others confirmed the write before acknowledgements had to
-    // wait for replica 3.
+    // Set up replica 3 as just resynced but slow: the write was already acknowledged by the other two replicas, and
+    // replica 3 has not confirmed it yet.
     let (store, written) = (StoreId(3), Sequence(1));
     script.view.isr.retain(|member| member.store != store);
     let State::Active(active) = &mut script.owner.state else { panic!("it is active") };
@@ -379,8 +382,8 @@ fn a_resynced_replica_is_no_member_before_it_has_what_others_had_acknowledged() 
     assert_eq!(script.view.isr.len(), 3);
 }
 
-/// The pool may have added a replica to the in-sync set before the owner receives the response. Writes must wait for
-/// that replica, since it could serve reads or be the only one that a later owner finds.
+/// Checks that a write waits for a replica whose addition to the in-sync set is proposed but unanswered. The pool may
+/// already have added it, so it could serve reads or be the only replica that a later owner finds.
 #[test]
 fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
     let is_acknowledged_without_it = || {
@@ -395,7 +398,8 @@ fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
             refused: None,
         };
         script.owner.peers.get_mut(&store).unwrap().joining = Some(joining);
-        // Leave the proposal to add the replica unanswered, and delay its retry beyond the end of the test.
+        // Keep the proposal to add replica 3 to the in-sync set unanswered, by postponing its retry beyond the end of
+        // the test.
         script.owner.propose_from = ms(60_000);
         let content = Some(HashedBlocks::new(VOLUME, BlockIndex(7), Bytes::from_static(&[0; BLOCK])));
         let write = script.command(Command::Write { first: BlockIndex(7), count: 1, content });
@@ -413,8 +417,8 @@ fn a_write_waits_for_a_replica_that_may_have_become_a_member() {
     assert!(Rule::JoiningCounts.taken_out(is_acknowledged_without_it), "nothing else makes it wait");
 }
 
-/// An owner may be fenced by a new epoch, through a refused proposal, before its daemon tells it to reclaim the volume
-/// at that epoch.
+/// An owner must be able to reclaim its volume at a new epoch even if it was already fenced by that epoch. This happens
+/// if a refused proposal reveals the epoch before the daemon requests the reclaim.
 #[test]
 fn an_owner_that_has_heard_of_the_epoch_at_which_it_is_given_back_takes_it() {
     let mut script = Script::new(2);
@@ -428,7 +432,7 @@ fn an_owner_that_has_heard_of_the_epoch_at_which_it_is_given_back_takes_it() {
         start: ActivationStart::Reclaim { last: Sequence(0), never },
     });
     assert!(matches!(script.owner.state, State::Active(_)), "{}", script.owner.describe());
-    // An owner that has seen an epoch later than the one it reclaims stays fenced.
+    // Check that an owner fenced by an epoch later than the one it is reclaiming stays fenced.
     script.owner.fence(Epoch(4));
     script
         .command(Command::Activate { config, start: ActivationStart::Reclaim { last: Sequence(0), never } });

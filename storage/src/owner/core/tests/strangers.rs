@@ -103,7 +103,7 @@ fn answer(random: &mut Random) -> Answer {
     }
 }
 
-/// Returns the answer of an empty, well-behaved replica.
+/// Returns the answer that a correct replica without any data would give to `request`.
 fn sound(request: &Request) -> Answer {
     match request {
         Request::Attach { .. } => {
@@ -159,7 +159,7 @@ fn config() -> VolumeConfig {
     }
 }
 
-/// Runs one seed, and returns whether the owner acknowledged any write.
+/// Drives an owner with random replica responses generated from `seed`. Returns whether it acknowledged any write.
 fn run(seed: u64) -> bool {
     let mut random = Random::new(seed);
     let (mut owner, mut now) = (Owner::new(config()), Duration::ZERO);

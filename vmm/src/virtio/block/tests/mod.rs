@@ -79,7 +79,7 @@ impl Disk {
         self.held.lock().unwrap().as_ref().map_or(0, VecDeque::len)
     }
 
-    /// Runs the oldest deferred completion.
+    /// Completes the oldest request that this test disk is holding back.
     fn release(&self) {
         let next = self.held.lock().unwrap().as_mut().and_then(VecDeque::pop_front);
         next.expect("something is held")();
@@ -210,7 +210,8 @@ impl Guest {
         }
     }
 
-    /// Submits a request whose data is in segments of these lengths, starting at [`DATA`].
+    /// Submits a virtio-blk request with one data descriptor for each length in `segments`. The data starts at
+    /// [`DATA`].
     fn ask(&mut self, kind: u32, sector: u64, segments: &[u64]) {
         let ram = self.memory.ram();
         ram.write_obj(kind, GuestAddress(HEADER)).unwrap();
@@ -279,8 +280,8 @@ impl Guest {
 fn a_request_of_any_length_is_read_and_written_in_pieces_that_the_backend_takes() {
     let mut guest = Guest::new();
     guest.set_up();
-    // Cases include Linux's default maximum request size, the maximum of Linux 6.17, and a request that starts and ends
-    // within a block.
+    // The requests include one of Linux's default maximum size, one of the maximum size in Linux 6.17, and one that
+    // starts and ends in the middle of a block.
     for (sector, segments) in [
         (0, vec![1280 << 10]),
         (2048, vec![MIB; 4]),
@@ -513,7 +514,7 @@ fn a_driver_that_broke_the_protocol_is_told_and_stays_told_after_a_move() {
     assert_eq!(there.read(0x60), INTERRUPT_USED_RING);
 }
 
-/// Replaces the queue's first chain with a single readable byte.
+/// Makes the virtqueue's first descriptor chain one readable byte, which is too short for a request header.
 fn break_header(guest: &Guest) {
     let ram = guest.memory.ram();
     ram.write_obj(HEADER, GuestAddress(DESCRIPTORS)).unwrap();

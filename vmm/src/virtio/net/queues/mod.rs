@@ -27,10 +27,10 @@ pub enum QueueError {
     /// A descriptor chain is malformed.
     #[error("malformed descriptor chain: {0}")]
     Chain(std::io::Error),
-    /// A receive buffer has zero length.
+    /// The guest's driver supplied a receive buffer of length zero.
     #[error("zero-length receive buffer")]
     EmptyBuffer,
-    /// The used ring can't be written.
+    /// Writing the virtqueue's used ring in guest memory failed.
     #[error("the used ring can't be written: {0}")]
     Ring(#[from] vm_memory::GuestMemoryError),
 }
@@ -54,14 +54,14 @@ impl Signal {
     }
 }
 
-/// The result of reading the transmit queue.
+/// The result of reading the next frame from a virtio-net transmit queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TxOutcome {
     /// A frame with its virtio header was read.
     Frame,
-    /// The buffer was too short or too long for a frame, and was returned to the guest.
+    /// The guest's transmit buffer was too short or too long to be a frame, and was handed back without being sent.
     Unusable,
-    /// The queue is empty; the guest will notify the device of the next frame.
+    /// The transmit queue is empty; the guest will notify the device when it queues the next frame.
     Nothing,
 }
 
@@ -86,12 +86,12 @@ pub fn take(
     Ok(if usable { TxOutcome::Frame } else { TxOutcome::Unusable })
 }
 
-/// The result of delivering a frame to the guest.
+/// The result of delivering a received network frame to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RxOutcome {
-    /// The guest received the whole frame.
+    /// The whole Ethernet frame was copied into the guest's receive buffers.
     Whole,
-    /// The frame can never fit in this guest's buffers.
+    /// The frame is too large for the guest's receive buffers, so waiting for more buffers won't help.
     TooLarge,
     /// The receive queue has too few buffers; the guest will notify the device when it adds one.
     NoBuffers,
@@ -170,7 +170,7 @@ fn publish(
     Ok(())
 }
 
-/// Returns buffers to the guest unused.
+/// Hands virtqueue buffers back to the guest with a used length of zero.
 fn return_unused(
     queue: &mut Queue,
     ram: &GuestRam,

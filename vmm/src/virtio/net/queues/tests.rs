@@ -117,7 +117,8 @@ fn what_never_fits_is_lost_and_stops_nothing() {
 fn frames_to_send_are_taken_whole_and_torn_ones_given_back() {
     let mut rig = Rig::new();
     rig.ram.write_slice(&frame(300), GuestAddress(BUFFERS)).unwrap();
-    // Offer a frame in two descriptors, a buffer with only a header, and an oversized buffer.
+    // Queue three transmit buffers: a valid frame in two descriptors, one with only a header, and one that is too
+    // large.
     rig.describe(0, BUFFERS, 200, 1, 1);
     rig.describe(1, BUFFERS + 200, 100, 0, 0);
     rig.describe(2, BUFFERS, 12, 0, 0);

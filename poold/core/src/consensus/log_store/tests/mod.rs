@@ -82,8 +82,8 @@ async fn a_disk_that_can_not_sync_ends_raft() {
 #[tokio::test]
 async fn an_interrupted_purge_is_finished_at_the_next_start() {
     let dir = tempfile::tempdir().unwrap();
-    // A Raft snapshot up to index 100 was installed over a log that ended at 50, and power was lost before the old
-    // entries were deleted.
+    // Simulate a power loss after a Raft snapshot up to index 100 was installed, but before the old log entries 1 to 50
+    // were deleted.
     let mut store = log(dir.path(), 1..=50, Some(100)).await;
     let state = store.get_log_state().await.unwrap();
     assert_eq!(state.last_log_id, Some(log_id(100)));
@@ -138,7 +138,8 @@ async fn a_log_that_is_just_being_closed_is_waited_for() {
     let file = File::open(dir.path().join(DB_FILE)).unwrap();
     let held = Flock::lock(file, FlockArg::LockExclusive).unwrap();
     let owner = LogOwner { pool_id: "p".to_owned(), host: HostId(1) };
-    // Release the file lock while `open` waits for it: `join!` polls `open` first, so it finds the lock held.
+    // Release the file lock while `open` waits for it. `join!` polls `open` first, so `open` initially finds the lock
+    // held.
     let (opened, ()) = tokio::join!(LogStore::open(dir.path(), &owner), async { drop(held) });
     assert_eq!(opened.unwrap().try_get_log_entries(..).await.unwrap().len(), 3);
 }
@@ -150,7 +151,7 @@ async fn a_log_that_ends_before_what_was_acknowledged_is_not_opened() {
     let mut store = log(dir.path(), 1..=10, None).await;
     store.shared.reached.appended(10).unwrap();
     store.save_vote(&Vote::new(3, 1)).await.unwrap();
-    // A deliberate truncation, as a new leader requests, must not count as data loss.
+    // Truncate the Raft log deliberately, as a new leader may request. Reopening it must not report lost entries.
     store.truncate(log_id(8)).await.unwrap();
     drop(store);
     let store = LogStore::open(dir.path(), &owner).await.unwrap();
@@ -164,7 +165,7 @@ async fn a_log_that_ends_before_what_was_acknowledged_is_not_opened() {
         "{refused}"
     );
     assert!(refused.to_string().contains("poolctl host forget"), "{refused}");
-    // The log opens again once a Raft snapshot covers the missing entries.
+    // Opening the log must succeed again once a Raft snapshot covers the lost entries.
     let store = LogStore::open_files(dir.path()).await.unwrap();
     store.put(PURGED, &log_id(100)).unwrap();
     store.sync().await.unwrap();

@@ -21,7 +21,8 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// Copies a random subset of blocks from the file's later content into the file.
+/// Simulates a power loss during writeback: applies a random subset of the blocks of `later`, the file's newer content,
+/// to the file at `path`.
 fn write_some_of(later: &[u8], path: &Path, rng: &mut Random) {
     let mut bytes = fs::read(path).unwrap();
     bytes.resize(bytes.len().max(later.len()), 0);

@@ -12,8 +12,8 @@ fn files_apart(dir: &Path) -> usize {
 async fn large_entries_are_stored_in_pieces_and_read_back_whole() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = log(dir.path(), 1..=1, None).await;
-    // Include medium-sized entries: neighbours share a sled page, so together they can need a blob file like one large
-    // entry.
+    // Include medium-sized log entries. Adjacent entries share a sled page, so several can need a blob file just as one
+    // large entry does.
     let sizes = [10, 4_000, 4_096, 4_097, 9_000, 60_000, 127_000, 250_000];
     let entries = (2..).zip(sizes.into_iter().cycle().take(80));
     let entries: Vec<_> = entries.map(|(index, bytes)| entry(index, bytes, EntryForm::Names)).collect();
@@ -76,7 +76,7 @@ async fn disk_and_memory_stay_flat_over_a_million_entries() {
         let some = (index..index + TOGETHER).map(|index| entry(index, bytes(index), EntryForm::Names));
         store.blocking_append(some.collect::<Vec<_>>()).await.unwrap();
         index += TOGETHER;
-        // Sync often enough that no sync covers more than one second's worth of entries.
+        // Sync every 1,000 entries, which is about one second's worth.
         if index % 1_000 < TOGETHER {
             store.sync().await.unwrap();
         }

@@ -31,7 +31,8 @@ fn the_level_rises_by_one_entry_when_the_last_host_supports_it_and_never_goes_ba
         assert_eq!(plan(&pool.state, &LeaderView::at(pool.now_ms)), [], "one is behind");
         assert_eq!(pool.reject(raise(NEWEST)), "LEVEL_UNSUPPORTED");
     }
-    // The feature level doesn't rise while the last outdated host is down, because it may return with its old version.
+    // Check that the feature level doesn't rise while the last outdated host is down, since it may return with its old
+    // version.
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[2] }));
     assert!(!pool.plan().contains(&raise(NEWEST)));
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[2] }));

@@ -78,8 +78,8 @@ fn what_was_refused_stays_refused_however_late_it_comes_again() {
         "the reason is still there"
     );
     pool.accept(Command::Vm(VmCommand::DeleteVm { vm }));
-    // A retry stays rejected although the cause is gone, because its client has seen the rejection and may have moved
-    // on.
+    // A retry of the rejected request is still rejected after the cause is gone, because the client may already have
+    // acted on the first rejection.
     let refused = pool.apply_entry(&entry).expect_err("it was refused");
     assert_eq!(
         (refused.reason_code(), refused.class()),
@@ -95,14 +95,15 @@ fn what_was_refused_without_an_entry_of_its_own_stays_refused() {
     let mut pool = Pool::new(1);
     let by = |pool: &Pool, id: &str, command| Entry { request_id: Some(id.into()), ..pool.entry(command) };
     let refuse = || Command::Govern(Govern::RefuseRequest);
-    // A request is refused because it names an unknown volume. Its retry stays refused after the volume is created.
+    // Record request `r1` as refused, as if it named an unknown volume. Its retry must stay refused even after the
+    // volume is created.
     assert_eq!(pool.apply_entry(&by(&pool, "r1", refuse())), Ok(Outcome::Done));
     let volume = pool.volume("data");
     let delete = Command::Volume(VolumeCommand::DeleteVolume { volume });
     let late = by(&pool, "r1", delete.clone());
     assert_eq!(pool.apply_entry(&late).map_err(|it| it.reason_code()), Err("REQUEST_REFUSED_BEFORE"));
     assert_eq!(pool.apply_entry(&by(&pool, "r1", refuse())), Ok(Outcome::Done), "a refusal comes again, too");
-    // A request that succeeded on the first host that it reached must not be recorded as refused by a second host.
+    // If a request succeeded through one host, another host that receives its retry can't record it as refused.
     let done = by(&pool, "r2", delete);
     assert!(pool.apply_entry(&done).is_ok());
     let audited = pool.state.audit.len();
@@ -128,7 +129,7 @@ fn reports_of_hosts_and_joins_leave_no_refusal_and_old_daemons_keep_none() {
     let join = Command::Host(HostCommand::JoinHost(JoinHost { secret_hash: [77; 32], facts: facts(3) }));
     assert!(pool.apply_entry(&entry(&pool, join)).is_err());
     assert_eq!(pool.state.requests.refused_len(), 0);
-    // No rejection is recorded at an older feature level, at which a Raft log may begin.
+    // At feature level 3 the pool state records no rejected requests; a Raft log may begin at such an old level.
     let mut old = Pool::new(2);
     old.state.settings.feature_level = 3;
     assert!(old.apply_entry(&entry(&old, Command::Vm(VmCommand::DeleteVm { vm }))).is_err());
@@ -320,7 +321,8 @@ fn an_entry_survives_its_encoding_and_is_bounded() {
     assert!(matches!(unnamed.check(), Err(EntryError::RequestIdLength { bytes: 0 })));
     let nobody = Entry { principal: "x".repeat(200), ..entry };
     assert!(matches!(nobody.check(), Err(EntryError::PrincipalLength { .. })));
-    // Check that a huge sequence number is rejected: it would overflow and stop every host that applies the entry.
+    // A log entry with a huge write sequence number must be rejected: the number would overflow and stop every host
+    // that applies the entry.
     let last_sequences = vec![LastSequence { volume: VolumeId(3), sequence: Sequence(u64::MAX - 1) }];
     let endless = pool.entry(Command::Migration(MigrationCommand::MigrationCommit {
         migration: MigrationId(4),

@@ -171,7 +171,7 @@ fn a_session_lasts_while_it_is_used_and_ends_with_its_password() {
         pool.accept(Command::User(UserCommand::UseSession { session: first }));
     }
     assert_eq!(expires(&pool, first), Some(began_ms + SESSION_LIFE_MS), "however much it is used");
-    // The next login removes the expired session.
+    // Check that a new login removes the first session, which has expired, from the pool state.
     let second = opened(pool.accept(login(None)));
     assert_eq!(expires(&pool, first), None);
     let third = opened(pool.accept(login(None)));

@@ -216,7 +216,7 @@ fn a_volume_whose_only_copy_is_on_a_broken_disk_names_it() {
     let problem = pool.state.why_unavailable(pool.disk(vm)).unwrap();
     assert!(problem.contains("/mnt/b") && problem.contains("it is not mounted"), "{problem}");
     assert_eq!(pool.reject(VmCommand::StartVm { vm, host: None }.into()), "VOLUME_UNAVAILABLE");
-    // Removing the broken disk is rejected, because its only replica could never be relocated.
+    // The broken disk can't be removed, because it holds a volume's only replica, which can't be copied elsewhere.
     for copies in [Copies::AsMany, Copies::MayBeFewer] {
         let remove = DiskCommand::RemoveDisk { disk: broken, copies };
         assert_eq!(pool.reject(remove.into()), "DISK_HAS_LAST_COPY");

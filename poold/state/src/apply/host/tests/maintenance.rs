@@ -166,7 +166,7 @@ fn a_drain_waits_for_a_host_that_may_come_back() {
 fn room_is_promised_once_and_the_largest_vm_goes_first() {
     let mut pool = Pool::new(2);
     let hosts = pool.hosts();
-    // The drain is blocked, because host h2 has memory for only two of h1's three VMs.
+    // Set up a drain of h1 that is blocked, because host h2 has free memory for only two of h1's three VMs.
     vms(&mut pool, hosts[0], 3);
     pool.running_vm("there1", hosts[1], HaPolicy::Restart);
     pool.running_vm("there2", hosts[1], HaPolicy::Restart);
@@ -339,7 +339,8 @@ fn a_zone_that_looks_like_another_one_is_refused() {
     ] {
         assert_eq!(pool.reject(label(hosts[2], name, Some(value))), expected, "{name}={value}");
     }
-    // Labels other than `zone` are unrestricted, and the only host in a zone may change the case of the zone's name.
+    // Check that these rules don't apply to other labels, and that a zone's only host may change the case of the zone's
+    // name.
     pool.accept(label(hosts[2], "note", Some("Bought 2024, rack=b")));
     pool.accept(label(hosts[2], "zone", Some("b")));
     pool.accept(label(hosts[2], "zone", Some("B")));
@@ -434,7 +435,8 @@ fn only_the_host_itself_says_what_it_cannot_do() {
     assert_eq!(pool.reject(label(hosts[0], "@problem", None)), "BAD_NAME");
     pool.accept(label(hosts[0], "zone", Some("a")));
     assert_eq!(pool.state.host(hosts[0]).unwrap().operator_labels().count(), 1);
-    // A host can't report a problem at the previous feature level, whose daemons wouldn't understand it.
+    // At an old feature level, a host can't report that it is unable to run VMs, since older daemons wouldn't
+    // understand the report.
     let mut pool = Pool::at_level(2, OLDEST);
     let host = pool.hosts()[0];
     assert!(report(&mut pool, host, Some("no /dev/kvm")).is_err());

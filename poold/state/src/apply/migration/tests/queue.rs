@@ -38,8 +38,8 @@ fn vms(pool: &mut Pool, count: usize, host: HostId) -> Vec<VmId> {
         .collect()
 }
 
-/// Starts the maximum number of concurrent migrations between two hosts, and queues `more`. Returns the running and the
-/// queued ones.
+/// Starts the maximum number of concurrent migrations between two hosts, plus `more` that get queued. Returns the ids
+/// of the running and of the queued migrations.
 fn crowd(pool: &mut Pool, (from, to): (HostId, HostId), more: usize) -> (Vec<MigrationId>, Vec<MigrationId>) {
     let vms = vms(pool, MOVES_OUT_MAX + more, from);
     let mut moves: Vec<_> = vms.iter().map(|vm| pool.start_migration(*vm, Some(to)).0).collect();
@@ -96,8 +96,8 @@ fn what_waits_holds_its_place_and_others_pass() {
     let (moving, queued) = crowd(&mut pool, (hosts[0], hosts[1]), 1);
     let [from_first, from_third, elsewhere] =
         [hosts[0], hosts[2], hosts[2]].map(|host| vms(&mut pool, 1, host)[0]);
-    // A queued migration needs a concurrency slot on both of its hosts. Newer migrations must not overtake it on one
-    // host while the other is full, or it could starve.
+    // A queued migration needs a concurrency slot on both its source and its target. While it waits for one of them,
+    // newer migrations must not take the slot on the other, or it could starve.
     let (young, _) = pool.start_migration(from_first, Some(hosts[3]));
     let (into, _) = pool.start_migration(from_third, Some(hosts[1]));
     assert_eq!((phase(&pool, young), phase(&pool, into)), ("queued", "queued"));
@@ -115,7 +115,8 @@ fn what_waits_holds_its_place_and_others_pass() {
     assert_eq!((phase(&pool, young), phase(&pool, into)), ("intent", "intent"));
 }
 
-/// A migration that waits only for its target keeps its slot on the source; newer migrations get the remaining slots.
+/// A queued migration whose target host is busy keeps its migration slot on the source host. Newer migrations get only
+/// the remaining slots.
 #[test]
 fn what_waits_at_one_host_keeps_its_place_at_the_other() {
     let (mut pool, hosts) = roomy(4);

@@ -59,7 +59,8 @@ fn a_vm_that_may_have_run_at_the_target_does_not_go_back() {
     let Handed { mut pool, vm, id, .. } = handed_over();
     pool.runs(vm);
     assert_eq!(pool.reject(reclaim(id)), "MAY_HAVE_ARRIVED");
-    // A change to the in-sync set shows that the target's owner was active, so the VM can't be reclaimed.
+    // Check that the source can't take the VM back after a change to a disk's in-sync set, which shows that the target
+    // had already activated the volume.
     let Handed { mut pool, vm, id, hosts } = handed_over();
     let disk = pool.disk(vm).clone();
     let member = disk.isr.iter().find(|member| member.store != hosts[1].into()).cloned().unwrap();

@@ -31,7 +31,7 @@ pub struct PlannedMigration {
 /// The reason why a balancing plan migrates a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BalanceReason {
-    /// The VM's current host violates a group rule.
+    /// Running the VM on its current host violates the rule of a group, such as affinity or anti-affinity.
     Group {
         /// Name of the group.
         group: String,
@@ -57,11 +57,12 @@ pub fn plan(state: &PoolState) -> Vec<PlannedMigration> {
     let mut moves = Vec::new();
     while moves.len() < BALANCE_MOVES_MAX {
         let Some(next) = fix_group_violation(&draft).or_else(|| even_load(&draft)) else { break };
-        // Update only the VM's placement; the draft state is discarded, so it need not be consistent otherwise.
+        // Apply the planned migration to the draft by changing only the VM's placement. The draft is discarded after
+        // planning, so its other fields need not match.
         if let Some(vm) = draft.vms.get_mut(&next.vm) {
             vm.placement = Some(next.target);
         }
-        // Stop before migrating a VM twice: one migration would be better, and the plan must not cycle.
+        // End the plan if it would migrate a VM a second time, which wastes a migration and could make the plan cycle.
         if moves.iter().any(|earlier: &PlannedMigration| earlier.vm == next.vm) {
             break;
         }

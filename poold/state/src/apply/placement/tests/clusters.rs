@@ -30,7 +30,7 @@ fn put_vm(vm: VmId, cluster: Option<ClusterId>) -> Command {
     ClusterCommand::SetVmCluster { vm, cluster }.into()
 }
 
-/// Creates four hosts, the last two of x86-64-v3, and an empty cluster with `profile`.
+/// Creates a pool of two x86-64-v2 and two x86-64-v3 hosts, plus an empty cluster with the CPU profile `profile`.
 fn pool(profile: CpuProfile) -> (Pool, Vec<HostId>, ClusterId) {
     let mut pool = Pool::new(4);
     let hosts = pool.hosts();
@@ -55,7 +55,7 @@ fn a_host_enters_a_cluster_only_when_it_supports_the_profile() {
     assert!(refused.to_string().contains("avx2"), "{refused}");
     pool.accept(put_host(hosts[2], Some(cluster)));
     pool.accept(put_host(hosts[2], Some(cluster)));
-    // A host that is still joining has not reported its CPU yet.
+    // A host that is still joining the pool can't enter the cluster, because it has not reported its CPU yet.
     let new = pool.join(5);
     assert_eq!(pool.reject(put_host(new, Some(cluster))), "HOST_CPU_UNKNOWN");
     // A host with a different TSC frequency can't join the cluster, since it would permanently prevent live migration.
@@ -113,11 +113,13 @@ fn vms_start_move_and_recover_within_their_cluster() {
 fn the_default_cluster_keeps_its_vms_and_what_their_guests_see() {
     let (mut pool, hosts, cluster) = pool(CpuProfile::Level3);
     let vm = pool.running_vm("web", hosts[0], HaPolicy::Restart);
-    // Assigning a host to a different cluster doesn't limit the CPU features of guests in the default cluster.
+    // Move one host to another cluster. That must not limit the CPU features of guests in the default cluster, which
+    // can still migrate among its remaining hosts.
     pool.accept(put_host(hosts[2], Some(cluster)));
     assert_eq!(codes(&pool.state.migration_blockers(vm, Some(hosts[2]))), ["OUTSIDE_CLUSTER"]);
     assert!(pool.state.migration_blockers(vm, Some(hosts[3])).is_empty());
-    // A host affinity rule that names a host in another cluster doesn't cause a migration there.
+    // Check that load balancing doesn't migrate the VM to a host in another cluster, even if a host affinity rule names
+    // that host.
     pool.group("there", (GroupRule::OnHosts, GroupStrength::Should), &[vm], &[hosts[2]]);
     assert!(crate::apply::placement::balance::plan(&pool.state).iter().all(|next| next.target != hosts[2]));
 }

@@ -47,7 +47,7 @@ fn a_vm_with_huge_pages_comes_to_hosts_that_have_enough_of_them_free() {
     };
     assert_eq!(refused, Rejection::Memory(expected));
     assert!(refused.remedy().contains("vm.nr_hugepages=2048"), "{}", refused.remedy());
-    // A VM that doesn't use huge pages can still start on a host without them.
+    // Check that a VM that doesn't use huge pages can still start on a host without them.
     let small = pool.stopped_vm("small", HaPolicy::Restart);
     pool.start(small, Some(hosts[0]));
 }

@@ -105,7 +105,7 @@ fn after_a_power_cut_they_start_in_order_again() {
     restart(&mut pool, app);
     assert_eq!(awaited(&pool, app), None, "the others run");
     pool.runs(app);
-    // Restart the VMs in an order other than their start order, since hosts may report restarts in any order.
+    // Restart the VMs out of their group's start order, since hosts may report restarts in any order.
     for vm in [web, db, app] {
         restart(&mut pool, vm);
     }

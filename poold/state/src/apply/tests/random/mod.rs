@@ -30,17 +30,17 @@ mod templates;
 /// Number of command kinds that the generator produces.
 const KINDS: u8 = 60;
 
-/// Random numbers from which a command is built: its kind, and three choices among existing objects. Some choices name
-/// an object that doesn't exist.
+/// Four random numbers from which a test command is built. The first selects the kind of command. The others each
+/// select an existing object, or occasionally one that doesn't exist.
 type Roll = (u8, u8, u8, u8);
 
 fn pick<T: Copy>(items: &[T], choice: u8, missing: T) -> T {
-    // One choice in sixteen names an object that doesn't exist.
+    // One choice in sixteen yields `missing`, so that some generated commands name an object that doesn't exist.
     if choice % 16 == 15 || items.is_empty() { missing } else { items[choice as usize % items.len()] }
 }
 
 fn last_of<T: Copy>(items: &[T], choice: u8, missing: T) -> T {
-    // Prefer the newest item, because older ones have ended and only cause rejections.
+    // Usually pick the newest item, because the older ones have ended and a command on them is only rejected.
     if choice % 4 == 3 { pick(items, choice / 4, missing) } else { items.last().copied().unwrap_or(missing) }
 }
 
@@ -129,7 +129,7 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
     }
 }
 
-/// Returns a command that imports a VM from all volumes that are being filled, whether by an import or a copy.
+/// Returns an `ImportVm` command whose disks are all volumes that an import or a copy is currently filling.
 fn imported_vm(pool: &Pool, choice: u8) -> Command {
     let lent = pool.state.volumes.values().filter(|volume| volume.is_being_filled());
     let disks = lent.map(|volume| ImportedDisk { volume: volume.id, key: TransferKey(1) }).collect();
@@ -137,7 +137,8 @@ fn imported_vm(pool: &Pool, choice: u8) -> Command {
     Command::Vm(VmCommand::ImportVm { vm, disks })
 }
 
-/// Returns a random memory report from a VM's process, which may be invalid in the current state.
+/// Returns a random report of a VM's progress in saving or restoring its memory. It may be invalid in the current pool
+/// state.
 fn memory_step(pool: &Pool, vm: VmId, choice: u8) -> Command {
     let known = pool.state.vms.get(&vm);
     let disks = known.into_iter().flat_map(|vm| vm.running_spec().volumes());

@@ -145,7 +145,8 @@ fn a_copy_that_is_cancelled_or_too_late_leaves_nothing() {
     let before = pool.state.volumes.len();
     for end in ["cancelled", "failed"] {
         let task = clone_of(&mut pool, vm, "twin");
-        // Step until the clone waits for the owner's snapshot, then until the disk clone is requested.
+        // Advance the VM clone until it waits for the disk's snapshot, complete that snapshot, then advance it again to
+        // request the disk's clone.
         pool.accept(Command::Vm(VmCommand::StepVmClone { task }));
         assert_eq!(pool.reject(Command::Vm(VmCommand::StepVmClone { task })), "TASK_NOT_FINISHED");
         let snapshot = *pool.state.snapshots.keys().last().expect("a snapshot is wanted");
@@ -227,7 +228,7 @@ fn a_full_copy_goes_on_at_another_host_when_its_own_is_lost() {
     let Outcome::Task(task) = pool.accept(copy.into()) else { panic!("a task") };
     let [(first, full)] = copies(&pool)[..] else { panic!("one copy") };
     let epoch = pool.state.volume(full).unwrap().epoch;
-    // When the volume's process dies, the same host restarts the full clone.
+    // If the process that writes the full clone dies, the clone restarts on the same host.
     let end = ServiceEnd::Died { problem: "killed".into() };
     pool.accept(VolumeCommand::VolumeServiceEnded { volume: full, epoch, end }.into());
     assert_eq!((copies(&pool), pool.task_state(task)), (vec![(first, full)], "running"));

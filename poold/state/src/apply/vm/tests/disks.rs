@@ -63,8 +63,8 @@ fn a_vm_is_deleted_with_its_own_disks_and_attached_ones_keep_their_snapshots() {
     };
     settle(&mut pool);
 
-    // Deleting the VM with its disks is blocked by a clone in progress that needs its snapshot, and by a standalone
-    // snapshot of its disk.
+    // Check that deleting the VM with its disks is refused in two cases: while a clone in progress needs its snapshot,
+    // and while its disk has a standalone snapshot.
     let (snapshot, disks) = (VmSnapshotId(task.0), DiskCloning::Linked);
     pool.accept(VmCommand::CloneVmSnapshot { snapshot, name: "twin".into(), disks }.into());
     assert_eq!(pool.reject(VmCommand::DeleteVmWithDisks { vm }.into()), "SNAPSHOT_IN_USE");

@@ -91,7 +91,7 @@ fn a_nic_that_moves_keeps_its_mac_address_and_is_plugged_again() {
         |network| move |spec: &mut VmSpec| spec.nics[0] = NicSpec { mac: before.mac, ..NicSpec::on(network) };
     let moved = set(&mut pool, vm, to(dmz));
     assert_eq!((moved.mac, moved.ip), (before.mac, "10.8.0.2".parse().ok()));
-    // Changing the NIC back before it is unplugged leaves no pending change.
+    // Check that moving the NIC back to its original network, before it has been unplugged, leaves no pending change.
     assert_eq!(set(&mut pool, vm, to(before.network)), before);
     assert!(pool.vm(vm).booted.is_none());
     set(&mut pool, vm, to(dmz));

@@ -34,8 +34,8 @@ fn with_bus() -> (Pool, HostId, VmId) {
     (pool, host, vm)
 }
 
-/// Returns the VM's process as its host observes it, with `open` as its open volumes. `is_notified` says whether the
-/// process has received its device list.
+/// Builds a host's observation of a running VM's process that has the volumes `open` open. `is_notified` says whether
+/// the process has received its device list.
 fn seen(pool: &Pool, vm: VmId, open: &[VolumeId], is_notified: bool) -> ObservedProcess {
     let (key, of_vm) = (ProcessKey::vm(vm, pool.epoch(vm)), pool.vm(vm));
     let volumes: Vec<_> = of_vm.open_volumes().collect();
@@ -140,7 +140,8 @@ fn a_pulled_disk_that_is_wanted_again_comes_back_when_it_is_closed() {
 
 #[test]
 fn a_vm_moves_without_what_it_has_given_back() {
-    // A migration's commit may still list a force-removed disk, if it was open when the migration started.
+    // A migration's commit must be accepted even if it lists a force-removed disk that was still open when the
+    // migration started.
     for (is_pulled, is_notified) in [(false, false), (true, false), (true, true)] {
         let (mut pool, _, vm) = with_bus();
         let (root, target) = (pool.disk(vm).id, pool.hosts()[1]);
@@ -219,7 +220,8 @@ fn a_pulled_network_interface_takes_no_tap_of_another() {
         pool.vm(vm).running_spec().plugged_nics().map(|(number, _)| number).collect()
     };
     assert_eq!(numbers(&pool), [0, 1]);
-    // Remove the first NIC, so that the second becomes first in the list while the removed one awaits its release.
+    // Remove the first NIC from the spec. The second NIC moves to the front of the list while the guest has yet to
+    // release the removed one.
     let change = pool.set_vm(vm, |spec| {
         spec.nics.remove(0);
     });
@@ -244,7 +246,7 @@ fn without_a_bus_a_disk_comes_with_the_next_boot() {
     assert_eq!(pending, ["disks", "bus"]);
 }
 
-/// Returns the report that the VM's process has saved its memory, with the given disks.
+/// Returns the command by which the VM's process reports that it has saved its memory while `disks` were attached.
 fn saved(pool: &Pool, vm: VmId, disks: &[VolumeId]) -> Command {
     let volume = pool.vm(vm).memory_volume().expect("it gets one");
     let disks = disks.iter().map(|volume| StoredDisk { volume: *volume, last: Sequence(7) }).collect();
@@ -268,8 +270,8 @@ fn a_machine_is_suspended_with_its_room_for_memory_and_gets_no_devices_meanwhile
     pool.accept(VmCommand::SuspendVm { vm }.into());
     let memory = pool.vm(vm).memory_volume().expect("it gets one");
     assert!(volume(&pool, memory).size.0 >= max.0 + STORED_STATE_BYTES);
-    // The VM process must get its device list before it saves its memory, and a pending hot-plug must not happen
-    // meanwhile.
+    // The VM process must get its device list before it saves the guest's memory. The pending disk hot-plug must not
+    // happen during the save.
     let step = |is_notified| next(&pool, host, seen(&pool, vm, &[root], is_notified));
     assert!(matches!(step(false), Some(HostAction::SetDevices { .. })));
     assert!(matches!(step(true), Some(HostAction::SaveMemory { .. })));
@@ -290,7 +292,8 @@ fn a_disk_that_the_guest_has_let_go_of_is_no_part_of_a_suspended_vm() {
     let change = pool.set_vm(vm, |spec| spec.disks.clear());
     pool.accept(change);
     pool.accept(VmCommand::SuspendVm { vm }.into());
-    // Commit the saved memory without the removed disk, although the guest's release of it was never reported.
+    // Report the memory as saved without the removed disk, although the process never reported that the guest released
+    // that disk.
     let commit = saved(&pool, vm, &[]);
     pool.accept(commit);
     assert_eq!((pool.vm_state(vm), volume(&pool, root).attached_to), ("suspended", None));

@@ -59,11 +59,12 @@ fn a_running_vm_has_its_new_size_from_its_next_boot_on() {
     assert_eq!(pending(&pool, vm), ["vcpus", "memory_bytes"], "the priority counts at once");
     let machine = pool.vm(vm).running_spec();
     assert_eq!((machine.vcpus, machine.memory, pool.vm(vm).spec.priority), (2, ByteCount(2 * GIB), 9));
-    // The increased memory size is reserved immediately, so that the VM can restart on its host.
+    // The VM's increased memory size must be reserved immediately, so that the VM still fits on its host at its next
+    // boot.
     assert_eq!(pool.state.reserved_memory()[&hosts[0]], ByteCount(3 * GIB));
     reboot(&mut pool, vm);
     assert_eq!((pending(&pool, vm), pool.vm(vm).running_spec().vcpus), (vec![], 4));
-    // After a memory reduction, the old size stays reserved until the next boot.
+    // When a running VM's memory setting is reduced, its old size must stay reserved until the next boot.
     change(&mut pool, vm, |spec| spec.memory = ByteCount(GIB));
     assert_eq!(pool.state.reserved_memory()[&hosts[0]], ByteCount(3 * GIB));
     change(&mut pool, vm, |spec| spec.memory = ByteCount(3 * GIB));
@@ -119,7 +120,8 @@ fn a_disk_that_is_taken_away_stays_until_the_machine_has_ended_and_one_that_is_a
         }
         let free = pool.state.volume(old).unwrap();
         assert_eq!((free.attached_to, free.owner), (None, None), "{ends}");
-        // The volume's epoch must have risen, to fence any process that still has the detached disk open.
+        // Unless the VM stopped cleanly, the detached volume's epoch must have risen, to fence any process that still
+        // has it open.
         assert!(ends == "stop" || free.epoch > epoch, "{ends}");
         assert_eq!(owner(&pool, new), pool.host_of(vm), "{ends}");
         pool.accept(VolumeCommand::DeleteVolume { volume: old }.into());
@@ -190,7 +192,8 @@ fn nothing_is_wanted_that_could_not_be_there_at_the_next_boot() {
     let bare = |spec: &mut VmSpec| (spec.kernel, spec.disks) = (None, Vec::new());
     assert_eq!(refuse(&mut pool, vm, bare), "VM_WITHOUT_KERNEL");
     assert_eq!(pending(&pool, vm), Vec::<&str>::new());
-    // A stopped VM accepts changes that a running one refuses, because its placement is checked only when it starts.
+    // A stopped VM accepts setting changes that a running VM refuses, because whether it can run is checked only when
+    // it starts.
     stop(&mut pool, vm);
     change(&mut pool, vm, |spec| (spec.memory, spec.cluster) = (ByteCount(7 * GIB), Some(cluster)));
     change(&mut pool, vm, bare);

@@ -42,7 +42,7 @@ fn take(pool: &mut Pool, vm: VmId, name: &str) -> (VmSnapshotId, TaskId) {
     begin(pool, VmCommand::SnapshotVm { vm, name: name.into(), freeze: true })
 }
 
-/// Returns the report of a VM's process that it has taken all disk snapshots of a VM snapshot.
+/// Builds the report with which a VM process confirms that it has taken all disk snapshots of `snapshot`.
 pub(crate) fn taken(pool: &Pool, snapshot: VmSnapshotId) -> VmSnapshotTaken {
     let due = pool.state.vm_snapshot(snapshot).expect("it is wanted");
     let epoch = pool.epoch(due.vm);
@@ -77,7 +77,8 @@ fn the_process_of_a_running_vm_takes_all_disks_together() {
     assert!(due(&pool).is_empty(), "not before each disk's is wanted");
     pool.plan();
     assert_eq!(due(&pool), [id]);
-    // The per-disk snapshots are neither taken nor listed separately from the VM snapshot.
+    // A VM snapshot's per-disk snapshots must not be taken one by one, and are not listed until the VM snapshot is
+    // complete.
     assert!(pool.hosts().into_iter().all(|host| reconcile_work(&pool.state, host).is_empty()));
     assert_eq!((pool.state.snapshots.len(), shown(&pool)), (2, 0));
     assert_eq!(pool.reject(VmCommand::DeleteVmSnapshot { snapshot: id }.into()), "SNAPSHOT_NOT_READY");
@@ -104,8 +105,8 @@ fn after_a_crash_in_the_middle_other_snapshots_are_taken() {
     let (id, task) = take(&mut pool, vm, "before");
     pool.plan();
     let late = taken(&pool, id);
-    // The VM's process dies after snapshotting one disk. A retry needs new snapshot IDs, or the store would return the
-    // old snapshot.
+    // The VM process dies after snapshotting one disk. The retry must use new snapshot IDs, because for a reused ID the
+    // block store would return the snapshot from before the crash.
     let expect_epoch = pool.epoch(vm);
     let cause = crate::command::RestartCause::ProcessDied;
     pool.accept(VmCommand::RestartVm { vm, expect_epoch, cause }.into());
@@ -168,7 +169,8 @@ fn a_vm_that_stops_before_its_snapshot_is_taken_gets_another_one() {
     let (id, task) = take(&mut pool, vm, "before");
     pool.plan();
     assert_eq!(due(&pool), [id]);
-    // Stop the VM before its snapshot is taken. The retry must use a dedicated volume process for each disk.
+    // Stop the VM before its snapshot is taken. The pool must then retry the snapshot with a separate volume process
+    // for each disk.
     stop(&mut pool, vm);
     settle(&mut pool);
     assert_eq!((pool.task_state(task), pool.state.snapshots.len(), shown(&pool)), ("done", 2, 2));
@@ -186,7 +188,8 @@ fn revert(snapshot: VmSnapshotId, only_common: bool) -> VmCommand {
     VmCommand::RevertVm { snapshot, only_common }
 }
 
-/// Runs until the pre-revert snapshot is complete, and checks that no disk is reverted before then.
+/// Runs the planner until the snapshot `before`, which a revert takes of the VM's current state, is ready. Checks that
+/// no disk is reverted earlier.
 fn keep_present(pool: &mut Pool, before: VmSnapshotId, disks: [VolumeId; 2]) {
     const ROUNDS_MAX: usize = 40;
     for _ in 0..ROUNDS_MAX {

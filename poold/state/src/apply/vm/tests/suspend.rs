@@ -94,7 +94,7 @@ fn a_suspended_vm_has_no_host_and_goes_on_at_another_one() {
     assert_eq!(stage(&pool, vm), Some(MemoryStage::Loading));
     assert_eq!(pool.disk(vm).owner.map(|owner| owner.host), Some(hosts[1]));
     let epoch = pool.epoch(vm);
-    // The VM can't be reported as running before a Raft entry has marked its saved memory as used.
+    // A report that the resumed VM is running must be rejected until a Raft entry has marked its saved memory as used.
     assert_eq!(pool.reject(VmCommand::VmRunning { vm, epoch }.into()), "VM_MEMORY_BUSY");
     let loaded = step(&pool, vm, MemoryStep::Loaded);
     pool.accept(loaded.clone());
@@ -197,8 +197,8 @@ fn a_guest_does_not_stand_still_for_a_suspend_that_can_not_be_committed() {
     assert_eq!((pool.task_state(task), stage(&pool, vm), pool.vm_state(vm)), ("failed", None, "running"));
 }
 
-/// Saving memory may take an hour while the guest runs, but the disk snapshots that follow must time out quickly,
-/// because the guest is then paused.
+/// Checks that a VM snapshot's disk snapshots time out quickly, because the guest is paused for them. The memory save
+/// before them may take an hour, since the guest keeps running.
 #[test]
 fn a_guest_whose_disks_can_not_be_kept_with_its_memory_goes_on_soon() {
     let mut pool = Pool::new(3);
@@ -229,8 +229,8 @@ fn disks_of_a_suspended_vm_stay_as_it_knows_them() {
     assert_eq!(pool.reject(take(memory).into()), "VOLUME_HOLDS_MEMORY");
     assert_eq!(pool.reject(VolumeCommand::DeleteVolume { volume: memory }.into()), "VOLUME_IN_USE");
     assert_eq!(pool.reject(VmCommand::DeleteVm { vm }.into()), "VM_SUSPENDED");
-    // A disk snapshot, e.g. for a backup, consumes a sequence number, so the disk position recorded with the saved
-    // memory may advance.
+    // Snapshotting a suspended VM's disk, e.g. for a backup, consumes a write sequence number. The disk's last sequence
+    // number, recorded with the saved memory, may therefore advance.
     let before = pool.vm(vm).memory.clone().expect("it is suspended").disks[0].last;
     let snapshot = SnapshotId(begin_snapshot(&mut pool, take(volume)).0);
     settle(&mut pool);
@@ -238,7 +238,8 @@ fn disks_of_a_suspended_vm_stay_as_it_knows_them() {
     let after = pool.vm(vm).memory.clone().expect("it is suspended").disks[0].last;
     assert!(after >= before, "{before} {after}");
     assert_eq!(pool.reject(VolumeCommand::RevertVolume { snapshot }.into()), "VM_SUSPENDED");
-    // A suspended VM can be snapshotted too, but the snapshot lacks the data that the guest has not written yet.
+    // A suspended VM can be snapshotted too, but its file systems can't be frozen, so the snapshot lacks data that the
+    // guest has not flushed.
     let task = begin(&mut pool, VmCommand::SnapshotVm { vm, name: "tuesday".into(), freeze: true });
     settle(&mut pool);
     let guest = pool.state.vm_snapshot(VmSnapshotId(task.0)).expect("it is taken").guest.clone();
@@ -256,7 +257,7 @@ fn memory_is_discarded_only_when_somebody_says_so() {
     let mut pool = Pool::new(3);
     let (vm, memory) = suspended(&mut pool);
     assert_eq!(pool.reject(VmCommand::StopVm { vm, mode: StopMode::Clean }.into()), "VM_SUSPENDED");
-    // A failed resume leaves the VM suspended.
+    // Check that a failed resume leaves the VM suspended.
     wake(&mut pool, vm, None);
     let (epoch, problem) = (pool.epoch(vm), "a disk has changed".to_owned());
     pool.accept(VmCommand::VmFailed { vm, epoch, problem }.into());

@@ -21,9 +21,10 @@ use types::{Sequence, VmId, VolumeId};
 /// The reason why a suspended VM's disk is newer than the VM's saved memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskChange {
-    /// The disk was only snapshotted, most recently at the given sequence number; its content is unchanged.
+    /// Only snapshots of the disk were taken, so its content is unchanged. Holds the sequence number of the latest
+    /// snapshot.
     Snapshots(Sequence),
-    /// The disk may have been written to since the memory was saved.
+    /// The disk may have been written to after the suspended VM's memory was saved.
     Writes,
 }
 
@@ -40,8 +41,8 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Handles a suspended VM's disk being newer than its saved memory: advances the recorded position if only
-    /// snapshots were taken, and otherwise detaches the memory from the VM. The memory volume is kept.
+    /// Handles a disk that has changed since its VM was suspended. If only snapshots were taken, updates the disk
+    /// position recorded with the saved memory. Otherwise detaches the saved memory from the VM, but keeps its volume.
     pub(super) fn reconcile_memory_with_disk(
         &mut self,
         id: VolumeId,
@@ -67,8 +68,8 @@ impl Change<'_> {
 }
 
 impl RecoveryReconciler<'_> {
-    /// Ends the suspends and snapshots with memory that were in progress. The saved memory may be complete by now, so
-    /// it is kept as lost-found data.
+    /// During a pool recovery, aborts the VM suspends and memory snapshots that were in progress at the time of the
+    /// backup. Their memory may have been fully saved since, so it is kept as lost-found data.
     pub(super) fn end_saving(&mut self) -> Result<(), Rejection> {
         let saving = self.change.state.vms.values().filter(|vm| vm.is_saved());
         for vm in saving.cloned().collect::<Vec<Vm>>() {
@@ -82,7 +83,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Takes over each VM's suspended status and saved memory from the newer pool state, if there is one.
+    /// If the recovery found a pool state newer than the backup, copies each VM's suspended status and saved memory
+    /// from that state.
     pub(super) fn settle_suspended(&mut self) -> Result<(), Rejection> {
         let Some(newer) = self.evidence.descendant() else { return Ok(()) };
         for later in newer.vms.values() {
@@ -128,7 +130,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Gives a stopped VM the saved memory that it has in the newer state. Returns whether that memory is available.
+    /// Marks a stopped VM as suspended, with the saved memory that the newer pool state records for it. Returns `false`
+    /// if that memory is not available.
     fn suspend(&mut self, later: &Vm, memory: &StoredMemory) -> Result<bool, Rejection> {
         let machine = later.running_spec();
         if !self.adopt_memory(memory.volume, machine) {
@@ -144,8 +147,8 @@ impl RecoveryReconciler<'_> {
         Ok(true)
     }
 
-    /// Adds a memory volume from the newer state, with the cloud-init texts of the saved VM. Returns whether a
-    /// surviving host has the volume.
+    /// Copies a suspended VM's memory volume and cloud-init data from the newer pool state into the recovered one.
+    /// Returns whether a surviving host has the volume.
     pub(super) fn adopt_memory(&mut self, id: VolumeId, machine: &VmSpec) -> bool {
         let state = &mut *self.change.state;
         let Some((newer, later)) =

@@ -53,22 +53,24 @@ use types::{Epoch, Incarnation, Sequence, StoreId, VolumeId, limits::WRITES_APAR
 enum InventoryObstacle {
     /// The store has not reported its replicas yet.
     Unreported(StoreId),
-    /// The store that held an in-sync replica has been replaced.
+    /// The store that held an in-sync replica of the volume has been replaced, so that replica can't be reported.
     Replaced(StoreId),
-    /// The store has been replaced, and the volume may have been relocated to the original one.
+    /// The store has been replaced, and a replica of the volume may have been relocated to the store before its
+    /// replacement.
     Unseen(StoreId),
-    /// The volume has writes that no complete replica holds.
+    /// The volume's newest writes are only in replicas that are incomplete, damaged, or on a disk that has been
+    /// removed.
     Unfinished,
 }
 
-/// Returns the last epoch of a volume that is known to have started writing.
+/// Returns the latest epoch of a volume whose start sequence is recorded, or epoch 0 if there is none.
 fn last_started(volume: &Volume) -> Epoch {
     let started = volume.epoch_history.iter().rev().find(|epoch| epoch.start_seq.is_some());
     started.map_or(Epoch(0), |epoch| epoch.epoch)
 }
 
-/// Returns whether two replicas hold the same data. That is also the case if an owner started a later epoch on only one
-/// of them and wrote nothing.
+/// Returns whether two replicas hold the same data. Their epochs may differ, if an owner started a later epoch on only
+/// one of them and wrote nothing.
 fn are_equal(volume: &Volume, copy: &InventoryReplica, best: &InventoryReplica) -> bool {
     if copy.last == best.last {
         return true;
@@ -88,8 +90,8 @@ fn shows_more(copy: &InventoryReplica, best: &InventoryReplica) -> bool {
     let ahead = copy.last.sequence.0.saturating_sub(best.last.sequence.0);
     match copy.condition {
         CopyCondition::Whole => false,
-        // A resyncing replica receives new writes in parallel with the in-sync ones, so it may be ahead by the writes
-        // in flight, but by no more than `WRITES_APART_MAX`.
+        // A replica under resync receives new writes in parallel with the in-sync replicas, so it may lead them by the
+        // writes in flight. Only a lead above `WRITES_APART_MAX` proves that writes are missing.
         CopyCondition::Partial if copy.last.epoch == best.last.epoch => ahead > WRITES_APART_MAX,
         CopyCondition::Partial | CopyCondition::Damaged => ahead > 0 && copy.last.epoch >= best.last.epoch,
     }
@@ -101,14 +103,16 @@ fn was_written(volume: &Volume) -> bool {
 }
 
 impl PoolState {
-    /// Returns the volumes for which an operator has chosen a replica, each with the first epoch that may have written
-    /// to it since. `known` lists the states from which this one derives, newest first.
+    /// Returns the volumes for which an operator has chosen a replica to recover from. Each maps to the first epoch
+    /// that may have written to the volume after that choice. `known` lists the pool states from which `self` derives,
+    /// newest first.
     pub(crate) fn chosen_replica_epochs(&self, known: &[&Self]) -> Table<VolumeId, Epoch> {
         let mut choices = Table::default();
         for volume in self.volumes.values().filter(|volume| volume.chosen.is_some()) {
             let since = |state: &&Self| {
                 let same = state.volumes.get(&volume.id).filter(|same| same.chosen == volume.chosen)?;
-                // If an earlier recovery's replica inventory was still incomplete, keep the epoch that it recorded.
+                // If an earlier recovery left its replica inventory incomplete, use the epoch recorded there for this
+                // volume instead of the volume's current epoch.
                 Some(state.inventory.chosen.get(&volume.id).copied().unwrap_or(same.epoch))
             };
             choices.insert(volume.id, known.iter().find_map(since).unwrap_or_default());
@@ -116,8 +120,9 @@ impl PoolState {
         choices
     }
 
-    /// Starts the replica inventory, in which all stores report the last write of their replicas. Volumes that have
-    /// lost all replicas, now or earlier, wait for an operator instead, because what remains of them may be stale.
+    /// Starts the replica inventory after a pool recovery, in which every store reports the last write of each of its
+    /// replicas. A volume that has no surviving replica, now or since earlier, waits for an operator instead, because
+    /// any data left of it may be stale.
     pub(crate) fn begin_inventory(&mut self, doubts: &InventoryBaseline<'_>) {
         self.inventory = ReplicaInventory::default();
         if !self.has_feature(Feature::FurthestCopies) || !Rule::FurthestCopiesCount.holds() {
@@ -125,11 +130,12 @@ impl PoolState {
         }
         let InventoryBaseline { lost, stale, chosen, before, named } = doubts;
         let mut inventory = ReplicaInventory::default();
-        // Leave out witnesses and hosts that never finished joining, so that they don't block the replica inventory.
+        // Don't wait for inventory reports from witnesses or from hosts that never finished joining, since they would
+        // block the inventory.
         let counts = self.stores().filter(|it| it.host.state != HostState::Joining && !it.host.is_witness());
         for store in counts {
-            // Prefer the store incarnation from an earlier inventory: since the recovery that started it, the state may
-            // have recorded a replacement disk.
+            // Prefer the store incarnation that an unfinished earlier inventory recorded: the pool state may have
+            // recorded a replacement disk since that inventory began.
             let earlier = before.stores.get(&store.id()).and_then(|it| it.known_as.as_ref());
             let known_as = earlier.or_else(|| named.store(store.id())?.incarnation()).cloned();
             inventory.stores.insert(store.id(), InventoryStore { known_as, ..InventoryStore::default() });
@@ -141,8 +147,8 @@ impl PoolState {
         };
         if !inventory.stores.is_empty() {
             for volume in self.volumes.values().filter(waits) {
-                // Keep the stores' earlier replica reports as evidence, because their disks may be replaced before they
-                // report again.
+                // Keep the replica reports from an earlier inventory as evidence, because a store's disk may be
+                // replaced before the store reports again.
                 let reported = before.volumes.get(&volume.id).into_iter().flatten();
                 let reported = reported.filter(|copy| inventory.stores.contains(&copy.store));
                 inventory.volumes.insert(volume.id, reported.cloned().map(as_evidence_only).collect());
@@ -153,8 +159,8 @@ impl PoolState {
         }
         for id in stale.iter().filter(|id| inventory.volumes.contains(id)) {
             if let Some(volume) = self.volumes.get_mut(id) {
-                // This volume's replicas were being resynced and may still be empty, so none counts as in sync until it
-                // has reported.
+                // This volume's replicas were being resynced and may still be empty, so none counts as in sync until
+                // its store has reported it.
                 volume.isr.iter_mut().for_each(|member| *member = IsrMember::gone(member.store));
             }
         }
@@ -169,7 +175,7 @@ impl PoolState {
         self.inventory.volumes.contains(&volume)
     }
 
-    /// Returns whether the replica inventory still needs a report from this incarnation of a store.
+    /// Returns whether this incarnation of a store has yet to report its replicas after a pool recovery.
     #[must_use]
     pub fn wants_report(&self, store: StoreId, incarnation: &Incarnation) -> bool {
         let known = self.inventory.stores.get(&store).and_then(|store| store.incarnation.as_ref());
@@ -192,8 +198,8 @@ impl PoolState {
         silent.map(|(id, _)| *id).filter(|id| is_listed_for(volume, *id)).collect()
     }
 
-    /// Returns the volumes in the replica inventory whose newest replica may be on `store`, regardless of the recovered
-    /// state. The store can't be removed while there are any.
+    /// Returns the volumes in the replica inventory whose newest replica may be on `store`, whatever the recovered pool
+    /// state says. The store can't be removed while such volumes exist.
     pub(crate) fn inventory_volumes_on(&self, store: StoreId) -> Vec<&Volume> {
         let is_silent = self.inventory.stores.get(&store).is_some_and(|it| it.incarnation.is_none());
         let may_have =
@@ -254,9 +260,9 @@ impl PoolState {
         let was_in_sync =
             |copy: &InventoryReplica| members.iter().any(|member| belongs_to_member(copy, member));
         let has_one = copies.iter().any(|copy| copy.condition == CopyCondition::Whole && was_in_sync(copy));
-        // Wait for an in-sync member whose store was replaced, because the original may come back. Don't wait for an
-        // additional disk if a complete replica exists: only an operator replaces such a disk, relying on the other
-        // replicas.
+        // Wait for an in-sync member whose store was replaced, because the original store may come back. The exception
+        // is a store on an additional disk when a complete replica exists elsewhere: only an operator replaces such a
+        // disk, and does so relying on the other replicas.
         let exchanged = members.iter().filter(|member| {
             self.store_was_replaced(member) && !(has_one && self.disks.contains(&member.store))
         });
@@ -277,7 +283,8 @@ impl PoolState {
         obstacles
     }
 
-    /// Returns whether an operator's choice of a replica is still valid, because all reported writes predate it.
+    /// Returns whether the operator's choice of a replica for `volume` still holds, which it does if no reported
+    /// replica was written after the choice.
     fn stays_chosen(&self, volume: VolumeId, copies: &[InventoryReplica]) -> bool {
         let since = self.inventory.chosen.get(&volume);
         since.is_some_and(|since| copies.iter().all(|copy| copy.last.epoch < *since))
@@ -291,7 +298,8 @@ impl PoolState {
             && *member != IsrMember::gone(member.store)
     }
 
-    /// Returns the most recent complete replicas, best first. Empty if no store has a complete replica.
+    /// Returns the volume's complete replicas that have the newest data, best first. Empty if no store has a complete
+    /// replica.
     fn newest_replicas<'a>(
         &self,
         volume: &Volume,
@@ -300,10 +308,11 @@ impl PoolState {
         let (members, started) = (self.admissible_members(volume), last_started(volume));
         let was_in_sync =
             |copy: &InventoryReplica| members.iter().any(|member| belongs_to_member(copy, member));
-        // Rank a replica last if it was out of sync and has no write from the last known epoch or later: it may hold
-        // writes that were never acknowledged.
+        // Rank a replica last if it was out of sync and its newest write predates the volume's last started epoch. Such
+        // a replica may hold writes that were never acknowledged.
         let goes_on = |copy: &InventoryReplica| copy.last.epoch >= started || was_in_sync(copy);
-        // A store that has only accepted an owner knows the volume but holds no data yet.
+        // Ignore a replica that an owner attached to but that received no write, unless it was in sync and the volume
+        // was never written.
         let has_come = |copy: &InventoryReplica| {
             copy.last.sequence > Sequence(0) || was_in_sync(copy) && !was_written(volume)
         };
@@ -321,18 +330,19 @@ impl PoolState {
     }
 }
 
-/// Returns whether a reported replica is the one that an in-sync member held.
+/// Returns whether the replica that a store reported is the one recorded as in-sync `member`: same store and same log.
 fn belongs_to_member(copy: &InventoryReplica, member: &IsrMember) -> bool {
     copy.store == member.store && is_same_log(&member.incarnation, &copy.incarnation)
 }
 
-/// Returns whether a store has reported from a different disk than the one the pool knew.
+/// Returns whether a store's inventory report came from a different disk than the one recorded in the recovered state.
 fn reports_from_other_disk(store: &InventoryStore) -> bool {
     let (Some(known), Some(present)) = (&store.known_as, &store.incarnation) else { return false };
     !is_same_log(known, present)
 }
 
-/// Marks a reported replica as unusable, while keeping it as evidence of how much was written.
+/// Marks a complete replica in the inventory as damaged. It then can't be used, but still shows how much was written to
+/// the volume.
 fn as_evidence_only(copy: InventoryReplica) -> InventoryReplica {
     match copy.condition {
         CopyCondition::Whole => InventoryReplica { condition: CopyCondition::Damaged, ..copy },
@@ -377,8 +387,9 @@ impl Change<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Invalidates the earlier reports of a store that has restarted. Reports from the same disk are dropped, because
-    /// unflushed writes may be lost. Of the reports from its previous disks, the most recent is kept as evidence.
+    /// Invalidates the replica inventory reports that a store made before it restarted. Reports from its current disk
+    /// are dropped, because unflushed writes may be lost. Of those from its earlier disks, the one with the newest
+    /// write is kept, as evidence that such data exists.
     fn outdate_reports(&mut self, store: StoreId, present: &Incarnation) {
         let is_past = |copy: &InventoryReplica| copy.store == store && copy.incarnation != *present;
         let member = IsrMember { store, incarnation: present.clone() };
@@ -390,7 +401,8 @@ impl Change<'_> {
         });
     }
 
-    /// Applies `change` to the replica reports of each volume that has a report matching the predicate `is_meant`.
+    /// For each volume that has a replica report matching the predicate `is_meant`, applies `change` to its list of
+    /// reports.
     fn change_reports(
         &mut self,
         is_meant: impl Fn(&InventoryReplica) -> bool,
@@ -410,8 +422,8 @@ impl Change<'_> {
         self.end_inventory_of(id);
     }
 
-    /// Removes a volume from the replica inventory, because an operator has chosen a replica or nothing is left to
-    /// decide.
+    /// Removes a volume from the post-recovery replica inventory. Called once an operator has chosen a replica, or when
+    /// no choice is needed any more.
     pub(crate) fn end_inventory_of(&mut self, id: VolumeId) {
         self.state.inventory.chosen.remove(&id);
         let was_last =
@@ -454,7 +466,7 @@ impl Change<'_> {
     fn settle_inventory(&mut self) -> Result<(), Rejection> {
         let is_awaited = |store: &InventoryStore| store.incarnation.is_none() && !store.is_given_up;
         if self.state.inventory.stores.iter().any(|(_, store)| is_awaited(store)) {
-            // Complete no volume's inventory while any store has neither reported nor been given up on.
+            // Wait until every store has either reported its replicas or been given up on.
             return Ok(());
         }
         let is_known = |(id, copies): &(&VolumeId, &Vec<InventoryReplica>)| {
@@ -474,8 +486,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Makes the most recent replicas the volume's in-sync set. If no store has a complete replica, the set is left
-    /// unchanged and so shows which stores are missing.
+    /// Makes the replicas with the newest data the volume's in-sync set. If no store has a complete replica, the set is
+    /// left unchanged, so that it still shows which stores are missing.
     fn adopt_newest_replicas(&mut self, id: VolumeId, copies: &[InventoryReplica]) -> Result<(), Rejection> {
         let volume = self.state.volume(id)?;
         let mut best: Vec<InventoryReplica> =
@@ -483,8 +495,8 @@ impl Change<'_> {
         let Some(last) = best.iter().map(|copy| copy.last).max() else { return Ok(()) };
         let members = |volume: &Volume| volume.isr.iter().map(|member| member.store).collect::<Vec<_>>();
         let (before, started, owner) = (members(volume), last_started(volume), volume.owner);
-        // Prefer replicas that the state already lists; an unlisted one may share a host with them or exceed the
-        // replica limit.
+        // Prefer replicas that the pool state already lists for the volume. An unlisted replica may be on the same host
+        // as a listed one, or exceed the replica limit.
         best.sort_by_key(|copy| !volume.replicas.contains(&copy.store));
         let mut isr: Vec<IsrMember> = Vec::new();
         for copy in &best {
@@ -507,18 +519,21 @@ impl Change<'_> {
         let volume = self.volume_mut(id)?;
         volume.isr = isr;
         volume.left_out.clear();
-        // Forget the replica that an operator chose earlier, because the volume has been written since.
+        // Discard an operator's earlier choice of replica, because the volume has been written since that choice.
         (volume.chosen, volume.chosen_half_made) = (None, false);
         volume.isr_version = volume.isr_version.next();
-        // The volume may have been resized after the backup; the old size would cut off the data beyond it.
+        // Take the replicas' size if it is larger: the volume may have grown after the backup, and the old size would
+        // cut off data.
         volume.size = volume.size.max(size.unwrap_or_default());
         volume.epoch = volume.epoch.max(promised);
         if last.epoch > started {
-            // The recovered state may lack epochs before that of the newest write, so restart the epoch history there.
-            // Replicas without a write of that epoch get a full resync, so its real start sequence doesn't matter.
+            // Restart the epoch history at the epoch of the newest write, because the recovered state may not know the
+            // epochs before it. Sequence 1 can stand in for that epoch's real start, since replicas without a write of
+            // that epoch get a full resync.
             volume.epoch_history = vec![EpochStart { epoch: last.epoch, start_seq: Some(Sequence(1)) }];
         }
-        // Raise the volume's epoch, because an owner that has started in the meantime knows a different in-sync set.
+        // Raise the volume's epoch to fence any owner that has started since the recovery, because it uses the old
+        // in-sync set.
         self.raise_volume_epoch(id, owner, None)?;
         let volume = self.state.volume(id)?;
         if members(volume) != before {

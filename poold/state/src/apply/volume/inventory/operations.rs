@@ -1,9 +1,9 @@
-//! Ends the operations that a recovered state lists as in progress.
+//! Ends the volume operations that a recovered pool state lists as in progress.
 //!
-//! The recovered state may be weeks older than the stores, so each of these operations may have finished long ago, and
-//! its result may have been written to. Repeating the operation would overwrite that data, and its usual cleanup after
-//! a failure would delete it. A newer state can show that an operation finished, but never that it didn't: the host
-//! that holds that state may have been down while the others continued.
+//! The recovered state may be weeks older than the stores. Each of these operations may therefore have finished long
+//! ago, and guests may since have written to the volume that it produced. Repeating the operation would overwrite that
+//! data, and the usual cleanup after a failed operation would delete it. A newer pool state can show that an operation
+//! finished, but never that it didn't: the host that holds that state may have been down while the others continued.
 //!
 //! Invariant: a recovery repeats no operation and frees no data. A volume that the recovery removes stays in the stores
 //! as lost-found data, because the first state after the recovery doesn't list it (`stored/claims.rs`).
@@ -23,7 +23,8 @@ use crate::{
 };
 use types::{StoreId, TaskId, VolumeId, limits::NAME_BYTES_MAX};
 
-/// Name suffix for a volume that may be incomplete and can't be kept as lost-found data.
+/// Suffix added to a volume's name if, after a pool recovery, it may be incomplete but can't be moved to lost-found
+/// data.
 const UNVERIFIED: &str = "-unverified";
 
 /// The context in which a pool recovery reconciles the restored state with newer evidence.
@@ -34,8 +35,8 @@ pub(super) struct RecoveryReconciler<'a> {
 }
 
 impl PoolState {
-    /// Ends the operations that the recovered state lists as in progress, and applies the evidence of what happened
-    /// after the backup. Returns the differences to show to the operator.
+    /// During a pool recovery, ends the operations that were in progress at the time of the backup, using what the
+    /// hosts show about later events. Returns the differences from the backup, to show to the operator.
     pub(crate) fn settle_operations(
         &mut self,
         evidence: &Evidence<'_>,
@@ -69,7 +70,8 @@ pub(super) fn interrupted() -> TaskState {
 }
 
 impl RecoveryReconciler<'_> {
-    /// Records a difference from the backup, both in the recovery plan and as an event.
+    /// Records a difference between the backup and the replicas that were found, both in the recovery plan and as an
+    /// event.
     pub(super) fn note(&mut self, kind: EventKind, object: String, message: &str) {
         let list = match kind {
             EventKind::Snapshot => &mut self.differences.snapshots,
@@ -79,8 +81,8 @@ impl RecoveryReconciler<'_> {
         self.change.event(kind, object, message.to_owned());
     }
 
-    /// Returns a task's final state according to the newer state, or an interrupted failure if it is not recorded
-    /// there.
+    /// Returns a task's final state as recorded in a pool state newer than the backup. Without such a record, the task
+    /// is reported as failed because it was interrupted.
     pub(super) fn end_of(&self, task: TaskId) -> TaskState {
         let known = self.evidence.newer.and_then(|newer| newer.tasks.get(&task));
         known.filter(|known| !known.is_running()).map_or_else(interrupted, |known| known.state.clone())
@@ -91,8 +93,8 @@ impl RecoveryReconciler<'_> {
         volumes.filter(|volume| is_meant(volume)).map(|volume| volume.id).collect()
     }
 
-    /// Ends the provisioning of VMs and templates. Their disks become ordinary volumes, because a VM may have used them
-    /// since the backup.
+    /// Ends the unfinished VM and template provisioning tasks in the recovered state. Their disks are kept as ordinary
+    /// volumes, because a VM may have used them after the backup was taken.
     fn end_provisioning(&mut self) {
         let state = &mut *self.change.state;
         let (clonings, provisionings) =
@@ -134,8 +136,8 @@ impl RecoveryReconciler<'_> {
             let volume = self.change.volume_mut(id)?;
             let Some(rewriting) = volume.rewriting.take() else { continue };
             let (object, vm) = (format!("volume {}", volume.name), volume.attached_to);
-            // Discard the VM's memory restored from the snapshot: it records each disk's write position only once that
-            // disk's revert is reported.
+            // If the revert also restored the VM's saved memory, discard that memory. It is unusable, because the
+            // disk's expected write position is recorded with it only when the disk's revert completes.
             if let Some(vm) =
                 vm.filter(|vm| self.change.state.vms.get(vm).is_some_and(|vm| vm.is_suspended()))
             {
@@ -197,13 +199,14 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Quarantines a volume that may be incomplete, so that its data is not used unchecked. Returns a text that tells
-    /// the operator where to find it.
+    /// Quarantines a possibly incomplete volume, so that its data is not used unchecked. Returns a message that tells
+    /// the operator where the data is kept.
     fn quarantine_volume(&mut self, id: VolumeId) -> Result<String, Rejection> {
         let state = &*self.change.state;
         let volume = state.volume(id)?;
-        // Check whether unlisted data would be lost: daemons of release 0.1 free every volume that the state doesn't
-        // list, and only the host that leads the recovery is known to be newer.
+        // Check whether removing the volume from the pool state could destroy its data. Daemons of release 0.1 free
+        // every volume that the state doesn't list, and only the host that leads the recovery is known to run a newer
+        // release.
         let survives = |store: &StoreId| self.evidence.survivors.contains(&state.host_of_store(*store));
         let leads = |store: &StoreId| self.evidence.leader == Some(state.host_of_store(*store));
         let may_be_freed = volume.replicas.iter().any(survives) && !volume.replicas.iter().any(leads);
@@ -220,8 +223,8 @@ impl RecoveryReconciler<'_> {
         Ok(format!("its data stays as volume {name}"))
     }
 
-    /// Removes the disks whose removal finished after the backup, and keeps other disk removals from timing out before
-    /// the stores have reported.
+    /// Removes the host disks whose removal finished after the backup was taken. Keeps the other disk removals from
+    /// timing out before the stores have sent their inventory reports.
     fn settle_disk_removals(&mut self) -> Result<(), Rejection> {
         if let Some(newer) = self.evidence.descendant() {
             let state = &*self.change.state;
@@ -237,8 +240,8 @@ impl RecoveryReconciler<'_> {
             DiskMaintenance::Leaving { task } => Some((task, format!("disk {}", store.name()))),
             DiskMaintenance::Active | DiskMaintenance::Unused => None,
         });
-        // Extend the deadlines of disk removals: one that times out drops the replicas on the host's other disks, which
-        // may be the only ones by now.
+        // Extend the deadlines of disk removals. A removal that times out drops the replicas on the host's other disks,
+        // and after a recovery those may be the only replicas left.
         let deadline_ms = self.change.time_ms.saturating_add(UNCLAIMED_KEEP_MS);
         for (task, object) in leaving.collect::<Vec<_>>() {
             if let Some(task) = self.change.state.tasks.get_mut(&task) {
@@ -257,7 +260,7 @@ impl RecoveryReconciler<'_> {
     /// know which of them have been used since.
     fn restart_retention(&mut self) {
         let state = &mut *self.change.state;
-        // The hosts report their lost-found data again, as if they had just found it.
+        // Clear the lost-found records. The hosts then report that data as new, which restarts its retention period.
         state.unclaimed = Table::default();
         let end_ms = self.change.time_ms.saturating_add(VM_REVERT_KEEP_MS);
         let ends_early = |delete_ms: u64| (1..end_ms).contains(&delete_ms);

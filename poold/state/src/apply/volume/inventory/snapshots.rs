@@ -27,34 +27,35 @@ use types::{Epoch, IsrVersion, SnapshotId, VmSnapshotId, VolumeId};
 /// The differences between a volume in the state and one of its in-sync replicas.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Mismatch {
-    /// Snapshots that only the replica has.
+    /// Snapshots that the replica has but the pool state doesn't list.
     found: Vec<(SnapshotId, Position)>,
     /// Snapshots that the pool state lists but the replica lacks.
     missing: Vec<SnapshotId>,
-    /// Set if the replica is newer than the saved memory of the volume's suspended VM.
+    /// Set if the volume belongs to a suspended VM and the replica has changed since that VM's memory was saved.
     ahead: Option<DiskChange>,
 }
 
 impl PoolState {
-    /// Returns whether reporting an in-sync replica's contents, read after this revision, would change the pool state.
+    /// Returns whether an in-sync replica's `contents` disagree with the pool state, so that reporting them would
+    /// change it. Assumes that they were read after the current revision.
     pub(crate) fn differs_from(&self, volume: &Volume, contents: &CopyContents) -> bool {
         self.mismatch(volume, contents, self.revision) != Mismatch::default()
     }
 
-    /// Compares a volume's pool state with the contents of an in-sync replica, which were read after state revision
-    /// `seen`.
+    /// Compares the pool's record of a volume with the contents of one of its in-sync replicas. The host read those
+    /// contents after it had applied pool state revision `seen`.
     fn mismatch(&self, volume: &Volume, contents: &CopyContents, seen: u64) -> Mismatch {
         let is_taking = |snapshot: &Snapshot| matches!(snapshot.state, SnapshotState::Taking { .. });
-        // Report no mismatch while an operation is pending: the replica is ahead of the pool state until the owner
-        // reports it.
+        // Report no mismatch while a snapshot or other volume operation is pending: the replica may show its result
+        // before the owner has reported it to the pool.
         if self.work_for(volume).is_some() || self.snapshots_of(volume.id).any(is_taking) {
             return Mismatch::default();
         }
         let is_recent = |id: SnapshotId| id.0 > seen && id.0 <= self.revision;
         let found = contents.snapshots.iter().map(|(id, at)| (*id, *at));
         let found = found.filter(|(id, _)| !self.snapshots.contains(id) && !is_recent(*id));
-        // A replica whose last write precedes a snapshot doesn't prove that the snapshot is gone, unless it is the only
-        // replica.
+        // A replica that ends before a snapshot's position may merely lag, so the snapshot counts as missing only if
+        // there is no other replica.
         let is_only_copy = self.admissible_members(volume).len() == 1;
         let is_missing = |snapshot: &&Snapshot| {
             !contents.snapshots.contains_key(&snapshot.id)
@@ -113,7 +114,7 @@ impl Change<'_> {
         of_vm.map_or(Ok(()), |of_vm| self.break_vm_snapshot(of_vm))
     }
 
-    /// Builds the record of a snapshot that exists only in the stores.
+    /// Builds the pool state record for a snapshot that was found in the block stores but is unknown to the pool.
     pub(crate) fn found_snapshot(
         &self,
         volume: VolumeId,
@@ -154,7 +155,8 @@ impl RecoveryReconciler<'_> {
         self.note(EventKind::Snapshot, object, message);
     }
 
-    /// Returns the position at which a snapshot was taken, if the newer state or a local store has the snapshot.
+    /// Returns the write position at which a snapshot was taken, according to a newer pool state or a local store.
+    /// Returns `None` if the snapshot no longer exists.
     fn position_of(&self, snapshot: &Snapshot) -> Option<Position> {
         let stored =
             || self.evidence.copies(snapshot.volume).find_map(|it| it.snapshots.get(&snapshot.id).copied());
@@ -169,7 +171,8 @@ impl RecoveryReconciler<'_> {
         }
     }
 
-    /// Returns whether a local replica has written past a snapshot's position and doesn't have the snapshot.
+    /// Returns whether a snapshot was deleted: a local replica has advanced past the snapshot's position but doesn't
+    /// have it.
     fn is_gone(&self, (volume, id): (VolumeId, SnapshotId), at: Position) -> bool {
         self.evidence.copies(volume).any(|copy| at <= copy.last && !copy.snapshots.contains_key(&id))
     }
@@ -194,8 +197,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Resolves the snapshots that were in progress in the recovered state. A missing one is not taken now, because it
-    /// would hold later data than its name suggests.
+    /// Completes or drops each snapshot that the recovered state lists as still being taken. One that no store holds is
+    /// not taken now, because it would contain later data than was requested.
     fn end_taking(&mut self) -> Result<(), Rejection> {
         let is_taking = |snapshot: &&Snapshot| matches!(snapshot.state, SnapshotState::Taking { .. });
         for snapshot in self.change.state.snapshots.values().filter(is_taking).cloned().collect::<Vec<_>>() {
@@ -214,7 +217,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Adds the snapshots that the newer state lists for volumes of the recovered state.
+    /// Adds to the recovered state the snapshots of its volumes that are listed in a newer pool state, if the recovery
+    /// found one.
     fn adopt_known(&mut self) -> Result<(), Rejection> {
         for later in self.evidence.newer.into_iter().flat_map(|newer| newer.snapshots.values()) {
             if let Some(at) = self.position_of(later) {
@@ -224,8 +228,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Adopts the snapshots in local stores that are newer than any known pool state. Older ones are skipped, since an
-    /// out-of-sync replica may still have snapshots that the pool has deleted.
+    /// Adds snapshots to the recovered state that exist in local stores and are newer than any known pool state. Older
+    /// ones are skipped, since an out-of-sync replica may still have snapshots that the pool has deleted.
     fn adopt_stored(&mut self) -> Result<(), Rejection> {
         let known = self.evidence.descendant().map_or(self.evidence.revision, |newer| newer.revision);
         for volume in self.change.state.volumes.keys().copied().collect::<Vec<_>>() {
@@ -254,8 +258,8 @@ impl RecoveryReconciler<'_> {
         Ok(())
     }
 
-    /// Ends the VM snapshots that were being taken. Their parts remain as disk snapshots, unless the newer state groups
-    /// them again.
+    /// Ends the VM snapshots that were still being taken in the recovered state. Their per-disk snapshots remain as
+    /// standalone ones, unless a newer pool state shows the VM snapshot as complete.
     fn end_vm_snapshots(&mut self) -> Result<(), Rejection> {
         let taking = self.change.state.vm_snapshots.values().filter(|snapshot| !snapshot.is_ready());
         for (id, task) in taking.map(|snapshot| (snapshot.id, snapshot.task())).collect::<Vec<_>>() {

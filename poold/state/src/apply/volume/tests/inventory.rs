@@ -60,7 +60,7 @@ fn copy(volume: VolumeId, epoch: u64, sequence: u64) -> ReportedReplica {
     ReportedReplica { volume, last, promised, condition, size: ByteCount(0) }
 }
 
-/// Applies a host's inventory report and marks the host as up.
+/// Applies a host's replica inventory report to the test pool, and marks the host as up.
 fn reports(pool: &mut Pool, host: HostId, copies: Vec<ReportedReplica>) {
     pool.report(host, life(host, 1), copies);
     serve(pool, host, life(host, 1));
@@ -78,7 +78,8 @@ fn why(pool: &Pool, id: VolumeId) -> String {
 fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_waits_for_all() {
     let (mut pool, hosts, id) = pool();
     recovered(&mut pool, &hosts);
-    // The replica on the first host missed later writes, although the backup lists it as in sync.
+    // Report the first host's replica as behind the others: it missed later writes, although the backup lists it as in
+    // sync.
     for (host, sequence) in [(0, 100), (1, 250), (2, 250)] {
         reports(&mut pool, hosts[host], vec![copy(id, 1, sequence)]);
         assert_ne!(why(&pool, id), "", "{host}");
@@ -91,7 +92,8 @@ fn a_copy_that_has_left_the_set_since_the_backup_does_not_count_and_the_volume_w
     assert_eq!(pool.state.inventory, ReplicaInventory::default());
 }
 
-/// If it did not wait for the unmounted disk, the volume would start empty or from a stale replica.
+/// Checks that after a pool recovery, a volume that was relocated since the backup waits for an unmounted disk that may
+/// hold it. Otherwise it would start empty or from a stale replica.
 #[test]
 fn a_volume_that_has_left_its_stores_since_the_backup_waits_for_a_disk_that_is_not_mounted() {
     for (old_copies, remedy) in
@@ -133,8 +135,8 @@ fn a_volume_that_has_moved_since_the_backup_goes_on_where_it_is() {
     recovered(&mut pool, &hosts);
     let epoch = volume(&pool, id).epoch;
     pool.state.volumes.get_mut(&id).unwrap().unclaimed_at = vec![hosts[3].into()];
-    // Of the volume's three former hosts, two have freed their replicas; the other was down during the relocation and
-    // has a stale one.
+    // The volume has moved to the fourth host. Two of its former hosts have freed their replicas; the third was down
+    // during the relocation and still has a stale one.
     reports(&mut pool, hosts[0], vec![copy(id, 1, 100)]);
     reports(&mut pool, hosts[1], Vec::new());
     reports(&mut pool, hosts[2], Vec::new());
@@ -146,7 +148,8 @@ fn a_volume_that_has_moved_since_the_backup_goes_on_where_it_is() {
     assert!(data.replicas.contains(&hosts[3].into()) && data.unclaimed_at.is_empty(), "{data:?}");
     assert!(data.epoch > promised, "its store lets in nobody below");
     assert_eq!(data.size, ByteCount(2 * GIB), "it has grown since");
-    // The epochs between the known ones and epoch 9 are unknown, so replicas that missed epoch 9 get a full resync.
+    // The epoch history must restart at epoch 9, because the epochs just before it are unknown. Replicas that missed
+    // epoch 9 then get a full resync.
     assert_eq!(data.epoch_history.iter().map(|it| it.epoch).collect::<Vec<_>>(), [Epoch(9), data.epoch]);
 }
 
@@ -161,8 +164,8 @@ fn reports_in_any_order_and_more_than_once_come_to_the_same() {
         pool.state = start.clone();
         for at in order {
             let host = hosts[at];
-            // First send an unfinished inventory report from an earlier boot, which lists more writes than the disk has
-            // kept.
+            // First send a partial inventory report from the host's previous boot. It claims more writes than the disk
+            // has kept, and must not count.
             let (incarnation, copies) = (life(host, 0), vec![copy(id, 8, 900)]);
             let first = ReportInventory { store: host.into(), incarnation, copies, is_last: false };
             pool.accept(Command::Volume(VolumeCommand::ReportInventory(first)));
@@ -212,11 +215,11 @@ fn a_missing_host_with_a_copy_is_named_and_waited_for_until_an_operator_decides(
     assert_eq!(pool.reject(chosen(&pool, &[])), "COPY_MAY_RETURN");
     pool.accept(chosen(&pool, &hosts[2..3]));
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
-    // The volume also stops waiting if the missing host is confirmed dead and removed.
+    // Second case: the volume stops waiting for the missing host once that host is confirmed dead and removed.
     pool.state = waiting.clone();
     pool.accept(Command::Host(HostCommand::RemoveHost { host: hosts[2], mode: RemoveMode::ConfirmDead }));
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
-    // Third case: the missing host returns with newer data than the other hosts, and becomes the in-sync replica.
+    // If the missing host returns with newer data than the other hosts, its replica becomes the only in-sync one.
     pool.state = waiting;
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[2] }));
     reports(&mut pool, hosts[2], vec![copy(id, 1, 300)]);
@@ -261,7 +264,8 @@ fn no_host_leaves_while_it_may_have_the_newest_copy() {
 #[test]
 fn a_host_that_was_away_in_the_recovered_state_is_waited_for_like_any_other() {
     let (mut pool, hosts, id) = pool();
-    // The host was down at the time of the backup, but returned later and received the volume.
+    // Host h4 is down when the pool state is backed up. It returns after the backup and receives a replica of the
+    // volume.
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[3] }));
     pool.now_ms += 2 * pool.state.settings.timing.replica_replace_ms;
     recovered(&mut pool, &hosts);
@@ -308,7 +312,7 @@ fn a_copy_that_was_brought_up_to_date_since_is_no_newer_than_those_that_it_came_
     data.epoch = Epoch(5);
     data.epoch_history.push(EpochStart { epoch: Epoch(5), start_seq: Some(Sequence(101)) });
     recovered(&mut pool, &hosts);
-    // The third replica's writes after sequence 100 in epoch 1 were never acknowledged.
+    // The third replica is out of sync: its writes of epoch 1 beyond sequence number 100 were never acknowledged.
     for (host, held) in [(0, copy(id, 1, 100)), (1, copy(id, 5, 100)), (2, copy(id, 1, 140))] {
         let is_out = host == 2;
         if is_out {
@@ -339,7 +343,8 @@ fn newer_data_on_a_disk_that_was_taken_out_after_its_report_keeps_older_copies_f
     for is_recovered_again in [false, true] {
         let (mut pool, hosts, id) = pool();
         recovered(&mut pool, &hosts);
-        // After the backup, the volume was written on a replacement for the first host's disk.
+        // The first host reports newer writes, made after the backup on a disk that temporarily replaced its original
+        // one.
         let stand_in = |boot: u32| Incarnation(format!("boot-{boot}:stand-in"));
         pool.report(hosts[0], stand_in(1), vec![copy(id, 4, 300)]);
         if is_recovered_again {
@@ -348,15 +353,16 @@ fn newer_data_on_a_disk_that_was_taken_out_after_its_report_keeps_older_copies_f
         hosts[..3].iter().for_each(|host| reports(&mut pool, *host, vec![copy(id, 1, 100)]));
         reports(&mut pool, hosts[3], Vec::new());
         assert!(why(&pool, id).contains("on a disk that was taken out"), "{}", why(&pool, id));
-        // However often the disk is replaced, only the current disk's report and the earlier one with the newest data
-        // are kept.
+        // However often a disk is replaced, the inventory must keep only two of its reports: the current disk's, and
+        // the earlier one with the newest data.
         for disk in 0..5 {
             pool.report(hosts[0], Incarnation(format!("boot-2:other-{disk}")), vec![copy(id, 1, disk)]);
         }
         let reported = pool.state.inventory.volumes.get(&id).unwrap();
         let of_first = reported.iter().filter(|copy| copy.store == hosts[0].into());
         assert_eq!(of_first.map(|copy| copy.last.sequence.0).collect::<Vec<_>>(), [300, 4]);
-        // The disk with the newest data reappears, installed in another host.
+        // Move the disk with the newest data to another host, which reports it; its replica must become the in-sync
+        // one.
         pool.report(hosts[0], life(hosts[0], 3), vec![copy(id, 1, 100)]);
         pool.report(hosts[3], stand_in(3), vec![copy(id, 4, 300)]);
         assert_eq!(in_sync(&pool, id), [hosts[3]]);
@@ -379,7 +385,8 @@ fn a_half_made_copy_is_ahead_of_others_by_what_is_on_its_way_and_by_no_more() {
 #[test]
 fn a_store_that_has_only_let_an_owner_in_is_no_empty_volume() {
     let (mut pool, hosts, id) = pool();
-    // Only the first replica is in sync, and its host doesn't survive; the other replicas were still resyncing.
+    // Leave only the first replica in sync, as if the others were still resyncing, and recover the pool without its
+    // host.
     pool.state.volumes.get_mut(&id).unwrap().isr.retain(|member| member.store == hosts[0].into());
     recovered(&mut pool, &hosts[1..]);
     let start = pool.state.clone();
@@ -392,7 +399,7 @@ fn a_store_that_has_only_let_an_owner_in_is_no_empty_volume() {
         let serving = pool.state.serving_members(volume(&pool, id));
         assert_eq!(serving.map(|member| HostId(member.store.0)).collect::<Vec<_>>(), members);
     }
-    // Repeat the recovery with one of the two resyncing hosts lost as well.
+    // Repeat the recovery, but this time also lose one of the two hosts whose replicas were resyncing.
     pool.state = start;
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     pool.accept(Command::Host(HostCommand::RemoveHost { host: hosts[1], mode: RemoveMode::ConfirmDead }));
@@ -438,7 +445,7 @@ fn a_store_in_the_place_of_the_one_with_a_copy_does_not_speak_for_it() {
     }
     reports(&mut pool, hosts[3], Vec::new());
     assert!(why(&pool, id).contains("host h1 is not the one with its replica"), "{}", why(&pool, id));
-    // The host reports again, now from the original store with the newest replica.
+    // Host h1 gets its original store back and reports the newest replica, which must become the only in-sync one.
     reports(&mut pool, hosts[0], vec![copy(id, 1, 170)]);
     assert_eq!((in_sync(&pool, id), why(&pool, id)), (vec![hosts[0]], String::new()));
 }

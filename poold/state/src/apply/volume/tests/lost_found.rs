@@ -41,7 +41,7 @@ fn pool_of(count: usize) -> (Pool, Vec<HostId>) {
     (pool, hosts)
 }
 
-/// Returns a host's description of its replica of a volume.
+/// Builds the `ChosenCopy` that selects a host's replica of a volume.
 fn copy(pool: &Pool, volume: VolumeId, host: HostId) -> ChosenCopy {
     let incarnation = pool.state.host(host).unwrap().incarnation.clone().unwrap();
     let (store, promised) = (host.into(), Epoch(0));
@@ -74,7 +74,8 @@ fn a_copy_that_was_behind_is_chosen_when_no_admitted_one_is_left_and_the_others_
     let chosen = copy(&pool, id, hosts[1]);
     let early = recover(&pool, chosen.clone(), &hosts);
     assert_eq!(pool.reject(early), "VOLUME_NOT_LOST");
-    // Both disks with in-sync replicas are replaced.
+    // Replace the disks of both remaining in-sync replicas with empty ones, so that only the out-of-sync replica has
+    // data.
     serve(&mut pool, hosts[0], "new-0");
     serve(&mut pool, hosts[2], "new-2");
     assert!(pool.state.why_unavailable(volume(&pool, id)).is_some());
@@ -115,7 +116,7 @@ fn nothing_is_chosen_while_an_admitted_copy_can_come_back_unless_it_is_given_up_
     let absent = recover(&pool, copy(&pool, id, hosts[0]), &hosts);
     assert_eq!(pool.reject(absent), "STORE_AWAY");
     pool.accept(choose(&pool, &[hosts[0], hosts[2]]));
-    // The abandoned replica is rebuilt when its host returns.
+    // A replica that the operator gave up is resynced when its host returns.
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[0] }));
     assert!(pool.state.is_behind(volume(&pool, id), hosts[0].into()));
 }
@@ -134,12 +135,14 @@ fn a_half_made_copy_is_chosen_only_by_who_gives_up_what_it_lacks() {
     assert!(told.remedy().contains("--give-up h2"), "{}", told.remedy());
     pool.accept(recover(&pool, half_made, &[hosts[1]]));
     assert!(volume(&pool, id).chosen_half_made);
-    // No owner has activated the partial replica yet, so the operator can still choose a complete one.
+    // No owner has opened the volume on the partial replica yet, so the operator can still choose a complete replica
+    // instead.
     assert_eq!(pool.state.why_unavailable(volume(&pool, id)), None);
     pool.accept(recover(&pool, copy(&pool, id, hosts[2]), &[]));
     let data = volume(&pool, id);
     assert_eq!((data.chosen, data.chosen_half_made), (Some(hosts[2].into()), false));
-    // Restoring a partial replica from lost-found also requires the operator to accept the loss (`--give-up`).
+    // Restoring a volume from a partial lost-found replica must also require the operator to accept data loss with
+    // `--give-up`.
     pool.accept(report(OLD, hosts[1]));
     let half_made = |given_up: &[HostId]| {
         let copy = ChosenCopy { is_half_made: true, ..copy(&pool, OLD, hosts[1]) };
@@ -170,8 +173,8 @@ fn snapshots_are_those_that_the_chosen_copy_has() {
     leaves_set(&mut pool, id, hosts[1]);
     serve(&mut pool, hosts[0], "new");
     let unknown = ChosenSnapshot { snapshot: SnapshotId(7), at: at(5) };
-    // This snapshot has a higher ID than the pool has assigned: it comes from a pool recovery that this pool doesn't
-    // know about.
+    // Add a snapshot whose ID is higher than any that this pool has assigned, as if it came from a pool recovery that
+    // this pool doesn't know about.
     let ahead = ChosenSnapshot { snapshot: SnapshotId(9_000), at: at(15) };
     let chosen = ChosenCopy { snapshots: vec![taken[0], unknown, ahead], ..copy(&pool, id, hosts[1]) };
     pool.accept(recover(&pool, chosen, &[]));
@@ -231,7 +234,8 @@ fn data_that_no_volume_names_goes_when_it_is_told_to_or_after_a_warning_when_its
     pool.now_ms += 3 * week_ms;
     assert_eq!(pool.plan(), std::slice::from_ref(&expire), "it is announced");
     assert_eq!(pool.plan(), []);
-    // The lost-found data can't be inspected while its host is down, so the notice period before its deletion restarts.
+    // A host outage must restart the notice period before lost-found data is deleted, since operators can't inspect the
+    // data meanwhile.
     pool.accept(Command::Host(HostCommand::HostLost { host: hosts[1] }));
     pool.now_ms += 2 * week_ms;
     assert!(!pool.plan().contains(&expire));
@@ -246,7 +250,8 @@ fn data_that_no_volume_names_goes_when_it_is_told_to_or_after_a_warning_when_its
     let events: Vec<&str> = pool.state.events.since(0).unwrap().map(|event| event.message.as_str()).collect();
     assert!(events.iter().any(|it| it.contains("will be deleted in 7d")), "{events:?}");
     assert!(events.last().unwrap().contains("on host h2 was deleted"), "{events:?}");
-    // A retention of 0 keeps the data forever, and a very short one is rejected as a likely mistake.
+    // Check the retention setting for lost-found data: a very short one is rejected as a likely mistake, and 0 keeps
+    // the data forever.
     let keep = |ms| {
         Command::Govern(Govern::SetPool(PoolChange { unclaimed_keep_ms: Some(ms), ..Default::default() }))
     };

@@ -58,8 +58,8 @@ fn a_volume_has_no_more_replicas_than_there_are_hosts() {
     let host = pool.hosts()[1];
     pool.accept(Command::Host(HostCommand::HostLost { host }));
     assert_eq!(pool.reject(create("three", Some(3))), "NOT_ENOUGH_HOSTS");
-    // A host that is down still counts as a place for a replica, so the volume starts degraded. Release 0.2 rejects
-    // this.
+    // A host that is down still counts as available for a replica, so the volume is created degraded. Release 0.2
+    // rejects the creation.
     pool.accept(create("two-again", Some(2)));
     let mut old = Pool::at_level(2, 5);
     old.accept(Command::Host(HostCommand::HostLost { host: old.hosts()[1] }));
@@ -91,8 +91,8 @@ fn a_change_of_the_in_sync_set_counts_only_while_both_epoch_and_version_are_as_i
     let hosts = pool.hosts();
     let vm = pool.running_vm("web", hosts[0], HaPolicy::Restart);
     let disk = pool.disk(vm).id;
-    // Two removals are based on the same in-sync set. The second must fail, because it may rely on data that only the
-    // first removed replica had.
+    // Build two replica removals from the same version of the in-sync set. The second must be rejected: it may count on
+    // data that only the replica removed by the first had.
     let (one, other) = (change(&pool, disk, hosts[1], 0), change(&pool, disk, hosts[2], 0));
     pool.accept(Command::Volume(VolumeCommand::RemoveFromIsr(one)));
     assert_eq!(pool.disk(vm).epoch, other.epoch, "only the version differs");
@@ -190,8 +190,8 @@ fn a_recovery_does_not_wait_for_the_replica_of_the_lost_host() {
     assert!(pool.disk(vm).isr_version > version);
     let start = VolumeStart { epoch: pool.disk(vm).epoch, start_seq: Sequence(1) };
     pool.accept(Command::Volume(VolumeCommand::RecordVolumeStart { volume, start }));
-    // One in-sync host goes down and the other loses power, so the host that is down may have the only complete
-    // replica.
+    // Take one in-sync host down and power-cycle the other. The VM must not start, because the host that is down may
+    // have the only complete replica.
     pool.runs(vm);
     let epoch = pool.epoch(vm);
     pool.accept(Command::Vm(VmCommand::VmStopped { vm, epoch, reason: StopReason::Poweroff }));

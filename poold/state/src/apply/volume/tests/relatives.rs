@@ -12,7 +12,7 @@ use crate::{
 };
 use types::{ByteCount, Incarnation, SnapshotId, StoreId, VolumeId};
 
-/// Runs an operation to completion in the volume's dedicated process, and returns the index of its log entry.
+/// Submits a volume command and simulates the volume's process completing it. Returns the command's Raft log index.
 fn carry_out(pool: &mut Pool, command: VolumeCommand, on: Option<VolumeId>) -> u64 {
     let Outcome::Task(task) = pool.accept(command.into()) else { panic!("it answers with its task") };
     let on = on.unwrap_or(VolumeId(task.0));
@@ -45,7 +45,7 @@ fn family() -> (Pool, SnapshotId, Vec<VolumeId>) {
     (pool, snapshot, all)
 }
 
-/// Starts draining the first disk, and returns the disk that gets a new replica of the origin volume `base`.
+/// Starts removing the first host's disk, and returns the disk that gets a new replica of the origin volume `base`.
 fn begin_move(pool: &mut Pool, base: VolumeId) -> StoreId {
     let disk = StoreId::from(pool.hosts()[0]);
     pool.accept(DiskCommand::RemoveDisk { disk, copies: Copies::AsMany }.into());

@@ -11,7 +11,7 @@ use crate::{
 use std::collections::BTreeMap;
 use types::HostId;
 
-/// Applies the leader's plans until none is left, with owners that resync instantly.
+/// Applies the planner's commands until it has none left, simulating volume owners that complete each resync instantly.
 pub(crate) fn settle(pool: &mut Pool) {
     for _ in 0..32 {
         let mut commands = plan(&pool.state, &LeaderView::at(pool.now_ms));
@@ -75,7 +75,7 @@ fn a_replica_of_a_host_that_stays_away_is_made_anew_and_brought_up_to_date() {
     let data = volume(&pool, id);
     assert_eq!((hosts_of(&data.replicas), data.isr.len(), &data.owner), (hosts[1..].to_vec(), 3, &None));
     assert_eq!(data.service, None, "closed when the work was done");
-    // When the host returns, it doesn't get its replaced replica back.
+    // Check that the returning host gets no replica again, since its replica has been replaced.
     pool.accept(Command::Host(HostCommand::HostReturned { host: hosts[0] }));
     settle(&mut pool);
     assert_eq!(hosts_of(&volume(&pool, id).replicas), hosts[1..]);
@@ -142,7 +142,7 @@ fn work_makes_way_for_a_vm_and_waits_while_one_runs() {
     let hosts = pool.hosts();
     let vm = pool.stopped_vm("web", HaPolicy::Restart);
     let id = pool.disk(vm).id;
-    // The third host lost power, so its store has a new incarnation.
+    // Give the third host's store a new incarnation, as after a power loss.
     pool.serve(hosts[2], 1);
     let work = Command::Volume(VolumeCommand::WorkOnVolume { volume: id, host: hosts[0] });
     pool.accept(work.clone());

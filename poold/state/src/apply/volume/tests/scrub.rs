@@ -46,7 +46,7 @@ fn a_closed_volume_is_opened_scrubbed_and_closed_again() {
     let found = pool.state.volume(volume).unwrap().last_scrub.unwrap();
     assert_eq!((found.task, found.counts), (task, counts));
     assert!(matches!(planned(&pool)[..], [Command::Volume(VolumeCommand::FinishVolumeWork { .. })]));
-    // When a scrub is cancelled, the owner is told to stop it.
+    // Cancelling a scrub task makes the host tell the volume's owner to stop scrubbing.
     let second = scrub(&mut pool, volume, None);
     pool.accept(Command::Pool(PoolCommand::CancelTask { task: second }));
     let running = seen(&pool, volume, second, ObservedScrubState::Running);

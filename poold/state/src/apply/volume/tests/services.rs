@@ -229,8 +229,8 @@ fn an_imported_vm_is_there_with_all_its_disks_or_not_at_all() {
     let vm = Box::new(CreateVm { name: "web".into(), spec: pool.spec() });
     let import =
         |disks: &[ImportedDisk]| VmCommand::ImportVm { vm: vm.clone(), disks: disks.to_vec() }.into();
-    // If one disk's import has ended, the VM is not created, and the other disk's import stays open until its daemon
-    // ends it.
+    // If the transfer session of one disk has ended, the VM is not created. The other disk's import task keeps running
+    // until its daemon ends it.
     let gone = ImportedDisk { key: TransferKey(3), ..disks[1] };
     assert_eq!(pool.reject(import(&[disks[0], gone])), "LOAN_ENDED");
     assert!(pool.state.vms.is_empty());

@@ -19,7 +19,8 @@ fn begin(pool: &mut Pool, command: Command) -> TaskId {
     task
 }
 
-/// Returns the report that a volume's owner has completed its pending operation.
+/// Returns the command with which a volume's owner reports that it has completed its one pending snapshot, revert or
+/// clone operation.
 pub(crate) fn done(pool: &Pool, volume: VolumeId) -> Command {
     let owner = pool.state.volume(volume).unwrap().owner.expect("somebody has it open");
     match &reconcile_work(&pool.state, owner.host)[..] {
@@ -38,7 +39,7 @@ fn take(pool: &mut Pool, volume: VolumeId, name: &str) -> (SnapshotId, TaskId) {
     (SnapshotId(task.0), task)
 }
 
-/// Lets the leader open a volume in a dedicated process, and reports that process as serving.
+/// Applies the planner's commands, which open `volume` in a volume process, and reports that process as serving.
 pub(crate) fn open(pool: &mut Pool, volume: VolumeId) {
     let commands = plan(&pool.state, &LeaderView::at(pool.now_ms));
     for command in commands {
@@ -130,20 +131,22 @@ fn work_that_nobody_can_do_ends_by_its_deadline_and_leaves_nothing() {
         assert_eq!(pool.task_state(task), "failed");
     }
     assert!(pool.state.volume(VolumeId(clone.0)).is_err(), "a clone that is none");
-    // The store may have taken the snapshot before its task expired, so the snapshot is marked for deletion.
+    // The snapshot is marked for deletion instead of being forgotten, because a store may have taken it before its task
+    // expired.
     assert_eq!(pool.state.snapshot(second).unwrap().state, SnapshotState::Deleting { task: None });
     let report = done(&pool, volume);
     pool.accept(report);
     assert!(pool.state.snapshot(second).is_err());
 }
 
-/// A clone's snapshot limit depends on the feature level, because hosts of release 0.1 search all layers beneath it.
+/// Checks that a clone's depth doesn't reduce its snapshot limit, except at the oldest feature level, where hosts of
+/// release 0.1 search all layers beneath the clone.
 #[test]
 fn a_clone_at_any_depth_takes_as_many_snapshots_as_other_volumes() {
     for level in [features::OLDEST, features::NEWEST] {
         let mut pool = Pool::at_level(1, level);
         let volume = pool.volume("data");
-        // Simulate a chain of clones just short of the maximum depth.
+        // Pretend that the volume is a clone whose chain of layers is one short of the maximum depth.
         let depth = VOLUME_DEPTH_MAX as u32 - 1;
         pool.state.volumes.get_mut(&volume).unwrap().depth = depth;
         let (last, _) = take(&mut pool, volume, "last");

@@ -55,7 +55,7 @@ pub enum LoadError {
     /// The memory volume can't be opened.
     #[error("the VM's memory volume can't be opened: {0}")]
     Activate(#[from] ActivateError),
-    /// The memory volume can't be read.
+    /// The volume with the VM's saved memory can't be read.
     #[error("the VM's memory can't be read: {0}")]
     Read(#[from] VolumeError),
     /// The volume holds no valid saved state, or that of a different VM.
@@ -76,7 +76,7 @@ pub enum LoadError {
     /// The VM has a different number of disks than when it was suspended.
     #[error("the VM was suspended with {known} disks, and has {found}")]
     OtherDisks { known: usize, found: usize },
-    /// Loading the saved memory pages has failed permanently.
+    /// Loading the VM's saved memory from its volume has failed and can't be retried.
     #[error("{0}")]
     Lost(String),
     /// The loader thread has ended unexpectedly.
@@ -84,16 +84,17 @@ pub enum LoadError {
     Gone,
 }
 
-/// Progress of the loader thread.
+/// Progress of the thread that loads a suspended VM's memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
     Reading,
-    /// All guest pages are loaded, or none are needed because the VM's start has failed and reports its own error.
+    /// All guest pages are loaded. Also used if the VM failed to start, so that no pages are needed; that failure is
+    /// reported separately.
     Done,
     Lost(String),
 }
 
-/// The main task's view of a VM that is being restored.
+/// Progress of restoring a VM from its saved memory, as seen by the VM process's main task.
 pub struct Loading {
     pub volume: VolumeId,
     pub counts: Arc<TransferCounts>,
@@ -113,12 +114,12 @@ impl Loading {
         self.stage.clone()
     }
 
-    /// Records that the VM has been loaded from its saved memory, so that the pool may mark that memory as used.
+    /// Records that a suspended VM's memory has been restored, so that the pool may mark the saved copy as used.
     pub fn note_loaded(&self) {
         self.is_loaded.store(true, Ordering::SeqCst);
     }
 
-    /// Records that the guest has been resumed.
+    /// Records that the guest has resumed from its saved memory.
     pub fn note_used(&self) {
         self.is_used.store(true, Ordering::SeqCst);
     }
@@ -194,7 +195,8 @@ pub fn begin(config: VolumeConfig, pages: u64) -> io::Result<(Loading, LoaderCha
     Ok((loading, LoaderChannels { state, memory, serves, stage }))
 }
 
-/// Builds the VM while its disks are being activated, and restores its state. The VM stays paused.
+/// Builds a suspended VM's machine while its disks are being activated, and restores its saved state. The VM stays
+/// paused.
 pub async fn load(
     (volumes, known): (VolumeSet, LastSequences),
     gate: SharedGate<dyn Engine>,
@@ -211,7 +213,7 @@ pub async fn load(
     check_disks(&known, &found)?;
     let mut state = stored::read(&bytes, engine.machine.memory().page_count())?;
     state.ignore_elapsed_time();
-    // Start demand paging first, because loading the VM state touches guest pages.
+    // Start demand paging before restoring the VM's saved state, because the restore touches guest pages.
     memory.send(engine.machine.memory().clone()).map_err(|_| LoadError::Gone)?;
     serves.await.unwrap_or(Err(LoadError::Gone))?;
     let ours = engine.clone();
@@ -230,7 +232,8 @@ pub async fn load(
     Ok(engine)
 }
 
-/// Awaits work that touches guest pages. Fails if page loading fails, because the work would otherwise block for ever.
+/// Awaits `work`, which accesses guest pages. Fails if loading the saved memory fails, since `work` would then block
+/// forever.
 async fn unless_lost<T>(
     mut stage: watch::Receiver<Stage>,
     work: impl Future<Output = T>,
@@ -273,14 +276,14 @@ struct MemoryLoader {
 }
 
 impl MemoryLoader {
-    /// Reads the saved state, then serves pages until all are loaded.
+    /// Reads the VM's saved state from its memory volume, then supplies guest pages until all of them are loaded.
     async fn run(
         self,
         (read, wanted): (oneshot::Sender<SavedStateResult>, oneshot::Receiver<Arc<Memory>>),
         serving: oneshot::Sender<Result<(), LoadError>>,
     ) -> Result<(), LoadError> {
         let volume = VolumeHandle::open(self.config.clone());
-        // Setting the shared handle can't fail, because the volume is opened only once.
+        // Ignore the result: setting `handle` can't fail, because the memory volume is opened only once.
         let _ = self.handle.set(volume.clone());
         let state = self.read_state(&volume).await;
         let is_read = state.is_ok();
@@ -292,8 +295,8 @@ impl MemoryLoader {
             return Ok(());
         };
         let (faults, mut touched) = mpsc::unbounded_channel();
-        // The unbounded fault channel holds at most one entry per blocked thread. A send fails only after demand paging
-        // has ended.
+        // The page fault channel can be unbounded, because each blocked thread queues at most one fault. A send fails
+        // only after demand paging has ended.
         let sink = Box::new(move |page| {
             let _ = faults.send(page);
         });
@@ -337,16 +340,17 @@ impl MemoryLoader {
                 chunks.push(self.read_chunk(volume, chunk));
             }
             if chunks.is_empty() && asked.is_empty() {
-                // Loading is complete. Threads that faulted on a never-written page were already woken when it was
-                // marked empty.
+                // All memory has been loaded. No faulting thread is left to wake: those waiting for a never-written
+                // page were woken when that page was marked empty.
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 Some(page) = touched.recv() => {
                     walk.continue_at(page.0 / CHUNK_PAGES);
-                    // Don't read a page again whose chunk is already in flight. It would arrive no sooner, and a guest
-                    // that scans its memory would have all of it read twice.
+                    // Issue a separate read for the faulted page only if its chunk isn't being read already. Otherwise
+                    // the page would arrive no sooner, and a guest that scans its memory would have all of it read
+                    // twice.
                     if walk.is_open(page.0 / CHUNK_PAGES) {
                         let first = page.0 / AROUND_PAGES * AROUND_PAGES;
                         asked.push(self.read(volume, first..self.pages.min(first + AROUND_PAGES)));
@@ -399,7 +403,7 @@ impl MemoryLoader {
         Ok((PageIndex(pages.start), volume.read(pages.start * PAGE, bytes).await?))
     }
 
-    /// Reads the allocated parts of a chunk; the rest was never written.
+    /// Reads one chunk of saved memory from the volume, skipping unallocated ranges, which were never written.
     async fn read_chunk(&self, volume: &VolumeHandle, chunk: u64) -> Result<Chunk, VolumeError> {
         let start = chunk * CHUNK_PAGES;
         let pages = start..self.pages.min(start + CHUNK_PAGES);
@@ -412,7 +416,7 @@ impl MemoryLoader {
     }
 }
 
-/// The page range of a chunk, and its allocated parts in ascending order.
+/// A chunk of saved guest memory: its page range, and the data of its allocated parts in ascending order.
 type Chunk = (Range<u64>, Vec<(PageIndex, Bytes)>);
 
 /// Tracks the chunks of saved memory that remain to be read, and selects the next one.
@@ -427,7 +431,8 @@ impl ChunkSchedule {
         Self { open: (chunks > 0).then_some((0, chunks)).into_iter().collect(), at: 0 }
     }
 
-    /// Continues reading at `chunk`, because a guest that touches a page is likely to touch the following ones.
+    /// Moves the background loading of saved memory to `chunk`, because a guest that touches a page is likely to touch
+    /// the following ones.
     fn continue_at(&mut self, chunk: u64) {
         self.at = chunk;
     }
@@ -481,7 +486,7 @@ mod tests {
         let lose = async { publish.send_replace(Stage::Lost("block 9 is damaged".to_owned())) };
         let (start, _) = tokio::join!(unless_lost(stage.clone(), std::future::pending::<()>()), lose);
         assert_eq!(start.unwrap_err().to_string(), "block 9 is damaged");
-        // The start must still succeed if all pages are loaded before the VM has finished loading its state.
+        // Resuming the VM must also succeed if all guest memory is loaded before the rest of the VM's state.
         publish.send_replace(Stage::Done);
         drop(publish);
         assert!(unless_lost(stage, tokio::task::yield_now()).await.is_ok());

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     pub phase: MemoryPhase,
-    /// Reason why saving or loading the memory was abandoned, or why the VM was lost.
+    /// Reason why saving or loading the VM's memory was abandoned, or why the VM can't continue.
     pub error: String,
     /// Last write sequence number of each disk; set once the VM is saved.
     pub disks: LastSequences,

@@ -25,8 +25,8 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use vmm::state::stored;
 
-/// Maximum number of rounds while the guest runs. More would not help a guest that dirties pages faster than the volume
-/// takes them.
+/// Maximum number of pre-copy rounds when saving a running VM's memory. More would not help a guest that dirties pages
+/// faster than they can be written to the volume.
 const ROUNDS_MAX: u32 = 6;
 
 /// Number of dirty pages at which the guest is paused: 64 MiB, which takes a few tenths of a second to write.
@@ -35,7 +35,8 @@ const LAST_PAGES: u64 = 16 << 10;
 /// Number of dirty bitmap words whose pages are read and saved as one part: 4 MiB of guest memory.
 const PART_WORDS: usize = 16;
 
-/// Number of parts written concurrently, which hides the latency to the replicas and bounds the buffered memory.
+/// Number of 4 MiB parts of guest memory written concurrently. It hides the latency to the replicas and bounds the
+/// memory used for buffers.
 const PARTS_IN_FLIGHT: usize = 4;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -49,7 +50,7 @@ enum SaveError {
     /// A write to the memory volume failed.
     #[error("the VM's memory can't be written: {0}")]
     Write(#[from] VolumeError),
-    /// The memory volume can't be opened.
+    /// The volume to which the VM's memory is to be saved can't be opened.
     #[error("the VM's memory volume can't be opened: {0}")]
     Activate(#[from] ActivateError),
     /// The memory volume is too small for this VM.
@@ -70,7 +71,7 @@ pub struct Saving {
 }
 
 impl Saving {
-    /// Starts saving the VM. Must be called within the async runtime.
+    /// Starts saving the VM's memory and state to a volume. Must be called within the async runtime.
     pub fn begin(vm: Arc<OutgoingVm>, config: VolumeConfig) -> Self {
         let (volume, handle) = (config.volume, VolumeHandle::open(config.clone()));
         let (publish, progress) = watch::channel(Progress::of(MemoryPhase::Saving));
@@ -82,14 +83,14 @@ impl Saving {
         Self { volume, handle, progress, counts, end: Arc::new(end) }
     }
 
-    /// Abandons the save. The guest has resumed when the returned future completes.
+    /// Aborts saving the guest's memory. The guest has resumed when the returned future completes.
     pub fn end(&self) -> BoxFuture<'static, ()> {
         let (end, mut progress) = (self.end.clone(), self.progress.clone());
         Box::pin(async move {
             end.send_replace(true);
             let is_over =
                 |progress: &Progress| !matches!(progress.phase, MemoryPhase::Saving | MemoryPhase::Saved);
-            // An error only means that the save task has already ended.
+            // Wait for the save to end. An error only means that its task has already exited.
             drop(progress.wait_for(is_over).await);
         })
     }
@@ -164,10 +165,11 @@ impl Writer {
             Some(Err(cause)) => error = cause.to_string(),
             None => {}
         }
-        // Wait for outstanding calls. A late one could start a dirty log that is never stopped, or clear bits that the
-        // next migration needs.
+        // Wait for outstanding calls into the VMM. A late call could start dirty tracking that is never stopped, or
+        // clear dirty bits that the next migration needs.
         self.calls.end().await;
-        // Resume even if the VM has not been paused yet, so that a pause still in progress can't stop it later.
+        // Call `resume` even if the VM isn't paused yet: it also keeps a pause that is still in progress from stopping
+        // the VM later.
         let vm = self.vm.clone();
         let resumed = self.calls.make(move || {
             vm.resume()?;
@@ -200,8 +202,8 @@ impl Writer {
         for round in 0..ROUNDS_MAX {
             let before = dirty.count();
             self.copy(dirty, if round == 0 { Round::First } else { Round::Later }).await?;
-            // Fetch the next round's dirty pages. If the loop ends here none is lost: a bit stays set until its page is
-            // copied.
+            // Fetch the dirty pages for the next round. Leaving the loop after this loses no page, because a dirty bit
+            // stays set until its page is copied.
             dirty = self.dirty().await?;
             let left = dirty.count();
             tracing::info!(round, before, left, "finished a round of saving memory pages");
@@ -211,7 +213,8 @@ impl Writer {
         }
         let paused = self.vm.pause_and_drain().await?;
         let vm = self.vm.clone();
-        // Save the state before the final dirty fetch, because saving may write to guest memory.
+        // Save the VM's state before fetching the dirty pages for the last time, because saving may write to guest
+        // memory.
         let state = self.calls.make(move || vm.save_state(WireVersion::V5)).await?;
         self.copy(self.dirty().await?, Round::Later).await?;
         self.volume.write(pages * PAGE, Bytes::from(stored::write(&state, pages))).await?;
