@@ -57,7 +57,10 @@ pub const BUSYBOX: &str = "/bin/busybox";
 /// Debian tools that a pool and its test harness run, and that busybox cannot replace.
 const TOOLS: [&str; 5] = ["ip", "tc", "nsenter", "nft", "mkfs.ext4"];
 
-/// Debian tools for SSH logins to guests.
+/// Debian tools that the VMM's tests run. The `mke2fs` of busybox can't fill a file system from a directory.
+const VMM_TEST_TOOLS: [&str; 1] = ["mke2fs"];
+
+/// Debian tools that tests need to log in to guests over SSH.
 const LOGIN_TOOLS: [&str; 2] = ["ssh", "ssh-keygen"];
 
 /// Contents of /etc/passwd; SSH requires the current user to have a name.
@@ -73,7 +76,7 @@ const QEMU_FILES: [&str; 5] =
     ["bios-microvm.bin", "qboot.rom", "pvh.bin", "linuxboot_dma.bin", "kvmvapic.bin"];
 const QEMU_BIOS: &str = "/usr/share/seabios/bios-256k.bin";
 
-/// The programs that make up a pool.
+/// Names of the poold executables that are packed into the initramfs.
 const POOL: [&str; 3] = ["poold", "poold-vm", "poolctl"];
 
 /// Directory in which the test harness looks for prebuilt programs.
@@ -107,7 +110,7 @@ impl Contents<'_> {
         archive.copy("lab/guest/initrd", &guest)?;
         archive.file("etc/passwd", USERS)?;
         archive.file("lab/tests.sh", include_bytes!("tests.sh"))?;
-        // Pack every scenario; the kernel command line selects the ones to run.
+        // Add the scripts of all lab scenarios to the initrd; the kernel command line selects the ones to run.
         for scenario in &SCENARIOS {
             archive.file(&format!("lab/scenarios/{}", scenario.name), scenario.script.as_bytes())?;
         }
@@ -135,7 +138,8 @@ impl Contents<'_> {
             (&TEST_TOOLS, Need::Tests),
             (&QEMU, Need::Qemu),
         ];
-        for tool in tools.iter().filter(|(_, need)| self.needs(*need)).flat_map(|(tools, _)| *tools) {
+        let needed = tools.iter().filter(|(_, need)| self.needs(*need)).flat_map(|(tools, _)| *tools);
+        for tool in needed.chain(&VMM_TEST_TOOLS) {
             let path = programs::find(tool)?;
             archive.copy(&format!("lab/tools/{tool}"), &path)?;
             packed.push(path);
