@@ -46,7 +46,7 @@ struct Arguments {
     /// Runs ten-minute campaigns with consecutive seeds for this many hours, each in DIR/SEED.
     #[arg(long, conflicts_with = "minutes")]
     hours: Option<f64>,
-    /// Makes a quarter of the faults operator mistakes.
+    /// Replaces a quarter of the injected faults with operator mistakes.
     #[arg(long)]
     people: bool,
     /// Number of hosts in the pool.

@@ -100,7 +100,7 @@ impl VolumeHandle {
         }
     }
 
-    /// Returns all allocated byte ranges of a view within the given range, without paging.
+    /// Returns all allocated byte ranges of a volume or snapshot within the given range, in a single response.
     ///
     /// # Errors
     /// Fails if the range is out of bounds, the snapshot doesn't exist, or the volume is fenced or closed.

@@ -74,7 +74,7 @@ fn disks_of_xen_ovirt_and_hyper_v_are_found() {
         item("", 17, &format!("InstanceID=drive{unit} AddressOnParent={unit}"))
             + &item("", 31, &format!("HostResource=ovf:/disk/{id} Parent=drive{unit}"))
     };
-    // Also cover descriptors that repeat an instance ID by mistake, or that attach a disk as an NVDIMM.
+    // Also handle OVF descriptors that repeat an instance ID by mistake, or that attach a disk as an NVDIMM.
     let edited = [disk("a", "InstanceID=5"), disk("b", "InstanceID=5")];
     let nvdimm = [disk("a", ""), item("", 20, "HostResource=ovf:/disk/b")];
     for items in [xen, ovirt, [drive("b", 1), drive("a", 0)], edited, nvdimm] {

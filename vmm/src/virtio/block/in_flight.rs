@@ -79,7 +79,7 @@ impl Core {
         std::mem::take(&mut self.is_full)
     }
 
-    /// Returns the block requests that were postponed for lack of space to their virtqueues, so that they are retried.
+    /// Puts the block requests that were postponed for lack of space back into their virtqueues, to retry them.
     pub fn put_back(&mut self, ram: &GuestRam) -> Result<(), String> {
         let postponed = std::mem::take(&mut self.postponed);
         for (index, queue) in (0_u16..).zip(&mut self.queues) {
