@@ -67,7 +67,7 @@ impl Journal {
     pub fn recover(device: &mut Device, errors: &mut u64) -> Result<Self, u8> {
         let ring = device.blocks().min(RING_MAX) / BLOCKS_PER_READ * BLOCKS_PER_READ;
         let mut newest = 0;
-        let mut oldest_ok = true;
+        let (mut oldest_ok, mut is_blank) = (true, true);
         // Read the journal's ring of blocks twice: pass 0 finds the newest write counter, and pass 1 verifies each
         // block against it.
         for round in 0..2 {
@@ -75,11 +75,16 @@ impl Journal {
                 device.transfer(Kind::Read, first, TRANSFER)?;
                 for (at, block) in (first..).zip(device.buffer().chunks_exact(BLOCK)) {
                     match (round, content(block)) {
-                        (0, Content::Stamp(counter)) => newest = newest.max(counter),
-                        (0, _) => {}
+                        (0, Content::Stamp(counter)) => (newest, is_blank) = (newest.max(counter), false),
+                        (0, Content::Damaged) => is_blank = false,
+                        (0, Content::Empty) => {}
                         (_, found) => oldest_ok &= judge(at, &found, ring, newest, errors),
                     }
                 }
+            }
+            // A blank ring is consistent, so pass 1 could find nothing.
+            if is_blank {
+                break;
             }
         }
         let verified = if oldest_ok { newest.min(ring) } else { 0 };

@@ -257,7 +257,9 @@ impl Walker {
             // SAFETY: the page lies in identity-mapped memory that nothing else uses.
             let found = unsafe { ptr::read_volatile(at as *const [u64; 3]) };
             let wanted = if pass == 0 { [0; 3] } else { [page, pass, seal(page, pass)] };
-            if found != wanted && (pass > 0 || self.is_zero) {
+            // Comparing the arrays would call `bcmp`, whose byte loop is four fifths of an emulated guest's work.
+            let difference = (found[0] ^ wanted[0]) | (found[1] ^ wanted[1]) | (found[2] ^ wanted[2]);
+            if difference != 0 && (pass > 0 || self.is_zero) {
                 *errors += 1;
                 let (there, of) = (found[0], found[1]);
                 say!(

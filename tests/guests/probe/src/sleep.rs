@@ -34,6 +34,8 @@ const TRIAL_TICKS_MAX: u64 = 500_000_000;
 const SPEED_SHIFT: u32 = 20;
 /// Time to sleep between two polls of a device, in APIC timer counts.
 const MOMENT: u32 = 50_000;
+/// Maximum time between two polls of a slow device, as a multiple of `MOMENT`.
+const BACK_OFF_MAX: u32 = 40;
 /// Minimum wait, in timer counts, for which the CPU halts; shorter waits spin.
 const COUNTS_MIN: u64 = 20_000;
 
@@ -153,10 +155,15 @@ pub fn until(started: u64, due: u64) {
 
 /// Waits briefly between two polls of a device.
 pub fn moment() {
+    back_off(0);
+}
+
+/// Waits after `polls` unsuccessful polls of a device. The wait grows, so that a slow device costs little CPU time.
+pub fn back_off(polls: u32) {
     // SAFETY: `SPEED` is written only once, at boot.
     if unsafe { SPEED } == 0 {
         core::hint::spin_loop();
     } else {
-        halt(MOMENT);
+        halt(MOMENT * (1 + polls).min(BACK_OFF_MAX));
     }
 }

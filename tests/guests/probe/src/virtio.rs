@@ -169,8 +169,10 @@ impl Device {
             fence(Ordering::SeqCst);
             self.registers.kick(0);
             // Poll the used ring's index, which is the upper half of the ring's first 32-bit word.
+            let mut polls = 0_u32;
             while (ptr::read_volatile(&raw const (*rings).used[0]) >> 16) as u16 != self.issued {
-                sleep::moment();
+                sleep::back_off(polls);
+                polls += 1;
             }
             fence(Ordering::SeqCst);
             match ptr::read_volatile(&raw const (*rings).status) {
