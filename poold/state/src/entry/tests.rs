@@ -1,7 +1,7 @@
 //! Tests that log entries and rejections keep the encoding of released versions. `form/promised/level-N.written` holds
 //! an entry and its hash for each command of that level, and each rejection. These files never change.
 
-use super::{Command, Entry, EntryForm, NAMED};
+use super::{Command, Entry, EntryForm, NAMED, named_bytes, positions::variant_of};
 use crate::{
     Rejection,
     command::{
@@ -147,10 +147,11 @@ fn samples<T: DeserializeOwned + Into<Command>>() -> impl Iterator<Item = Comman
     traced.1.into_iter().map(Into::into)
 }
 
-/// Returns a command's inner variant name, such as `StopVm` for `Command::Vm(StopVm { .. })`.
+/// Returns a command's stored variant name, such as `StopVm` for `Command::Vm(StopVm { .. })`.
 fn name(command: &Command) -> String {
-    let text = format!("{command:?}");
-    text.split(|letter: char| !letter.is_alphanumeric()).nth(1).unwrap_or_default().to_owned()
+    let value = rmpv::decode::read_value(&mut named_bytes(command).unwrap().as_slice()).unwrap();
+    let (_family, inner) = variant_of(&value).unwrap();
+    variant_of(inner).unwrap().0.to_owned()
 }
 
 /// Returns one sample value of every Raft command.

@@ -12,7 +12,7 @@
 //! - A field is never renamed, removed, or given another type; a variant is never renamed or removed. A new meaning is a new field.
 //! - The level precedes the content, where every version can find it, so a version that doesn't support the level
 //!   reports that instead of guessing.
-//! - Map keys must be strings or integers; other keys can be written but not read back.
+//! - Map keys must be strings or integers; version 0.2 can't read other keys, and errors can't name them.
 //! - An unknown field is an error and is never skipped, because a host that dropped part of the state would apply the
 //!   next entry to a different state.
 //!

@@ -273,10 +273,7 @@ fn types_that_are_written_and_not_read_are_found() {
     }
     assert_eq!(wrong::<Good>(), "");
     let by_address = wrong::<ByAddress>();
-    assert!(
-        by_address.contains("non-string key") && by_address.contains("ByAddress has a map"),
-        "{by_address}"
-    );
+    assert!(by_address.contains("ByAddress has a map"), "{by_address}");
     assert!(wrong::<Forgotten>().contains("missing field"), "{}", wrong::<Forgotten>());
     assert!(wrong::<Nested>().contains("an option of an option"), "{}", wrong::<Nested>());
 }
