@@ -163,7 +163,7 @@ pub fn unit(end_to_end: &[&str], has_kvm: bool) -> Result<()> {
     together::run(vec![unit, integration], show)
 }
 
-/// Runs the tests that are marked `#[ignore]`, except those of one package and those that match `except_test`.
+/// Runs the tests that are marked as ignored, except those of one package and those that match `except_test`.
 pub fn ignored(except_package: &str, except_test: &str) -> Result<()> {
     let suites = built(FULL_LIST)?.into_iter().filter(|suite| suite.package != except_package);
     together::run(vec![suites.map(|suite| suite.job(&["--ignored", "--skip", except_test])).collect()], show)

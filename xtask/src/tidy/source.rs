@@ -216,8 +216,8 @@ impl<'a> Visit<'a> for Module {
     }
 
     fn visit_attribute(&mut self, attribute: &'a Attribute) {
-        // The reason in `#[expect]` is written for programmers, so it is not a user-facing text.
-        if attribute.path().is_ident("expect") {
+        // Neither the reasons of lints nor serialised names are shown to operators.
+        if attribute.path().is_ident("expect") || attribute.path().is_ident("serde") {
             return;
         }
         if let Meta::List(list) = &attribute.meta {
