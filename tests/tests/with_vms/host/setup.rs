@@ -96,7 +96,8 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     // Build without optimization, and keep the target directory for the next run.
     install.args(["install", "--locked", "--debug", "--force", "--git", &url, "--root"]).arg(&folder);
     install.args(["poold", "poold-vm", "poolctl"]).env("CARGO_TARGET_DIR", folder.join("target"));
-    ensure!(install.status()?.success(), "cargo installs nothing");
+    install.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    ensure!(install.status()?.success(), "cargo install failed");
 
     let _turn = in_turn();
     let binaries = Binaries::in_dir(&folder.join("bin"))?;
