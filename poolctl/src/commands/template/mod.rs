@@ -7,6 +7,7 @@ use crate::{
     batch,
     cells::{bytes, utc, words},
     client::{call, new_meta},
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     commands::volume::{DiskFormat, upload},
     failure::Failure,
     output::Object,
@@ -182,6 +183,11 @@ impl TemplateSettings {
 /// # Errors
 /// Fails if the pool rejects the request, the image can't be read, or the awaited task fails.
 pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), Failure> {
+    if let TemplateCommand::Import { settings, .. } | TemplateCommand::Create { settings, .. } = &command
+        && settings.cpu_level.is_some()
+    {
+        require_level(session, LEVEL_OF_0_3, "--cpu-level").await?;
+    }
     match command {
         TemplateCommand::Import { name, file, system, from, own, format, replicas, mut settings } => {
             settings.vcpus = settings.vcpus.or(Some(VCPUS_DEFAULT));

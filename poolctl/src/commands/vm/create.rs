@@ -4,7 +4,7 @@ use super::{
     from,
     from::FromArguments,
     nics::{self, NewNics},
-    settings::Settings,
+    settings::{Settings, require_support},
     warn_of_macs,
 };
 use crate::{
@@ -70,6 +70,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     let nics = with_macs(nics::all(nets), &macs)?;
     let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
     let mut spec = v1::VmSpec::from(settings);
+    require_support(session, &spec).await?;
     if let Some(template) = &from.from {
         let spec = v1::VmSpec {
             vcpus,

@@ -4,7 +4,7 @@ use super::{
     cloud_init::{self, SeedArguments},
     create::import_first,
     nics::{self, NewNics},
-    settings::Settings,
+    settings::{Settings, require_support},
     warn_of_macs,
 };
 use crate::{
@@ -151,6 +151,9 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     }
     if request.seed.is_some() || !request.change_nics.is_empty() {
         require_level(session, LEVEL_OF_0_3, "--nic, --ssh-key and --network-config").await?;
+    }
+    if let Some(spec) = &request.spec {
+        require_support(session, spec).await?;
     }
     let sent = request.clone();
     let set = call!(session.client, VmServiceClient, set, sent).await;

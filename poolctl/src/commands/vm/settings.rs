@@ -1,6 +1,12 @@
 //! VM settings whose flags are shared by `vm create` and `vm set`.
 
-use crate::{reference, sizes};
+use crate::{
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    failure::Failure,
+    reference,
+    session::Session,
+    sizes,
+};
 use clap::{Args, ValueEnum, builder::BoolishValueParser};
 use proto::{ByteCount, v1};
 
@@ -116,6 +122,14 @@ impl From<Settings> for v1::VmSpec {
             ..Self::default()
         }
     }
+}
+
+/// Fails if `spec` has a setting that a host of an older release would ignore without an error.
+pub async fn require_support(session: &Session, spec: &v1::VmSpec) -> Result<(), Failure> {
+    if !spec.cpu_level().is_empty() {
+        require_level(session, LEVEL_OF_0_3, "--cpu-level").await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
