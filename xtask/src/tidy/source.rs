@@ -216,12 +216,12 @@ impl<'a> Visit<'a> for Module {
     }
 
     fn visit_attribute(&mut self, attribute: &'a Attribute) {
-        // Neither the reasons of lints nor serialised names are shown to operators.
-        if attribute.path().is_ident("expect") || attribute.path().is_ident("serde") {
+        // The reason in `#[expect]` is written for programmers, so it is not a user-facing text.
+        if attribute.path().is_ident("expect") {
             return;
         }
         if let Meta::List(list) = &attribute.meta {
-            self.scan(list.tokens.clone());
+            // Strings in `#[serde]` are stored names or paths of functions, not user-facing texts.
             if list.path.is_ident("serde") {
                 for token in list.tokens.clone() {
                     let text = syn::parse2::<syn::LitStr>(token.into());
@@ -229,6 +229,8 @@ impl<'a> Visit<'a> for Module {
                         self.visit_path(&path);
                     }
                 }
+            } else {
+                self.scan(list.tokens.clone());
             }
         }
     }
