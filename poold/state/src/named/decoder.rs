@@ -114,9 +114,9 @@ impl<'de> Decoder<'de> {
         str::from_utf8(self.take(length)?).map_err(de::Error::custom)
     }
 
-    /// Consumes a nil, if that is the next value.
-    fn take_nil(&mut self) -> Result<bool> {
-        Ok(self.peek()? == Marker::Null && decode::read_nil(&mut self.rest).is_ok())
+    /// Consumes the next marker if it is `marker`, and returns whether it did.
+    fn take_if(&mut self, marker: Marker) -> Result<bool> {
+        Ok(self.peek()? == marker && self.take(1).is_ok())
     }
 
     fn descend(&mut self) -> Result<()> {
@@ -153,7 +153,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     forward!(deserialize_bytes: deserialize_byte_buf());
     forward!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize));
     forward!(deserialize_map: deserialize_struct(&'static str, &'static [&'static str]));
-    forward!(deserialize_unit: deserialize_unit_struct(&'static str));
 
     fn is_human_readable(&self) -> bool {
         false
@@ -212,15 +211,17 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.take_nil()? { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.take_if(Marker::Null)? { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
-    /// Reads `()`, which is encoded as nil, or a unit struct, which is encoded as an empty array.
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if !self.take_nil()? {
-            self.items(decode::read_array_len)?.end()?;
-        }
+        decode::read_nil(&mut self.rest)?;
         visitor.visit_unit()
+    }
+
+    /// Reads a unit struct, which is encoded as an empty array, or as nil if it was translated from feature level 4.
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+        if self.take_if(Marker::FixArray(0))? { visitor.visit_unit() } else { self.deserialize_unit(visitor) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
@@ -248,10 +249,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        let has_payload = self.peek()? == Marker::FixMap(1);
-        if has_payload {
-            self.take(1)?;
-        }
+        let has_payload = self.take_if(Marker::FixMap(1))?;
         let name = self.text()?;
         let mut no_payload = Decoder::new(NIL);
         visitor.visit_enum(Variant { name, payload: if has_payload { self } else { &mut no_payload } })

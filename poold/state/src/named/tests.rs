@@ -86,7 +86,8 @@ fn an_unknown_field_is_an_error_that_names_its_path() {
 }
 
 #[test]
-fn surplus_elements_deep_nesting_and_huge_lengths_are_errors() {
+fn wrong_types_surplus_elements_deep_nesting_and_huge_lengths_are_errors() {
+    assert!(read::<()>(&encode(&Unit)).is_err());
     assert_eq!(read::<(u8, u8)>(&encode(&(1, 2, 3))).unwrap_err(), "there are more elements than expected");
     assert_eq!(read::<Tree>(&b"\x81\xa5Boxed".repeat(100_000)).unwrap_err(), "the data is nested too deeply");
     assert_eq!(read::<Vec<u64>>(b"\xdd\xff\xff\xff\xff").unwrap_err(), "the data is truncated");
