@@ -10,8 +10,8 @@ const BYTES_MAX: usize = 16 << 20;
 /// commands exhaust the budget.
 const COMMAND_COST: usize = 160;
 
-/// Cost of a disk lookup against a GRUB menu's work budget. About 8,000 lookups exhaust the budget.
-const LOOKUP_COST: usize = 2048;
+/// Cost of a disk lookup against a GRUB menu's work budget. About 4,000 lookups exhaust the budget.
+const LOOKUP_COST: usize = 4096;
 
 /// The work that evaluating a GRUB menu may still do, counted in bytes of text processed.
 pub struct Budget(usize);
