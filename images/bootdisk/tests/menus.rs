@@ -317,7 +317,7 @@ fn no_menu_harms_who_reads_it() {
 
 #[test]
 fn menus_without_an_end_are_ended() {
-    let long_name = format!("export {}\n{}", "x".repeat(60_000), "submenu a { true; }\n".repeat(300));
+    let long_name = format!("export {}\n{}", "x".repeat(60_000), "submenu a { true; }\n".repeat(600));
     for menu in [
         "while true; do true; done",
         "function f { f; }\nf",

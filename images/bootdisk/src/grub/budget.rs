@@ -4,13 +4,13 @@ use super::outcome::Halt;
 
 /// Total budget in bytes of text read, expanded and compared. The largest real menus, with hundreds of kernels, need
 /// less than 1 MiB.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 32 << 20;
 
-/// Cost of each GRUB command against the menu's work budget, in addition to the length of its text. About 100,000
+/// Cost of each GRUB command against the menu's work budget, in addition to the length of its text. About 200,000
 /// commands exhaust the budget.
 const COMMAND_COST: usize = 160;
 
-/// Cost of a disk lookup against a GRUB menu's work budget. About 4,000 lookups exhaust the budget.
+/// Cost of a disk lookup against a GRUB menu's work budget. About 8,000 lookups exhaust the budget.
 const LOOKUP_COST: usize = 4096;
 
 /// The work that evaluating a GRUB menu may still do, counted in bytes of text processed.
