@@ -17,7 +17,7 @@ use crate::observation::{CopyId, Observation, Seen};
 /// Instances are sampled every 200 ms, and samples may be late.
 const SAME_RUN_MS: u64 = 800;
 
-/// What the colour of a bar in the timeline represents.
+/// The state that the colour of a timeline bar represents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Paint {
     /// The host with this name; each host's bars have their own colour.

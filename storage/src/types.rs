@@ -93,7 +93,7 @@ pub enum ProposalError {
     Unavailable { cause: String },
 }
 
-/// What the pool state knows about a replica's past. The store uses it to tell whether it should hold data for the
+/// A replica's history according to the pool state. The store uses it to tell whether it should hold data for the
 /// replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaHistory {

@@ -139,7 +139,7 @@ mod tests {
         while child.try_wait().unwrap().is_none() {
             if Instant::now() >= deadline {
                 child.kill().unwrap();
-                panic!("the process must outlive the thread that started it");
+                panic!("the process outlived the thread that started it");
             }
             std::thread::park_timeout(Duration::from_millis(5));
         }

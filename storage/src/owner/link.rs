@@ -34,7 +34,7 @@ pub struct LinkEvent {
     pub store: StoreId,
     /// Generation of the replica connection that produced the event.
     pub generation: Generation,
-    /// What happened on the connection to the replica, with any data received.
+    /// The event on the connection to the replica, with any data received.
     pub kind: LinkEventKind,
 }
 

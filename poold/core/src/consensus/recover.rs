@@ -274,7 +274,7 @@ impl RecoverySource {
 pub struct PlannedRecovery {
     /// The state of the recovered pool.
     pub state: PoolState,
-    /// What the recovery loses or puts at risk, to be reported to the operator.
+    /// Report for the operator of the data that the recovery loses or puts at risk.
     pub losses: Losses,
     /// The host that becomes the first Raft member and leader.
     pub leader: HostId,

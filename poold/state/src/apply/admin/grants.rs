@@ -53,8 +53,8 @@ impl PoolState {
     pub fn origins_of(&self, principal: &str) -> BTreeSet<TokenId> {
         let Some((user, token)) = parse_principal(principal) else { return BTreeSet::new() };
         let token = token.filter(|id| self.access_tokens.get(id).is_some_and(|token| !token.is_session()));
-        // Select the grants that gave the principal its access. An access token inherits the origins of whoever created
-        // it. A user who presents a certificate or a session inherits the origins of all grants to that user.
+        // Select the grants that gave the principal its access. An access token inherits the origins of its creator.
+        // A user who presents a certificate or a session inherits the origins of all grants to that user.
         let enables = |grant: &&Grant| match (token, &grant.granted) {
             (Some(_), Granted::Key(_) | Granted::Password(_)) => false,
             (Some(token), Granted::AccessToken(created)) => token == *created,

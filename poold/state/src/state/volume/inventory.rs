@@ -26,7 +26,7 @@ pub struct ReplicaInventory {
     pub chosen: Table<VolumeId, Epoch>,
 }
 
-/// What a pool recovery knows about the volumes before any store has reported its replicas.
+/// The state of the volumes at a pool recovery, before any store has reported its replicas.
 #[derive(Debug)]
 pub(crate) struct InventoryBaseline<'a> {
     /// Volumes with no surviving replica.
