@@ -202,7 +202,7 @@ impl Agent {
         self.give(queue, 0, len);
         self.registers.kick(queue as u16);
         while self.take(queue).is_none() {
-            sleep::moment();
+            sleep::back_off(0);
         }
     }
 
@@ -213,7 +213,7 @@ impl Agent {
         while looks < LOOKS {
             let Some((entry, len)) = self.take(RECEIVE) else {
                 looks += 1;
-                sleep::moment();
+                sleep::back_off(0);
                 continue;
             };
             looks = 0;

@@ -153,11 +153,6 @@ pub fn until(started: u64, due: u64) {
     }
 }
 
-/// Waits briefly between two polls of a device.
-pub fn moment() {
-    back_off(0);
-}
-
 /// Waits after `polls` unsuccessful polls of a device. The wait grows, so that a slow device costs little CPU time.
 pub fn back_off(polls: u32) {
     // SAFETY: `SPEED` is written only once, at boot.
