@@ -5,7 +5,7 @@ use crate::{
     network::NetworkError,
     supervisor::{MachineError, ProcessError, ProcessKey},
 };
-use pool_state::Rejection;
+use pool_state::{Rejection, reconcile::StartFailure};
 use poold_core::{
     consensus::{ProposeError, ReadError},
     context::ReportError,
@@ -105,20 +105,19 @@ impl ActionError {
         )
     }
 
-    /// Returns whether this error means that a process can't be started at all, which the daemon must report to the
-    /// pool. A process that fails after it has started reports that in its own status.
-    pub(super) fn ends_start(&self) -> bool {
+    /// Returns the kind of failure if this error means that a process can't be started at all, which the daemon must
+    /// report to the pool. A process that fails after it has started reports that in its own status.
+    pub(super) fn start_failure(&self) -> Option<StartFailure> {
         match self {
-            Self::Process(error) => {
-                matches!(error, ProcessError::Spawn { .. } | ProcessError::EndedAtStart { .. })
+            Self::Process(ProcessError::Spawn { .. } | ProcessError::EndedAtStart { .. }) => {
+                Some(StartFailure::Spawn)
             }
-            Self::Network(error) => matches!(error, NetworkError::NotReady { .. } | NetworkError::NotRoot),
-            Self::Machine(error) => matches!(
-                error,
+            Self::Network(NetworkError::NotReady { .. } | NetworkError::NotRoot)
+            | Self::Machine(
                 MachineError::Failed { call: "Configure", .. }
-                    | MachineError::Refused { call: "Configure", .. }
-            ),
-            _ => false,
+                | MachineError::Refused { call: "Configure", .. },
+            ) => Some(StartFailure::Setup),
+            _ => None,
         }
     }
 }

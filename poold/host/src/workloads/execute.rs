@@ -19,16 +19,17 @@ use crate::{
 };
 use pool_state::{
     Command, PoolState,
-    command::{ServiceEnd, VmCommand, VolumeCommand},
     features::Feature,
     limits::STOP_TIMEOUT_S_DEFAULT,
-    reconcile::{DestroyReason, DevicesDigest, HostAction, ObservedProcess, ObservedScrub, VolumesDigest},
+    reconcile::{
+        DestroyReason, DevicesDigest, HostAction, ObservedProcess, ObservedScrub, VolumesDigest, start_failed,
+    },
     state::Vm,
     workload::{Workload, WorkloadKind},
 };
 use poold_core::context::NodeContext;
 use proto::{
-    ImageId, VmId, VolumeId,
+    ImageId, VolumeId,
     v1::{self, MachineConfig, MachineStatus},
 };
 use std::{
@@ -166,40 +167,27 @@ impl Executor {
         }
     }
 
-    /// Starts a VM or volume process. If that fails permanently, reports the VM or volume to the pool as failed.
+    /// Starts a VM or volume process. If it can't be started at this epoch, reports that to the pool.
     async fn start(&self, key: ProcessKey) -> Result<(), ActionError> {
         let started = self.begin(key).await;
-        let Some(problem) =
-            started.as_ref().err().filter(|error| error.ends_start()).map(ToString::to_string)
+        let Some((failure, problem)) =
+            started.as_ref().err().and_then(|error| Some((error.start_failure()?, error.to_string())))
         else {
             // A process that failed to start reports that in its status, which the next reconciler pass acts on.
             self.supervisor.poke(key);
             return started;
         };
-        let epoch = key.epoch;
-        let failed = match key.subject {
-            Subject::Vm(vm) => match self.relocate_for_network(vm, &started) {
-                Some(way) => way.ok_or_else(|| ActionError::NotHere { key, problem })?,
-                None => Command::Vm(VmCommand::VmFailed { vm, epoch, problem }),
-            },
-            Subject::Volume(volume) => {
-                let end = ServiceEnd::Failed { problem };
-                Command::Volume(VolumeCommand::VolumeServiceEnded { volume, epoch, end })
-            }
+        let state = self.context.consensus.local();
+        // If the pool has moved on to another epoch, there is nothing to report.
+        let Some(workload) = state.workload(key.subject).filter(|it| it.process == key) else {
+            return started;
+        };
+        let failed = match workload.vm().and_then(|vm| relocate_for_network(&state, vm, &started)) {
+            Some(way) => way.ok_or_else(|| ActionError::NotHere { key, problem })?,
+            None => start_failed(&workload, failure, problem),
         };
         self.context.try_report(failed).await?;
         started
-    }
-
-    /// Handles a VM start that failed because the pool state shows one of the VM's networks missing on this host.
-    /// Returns the command that places the VM elsewhere, `Some(None)` if the VM must wait, or `None` for any other
-    /// result.
-    fn relocate_for_network(&self, vm: VmId, started: &Result<(), ActionError>) -> Option<Option<Command>> {
-        let is_missing =
-            matches!(started, Err(ActionError::Network(crate::network::NetworkError::NotReady { .. })));
-        let state = self.context.consensus.local();
-        let vm = state.vms.get(&vm).filter(|vm| is_missing && state.is_stranded(vm))?;
-        Some(state.relocate_stranded(vm))
     }
 
     async fn begin(&self, key: ProcessKey) -> Result<(), ActionError> {
@@ -391,6 +379,18 @@ impl Executor {
         // The map is only changed by single insertions, so it is consistent even if the lock is poisoned.
         self.digests.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Handles a VM start that failed because the pool state shows one of the VM's networks missing on this host. Returns
+/// the command that places the VM elsewhere, `Some(None)` if the VM must wait, or `None` for any other result.
+fn relocate_for_network(
+    state: &PoolState,
+    vm: &Vm,
+    started: &Result<(), ActionError>,
+) -> Option<Option<Command>> {
+    let is_missing =
+        matches!(started, Err(ActionError::Network(crate::network::NetworkError::NotReady { .. })));
+    (is_missing && state.is_stranded(vm)).then(|| state.relocate_stranded(vm))
 }
 
 /// Checks that each volume has an available replica. Otherwise its process would wait, fail, and be restarted at one

@@ -44,6 +44,7 @@ pub use observed::{
     DevicesDigest, ObservedMemory, ObservedMigration, ObservedProcess, ObservedScrub, ObservedScrubState,
     VolumesDigest,
 };
+pub use reports::{StartFailure, start_failed};
 pub use volumes::{reconcile_scrubs, reconcile_transfer_sessions, reconcile_vm_snapshots, reconcile_work};
 
 use crate::state::PoolState;

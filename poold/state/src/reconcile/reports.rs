@@ -66,11 +66,39 @@ pub(super) fn ended(
 /// Returns the command that reports a VM's failure. A failed first start is final, so that the operator learns of it at
 /// once; later failures cause a restart if HA is enabled.
 pub(super) fn failed(workload: &Workload<'_>, vm: &Vm, problem: String) -> Command {
-    if workload.is_at_first_start() || vm.ha() == HaPolicy::None {
-        Command::Vm(VmCommand::VmFailed { vm: vm.id, epoch: vm.epoch, problem })
-    } else {
+    if is_retried(workload, vm) {
         restart(vm, RestartCause::Failed { problem })
+    } else {
+        Command::Vm(VmCommand::VmFailed { vm: vm.id, epoch: vm.epoch, problem })
     }
+}
+
+/// The stage at which a host failed to start a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartFailure {
+    /// The process could not be spawned or exited at once, e.g. because the host's disk is full.
+    Spawn,
+    /// The workload's networks or configuration could not be set up.
+    Setup,
+}
+
+/// Returns the command that reports that a workload's process could not be started.
+///
+/// A VM that is being restarted or recovered keeps its restart policy. If its process can't be spawned, the host is at
+/// fault, so the number of attempts is unlimited, as for a process that died.
+#[must_use]
+pub fn start_failed(workload: &Workload<'_>, failure: StartFailure, problem: String) -> Command {
+    match workload.kind {
+        WorkloadKind::Vm(vm) if failure == StartFailure::Spawn && is_retried(workload, vm) => {
+            restart(vm, RestartCause::ProcessDied)
+        }
+        WorkloadKind::Vm(vm) => failed(workload, vm, problem),
+        WorkloadKind::Volume(volume, _) => service_ended(volume, ServiceEnd::Failed { problem }),
+    }
+}
+
+fn is_retried(workload: &Workload<'_>, vm: &Vm) -> bool {
+    !workload.is_at_first_start() && vm.ha() == HaPolicy::Restart
 }
 
 fn vm_ended(
@@ -116,6 +144,10 @@ fn volume_ended(wanted: DesiredRunState, volume: &Volume, process: Option<&Obser
         Some(ProcessState::Failed) => ServiceEnd::Failed { problem },
         _ => ServiceEnd::Died { problem },
     };
+    service_ended(volume, end)
+}
+
+fn service_ended(volume: &Volume, end: ServiceEnd) -> Command {
     Command::Volume(VolumeCommand::VolumeServiceEnded { volume: volume.id, epoch: volume.epoch, end })
 }
 

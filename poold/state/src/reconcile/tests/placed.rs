@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     Outcome,
     command::{HostCommand, RestartCause, StopReason, VmCommand},
+    limits::RESTARTS_MAX,
     state::{Desired, StopMode},
 };
 
@@ -64,6 +65,39 @@ fn a_placed_vm_without_a_process_is_started_and_then_reported() {
     );
     pool.runs(vm);
     assert_eq!(actions(&pool, hosts[0], &[running]), []);
+}
+
+/// Reports that the VM's process could not be started, and returns whether the pool still wants the VM to run.
+fn survives(pool: &mut Pool, vm: VmId, failure: StartFailure) -> bool {
+    let workload = pool.state.workload(key(pool, vm).subject).unwrap();
+    let command = start_failed(&workload, failure, "no space".to_owned());
+    pool.accept(command);
+    pool.vm(vm).desired == Desired::Running
+}
+
+#[test]
+fn a_restart_that_cannot_be_started_follows_the_restart_policy() {
+    let attempts = |ha, failure| {
+        let (mut pool, _, vm) = with_vm(ha);
+        let expect_epoch = pool.epoch(vm);
+        pool.accept(Command::Vm(VmCommand::RestartVm { vm, expect_epoch, cause: RestartCause::GuestReboot }));
+        (0..50).take_while(|_| survives(&mut pool, vm, failure)).count()
+    };
+    assert_eq!(attempts(HaPolicy::Restart, StartFailure::Spawn), 50);
+    assert_eq!(attempts(HaPolicy::Restart, StartFailure::Setup), RESTARTS_MAX as usize);
+    assert_eq!(attempts(HaPolicy::None, StartFailure::Spawn), 0);
+    assert_eq!(attempts(HaPolicy::None, StartFailure::Setup), 0);
+}
+
+#[test]
+fn a_first_start_that_fails_is_not_retried() {
+    for failure in [StartFailure::Spawn, StartFailure::Setup] {
+        let mut pool = Pool::new(1);
+        let vm = pool.stopped_vm("web", HaPolicy::Restart);
+        pool.start(vm, None);
+        assert!(!survives(&mut pool, vm, failure));
+        assert_eq!(pool.vm(vm).problem.as_deref(), Some("no space"));
+    }
 }
 
 #[test]
