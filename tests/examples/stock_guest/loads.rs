@@ -6,22 +6,23 @@ use std::time::Instant;
 
 /// Names and scripts of the workloads. Each writes its iteration count to `/run/NAME` and its errors to `/run/wrong`.
 /// All sleep between iterations, because on one emulated CPU a busy guest would starve the migration's memory copy.
+/// The sleeps are long because starting a program such as `sleep` is itself slow in a nested, emulated guest.
 const LOADS: [(&str, &str); 4] = [
     // Run a sleep loop on each vCPU, to exercise its timer interrupt.
-    ("timer0", "exec taskset 1 sh -c 'while :; do sleep 0.01; i=$((i+1)); echo $i > /run/timer0; done'"),
-    ("timer1", "exec taskset 2 sh -c 'while :; do sleep 0.01; i=$((i+1)); echo $i > /run/timer1; done'"),
+    ("timer0", "exec taskset 1 sh -c 'while :; do sleep 0.5; i=$((i+1)); echo $i > /run/timer0; done'"),
+    ("timer1", "exec taskset 2 sh -c 'while :; do sleep 0.5; i=$((i+1)); echo $i > /run/timer1; done'"),
     // Neither the uptime nor the wall clock may go backwards.
     (
         "clock",
         "while :; do read a b < /proc/uptime; n=${a%.*}${a#*.}; [ $n -ge ${last:-0} ] || \
          echo clock $last $n >> /run/wrong; last=$n; w=$(date +%s); [ $w -ge ${wall:-0} ] || \
-         echo wall $wall $w >> /run/wrong; wall=$w; i=$((i+1)); echo $i > /run/clock; sleep 0.02; done",
+         echo wall $wall $w >> /run/wrong; wall=$w; i=$((i+1)); echo $i > /run/clock; sleep 1; done",
     ),
     (
         "disk",
         "while :; do seq $i $((i+20000)) > /root/block; sync /root/block; sum=$(md5sum < /root/block); \
          echo 1 > /proc/sys/vm/drop_caches; [ \"$sum\" = \"$(md5sum < /root/block)\" ] || echo disk >> /run/wrong; \
-         i=$((i+1)); echo $i > /run/disk; sleep 0.2; done",
+         i=$((i+1)); echo $i > /run/disk; sleep 2; done",
     ),
 ];
 

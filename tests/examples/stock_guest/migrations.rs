@@ -58,7 +58,14 @@ impl MigrationStats {
             output.stderr
         );
         let downtime = record["blackout_ms"].as_f64().context("the record has a blackout")?;
-        println!("{name} from {from} to {to}: {} ms, downtime {downtime} ms", record["total_ms"]);
+        println!(
+            "{name} from {from} to {to}: {} ms, {} bytes, CPU {} + {} ms, downtime {downtime} ms {}",
+            record["total_ms"],
+            record["bytes_sent"],
+            record["source_cpu_ms"],
+            record["target_cpu_ms"],
+            record["blackout_parts"]
+        );
         self.max_downtime_ms = self.max_downtime_ms.max(downtime);
         Ok(true)
     }

@@ -73,7 +73,7 @@ impl Stream {
         to.leave_running(&format!("sh -c 'sleep 100000 | nc -l -p {PORT} > /run/got'"))?;
         to.wait_for(&format!("netstat -ltn | grep -q :{PORT}"))?;
         // Send numbered lines without ever reconnecting, so that a broken TCP connection stops the stream for good.
-        let numbers = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done";
+        let numbers = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.5; done";
         from.leave_running(&format!("sh -c '({numbers}) | nc {address} {PORT}'"))?;
         let mut stream = Self { received: 0 };
         stream.check(to)?;
