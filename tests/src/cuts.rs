@@ -52,7 +52,7 @@ impl Pool {
     /// # Errors
     /// Fails if the pool does not use network namespaces.
     pub fn limit_link(&self, index: usize, kbit_per_s: Option<u64>) -> Result<()> {
-        self.fabric.limit(index, kbit_per_s)
+        self.fabric.limit(index, kbit_per_s, "200ms")
     }
 
     /// Undoes [`Pool::cut`] and [`Pool::cut_one_way`].

@@ -240,8 +240,9 @@ impl Fabric {
         nft(&host_namespace(tag, index), &format!("table ip {table}\ndelete table ip {table}\n"))
     }
 
-    /// Limits a host's bandwidth in each direction; `None` removes the limit.
-    pub(crate) fn limit(&self, index: usize, kbit_per_s: Option<u64>) -> Result<()> {
+    /// Limits a host's bandwidth in each direction; `None` removes the limit. `queue` is the longest wait of a packet,
+    /// such as `8ms`.
+    pub(crate) fn limit(&self, index: usize, kbit_per_s: Option<u64>, queue: &str) -> Result<()> {
         let Self::Namespaces { tag } = self else { bail!("only a pool in namespaces has links to limit") };
         let ends = [
             (host_namespace(tag, index), "eth0".to_owned()),
@@ -254,7 +255,7 @@ impl Fabric {
                 continue;
             };
             let rate = format!("{rate}kbit");
-            let shape = ["root", "tbf", "rate", &rate, "burst", "64kb", "latency", "200ms"];
+            let shape = ["root", "tbf", "rate", &rate, "burst", "64kb", "latency", queue];
             command("tc", &[&["-n", name, "qdisc", "replace", "dev", device][..], &shape].concat())?;
         }
         Ok(())
@@ -283,7 +284,9 @@ fn host_namespace(tag: &str, index: usize) -> String {
     format!("{tag}-h{}", index + 1)
 }
 
-fn in_namespace(name: &str, program: &std::path::Path) -> Command {
+/// Returns a command that runs `program` in the network namespace `name`.
+#[must_use]
+pub fn in_namespace(name: &str, program: &std::path::Path) -> Command {
     // `nsenter` execs the program, so the child's pid is the program's pid.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{name}")).arg("--").arg(program);
@@ -442,8 +445,8 @@ mod tests {
         assert!(!connects(&fabric), "everything is lost and something gets through");
         (0..2).for_each(|host| fabric.lift(host, "lossy").unwrap());
         // Throttle the link to almost nothing, then remove the limit.
-        fabric.limit(0, Some(1)).unwrap();
-        fabric.limit(0, None).unwrap();
+        fabric.limit(0, Some(1), "200ms").unwrap();
+        fabric.limit(0, None, "200ms").unwrap();
         wait_for(PATIENCE, "the limit is lifted", || Ok(connects(&fabric))).unwrap();
         drop(listener);
         fabric.remove();

@@ -29,6 +29,8 @@ pub struct Host {
     pub(crate) address: SocketAddr,
     /// Program and arguments that start the daemon.
     pub(crate) serve: Vec<std::ffi::OsString>,
+    /// Environment variable that the daemon gets at every start.
+    pub(crate) environment: Option<(String, String)>,
     pub(crate) daemon: Mutex<Option<Child>>,
     pub(crate) location: HostLocation,
 }
@@ -126,7 +128,7 @@ impl Host {
         let child = Command::new(program)
             .args(self.serve.iter().skip(1))
             .env("no_proxy", "*")
-            .envs(environment.iter().cloned())
+            .envs(self.environment.iter().chain(environment).cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -55,22 +55,20 @@ pub fn has_carrier(link: &Value) -> bool {
     link["flags"].as_array().is_some_and(|flags| flags.iter().any(|flag| flag == "LOWER_UP"))
 }
 
-/// Runs a closure in another network namespace. Sockets that it creates stay in that namespace.
+/// Runs a closure in another network namespace. Sockets and processes that it creates stay in that namespace.
 ///
 /// # Errors
 /// Fails if the namespace does not exist or the closure fails.
-pub fn within<T: Send + 'static>(
-    namespace: &str,
-    run: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
+pub fn within<T: Send>(namespace: &str, run: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let path = format!("/run/netns/{namespace}");
     // Enter the network namespace on a temporary thread, so that the calling thread stays in its own.
-    let thread = std::thread::spawn(move || {
+    let enter = move || {
         let file = File::open(&path).with_context(|| format!("open {path}"))?;
         setns(file, CloneFlags::CLONE_NEWNET).context("enter the namespace")?;
         run()
-    });
-    thread.join().map_err(|_| anyhow::anyhow!("the thread in the namespace panicked"))?
+    };
+    std::thread::scope(|scope| scope.spawn(enter).join())
+        .map_err(|_| anyhow::anyhow!("the thread in the namespace panicked"))?
 }
 
 /// Starts a UDP echo server in a namespace. It runs until the process exits.

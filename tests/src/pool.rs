@@ -13,7 +13,7 @@ use crate::host::{FAULT_SOCKET, HostLocation};
 use crate::leftovers::{self, RUNS_DIR, Run};
 use crate::output::{self, Output};
 use crate::wait::{wait_for, wait_until};
-use crate::{Binaries, Host};
+use crate::{Binaries, Ethernet, Host};
 
 /// Timeout for one `poolctl` or `poold` command. It exceeds all of the programs' own timeouts.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
@@ -65,6 +65,7 @@ pub struct PoolBuilder {
     hosts: usize,
     spares: usize,
     network: Network,
+    ethernet: Option<Ethernet>,
     timing: Timing,
     vm_memory_bytes: Option<u64>,
     feature_level: Option<u32>,
@@ -102,6 +103,13 @@ impl PoolBuilder {
     pub fn network(mut self, network: Network) -> Self {
         self.network = network;
         self
+    }
+
+    /// Puts the hosts into network namespaces that are connected by links with these properties.
+    #[must_use]
+    pub fn ethernet(mut self, ethernet: Ethernet) -> Self {
+        self.ethernet = Some(ethernet);
+        self.network(Network::Namespaces)
     }
 
     /// Sets the timing profile (default: production timing).
@@ -207,6 +215,7 @@ impl Pool {
             hosts: 3,
             spares: 0,
             network: Network::Loopback,
+            ethernet: None,
             timing: Timing::Default,
             vm_memory_bytes: None,
             feature_level: None,
@@ -240,6 +249,7 @@ impl Pool {
                 log_path: pool.run.dir.join(format!("{name}.log")),
                 address,
                 serve: Vec::new(),
+                environment: None,
                 daemon: Mutex::new(None),
                 location: HostLocation::External,
             });
@@ -381,6 +391,8 @@ impl Pool {
     pub fn prepare_host(&mut self) -> Result<&Host> {
         let index = self.hosts.len();
         let address = self.fabric.add_host(index)?;
+        let ethernet = self.settings.ethernet;
+        ethernet.iter().try_for_each(|ethernet| ethernet.configure(&self.fabric, index))?;
         let name = format!("h{}", index + 1);
         let data_dir = self.run.dir.join(&name);
         fs::create_dir_all(&data_dir)?;
@@ -399,6 +411,7 @@ impl Pool {
             index,
             log_path: self.run.dir.join(format!("{name}.log")),
             serve: words.map(ToOwned::to_owned).collect(),
+            environment: ethernet.map(|ethernet| ethernet.environment(&self.run.dir)).transpose()?,
             name,
             data_dir,
             disk,

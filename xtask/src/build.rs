@@ -97,7 +97,9 @@ pub fn example(profile: Profile, name: &str) -> Result<PathBuf> {
 
 /// Builds the `pool-load` load generator and returns its path.
 pub fn load_program(profile: Profile) -> Result<PathBuf> {
-    Ok(build(profile, &ALL_PACKAGES, &["--features", "tests/load", "--bin", "pool-load"])?.join("pool-load"))
+    // Build it together with the released packages, so that it reuses their libraries.
+    let packages = [&RELEASED_PACKAGES[..], &["-p", "tests"]].concat();
+    Ok(build(profile, &packages, &["--features", "load", "--bin", "pool-load"])?.join("pool-load"))
 }
 
 /// Sets the environment variable that tells the test harness in `command` that all programs are already built.

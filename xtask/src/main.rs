@@ -85,6 +85,8 @@ enum Command {
         /// The benchmark to run
         #[command(subcommand)]
         what: bench::Bench,
+        #[command(flatten)]
+        environment: bench::Environment,
     },
     /// Runs scenarios with unmodified Linux guests on KVM inside an emulated machine
     Lab {
@@ -133,7 +135,7 @@ fn main() -> Result<ExitCode> {
         Command::Web { pictures: true, .. } => web::pictures()?,
         Command::Web { .. } => web::run()?,
         Command::Tidy => tidy::run()?,
-        Command::Bench { what } => what.run()?,
+        Command::Bench { what, environment } => what.run(&environment)?,
         Command::Lab { list: true, .. } => lab::list(),
         Command::Lab { processors: true, .. } => lab::processors::run()?,
         Command::Lab { quick: true, .. } => lab::quick()?,

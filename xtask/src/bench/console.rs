@@ -7,15 +7,13 @@
 
 use super::control;
 use super::report::Report;
-use crate::build::{self, Profile};
-use crate::{machine, web};
-use ::tests::pool::Timing;
-use ::tests::{Binaries, Pool, output};
+use crate::bench::Environment;
+use crate::{build, machine, web};
+use ::tests::{links, output};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use serde_json::Value;
 use std::fs;
-use std::process::Command;
 
 /// Performance budgets as (label, key in the browser's results, divisor to convert to the unit, unit, budget).
 const BUDGETS: [(&str, &str, f64, &str, f64); 5] = [
@@ -35,27 +33,22 @@ pub struct Options {
     /// Fails if a budget is exceeded
     #[arg(long)]
     check: bool,
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
 }
 
 /// Runs the web console benchmark and prints a table of results.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     // Don't require KVM, because this benchmark starts none of its VMs.
     machine::prepare_build_and_run()?;
     web::prepare()?;
-    let profile = if options.dev { Profile::Dev } else { Profile::Release };
-    let folder = build::programs(profile)?;
-    let load = build::load_program(profile)?;
-    let binaries = Binaries::in_dir(&folder)?;
-    let pool = Pool::builder().name("bench").timing(Timing::Default).binaries(binaries).start()?;
-    let mut storm = Command::new(load);
+    let load = build::load_program(environment.profile())?;
+    let pool = environment.pool()?.start()?;
+    let mut storm = pool.operator_command(&load);
     storm.arg(pool.admin_config()).args(["storm", &options.vms.to_string(), "32"]);
     output::run(&mut storm, control::LOAD_DEADLINE)?.ok()?;
 
     let file = pool.dir().join("figures.json");
-    web::measure(&pool, &file)?;
+    let (_, operator) = pool.namespaces(0)?;
+    links::within(&operator, || web::measure(&pool, &file))?;
     let text = fs::read_to_string(&file).context("read the browser's metrics")?;
     let figures: Value = serde_json::from_str(&text).context("read the browser's metrics")?;
     let mut report = Report::default();

@@ -2,8 +2,10 @@
 
 mod comparison;
 mod console;
+mod contention;
 mod control;
 mod disk;
+mod environment;
 mod guest;
 mod life;
 mod memory;
@@ -16,12 +18,15 @@ mod vmm;
 use crate::guard::Guard;
 use anyhow::Result;
 use clap::Subcommand;
+pub use environment::Environment;
 
 /// The available benchmarks.
 #[derive(Debug, Subcommand)]
 pub enum Bench {
     /// The web console of a pool with 2,000 VMs, compared with its performance budgets
     Console(console::Options),
+    /// Flushed writes of a volume while a migration or a resync fills its link, compared with an idle link
+    Contention(contention::Options),
     /// The control plane of three local hosts, compared with its performance targets
     Control(control::Options),
     /// Time to start a VM from a template, compared with qemu's tools
@@ -36,15 +41,16 @@ pub enum Bench {
 
 impl Bench {
     /// Runs the selected benchmark and prints its results.
-    pub fn run(&self) -> Result<()> {
+    pub fn run(&self, environment: &Environment) -> Result<()> {
         let _guard = Guard::start()?;
         match self {
-            Self::Console(options) => console::run(options),
-            Self::Control(options) => control::run(options),
-            Self::Life(options) => life::run(options),
-            Self::Migrate(options) => migrate::run(options),
-            Self::Storage(options) => storage::run(options),
-            Self::Vmm(options) => vmm::run(options),
+            Self::Console(options) => console::run(options, environment),
+            Self::Contention(options) => contention::run(options, environment),
+            Self::Control(options) => control::run(options, environment),
+            Self::Life(options) => life::run(options, environment),
+            Self::Migrate(options) => migrate::run(options, environment),
+            Self::Storage(options) => storage::run(options, environment),
+            Self::Vmm(options) => vmm::run(options, environment),
         }
     }
 }

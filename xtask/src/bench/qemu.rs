@@ -1,16 +1,17 @@
-//! Runs and measures live migrations with Debian's qemu, driven over QMP.
+//! Runs and measures live migrations with Debian's qemu, driven over QMP, between the network namespaces of two hosts.
 
 use super::guest::{GuestSpec, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::memory::FreeMemory;
-use ::tests::{Running, wait_until};
+use crate::lab::processors::newer_qemu;
+use ::tests::fabric::in_namespace;
+use ::tests::{Pool, Running, wait_until};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 /// Timeout for each qemu operation.
@@ -25,6 +26,9 @@ const DOWNTIME_LIMIT_MS: u64 = 300;
 /// Number of multifd channels; equal to the core count of the project's benchmark machines.
 const CHANNELS: u64 = 2;
 
+/// TCP port of the migration target.
+const PORT: u16 = 4444;
+
 /// Clock ticks per second in /proc; the same on every kernel that Debian builds.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -37,6 +41,8 @@ pub enum Mode {
     Multifd,
     /// One TLS 1.3 connection with a pre-shared key
     Tls,
+    /// Several TLS 1.3 connections, with QEMU 10 from Debian's backports
+    TlsMultifd,
 }
 
 impl Mode {
@@ -46,7 +52,17 @@ impl Mode {
             Self::Tcp => "qemu, TCP",
             Self::Multifd => "qemu, multifd",
             Self::Tls => "qemu, TLS",
+            Self::TlsMultifd => "qemu 10, TLS, multifd",
         }
+    }
+
+    /// Returns whether qemu encrypts the migration.
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::TlsMultifd)
+    }
+
+    fn program(self) -> Result<PathBuf> {
+        if self == Self::TlsMultifd { newer_qemu() } else { Ok("qemu-system-x86_64".into()) }
     }
 }
 
@@ -57,9 +73,11 @@ struct Qemu {
 }
 
 impl Qemu {
-    fn start(dir: &Path, name: &str, guest: &GuestSpec<'_>, mode: Mode, more: &[&str]) -> Result<Self> {
+    fn start(pool: &Pool, host: usize, guest: &GuestSpec<'_>, mode: Mode, more: &[&str]) -> Result<Self> {
+        let (dir, name) = (pool.dir(), if host == 0 { "source" } else { "target" });
         let (socket, console) = (dir.join(format!("{name}.qmp")), dir.join(format!("{name}.console")));
-        let mut command = Command::new("qemu-system-x86_64");
+        let mut command = in_namespace(&pool.namespaces(host)?.0, &mode.program()?);
+        command.args(["-L", "/usr/share/seabios", "-L", "/usr/share/qemu"]);
         // Use qemu's default CPU model: `host` needs registers that a nested KVM may lack.
         command.args(["-accel", "kvm", "-smp", "1", "-nodefaults", "-nographic"]);
         // Name the threads, so that vCPU threads can be identified.
@@ -69,7 +87,7 @@ impl Qemu {
         command.args(["-append", guest.cmdline]);
         command.arg("-serial").arg(format!("file:{}", console.display()));
         command.arg("-qmp").arg(format!("unix:{},server=on,wait=off", socket.display()));
-        if mode == Mode::Tls {
+        if mode.has_tls() {
             // With qemu's TLS-PSK credentials, the migration target is the server, and only the client (the source)
             // needs a user name.
             let endpoint = if name == "target" { "server" } else { "client,username=bench" };
@@ -94,7 +112,7 @@ impl Qemu {
         let mut qemu = Self { child, stream: BufReader::new(stream) };
         qemu.read()?;
         qemu.ask("qmp_capabilities", json!({}))?;
-        let multifd = mode == Mode::Multifd;
+        let multifd = matches!(mode, Mode::Multifd | Mode::TlsMultifd);
         qemu.ask(
             "migrate-set-capabilities",
             json!({"capabilities": [{"capability": "multifd", "state": multifd}]}),
@@ -104,7 +122,7 @@ impl Qemu {
         if multifd {
             parameters["multifd-channels"] = json!(CHANNELS);
         }
-        if mode == Mode::Tls {
+        if mode.has_tls() {
             parameters["tls-creds"] = json!("tls0");
         }
         qemu.ask("migrate-set-parameters", parameters)?;
@@ -154,21 +172,20 @@ impl Qemu {
     }
 }
 
-/// Boots the guest, migrates it to a second qemu, and checks that it keeps running there.
+/// Boots the guest, migrates it from the first host of `pool` to the second, and checks that it keeps running there.
 pub fn migrate(
-    dir: &Path,
+    pool: &Pool,
     guest: &GuestSpec<'_>,
     mode: Mode,
     memory: FreeMemory,
 ) -> Result<MigrationMetrics> {
-    fs::write(dir.join("keys.psk"), format!("bench:{}\n", "5a".repeat(32)))?;
-    let mut source = Qemu::start(dir, "source", guest, mode, &[])?;
+    fs::write(pool.dir().join("keys.psk"), format!("bench:{}\n", "5a".repeat(32)))?;
+    let mut source = Qemu::start(pool, 0, guest, mode, &[])?;
     // Wait until the guest has written its whole working set.
     WalkProgress::wait(source.pid(), 2 * guest.working_set_pages)?;
     let speed = WalkProgress::speed(source.pid())?;
-    let mut target = Qemu::start(dir, "target", guest, mode, &["-incoming", "defer"])?;
-    let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
-    let uri = format!("tcp:127.0.0.1:{port}");
+    let mut target = Qemu::start(pool, 1, guest, mode, &["-incoming", "defer"])?;
+    let uri = format!("tcp:{}:{PORT}", pool.host(1).address().ip());
     target.ask("migrate-incoming", json!({"uri": uri}))?;
     memory.prepare(TARGET_MEMORY_BYTES)?;
     let (cpu_s, before) = (source.cpu_s()? + target.cpu_s()?, WalkProgress::of(source.pid())?);

@@ -12,9 +12,9 @@
 use super::comparison::{self, ComparisonRow};
 use super::disk;
 use super::report::quantile;
-use crate::build::{self, Profile};
-use crate::{lab, machine};
-use ::tests::{Binaries, Pool, Running, build_probe};
+use crate::bench::Environment;
+use crate::{build, lab, machine};
+use ::tests::{Pool, Running, build_probe};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use std::io::Read as _;
@@ -40,23 +40,19 @@ const MEMORY_MIB: u64 = 128;
 /// Options of the VMM benchmark.
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
     /// Skips the measurements in the lab
     #[arg(long)]
     no_lab: bool,
 }
 
 /// Runs the VMM benchmark and prints its results.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
-    let profile = if options.dev { Profile::Dev } else { Profile::Release };
-    let folder = build::programs(profile)?;
-    let example = build::example(profile, "boot")?;
+    let builder = environment.pool()?;
+    let example = build::example(environment.profile(), "boot")?;
     let mut lines = vec![boot_probe(&example)?];
     println!("boots: {}, {}", lines[0].ours, lines[0].theirs);
-    let pool = Pool::builder().name("bench").binaries(Binaries::in_dir(&folder)?).start()?;
+    let pool = builder.start()?;
     lines.push(memory(&pool)?);
     lines.extend(disk::lines(&pool)?);
     drop(pool);

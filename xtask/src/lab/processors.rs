@@ -7,7 +7,7 @@ use super::kernel::{Kernel, only_entry};
 use crate::{build, machine};
 use anyhow::{Context, Result};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// Module path of the CPU emulation test, which other runs of the long tests skip.
@@ -21,12 +21,14 @@ pub fn run() -> Result<()> {
     machine::prepare_lab()?;
     let cache = super::cache();
     fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
-    let (kernel, qemu) = (Kernel::fetch(&cache)?, newer_qemu(&cache)?);
+    let (kernel, qemu) = (Kernel::fetch(&cache)?, newer_qemu()?);
     let mut test = build::cargo(&["test", "-p", "vmm", "--lib", TEST, "--", "--ignored", "--nocapture"]);
     build::run(test.env("PROCESSORS_KERNEL", kernel.image).env("PROCESSORS_QEMU", qemu))
 }
 
-fn newer_qemu(cache: &Path) -> Result<PathBuf> {
+/// Returns the path of the QEMU from Debian's backports, downloading it if necessary.
+pub fn newer_qemu() -> Result<PathBuf> {
+    let cache = super::cache();
     let root = cache.join("qemu-backports");
     if !root.is_dir() {
         println!("fetching QEMU from bookworm-backports");

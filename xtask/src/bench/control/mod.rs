@@ -1,16 +1,15 @@
 //! `cargo xtask bench control`: measures the control plane of three local hosts against its performance targets.
 //!
-//! The benchmark runs optimised daemons on loopback addresses, all on one disk. A durable write to that disk is the
+//! The benchmark runs optimised daemons that share one disk. A durable write to that disk is the
 //! lower bound for a Raft commit. It is measured in the same run, and commit latency is shown as a multiple of it.
 
 mod stress;
 
 use super::storage::servers::cpu_of;
-use crate::build::{self, Profile};
-use crate::machine;
-use ::tests::pool::Timing;
+use crate::bench::Environment;
+use crate::{build, machine};
 use ::tests::vms::PROBE_LIGHT;
-use ::tests::{Binaries, Host, Pool, VmSpec, output, wait_until};
+use ::tests::{Host, Pool, VmSpec, output, wait_until};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use comfy_table::{Table, presets};
@@ -18,13 +17,12 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Divisor for the number of Raft commits measured under guest write load, where each commit takes longer.
 const UNDER_LOAD_DIVISOR: usize = 5;
 
-/// Number of VMs in the pool's state while list latency and memory use are measured.
+/// Number of VMs for which the goals for list latency and memory use are stated. The goals grow linearly with the VMs.
 const VMS: usize = 2_000;
 
 /// Number of VMs on the host that the recovery benchmark kills.
@@ -47,15 +45,18 @@ pub struct Options {
     /// Number of clients that create VMs concurrently
     #[arg(long, default_value_t = 32)]
     clients: usize,
+    /// Number of VMs in the pool while list latency and memory use are measured
+    #[arg(long, default_value_t = VMS)]
+    vms: usize,
+    /// Measures only the creation and listing of VMs, and memory use
+    #[arg(long, conflicts_with = "idle")]
+    lists: bool,
     /// Skips the host failure measurements, which take most of the time
     #[arg(long)]
     no_recovery: bool,
     /// Measures only the CPU use of idle daemons
     #[arg(long)]
     idle: bool,
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
 }
 
 /// A benchmark result and its optional upper or lower bound.
@@ -93,42 +94,54 @@ impl Measurement {
 struct Bench {
     pool: Pool,
     load: PathBuf,
+    vms: usize,
     figures: Vec<Measurement>,
 }
 
 /// Runs the control plane benchmark and prints a table of results.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_run()?;
-    let profile = if options.dev { Profile::Dev } else { Profile::Release };
-    let folder = build::programs(profile)?;
-    let load = build::load_program(profile)?;
-    let binaries = Binaries::in_dir(&folder)?;
-    let pool = Pool::builder().name("bench").hosts(1).timing(Timing::Default).binaries(binaries).start()?;
-    let mut bench = Bench { pool, load, figures: Vec::new() };
+    let load = build::load_program(environment.profile())?;
+    let pool = environment.pool()?.hosts(1).start()?;
+    let mut bench = Bench { pool, load, vms: options.vms, figures: Vec::new() };
     bench.joins()?;
-    bench.idle()?;
-    if options.idle {
-        bench.print();
-        return Ok(());
-    }
-    bench.commits(options.commits)?;
-    bench.storm(options.clients)?;
-    bench.lists()?;
-    bench.memory()?;
-    bench.pool.import_probe()?;
-    bench.under_load(options.commits.div_ceil(UNDER_LOAD_DIVISOR))?;
-    if !options.no_recovery {
-        bench.recovery()?;
-        bench.recovery_with_flapping_voter()?;
-    }
+    bench.measure(options)?;
     bench.print();
     Ok(())
 }
 
 impl Bench {
+    fn measure(&mut self, options: &Options) -> Result<()> {
+        if options.idle {
+            return self.idle();
+        }
+        if !options.lists {
+            self.idle()?;
+            self.commits(options.commits)?;
+        }
+        self.storm(options.clients)?;
+        self.lists()?;
+        self.memory()?;
+        if options.lists {
+            return Ok(());
+        }
+        self.pool.import_probe()?;
+        self.under_load(options.commits.div_ceil(UNDER_LOAD_DIVISOR))?;
+        if !options.no_recovery {
+            self.recovery()?;
+            self.recovery_with_flapping_voter()?;
+        }
+        Ok(())
+    }
+
+    /// Scales a goal that is stated for [`VMS`] VMs to the size of this pool.
+    fn scaled(&self, goal: f64) -> f64 {
+        goal * (self.vms as f64 / VMS as f64).max(1.0)
+    }
+
     /// Runs the load generator and returns its JSON output.
     fn load(&self, arguments: &[&str]) -> Result<Value> {
-        let mut command = Command::new(&self.load);
+        let mut command = self.pool.operator_command(&self.load);
         command.arg(self.pool.admin_config()).args(arguments);
         output::run(&mut command, LOAD_DEADLINE)?.ok()?.json()
     }
@@ -199,7 +212,7 @@ impl Bench {
     }
 
     fn storm(&mut self, clients: usize) -> Result<()> {
-        let measured = self.load(&["storm", &VMS.to_string(), &clients.to_string()])?;
+        let measured = self.load(&["storm", &self.vms.to_string(), &clients.to_string()])?;
         let per_s = number(&measured, "per_s")?;
         let (what, unit) = ("commits per second, concurrent VM creation", "/s");
         self.figures.push(Measurement { what, measured: per_s, unit, aim: Some(Aim::AtLeast(500.0)) });
@@ -209,7 +222,7 @@ impl Bench {
 
     fn lists(&mut self) -> Result<()> {
         let measured = self.load(&["list", "200"])?;
-        ensure!(measured["vms"] == VMS, "not all VMs are listed: {measured}");
+        ensure!(measured["vms"] == self.vms, "not all VMs are listed: {measured}");
         let over_api = number(&measured["each"], "p99_ms")?;
         let mut whole = Vec::new();
         for _ in 0..21 {
@@ -219,8 +232,13 @@ impl Bench {
         }
         whole.sort_by(f64::total_cmp);
         self.figures.extend([
-            Measurement::most("list of 2,000 VMs over the API, p99", over_api, "ms", 50.0),
-            Measurement::most("`poolctl vm list` of 2,000 VMs, p50", whole[whole.len() / 2], "ms", 50.0),
+            Measurement::shown(
+                "list of all VMs over the API, p50",
+                number(&measured["each"], "p50_ms")?,
+                "ms",
+            ),
+            Measurement::most("… p99", over_api, "ms", self.scaled(50.0)),
+            Measurement::most("`poolctl vm list`, p50", whole[whole.len() / 2], "ms", self.scaled(50.0)),
         ]);
         Ok(())
     }
@@ -236,7 +254,7 @@ impl Bench {
             most = most.max(kib);
         }
         let mib = most as f64 / 1024.0;
-        self.figures.push(Measurement::most("memory use of poold with 2,000 VMs", mib, "MiB", 200.0));
+        self.figures.push(Measurement::most("memory use of poold", mib, "MiB", self.scaled(200.0)));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use super::{Bench, FAILOVER_VMS, Measurement, number};
 use ::tests::process::Signal;
-use ::tests::{VmSpec, wait_until};
+use ::tests::{VmSpec, links, wait_until};
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 
@@ -61,7 +61,8 @@ impl Bench {
 
     /// Returns the current Raft term as reported by the first host.
     fn term(&self) -> Result<u64> {
-        self.pool.host(0).metric("pool_raft_term")?.context("the term")
+        let (_, operator) = self.pool.namespaces(0)?;
+        links::within(&operator, || self.pool.host(0).metric("pool_raft_term")?.context("the term"))
     }
 
     /// Measures VM recovery after a host failure again, with five voters of which one is repeatedly paused.

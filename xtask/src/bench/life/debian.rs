@@ -8,12 +8,12 @@
 //! performs its first-boot setup. The pool has one host, so neither side replicates its disk. The sides run
 //! alternately.
 
+use crate::bench::Environment;
 use crate::bench::comparison::{self, ComparisonRow};
 use crate::bench::report::quantile;
-use crate::build::{self, Profile};
-use crate::{lab, machine};
+use crate::{build, lab, machine};
 use ::tests::guest::ssh::SshClient;
-use ::tests::{Binaries, Network, Pool, Running, output, wait_until};
+use ::tests::{Pool, Running, output, wait_until};
 use anyhow::{Context as _, Result, anyhow, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -61,16 +61,14 @@ struct Seed {
 }
 
 /// Runs the Debian boot benchmark and prints its results.
-pub fn run(rounds: usize, profile: Profile) -> Result<()> {
+pub fn run(rounds: usize, environment: &Environment) -> Result<()> {
     if let Some(why) = machine::linux_guests_are_missing()? {
         bail!("{why}: this benchmark needs KVM that can run Linux guests");
     }
     machine::prepare_bench()?;
     machine::prepare_logins()?;
     let image = lab::cloud_image_with_grub()?;
-    let binaries = Binaries::in_dir(&build::programs(profile)?)?;
-    let pool =
-        Pool::builder().name("bench").hosts(1).network(Network::Namespaces).binaries(binaries).start()?;
+    let pool = environment.pool()?.hosts(1).start()?;
     let text = image.to_str().context("the image path is not valid UTF-8")?;
     pool.json(&["template", "import", "debian", text, "--user", "debian", "--replicas", "1"])?;
     pool.connect_guests()?;

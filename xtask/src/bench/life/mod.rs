@@ -15,11 +15,10 @@ mod suspend;
 use super::comparison::{self, ComparisonRow};
 use super::report::quantile;
 use super::vmm::{first_line, microvm};
-use crate::build::{self, Profile};
-use crate::machine;
-use ::tests::pool::Timing;
+use crate::bench::Environment;
+use crate::{build, machine};
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Binaries, Pool, build_probe};
+use ::tests::{Pool, build_probe};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use std::fs::{self, File};
@@ -60,29 +59,24 @@ pub struct Options {
     /// returns to the host
     #[arg(long, conflicts_with_all = ["debian", "suspend", "snapshots"])]
     changes: bool,
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
 }
 
 /// Runs the selected VM lifecycle benchmark and prints its results.
-pub fn run(options: &Options) -> Result<()> {
-    let profile = if options.dev { Profile::Dev } else { Profile::Release };
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     if options.debian {
-        return debian::run(options.rounds.max(1), profile);
+        return debian::run(options.rounds.max(1), environment);
     }
     if options.suspend {
-        return suspend::run(options.rounds.max(1), options.gib, profile);
+        return suspend::run(options.rounds.max(1), options.gib, environment);
     }
     if options.snapshots {
-        return snapshots::run(options.rounds.max(1), profile);
+        return snapshots::run(options.rounds.max(1), environment);
     }
     if options.changes {
         return changes::run();
     }
     machine::prepare_bench()?;
-    let binaries = Binaries::in_dir(&build::programs(profile)?)?;
-    let pool = Pool::builder().name("bench").timing(Timing::Default).binaries(binaries).start()?;
+    let pool = environment.pool()?.start()?;
     let probe = build_probe()?;
     let image = pool.dir().join("image.raw");
     File::create(&image)?.set_len(IMAGE_BYTES)?;

@@ -7,14 +7,13 @@
 //! The guest's progress counter is read from its memory. The result is the longest stall during a snapshot, minus the
 //! longest stall under a similar `poolctl` load without a snapshot.
 
+use crate::bench::Environment;
 use crate::bench::comparison::{self, ComparisonRow};
 use crate::bench::guest::WalkProgress;
 use crate::bench::report::quantile;
 use crate::bench::storage::fio::{self, Pattern, Target};
-use crate::build::{self, Profile};
 use crate::machine;
-use ::tests::pool::Timing;
-use ::tests::{Binaries, GuestMemory, Pool, VmSpec};
+use ::tests::{GuestMemory, Pool, VmSpec};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -38,10 +37,9 @@ const REFERENCE_MIB: u64 = 64;
 const REFERENCE_TIME: Duration = Duration::from_secs(6);
 
 /// Runs the snapshot benchmark and prints its results.
-pub fn run(rounds: usize, profile: Profile) -> Result<()> {
+pub fn run(rounds: usize, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
-    let binaries = Binaries::in_dir(&build::programs(profile)?)?;
-    let pool = Pool::builder().name("bench").timing(Timing::Default).binaries(binaries).start()?;
+    let pool = environment.pool()?.start()?;
     pool.import_probe()?;
     let flushed = flushed_write(&pool)?;
 

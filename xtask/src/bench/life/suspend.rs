@@ -9,23 +9,21 @@
 //! The host writes the random data into guest memory, and the page cache is dropped before each read measurement. A
 //! corrupt page fails the benchmark.
 
+use crate::bench::Environment;
 use crate::bench::comparison::{self, ComparisonRow};
 use crate::bench::report::quantile;
-use crate::build::{self, Profile};
 use crate::machine;
 use ::tests::guest::resumes::Resume;
-use ::tests::{Binaries, Pool};
 use anyhow::Result;
 
 /// Memory that each host offers to VMs beyond the size of the random data that the benchmark guest holds.
 const REST_BYTES: u64 = 1 << 30;
 
 /// Runs the suspend and resume benchmark and prints its results.
-pub fn run(rounds: usize, gib: u64, profile: Profile) -> Result<()> {
+pub fn run(rounds: usize, gib: u64, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
-    let binaries = Binaries::in_dir(&build::programs(profile)?)?;
     // Use only two hosts: all hosts share this machine's disk, which must hold every replica of the VM's saved memory.
-    let builder = Pool::builder().name("bench").hosts(2).binaries(binaries);
+    let builder = environment.pool()?.hosts(2);
     let pool = builder.vm_memory_bytes((gib << 30) + REST_BYTES).start()?;
     let measured = (0..rounds).map(|_| pool.measure_resume(gib << 10)).collect::<Result<Vec<_>>>()?;
     let of = |get: fn(&Resume) -> f64| quantile(measured.iter().map(get).collect(), 0.5);

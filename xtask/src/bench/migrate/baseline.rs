@@ -7,6 +7,7 @@
 
 use super::PAGE_BYTES;
 use crate::bench::memory::FreeMemory;
+use ::tests::{Pool, links};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use memmap2::{Advice, MmapMut};
 use nix::time::{ClockId, clock_gettime};
@@ -34,8 +35,15 @@ pub struct BaselineCost {
 /// Transfers `content` into small pages and again into huge pages, and returns the lower cost; which is faster depends
 /// on the machine. `written_bytes` is additional guest memory that needs almost no bandwidth but must be allocated on
 /// the target.
-pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Result<BaselineCost> {
+pub fn measure(
+    pool: &Pool,
+    content: &[u8],
+    written_bytes: usize,
+    memory: FreeMemory,
+) -> Result<BaselineCost> {
     let bytes = content.len() + written_bytes;
+    let (source, address) = (pool.namespaces(0)?.0, pool.host(1).address().ip());
+    let listener = links::within(&pool.namespaces(1)?.0, || Ok(TcpListener::bind((address, 0))?))?;
     // Keep both target buffers mapped until the end; otherwise the second would reuse memory that the first has faulted
     // in.
     let mut targets = [MmapMut::map_anon(bytes)?, MmapMut::map_anon(bytes)?];
@@ -44,7 +52,7 @@ pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Resu
     for (target, advice) in targets.iter_mut().zip([Advice::NoHugePage, Advice::HugePage]) {
         // Ignore the error: a kernel without huge pages uses small pages.
         let _ = target.advise(advice);
-        let took = transfer(content, target)?;
+        let took = links::within(&source, || transfer(&listener, content, target))?;
         ensure!(target.starts_with(content), "the target's content differs from the source");
         println!("baseline, {advice:?}: {:.0} ms, CPU {:.2} s", took.total_ms, took.cpu_s);
         least =
@@ -53,8 +61,7 @@ pub fn measure(content: &[u8], written_bytes: usize, memory: FreeMemory) -> Resu
     Ok(least)
 }
 
-fn transfer(content: &[u8], target: &mut [u8]) -> Result<BaselineCost> {
-    let listener = TcpListener::bind(("127.0.0.1", 0))?;
+fn transfer(listener: &TcpListener, content: &[u8], target: &mut [u8]) -> Result<BaselineCost> {
     let (for_content, written) = target.split_at_mut(content.len());
     let share = |bytes: usize| bytes.div_ceil(LANES).next_multiple_of(PAGE_BYTES as usize).max(1);
     let mut written = written.chunks_mut(share(written.len()));
@@ -128,7 +135,7 @@ mod tests {
     fn all_of_a_content_arrives_whatever_its_length() {
         let content: Vec<u8> = (0..2 * PIECE_BYTES + 5).map(|at| (at % 251) as u8).collect();
         let mut target = vec![0; content.len() + PAGE_BYTES as usize + 1];
-        transfer(&content, &mut target).unwrap();
+        transfer(&TcpListener::bind("127.0.0.1:0").unwrap(), &content, &mut target).unwrap();
         let (arrived, written) = target.split_at(content.len());
         assert!(arrived == content);
         assert_eq!(written.iter().filter(|byte| **byte != 0).count(), 2, "one byte per additional page");

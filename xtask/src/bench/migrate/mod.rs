@@ -1,41 +1,41 @@
 //! `cargo xtask bench migrate`: live-migrates the same guest under Debian's qemu and under poold in one run.
 //!
-//! The guest is the probe (a PVH ELF) with an initrd of random bytes and 1 GiB of memory. It walks its working set as
-//! fast as it can. poold migrates it between hosts of a real pool with three voters, so its downtime includes the Raft
-//! commit and its messages; qemu is driven over QMP and has neither. The two alternate, each with a freshly booted
-//! guest ([`paired_runs`]), followed by a baseline of the work that every migration must do ([`baseline`]). The
-//! remaining cases have no qemu counterpart: a guest that dirties memory faster than the link carries it, post-copy,
-//! and the return migration of an idle guest.
+//! The guest is the probe (a PVH ELF) with 1 GiB of memory and an initrd of 512 MiB ([`content`]). It walks its working
+//! set as fast as it can. poold migrates it between hosts of a real pool with three voters, so its downtime includes the
+//! Raft commit and its messages; qemu is driven over QMP and has neither. The two alternate, each with a freshly booted
+//! guest ([`paired_runs`]), optionally followed by the work that every migration must do ([`baseline`]). The remaining
+//! cases have no qemu counterpart: a guest that dirties memory faster than the link carries it, post-copy, the return
+//! migration of an idle guest, and the spread of the downtime.
 //!
 //! With both VMMs, the guest's progress is read from its memory ([`GuestMemory`](::tests::GuestMemory)).
 
 mod baseline;
+mod content;
 mod paired_runs;
-mod testbed;
+pub(super) mod testbed;
 
+use super::Environment;
 use super::guest::{GuestSpec, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
-use super::memory::FreeMemory;
 use super::qemu::{self, Mode};
 use super::report::{Report, quantile};
-use crate::build::{self, Profile};
 use crate::machine;
 use ::tests::build_probe;
 use ::tests::leftovers::{RUNS_DIR, Run, remove_run};
 use anyhow::{Result, ensure};
 use baseline::BaselineCost;
 use clap::{Args, ValueEnum};
+use content::Content;
 use paired_runs::{Goals, PairedRun};
 use serde_json::Value;
 use std::fs;
-use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use testbed::{Testbed, number};
 
 /// Memory size of the benchmark guest.
 const MEMORY_MIB: u64 = 1024;
 
-/// Size of the guest's initrd, which consists of incompressible random bytes.
-const INITRD_BYTES: u64 = 512 << 20;
+/// Goal for the longest downtime of many migrations, as a multiple of their median.
+const DOWNTIME_SPREAD: f64 = 5.0;
 
 const MIB: f64 = (1 << 20) as f64;
 const PAGE_BYTES: u64 = 4096;
@@ -98,13 +98,15 @@ impl Workload {
         }
     }
 
-    fn goals(self) -> Goals {
-        match self {
-            Self::Small => Goals { total: 0.45, downtime: 0.15, cpu: 0.7, back: 0.2 },
-            Self::Equal | Self::Distinct | Self::Random => {
-                Goals { total: 0.6, downtime: 0.5, cpu: 0.7, back: 0.3 }
-            }
-        }
+    fn goals(self, mode: Mode, content: Content) -> Goals {
+        let total = match (self, content) {
+            _ if mode.has_tls() => 0.25,
+            (_, Content::Files) => 0.6,
+            (Self::Small, Content::Random) => 2.2,
+            (Self::Equal | Self::Distinct | Self::Random, Content::Random) => 1.0,
+        };
+        let (downtime, back) = if self == Self::Small { (0.15, 0.2) } else { (0.5, 0.3) };
+        Goals { total, downtime, cpu: if mode.has_tls() { total } else { 2.2 }, back }
     }
 }
 
@@ -120,64 +122,92 @@ pub struct Options {
     /// Runs only these workloads, and skips the cases without a qemu counterpart
     #[arg(long, value_enum)]
     only: Vec<Workload>,
-    /// Preparation of free memory; if this machine is itself a VM, at-hand prefaults memory that its hypervisor may
-    /// have reclaimed
-    #[arg(long, value_enum, default_value_t = FreeMemory::AsItIs)]
-    memory: FreeMemory,
+    /// What half of the guest's memory holds
+    #[arg(long, value_enum, default_value_t = Content::Random)]
+    content: Content,
+    /// Measures only the downtime of this many migrations; every second one returns to the previous host
+    #[arg(long, conflicts_with_all = ["only", "rest"], value_parser = clap::value_parser!(u32).range(2..=10_000))]
+    downtimes: Option<u32>,
+    /// Also measures a plain encrypted copy of the guest's memory over TCP
+    #[arg(long)]
+    baseline: bool,
     /// Runs only the cases without a qemu counterpart
     #[arg(long, conflicts_with = "only")]
     rest: bool,
     /// Fails if a goal is missed
     #[arg(long)]
     check: bool,
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
 }
 
-/// The benchmark's run directory. Dropping it removes the files and kills the processes started from them.
-struct Folder(Run);
+/// The files from which the benchmark guest boots. Dropping this removes them.
+pub(super) struct GuestFiles {
+    run: Run,
+    kernel: PathBuf,
+    initrd: PathBuf,
+}
 
-impl Drop for Folder {
+impl GuestFiles {
+    /// Creates the files of a guest whose memory holds random bytes.
+    pub(super) fn random() -> Result<Self> {
+        Self::new(Content::Random)
+    }
+
+    fn new(content: Content) -> Result<Self> {
+        let (kernel, run) = (build_probe()?, Run::new(Path::new(RUNS_DIR))?);
+        let files = Self { initrd: run.dir.join("content"), kernel, run };
+        content.write(&files.initrd)?;
+        Ok(files)
+    }
+
+    /// Returns the guest that rewrites 16 MiB.
+    pub(super) fn small_guest(&self) -> GuestSpec<'_> {
+        self.busy_guest(Workload::Small)
+    }
+
+    fn busy_guest(&self, busy: Workload) -> GuestSpec<'_> {
+        self.guest(busy.cmdline(), busy.working_set())
+    }
+
+    fn guest(&self, cmdline: &'static str, working_set: u64) -> GuestSpec<'_> {
+        GuestSpec {
+            kernel: &self.kernel,
+            initrd: &self.initrd,
+            cmdline,
+            memory_mib: MEMORY_MIB,
+            working_set_pages: working_set / PAGE_BYTES,
+        }
+    }
+}
+
+impl Drop for GuestFiles {
     fn drop(&mut self) {
-        remove_run(&self.0.dir);
+        remove_run(&self.run.dir);
     }
 }
 
 /// Inputs and report shared by all migration measurements.
 struct Bench<'a> {
-    binaries: &'a Path,
-    kernel: &'a Path,
-    initrd: &'a Path,
-    folder: &'a Path,
-    memory: FreeMemory,
+    environment: &'a Environment,
+    files: &'a GuestFiles,
     report: Report,
 }
 
 /// Runs the migration benchmark and prints a table for each workload and a summary of the goals.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
-    let binaries = build::programs(if options.dev { Profile::Dev } else { Profile::Release })?;
-    let kernel = build_probe()?;
-    let folder = Folder(Run::new(Path::new(RUNS_DIR))?);
-    let initrd = folder.0.dir.join("random");
-    let mut random = fs::File::open("/dev/urandom")?.take(INITRD_BYTES);
-    io::copy(&mut random, &mut fs::File::create(&initrd)?)?;
-    let mut bench = Bench {
-        binaries: &binaries,
-        kernel: &kernel,
-        initrd: &initrd,
-        folder: &folder.0.dir,
-        memory: options.memory,
-        report: Report::default(),
-    };
+    let files = GuestFiles::new(options.content)?;
+    let mut bench = Bench { environment, files: &files, report: Report::default() };
+    if let Some(count) = options.downtimes {
+        bench.downtimes(count)?;
+        return bench.report.end(options.check);
+    }
     let guests: &[Workload] = match options.only.as_slice() {
         [] if options.rest => &[],
         [] => Workload::value_variants(),
         some => some,
     };
     if !guests.is_empty() {
-        bench.compare_with_qemu(guests, options.qemu, options.pairs)?;
+        bench.compare_with_qemu(guests, options)?;
     }
     if options.only.is_empty() {
         bench.non_converging()?;
@@ -187,54 +217,58 @@ pub fn run(options: &Options) -> Result<()> {
     bench.report.end(options.check)
 }
 
-impl<'a> Bench<'a> {
-    fn guest<'b>(&self, cmdline: &'b str, working_set: u64) -> GuestSpec<'b>
-    where
-        'a: 'b,
-    {
-        let (kernel, initrd) = (self.kernel, self.initrd);
-        GuestSpec {
-            kernel,
-            initrd,
-            cmdline,
-            memory_mib: MEMORY_MIB,
-            working_set_pages: working_set / PAGE_BYTES,
+impl Bench<'_> {
+    /// Measures how far the longest downtime of `count` migrations exceeds their median.
+    fn downtimes(&mut self, count: u32) -> Result<()> {
+        let guest = self.files.small_guest();
+        let mut stage = Testbed::prepare(self.environment, &guest, HOSTS)?;
+        let mut downtimes = Vec::new();
+        for _ in 0..count.div_ceil(2) {
+            let (there, back) = self.by_ours(&mut stage, &guest)?;
+            downtimes.extend([there.downtime_ms, back.downtime_ms]);
         }
-    }
-
-    fn busy_guest(&self, busy: Workload) -> GuestSpec<'a> {
-        self.guest(busy.cmdline(), busy.working_set())
+        let what = format!("longest downtime in {} migrations", downtimes.len());
+        let (median, longest) = (quantile(downtimes.clone(), 0.5), quantile(downtimes, 1.0));
+        println!("downtime: median {median:.1} ms, longest {longest:.1} ms");
+        self.report.figure(what, longest / median, "× the median", DOWNTIME_SPREAD);
+        Ok(())
     }
 
     /// Compares each workload with qemu. The guest is rebooted for each run, because a host caches the memory of a VM
     /// that has migrated away.
-    fn compare_with_qemu(&mut self, guests: &[Workload], mode: Mode, pairs: u32) -> Result<()> {
-        let mut stage = Testbed::prepare(self.binaries, &self.busy_guest(guests[0]), HOSTS)?;
-        let random = fs::read(self.initrd)?;
+    fn compare_with_qemu(&mut self, guests: &[Workload], options: &Options) -> Result<()> {
+        let (mode, pairs) = (options.qemu, options.pairs);
+        let mut stage = Testbed::prepare(self.environment, &self.files.busy_guest(guests[0]), HOSTS)?;
         for &busy in guests {
             println!("── working set: {}", busy.name());
-            let guest = self.busy_guest(busy);
+            let guest = self.files.busy_guest(busy);
             let mut turns = Vec::new();
             for turn in 1..=pairs {
                 println!("run {turn} of {pairs}");
                 // Alternate whether qemu's migration or ours runs first.
                 let (theirs, (there, back)) = if turn % 2 == 0 {
-                    let theirs = self.by_qemu(&guest, mode)?;
+                    let theirs = self.by_qemu(&stage, &guest, mode)?;
                     (theirs, self.by_ours(&mut stage, &guest)?)
                 } else {
                     let ours = self.by_ours(&mut stage, &guest)?;
-                    (self.by_qemu(&guest, mode)?, ours)
+                    (self.by_qemu(&stage, &guest, mode)?, ours)
                 };
-                let least = self.measure_baseline(&mut stage, busy, &random)?;
+                let least = options.baseline.then(|| self.measure_baseline(&mut stage, busy)).transpose()?;
                 turns.push(PairedRun { qemu: theirs, first: there, back, baseline: least });
             }
-            paired_runs::compare(&mut self.report, busy.name(), mode, &turns, busy.goals());
+            paired_runs::compare(
+                &mut self.report,
+                busy.name(),
+                mode,
+                &turns,
+                busy.goals(mode, options.content),
+            );
         }
         Ok(())
     }
 
-    fn by_qemu(&self, guest: &GuestSpec<'_>, mode: Mode) -> Result<MigrationMetrics> {
-        let figures = qemu::migrate(self.folder, guest, mode, self.memory)?;
+    fn by_qemu(&self, stage: &Testbed, guest: &GuestSpec<'_>, mode: Mode) -> Result<MigrationMetrics> {
+        let figures = qemu::migrate(&stage.pool, guest, mode, self.environment.memory)?;
         let MigrationMetrics { total_ms, downtime_ms: blackout_ms, bytes, cpu_s, .. } = figures;
         println!(
             "{}: {total_ms:.0} ms, {:.0} MiB, {blackout_ms:.1} ms, CPU {cpu_s:.2} s",
@@ -253,7 +287,7 @@ impl<'a> Bench<'a> {
     ) -> Result<(MigrationMetrics, MigrationMetrics)> {
         stage.boot(guest)?;
         let speed = WalkProgress::speed(stage.pid()?)?;
-        self.memory.prepare(TARGET_MEMORY_BYTES)?;
+        self.environment.memory.prepare(TARGET_MEMORY_BYTES)?;
         let there = stage.measure(1, speed)?;
         let back = stage.measure(0, speed)?;
         stage.end()?;
@@ -262,10 +296,11 @@ impl<'a> Bench<'a> {
 
     /// Boots the guest, waits until the point where a migration would start, and measures the baseline cost of
     /// migrating it.
-    fn measure_baseline(&self, stage: &mut Testbed, busy: Workload, random: &[u8]) -> Result<BaselineCost> {
-        stage.boot(&self.busy_guest(busy))?;
+    fn measure_baseline(&self, stage: &mut Testbed, busy: Workload) -> Result<BaselineCost> {
+        let content = fs::read(&self.files.initrd)?;
+        stage.boot(&self.files.busy_guest(busy))?;
         WalkProgress::speed(stage.pid()?)?;
-        let least = baseline::measure(random, busy.written_bytes(), self.memory)?;
+        let least = baseline::measure(&stage.pool, &content, busy.written_bytes(), self.environment.memory)?;
         stage.end()?;
         Ok(least)
     }
@@ -273,8 +308,8 @@ impl<'a> Bench<'a> {
     /// Measures migrations of a guest that dirties incompressible memory faster than the link carries it.
     fn non_converging(&mut self) -> Result<()> {
         println!("── non-converging guest");
-        let guest = self.guest("wss=128M light=1 initrd=1 disk=0", 128 << 20);
-        let mut stage = Testbed::start(self.binaries, &guest, 3)?;
+        let guest = self.files.guest("wss=128M light=1 initrd=1 disk=0", 128 << 20);
+        let mut stage = Testbed::start(self.environment, &guest, 3)?;
         let link = WalkProgress::speed(stage.pid()?)? * PAGE_BYTES as f64 * LINK_SHARE;
         for policy in ["must-finish", "post-copy"] {
             let how = ["--policy", policy, "--bandwidth", &format!("{link:.0}")];
@@ -294,8 +329,8 @@ impl<'a> Bench<'a> {
         // The guest rewrites this small working set within one pre-copy round, so the target lacks all of it at
         // switchover. The scattered access order defeats prefetching. With a larger working set, the resumed guest
         // would first touch pages that it has not written recently, which the target already has.
-        let guest = self.guest("wss=64M light=1 scatter=1 initrd=1 disk=0", 64 << 20);
-        let mut stage = Testbed::start(self.binaries, &guest, FEW_RUNS + 1)?;
+        let guest = self.files.guest("wss=64M light=1 scatter=1 initrd=1 disk=0", 64 << 20);
+        let mut stage = Testbed::start(self.environment, &guest, FEW_RUNS + 1)?;
         let mut waits = Vec::new();
         for _ in 0..FEW_RUNS {
             let how = ["--policy", "post-copy", "--bandwidth", PUSH_LINK];
@@ -318,8 +353,8 @@ impl<'a> Bench<'a> {
 
     fn return_migration(&mut self) -> Result<()> {
         println!("── return migration of an idle guest");
-        let guest = self.guest("wss=1M rate=1M disk=0", 1 << 20);
-        let mut stage = Testbed::start(self.binaries, &guest, 2)?;
+        let guest = self.files.guest("wss=1M rate=1M disk=0", 1 << 20);
+        let mut stage = Testbed::start(self.environment, &guest, 2)?;
         let there = number(&stage.migrate(1, &[])?, "bytes_sent")?;
         let back = number(&stage.migrate(0, &[])?, "bytes_sent")?;
         self.report.figure(

@@ -31,8 +31,8 @@ pub struct PairedRun {
     pub first: MigrationMetrics,
     /// Metrics of poold's return migration to the guest's original host.
     pub back: MigrationMetrics,
-    /// Baseline cost of the work that every migration must do.
-    pub baseline: BaselineCost,
+    /// Baseline cost of the work that every migration must do, if it was measured.
+    pub baseline: Option<BaselineCost>,
 }
 
 /// A benchmark ratio between two migrations of a paired run, as (label, function that computes it, target value).
@@ -62,8 +62,14 @@ pub fn compare(report: &mut Report, guest: &str, mode: Mode, turns: &[PairedRun]
     for (what, ratio, goal) in ratios {
         report.figure(format!("{guest}: {what}"), show(what, ratio), "×", goal);
     }
-    show("baseline only, total time relative to qemu", |turn| turn.baseline.total_ms / turn.qemu.total_ms);
-    show("baseline only, CPU time relative to qemu", |turn| turn.baseline.cpu_s / turn.qemu.cpu_s);
+    if turns.iter().all(|turn| turn.baseline.is_some()) {
+        show("baseline only, total time relative to qemu", |turn| {
+            turn.baseline.map_or(f64::NAN, |it| it.total_ms) / turn.qemu.total_ms
+        });
+        show("baseline only, CPU time relative to qemu", |turn| {
+            turn.baseline.map_or(f64::NAN, |it| it.cpu_s) / turn.qemu.cpu_s
+        });
+    }
     let downtimes = turns.iter().flat_map(|turn| [turn.first.downtime_ms, turn.back.downtime_ms]);
     let what = format!("{guest}: longest downtime in {} migrations", 2 * turns.len());
     report.figure(what, quantile(downtimes.collect(), 1.0), "ms", DOWNTIME_MS);
@@ -114,7 +120,7 @@ mod tests {
             qemu: figures(theirs),
             first: figures(there),
             back: figures(there / 10.0),
-            baseline: BaselineCost { total_ms: there / 2.0, cpu_s: there / 2e3 },
+            baseline: None,
         };
         let turns = [turn(500.0, 1000.0), turn(4000.0, 8000.0), turn(900.0, 1000.0)];
         let reached = |total| {

@@ -1,8 +1,9 @@
 //! A poold pool that runs the guest of the migration benchmark.
 
+use crate::bench::Environment;
 use crate::bench::guest::{GuestSpec, MigrationMetrics, WalkProgress};
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Binaries, MemoryVerification, Pool};
+use ::tests::{MemoryVerification, Pool};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
@@ -23,23 +24,19 @@ pub struct Testbed {
 
 impl Testbed {
     /// Starts a pool of `hosts` hosts and boots the guest on the first one.
-    pub fn start(binaries: &Path, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
-        let mut stage = Self::prepare(binaries, guest, hosts)?;
+    pub fn start(environment: &Environment, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
+        let mut stage = Self::prepare(environment, guest, hosts)?;
         stage.boot(guest)?;
         Ok(stage)
     }
 
     /// Starts a pool, imports the guest's kernel and initrd and creates its disk, but does not boot the guest.
-    pub fn prepare(binaries: &Path, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
-        let pool = Pool::builder()
-            .name("bench")
-            .hosts(hosts)
-            .memory_verification(MemoryVerification::Default)
-            .binaries(Binaries::in_dir(binaries)?)
-            .start()?;
+    pub fn prepare(environment: &Environment, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
+        let pool =
+            environment.pool()?.hosts(hosts).memory_verification(MemoryVerification::Default).start()?;
         let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("the path is not valid UTF-8");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
-        pool.json(&["image", "import", "random", &path(guest.initrd)?])?;
+        pool.json(&["image", "import", "content", &path(guest.initrd)?])?;
         // As in the qemu benchmark, the guest does no disk I/O. It still gets a volume, so that the measured downtime
         // includes a volume handover.
         pool.create_volume("data", "64MiB", u32::try_from(hosts.min(3))?)?;
@@ -51,7 +48,7 @@ impl Testbed {
     pub fn boot(&mut self, guest: &GuestSpec<'_>) -> Result<()> {
         let memory = format!("{}MiB", guest.memory_mib);
         let create = ["vm", "create", VM, "--vcpus", "1", "--memory", &memory, "--disk", "data"];
-        let boots = ["--kernel", PROBE_IMAGE, "--initrd", "random", "--cmdline", guest.cmdline];
+        let boots = ["--kernel", PROBE_IMAGE, "--initrd", "content", "--cmdline", guest.cmdline];
         self.pool.json(&[&create[..], &boots[..]].concat())?;
         self.pool.json(&["vm", "start", VM, "--host", "h1"])?;
         (self.at, self.working_set_pages) = (0, guest.working_set_pages);

@@ -1,16 +1,18 @@
 //! Runs a local Ceph cluster from Debian's packages, for comparison with a volume that has the same replica count on
-//! the same disk.
+//! the same disk. Each OSD runs in the network namespace of one of the pool's hosts; the monitor, the manager and the
+//! client share the first.
 //!
 //! The cluster's settings are in `ceph.conf` in this directory, with a reason for each deviation from Ceph's defaults.
 
 use super::fio::Target;
 use crate::build;
-use ::tests::Running;
+use ::tests::fabric::in_namespace;
 use ::tests::wait::wait_for;
+use ::tests::{Pool, Running};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,7 +21,7 @@ const CONFIG: &str = include_str!("ceph.conf");
 
 const POOL: &str = "bench";
 const IMAGE: &str = "bench";
-const OSDS: usize = 3;
+const MONITOR_PORT: u16 = 3300;
 
 /// Extra space on each OSD for its own database and log, in addition to the image.
 const OSD_SPARE_MIB: u64 = 4096;
@@ -34,21 +36,26 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub struct Ceph {
     daemons: Vec<Running>,
     config: PathBuf,
+    /// Network namespace and address of each host.
+    hosts: Vec<(String, IpAddr)>,
 }
 
 impl Ceph {
     /// Starts a Ceph cluster in `dir` and creates an image of `mib` MiB.
-    pub fn start(dir: &Path, mib: u64) -> Result<Self> {
+    pub fn start(pool: &Pool, dir: &Path, mib: u64) -> Result<Self> {
         for name in ["run", "log", "mon.a", "mgr.a"] {
             fs::create_dir_all(dir.join(name)).with_context(|| format!("create {}", dir.display()))?;
         }
-        let (fsid, port, config) = (uuid()?, free_port()?, dir.join("ceph.conf"));
-        fs::write(&config, fill_in(dir, &fsid, port, (mib + OSD_SPARE_MIB) << 20))?;
-        let mut ceph = Self { daemons: Vec::new(), config };
-        ceph.start_monitor(dir, &fsid, port)?;
-        ceph.start_daemon("ceph-mgr", "a")?;
-        for _ in 0..OSDS {
-            ceph.start_osd(dir)?;
+        let place = |index| Ok((pool.namespaces(index)?.0, pool.host(index).address().ip()));
+        let hosts = (0..pool.hosts().len()).map(place).collect::<Result<Vec<_>>>()?;
+        let (fsid, config) = (uuid()?, dir.join("ceph.conf"));
+        let monitor = SocketAddr::new(hosts[0].1, MONITOR_PORT);
+        fs::write(&config, fill_in(dir, &fsid, monitor, (mib + OSD_SPARE_MIB) << 20))?;
+        let mut ceph = Self { daemons: Vec::new(), config, hosts };
+        ceph.start_monitor(dir, &fsid, monitor)?;
+        ceph.start_daemon(0, "ceph-mgr", "a")?;
+        for host in 0..ceph.hosts.len() {
+            ceph.start_osd(host, dir)?;
         }
         ceph.run(&["osd", "pool", "create", POOL, &PLACEMENT_GROUPS.to_string()])?;
         ceph.run(&["osd", "pool", "application", "enable", POOL, "rbd"])?;
@@ -60,31 +67,36 @@ impl Ceph {
 
     /// Returns the cluster's RBD image as a fio target.
     pub fn target(&self) -> Target {
-        Target::Rbd { config: self.config.clone(), pool: POOL, image: IMAGE }
+        Target::Rbd {
+            namespace: self.hosts[0].0.clone(),
+            config: self.config.clone(),
+            pool: POOL,
+            image: IMAGE,
+        }
     }
 
-    fn start_monitor(&mut self, dir: &Path, fsid: &str, port: u16) -> Result<()> {
-        let (map, address) = (dir.join("monmap"), format!("[v2:127.0.0.1:{port}/0]"));
+    fn start_monitor(&mut self, dir: &Path, fsid: &str, monitor: SocketAddr) -> Result<()> {
+        let (map, address) = (dir.join("monmap"), format!("[v2:{monitor}/0]"));
         let mut make = Command::new("monmaptool");
         make.args(["--create", "--fsid", fsid, "--addv", "a", &address]).arg(&map);
         build::run(make.stdout(Stdio::null()))?;
         let mut format = self.command("ceph-mon");
         build::run(format.args(["--mkfs", "-i", "a", "--monmap"]).arg(&map))?;
-        self.start_daemon("ceph-mon", "a")?;
+        self.start_daemon(0, "ceph-mon", "a")?;
         wait_for(PATIENCE, "Ceph's monitor answers", || Ok(self.run(&["mon", "stat"]).is_ok()))
     }
 
-    fn start_osd(&mut self, dir: &Path) -> Result<()> {
+    fn start_osd(&mut self, host: usize, dir: &Path) -> Result<()> {
         let uuid = uuid()?;
         let id = self.run(&["osd", "new", &uuid])?.trim().to_owned();
         fs::create_dir(dir.join(format!("osd.{id}")))?;
         let mut format = self.command("ceph-osd");
         build::run(format.args(["-i", &id, "--mkfs", "--osd-uuid", &uuid]).stderr(Stdio::null()))?;
-        self.start_daemon("ceph-osd", &id)
+        self.start_daemon(host, "ceph-osd", &id)
     }
 
-    fn start_daemon(&mut self, program: &str, id: &str) -> Result<()> {
-        let mut command = self.command(program);
+    fn start_daemon(&mut self, host: usize, program: &str, id: &str) -> Result<()> {
+        let mut command = self.command_at(host, program);
         command.args(["-f", "-i", id]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         self.daemons.push(Running(command.spawn().with_context(|| format!("start {program}"))?));
         Ok(())
@@ -101,7 +113,11 @@ impl Ceph {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
+        self.command_at(0, program)
+    }
+
+    fn command_at(&self, host: usize, program: &str) -> Command {
+        let mut command = in_namespace(&self.hosts[host].0, Path::new(program));
         command.arg("--conf").arg(&self.config);
         command
     }
@@ -115,10 +131,10 @@ impl Ceph {
     }
 }
 
-fn fill_in(dir: &Path, fsid: &str, port: u16, osd_bytes: u64) -> String {
+fn fill_in(dir: &Path, fsid: &str, monitor: SocketAddr, osd_bytes: u64) -> String {
     let values = [
         ("@fsid@", fsid.to_owned()),
-        ("@port@", port.to_string()),
+        ("@monitor@", monitor.to_string()),
         ("@dir@", dir.display().to_string()),
         ("@osd_bytes@", osd_bytes.to_string()),
     ];
@@ -129,11 +145,6 @@ fn uuid() -> Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned())
 }
 
-/// Returns an unused TCP port on the loopback interface.
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -141,7 +152,7 @@ mod tests {
     /// Ceph is measured with its defaults, so every changed setting must have a comment with the reason.
     #[test]
     fn each_setting_stands_below_its_reason() {
-        let config = fill_in(Path::new("/d"), "f", 7, 9);
+        let config = fill_in(Path::new("/d"), "f", SocketAddr::from(([10, 0, 0, 1], 7)), 9);
         let settings = config.lines().filter(|line| !line.starts_with('#'));
         assert!(!settings.clone().any(|line| line.contains('@')), "{config}");
         for paragraph in config.split("\n\n").filter(|paragraph| paragraph.contains(" = ")) {

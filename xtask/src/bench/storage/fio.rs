@@ -1,9 +1,12 @@
 //! Runs fio jobs and parses their reports.
 
+use ::tests::fabric::in_namespace;
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 /// The I/O pattern of a fio job.
@@ -30,8 +33,8 @@ pub enum Target {
     ExistingFiles { dir: PathBuf },
     /// An NBD export at a unix socket.
     Nbd { socket: PathBuf, export: String },
-    /// A Ceph RBD image, accessed through librbd as qemu does.
-    Rbd { config: PathBuf, pool: &'static str, image: &'static str },
+    /// A Ceph RBD image, accessed through librbd as qemu does, from a network namespace.
+    Rbd { namespace: String, config: PathBuf, pool: &'static str, image: &'static str },
 }
 
 impl Target {
@@ -84,7 +87,10 @@ impl Pattern {
 }
 
 fn command(target: &Target, pattern: Pattern, bytes: u64) -> Command {
-    let mut fio = Command::new("fio");
+    let mut fio = match target {
+        Target::Rbd { namespace, .. } => in_namespace(namespace, Path::new("fio")),
+        _ => Command::new("fio"),
+    };
     fio.args(["--name=job", "--output-format=json", "--randrepeat=0", "--group_reporting"]);
     fio.args(pattern.arguments());
     match target {
@@ -101,7 +107,7 @@ fn command(target: &Target, pattern: Pattern, bytes: u64) -> Command {
             fio.arg("--ioengine=nbd").arg(format!("--uri=nbd+unix:///{export}?socket={}", socket.display()));
             fio.arg(format!("--size={bytes}"));
         }
-        Target::Rbd { config, pool, image } => {
+        Target::Rbd { config, pool, image, .. } => {
             fio.env("CEPH_CONF", config).args(["--ioengine=rbd", "--clientname=admin"]);
             fio.args([format!("--pool={pool}"), format!("--rbdname={image}"), format!("--size={bytes}")]);
         }
@@ -114,6 +120,23 @@ pub fn run(target: &Target, pattern: Pattern, bytes: u64, time: Duration) -> Res
     let mut fio = command(target, pattern, bytes);
     fio.args(["--norandommap", "--time_based"]).arg(format!("--runtime={}", time.as_secs()));
     report(&mut fio, pattern)
+}
+
+/// Runs a fio job for as long as `work` takes, and returns the results of both.
+pub fn run_during<T>(
+    target: &Target,
+    pattern: Pattern,
+    bytes: u64,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(JobMetrics, T)> {
+    let mut fio = command(target, pattern, bytes);
+    fio.args(["--thread", "--norandommap", "--time_based", "--runtime=1h"]);
+    let child = fio.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("start fio")?;
+    let worked = work();
+    // On SIGINT, fio prints its report and exits with an error code.
+    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGINT)?;
+    let (output, worked) = (child.wait_with_output()?, worked?);
+    Ok((parse(&output, pattern)?, worked))
 }
 
 /// Writes the whole target once, so that later jobs see allocated blocks as on a disk in use.
@@ -133,6 +156,10 @@ fn report(fio: &mut Command, pattern: Pattern) -> Result<JobMetrics> {
     if !output.status.success() {
         bail!("fio failed: {}", String::from_utf8_lossy(&output.stderr));
     }
+    parse(&output, pattern)
+}
+
+fn parse(output: &Output, pattern: Pattern) -> Result<JobMetrics> {
     // fio may print notes before its JSON report.
     let text = String::from_utf8_lossy(&output.stdout);
     let json = text.find('{').map_or("", |at| &text[at..]);
@@ -141,6 +168,9 @@ fn report(fio: &mut Command, pattern: Pattern) -> Result<JobMetrics> {
 
 fn figures(report: &Value, pattern: Pattern) -> Result<JobMetrics> {
     let job = &report["jobs"][0];
+    if job["error"].as_u64().is_some_and(|errno| errno != 0) {
+        bail!("fio failed with error {}", job["error"]);
+    }
     let of = &job[if pattern.is_read() { "read" } else { "write" }];
     let number = |value: &Value| value.as_f64().with_context(|| format!("a number is missing in {job}"));
     // The latency of a flushed write includes the flush, which fio reports separately.

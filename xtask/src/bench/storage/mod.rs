@@ -17,9 +17,10 @@ mod product;
 mod report;
 pub(super) mod servers;
 
+use super::memory::FreeMemory;
 use super::report::quantile;
-use crate::build::{self, Profile};
-use crate::machine;
+use crate::bench::Environment;
+use crate::{build, machine};
 use anyhow::{Context, Result};
 use ceph::Ceph;
 use clap::Args;
@@ -45,6 +46,9 @@ const RESYNC_DIRTY_MIB: u64 = 64;
 /// I/O by one sector.
 const BLOCK_BYTES: u64 = 4096;
 
+/// Free memory that is prefaulted before each job, for buffers and the page cache.
+const PREFAULT_BYTES: usize = 1 << 30;
+
 /// Options of the storage benchmark.
 #[derive(Debug, Args)]
 pub struct Options {
@@ -54,7 +58,7 @@ pub struct Options {
     /// Number of times that each job alternates with its reference; medians are shown
     #[arg(long, default_value_t = 7)]
     pairs: usize,
-    /// Also measures another block store, which is installed from Debian's packages
+    /// Compares with another block store instead of the bare disk; it is installed from Debian's packages
     #[arg(long, value_enum)]
     beside: Option<ReferenceStore>,
     /// Size of the volume, and of the file that it is compared with
@@ -70,9 +74,6 @@ pub struct Options {
     /// Runs only these jobs
     #[arg(long, value_enum)]
     only: Vec<Job>,
-    /// Uses the unoptimised build: quick to build, but the results are not representative
-    #[arg(long)]
-    dev: bool,
 }
 
 /// A third-party block store to compare with.
@@ -137,6 +138,7 @@ struct Bench<'a> {
     options: &'a Options,
     folder: &'a Path,
     product: Product,
+    memory: FreeMemory,
 }
 
 /// Whether a benchmark job starts with the replicas' page cache dropped or left as it is.
@@ -147,12 +149,12 @@ enum Cache {
 }
 
 /// Runs the selected storage benchmarks and prints the results table.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_bench_storage()?;
     if options.beside == Some(ReferenceStore::Ceph) {
         machine::prepare_ceph()?;
     }
-    let profile = if options.dev { Profile::Dev } else { Profile::Release };
+    let profile = environment.profile();
     let folder = Folder::new(&options.dir)?;
     let dir = folder.0.join("volume");
     let wants = |job: &Job| options.only.is_empty() || options.only.contains(job);
@@ -163,10 +165,14 @@ pub fn run(options: &Options) -> Result<()> {
         return Ok(());
     }
     if Job::ON_A_VOLUME.iter().any(wants) || wants(&Job::Rebuild) {
-        let programs = build::programs(profile)?;
-        let start = |mib| Product::start(&programs, &options.dir, mib);
+        let start = |mib| Product::start(environment, &options.dir, mib);
         if Job::ON_A_VOLUME.iter().any(wants) {
-            let bench = Bench { options, folder: &folder.0, product: start(options.mib)? };
+            let bench = Bench {
+                options,
+                folder: &folder.0,
+                product: start(options.mib)?,
+                memory: environment.memory,
+            };
             let jobs: Vec<Job> = Job::ON_A_VOLUME.into_iter().filter(wants).collect();
             rows.extend(bench.rows(&jobs)?);
         }
@@ -209,14 +215,14 @@ impl Bench<'_> {
         // Fill the volume first: unwritten blocks would make both sides look faster than they are.
         fio::fill(self.product.target(), self.bytes())?;
         let mut rows = Vec::new();
-        // Benchmark Ceph before the bare disk, whose heavy writes can leave a virtual disk slow for minutes.
         if self.options.beside == Some(ReferenceStore::Ceph) {
             println!("starting Ceph and filling an image of {} MiB", self.options.mib);
-            let ceph = Ceph::start(&self.folder.join("ceph"), self.options.mib)?;
+            let ceph = Ceph::start(self.product.pool(), &self.folder.join("ceph"), self.options.mib)?;
             fio::fill(&ceph.target(), self.bytes())?;
             for job in jobs {
                 rows.extend(self.compare_with_ceph(*job, &ceph.target())?);
             }
+            return Ok(rows);
         }
         println!("filling a file of {} MiB", self.options.mib);
         fio::fill(&self.raw(1), self.bytes())?;
@@ -248,10 +254,10 @@ impl Bench<'_> {
         cache: Cache,
     ) -> Result<Vec<Pair>> {
         let time = Duration::from_secs(self.options.seconds);
-        let theirs =
-            || disk_idle::wait().and_then(|()| fio::run(reference.0, reference.1, reference.2, time));
+        let prepare = || disk_idle::wait().and_then(|()| self.memory.prepare(PREFAULT_BYTES));
+        let theirs = || prepare().and_then(|()| fio::run(reference.0, reference.1, reference.2, time));
         let ours = || {
-            disk_idle::wait()?;
+            prepare()?;
             if cache == Cache::Cold {
                 self.product.drop_page_cache()?;
             }
@@ -353,17 +359,17 @@ impl Bench<'_> {
             Job::RandomWrite => {
                 let pairs = in_turns(Pattern::RandomWrite)?;
                 let row = row("4 KiB random write, depth 32", "IOPS");
-                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(3.6))
+                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(6.9))
             }
             Job::Unaligned => return Ok(None),
             Job::RandomRead => {
                 let pairs = in_turns(Pattern::RandomRead)?;
                 let row = row("4 KiB random read, depth 32", "IOPS");
-                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(1.0))
+                row.of_pairs(&pairs, |one| one.iops, 1.0, Goal::AtLeast(2.9))
             }
             Job::WriteFlush => {
                 let pairs = in_turns(Pattern::WriteFlush)?;
-                row("4 KiB write and flush, depth 1", "µs").of_pairs(&pairs, mean_us, 1.0, Goal::AtMost(0.5))
+                row("4 KiB write and flush, depth 1", "µs").of_pairs(&pairs, mean_us, 1.0, Goal::AtMost(0.4))
             }
             Job::Sequential => {
                 let pairs = in_turns(Pattern::Sequential)?;

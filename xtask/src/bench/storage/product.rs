@@ -3,7 +3,8 @@
 
 use super::fio::Target;
 use super::servers::{cpu_of, drop_page_cache, written_by};
-use ::tests::{Binaries, Pool, ProcessId, Timing};
+use crate::bench::Environment;
+use ::tests::{Pool, ProcessId};
 use anyhow::{Context, Result};
 use std::fs;
 use std::io::ErrorKind;
@@ -34,15 +35,18 @@ pub struct Product {
 }
 
 impl Product {
-    /// Starts a pool from `programs` below `root` and exports a new volume. `root` must be a short path, because it
+    /// Starts a pool below `root` and exports a new volume. `root` must be a short path, because it
     /// holds unix sockets.
-    pub fn start(programs: &Path, root: &Path, mib: u64) -> Result<Self> {
-        let binaries = Binaries::in_dir(programs)?;
-        let pool = Pool::builder().name("bench").timing(Timing::Default).binaries(binaries);
-        let pool = pool.data_root(root).start()?;
+    pub fn start(environment: &Environment, root: &Path, mib: u64) -> Result<Self> {
+        let pool = environment.pool()?.data_root(root).start()?;
         pool.create_volume(VOLUME, &format!("{mib}MiB"), REPLICAS)?;
         let target = Target::of_uri(&pool.serve_nbd(VOLUME, SERVED_BY)?)?;
         Ok(Self { pool, target })
+    }
+
+    /// Returns the pool, whose network the reference store shares.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     /// Returns the volume's NBD export as a fio target.
