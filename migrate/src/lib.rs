@@ -9,8 +9,8 @@
 //! - [`machine`]: the traits that a VM implements on the source and on the target.
 //! - [`source`], [`target`]: the state machines, with their diagrams.
 //! - [`wire`]: the wire format of streams, batches and messages.
-//! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`rate`], [`bitmap`]: the page data path; [`index`]: the
-//!   memory image that a host retains for a return migration.
+//! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`rate`], [`bitmap`]: the page data path;
+//!   [`index`]: the memory image that a host retains for a return migration.
 //! - [`converge`]: pre-copy convergence: when to pause the VM and when to throttle it.
 //! - [`throttle`]: selection of the vCPUs to throttle.
 //! - [`proof`]: verification that source and target hold the same memory.
@@ -47,6 +47,7 @@ pub use machine::{
 };
 pub use shell::{
     SpawnError,
+    endpoint::SOCKETS,
     identity::{Identity, IdentityError},
     rehash::Rehash,
     source::SourceTask,

@@ -1,19 +1,28 @@
-//! Sockets that avoid spurious wakeups: a task wakes for incoming data, but for writability only while a send is
-//! blocked.
+//! The sockets of the data paths, built for few system calls and few wakeups.
 //!
+//! - [`QuietStream`]: a connected stream.
+//! - [`endpoint`]: a QUIC endpoint that sends up to 64 KiB per system call, and that can yield to other traffic on its
+//!   link ([`Pacing`]).
+//! - [`SocketReserve`]: UDP sockets with large buffers, for a process that drops its privileges.
+//!
+//! A task wakes for incoming data, but for writability only while a send is blocked:
 //! ```text
 //!  tokio's:   send ─▶ peer reads ─▶ "writable" event ─▶ the thread wakes, finds nothing to do, sleeps
 //!  these:     send ─▶ peer reads                        send would block ─▶ a duplicate descriptor waits for writability, once
 //! ```
 //! With small sequential requests, spurious wakeups cost more CPU time than the requests themselves, and they occur
 //! just when the peer needs the CPU to process the data.
-//!
-//! - [`QuietStream`]: a connected stream.
-//! - [`QuietUdp`]: the socket of a QUIC endpoint.
 
+mod batch;
+mod endpoint;
+mod pacer;
+mod reserve;
 mod stream;
+mod timer;
 mod udp;
 mod writable;
 
+pub use endpoint::{Spawn, endpoint, mtu_discovery};
+pub use pacer::Pacing;
+pub use reserve::{SocketReserve, udp_socket};
 pub use stream::QuietStream;
-pub use udp::{DATAGRAM_BUFFER_BYTES, DATAGRAM_BYTES_MAX, QuietUdp};

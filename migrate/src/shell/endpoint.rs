@@ -1,13 +1,10 @@
 //! QUIC endpoints tuned for bulk memory transfer.
 
 use super::{SpawnError, identity::Identity, tls};
-use crate::wire::{BULK_STREAMS_MAX, WireVersion};
+use crate::wire::{BULK_STREAMS_MAX, CONNECTIONS_MAX, WireVersion};
 use quinn::congestion::CubicConfig;
-use quinn::{
-    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig,
-    TokioRuntime, TransportConfig, VarInt,
-};
-use sockets::{DATAGRAM_BUFFER_BYTES, DATAGRAM_BYTES_MAX, QuietUdp};
+use quinn::{AckFrequencyConfig, ClientConfig, Connection, Endpoint, ServerConfig, TransportConfig, VarInt};
+use sockets::{Pacing, SocketReserve};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -20,25 +17,22 @@ use types::CertificateFingerprint;
 /// Range of UDP ports on which a migration target may listen.
 pub(super) type Ports = RangeInclusive<u16>;
 
-/// Initial UDP payload size in bytes for loopback connections: the largest that peers of release 0.1 accept.
-const LOCAL_PACKET_BYTES: u16 = 6500;
-
-/// Payload size that loopback connections reach within a few round trips. The cost of a packet hardly depends on its
-/// size, but packets are built ten at a time, and an urgent post-copy page has to wait behind them.
-const LOCAL_PACKET_BYTES_MAX: u16 = DATAGRAM_BYTES_MAX / 2;
-
-/// Maximum UDP payload size on a real network: a 9,000-byte jumbo frame minus the IPv6 and UDP headers.
-const PACKET_BYTES_MAX: u16 = 9_000 - 48;
-
 /// Number of packets per acknowledgement. Each acknowledgement costs a packet of its own.
 const ACK_EVERY: u32 = 16;
 
-/// Size of the stream, connection and send windows: enough for 10 Gbit/s at a round trip time of 13 ms.
+/// Size of the receive windows and largest send window: enough for 10 Gbit/s at a round trip time of 13 ms.
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// Size of the socket's kernel buffers. A 16 MiB burst at memory speed must not be dropped before the thread is
-/// scheduled.
-const SOCKET_BYTES: usize = 4 << 20;
+/// Send window on a local network. It covers the time for which a thread at either end may be descheduled. With more,
+/// batches leave the CPU cache before they are sent, and the encoder notices later that the link is the limit.
+const SEND_WINDOW_BYTES_MIN: u64 = 2 << 20;
+
+/// Rate for which the send window is sized: twice 10 Gbit/s, to allow for retransmissions.
+const SEND_WINDOW_BYTES_PER_S: f64 = 2.5e9;
+
+/// Sockets for the connections of an incoming migration and of the first outgoing one. Later attempts get the buffers
+/// that `net.core.wmem_max` allows. A receive buffer holds what arrives while its thread waits for a CPU.
+pub static SOCKETS: SocketReserve = SocketReserve::new(2 * CONNECTIONS_MAX as usize, 4 << 20);
 
 /// Time without any packet after which the migration peer counts as gone. In post-copy, the VM waits this long for
 /// pages before it is paused. A live peer answers sooner, because its network thread has no other work.
@@ -54,7 +48,7 @@ const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
 /// the last packet adds to the downtime.
 const ACK_DELAY: Duration = Duration::from_millis(1);
 
-fn transport(peer_is_local: IsLocal) -> Arc<TransportConfig> {
+fn transport() -> Arc<TransportConfig> {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY)).max_ack_delay(Some(ACK_DELAY));
     let mut congestion = CubicConfig::default();
@@ -70,27 +64,14 @@ fn transport(peer_is_local: IsLocal) -> Arc<TransportConfig> {
     transport.datagram_receive_buffer_size(None);
     transport.keep_alive_interval(Some(KEEP_ALIVE));
     transport.max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT.as_millis() as u32).into()));
-    let mut discovery = MtuDiscoveryConfig::default();
-    match peer_is_local {
-        IsLocal::Yes => {
-            transport.initial_mtu(LOCAL_PACKET_BYTES).min_mtu(LOCAL_PACKET_BYTES);
-            discovery.upper_bound(LOCAL_PACKET_BYTES_MAX);
-        }
-        IsLocal::No => _ = discovery.upper_bound(PACKET_BYTES_MAX),
-    }
-    transport.mtu_discovery_config(Some(discovery));
+    transport.mtu_discovery_config(Some(sockets::mtu_discovery()));
     Arc::new(transport)
 }
 
-/// Whether the peer is on this host, where packets of up to 64 KiB pass.
-#[derive(Debug, Clone, Copy)]
-enum IsLocal {
-    Yes,
-    No,
-}
-
-fn is_local(ip: IpAddr) -> IsLocal {
-    if ip.is_loopback() { IsLocal::Yes } else { IsLocal::No }
+/// Sizes the send window of an established connection for its round-trip time.
+pub(super) fn size_send_window(connection: &Connection) {
+    let in_flight = (connection.min_rtt().as_secs_f64() * SEND_WINDOW_BYTES_PER_S) as u64;
+    connection.set_send_window(in_flight.clamp(SEND_WINDOW_BYTES_MIN, WINDOW_BYTES.into()));
 }
 
 /// Binds a socket to the first free port in `ports`, or to any port if no range is given.
@@ -107,32 +88,30 @@ fn bind(socket: &socket2::Socket, ip: IpAddr, ports: Option<&Ports>) -> io::Resu
     })
 }
 
-fn endpoint(ip: IpAddr, ports: Option<&Ports>, server: Option<ServerConfig>) -> Result<Endpoint, SpawnError> {
+fn endpoint(
+    ip: IpAddr,
+    ports: Option<&Ports>,
+    server: Option<ServerConfig>,
+    pacing: Pacing,
+) -> Result<Endpoint, SpawnError> {
     let failed = |source| SpawnError::Socket { ip, source };
     let domain = socket2::Domain::for_address(SocketAddr::new(ip, 0));
-    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, None).map_err(failed)?;
-    // The kernel caps socket buffer sizes at net.core.*mem_max. Ignore failures, since smaller buffers only reduce
-    // throughput.
-    let _ = socket.set_send_buffer_size(SOCKET_BYTES);
-    let _ = socket.set_recv_buffer_size(SOCKET_BYTES);
+    let socket = SOCKETS.take(domain).map_err(failed)?;
     bind(&socket, ip, ports).map_err(failed)?;
-    let mut config = EndpointConfig::default();
-    config.max_udp_payload_size(DATAGRAM_BUFFER_BYTES).expect("the packet size is above QUIC's least");
-    let socket = QuietUdp::new(socket.into()).map_err(failed)?;
-    let runtime = Arc::new(TokioRuntime);
-    Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), runtime).map_err(failed)
+    sockets::endpoint(socket, server, pacing, Box::new(|task| drop(tokio::spawn(task)))).map_err(failed)
 }
 
-/// Creates a client endpoint that connects only to `peer`. Must be called within the runtime that will drive it.
+/// Creates a client endpoint that accepts only the `pinned` certificate. Must be called within the runtime that
+/// will drive it.
 pub(super) fn client(
     identity: &Identity,
     local: IpAddr,
-    peer: SocketAddr,
     pinned: CertificateFingerprint,
+    pacing: Pacing,
 ) -> Result<Endpoint, SpawnError> {
     let mut config = ClientConfig::new(Arc::new(tls::client(identity, pinned, &WireVersion::ALL)?));
-    config.transport_config(transport(is_local(peer.ip())));
-    let mut endpoint = endpoint(local, None, None)?;
+    config.transport_config(transport());
+    let mut endpoint = endpoint(local, None, None, pacing)?;
     endpoint.set_default_client_config(config);
     Ok(endpoint)
 }
@@ -146,9 +125,9 @@ pub(super) fn server(
     pinned: CertificateFingerprint,
 ) -> Result<Endpoint, SpawnError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls::server(identity, pinned, &WireVersion::ALL)?));
-    config.transport_config(transport(is_local(ip)));
+    config.transport_config(transport());
     config.migration(false);
-    endpoint(ip, ports, Some(config))
+    endpoint(ip, ports, Some(config), Pacing::default())
 }
 
 #[cfg(test)]
@@ -158,18 +137,18 @@ mod tests {
     use std::time::Instant;
 
     #[tokio::test]
-    async fn packets_within_one_machine_become_as_large_as_they_may() {
+    async fn packets_grow_to_the_size_of_a_jumbo_frame() {
         let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let ip = IpAddr::from([127, 0, 0, 1]);
         let target = server(&theirs, ip, None, ours.fingerprint()).unwrap();
         let address = target.local_addr().unwrap();
-        let source = client(&ours, ip, address, theirs.fingerprint()).unwrap();
+        let source = client(&ours, ip, theirs.fingerprint(), Pacing::on()).unwrap();
         let accepting = tokio::spawn(async move { target.accept().await.unwrap().await.unwrap() });
         let connection = source.connect(address, SERVER_NAME).unwrap().await.unwrap();
         let _accepted = accepting.await.unwrap();
         let begun = Instant::now();
         // Wait until the path MTU is near the maximum, which is quick because discovery is a binary search.
-        while connection.stats().path.current_mtu < LOCAL_PACKET_BYTES_MAX - 1_000 {
+        while connection.stats().path.current_mtu < 8_900 {
             assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", connection.stats().path);
             tokio::task::yield_now().await;
         }

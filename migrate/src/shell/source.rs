@@ -22,8 +22,8 @@ use crate::{
     unsent::Unsent,
     wire::{Kept, STATE_BYTES_MAX, batch::Round, control},
 };
+use sockets::Pacing;
 use std::{
-    net::SocketAddr,
     sync::{Arc, atomic::Ordering, mpsc as std_mpsc},
     time::{Duration, Instant},
 };
@@ -84,6 +84,7 @@ impl SourceTask {
             published,
             link: None,
             link_number: NO_LINK,
+            pacing: Pacing::on(),
             bytes_before: 0,
             urgent: None,
             state: None,
@@ -122,6 +123,7 @@ struct Driver<V> {
     published: watch::Sender<SourceProgress>,
     link: Option<Link>,
     link_number: LinkNumber,
+    pacing: Pacing,
     /// Bytes sent on this migration's earlier connections to the target.
     bytes_before: u64,
     /// Queue of post-copy pages that the target has faulted on, which are sent before all others.
@@ -308,12 +310,7 @@ impl<V: SourceVm> Driver<V> {
     }
 
     fn connect(&mut self, linked: mpsc::Sender<Link>) {
-        let dial = Dial {
-            identity: self.identity.clone(),
-            local_ip: self.config.local_ip,
-            target: self.config.target,
-            pinned: self.config.target_fingerprint,
-        };
+        let dial = self.dial(self.config.target.port());
         self.link_number = LinkNumber(self.link_number.0 + 1);
         let events = self.of_link();
         tokio::spawn(async move {
@@ -322,6 +319,13 @@ impl<V: SourceVm> Driver<V> {
                 Err(error) => drop(events.send(SourceEvent::LinkLost { error: error.to_string() }).await),
             }
         });
+    }
+
+    fn dial(&self, port: u16) -> Dial {
+        let mut target = self.config.target;
+        target.set_port(port);
+        let (local_ip, pinned) = (self.config.local_ip, self.config.target_fingerprint);
+        Dial { identity: self.identity.clone(), local_ip, target, pinned, pacing: self.pacing.clone() }
     }
 
     fn of_link(&self) -> LinkEvents<SourceEvent> {
@@ -387,13 +391,7 @@ impl<V: SourceVm> Driver<V> {
         let (connection, more, events) =
             (link.connection.clone(), link.extra_connections.clone(), self.of_link());
         let (jobs, streams, meter) = (self.jobs.clone(), self.config.streams, self.meter.clone());
-        let dials = ports.into_iter().map(|port| Dial {
-            identity: self.identity.clone(),
-            local_ip: self.config.local_ip,
-            target: SocketAddr::new(self.config.target.ip(), port),
-            pinned: self.config.target_fingerprint,
-        });
-        let dials: Vec<_> = dials.collect();
+        let dials: Vec<_> = ports.into_iter().map(|port| self.dial(port)).collect();
         let page_count = self.vm.page_count();
         tokio::spawn(async move {
             let opened = async {

@@ -10,6 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
+use sockets::Pacing;
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -28,6 +29,8 @@ pub(super) struct Dial {
     pub(super) local_ip: IpAddr,
     pub(super) target: SocketAddr,
     pub(super) pinned: CertificateFingerprint,
+    /// Shared by all connections of the migration, because they use the same link.
+    pub(super) pacing: Pacing,
 }
 
 /// A migration's extra QUIC connections for page data, each added once it is established.
@@ -161,8 +164,9 @@ async fn open_streams(connection: &Connection, indexes: Vec<u8>) -> Result<Opene
 }
 
 async fn connect(dial: &Dial) -> Result<(Endpoint, Connection), DialError> {
-    let endpoint = endpoint::client(&dial.identity, dial.local_ip, dial.target, dial.pinned)?;
+    let endpoint = endpoint::client(&dial.identity, dial.local_ip, dial.pinned, dial.pacing.clone())?;
     let connection = endpoint.connect(dial.target, super::identity::SERVER_NAME)?.await?;
+    endpoint::size_send_window(&connection);
     Ok((endpoint, connection))
 }
 

@@ -107,6 +107,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         SandboxPaths::unconfined(&arguments.dir)
     } else {
         engine::open_host_devices();
+        migrate::SOCKETS.fill();
+        storage::CLIENT_SOCKETS.fill();
         confine::enter(&arguments.dir, &arguments.confine).context("confine this process")?
     };
     let directory = Directory::claim(views.own())?;

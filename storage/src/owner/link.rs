@@ -8,11 +8,11 @@ use crate::server::ClientEndpoint;
 use crate::wire::{Answer, Request, Response, VERSION_6_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use socket2::SockRef;
-use sockets::QuietStream;
+use sockets::{Pacing, QuietStream};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use types::{Incarnation, StoreId};
@@ -26,6 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Socket send buffer size for the local replica: twice the largest frame. With less, each frame would be sent in
 /// pieces, and each piece would wait for the replica to be scheduled.
 const SEND_BUFFER_BYTES: usize = 2 << 20;
+
+/// Time after the last copied blocks for which a link is still taken to carry a resync.
+const RESYNC_LINGER: Duration = Duration::from_millis(100);
 
 /// An event on the owner's connection to one replica, reported to the volume's task.
 #[derive(Debug)]
@@ -68,6 +71,8 @@ pub struct LinkTask {
     generations: Arc<AtomicU64>,
     /// Total bytes of frames sent to the replica.
     sent: Arc<AtomicU64>,
+    /// On while the link carries a resync, which must not delay other traffic on the network.
+    pacing: Pacing,
 }
 
 impl LinkTask {
@@ -81,7 +86,7 @@ impl LinkTask {
         generations: Arc<AtomicU64>,
         sent: Arc<AtomicU64>,
     ) -> Self {
-        Self { store, route, events, generations, sent }
+        Self { store, route, events, generations, sent, pacing: Pacing::default() }
     }
 
     /// Connects to the replica and reconnects after every failure, until the volume is closed.
@@ -105,7 +110,7 @@ impl LinkTask {
             }
             ReplicaRoute::Quic { address, fingerprint } => {
                 if endpoint.is_none() {
-                    *endpoint = Some(ClientEndpoint::new(address.is_ipv6())?);
+                    *endpoint = Some(ClientEndpoint::new(address.is_ipv6(), self.pacing.clone())?);
                 }
                 let client = endpoint.as_ref().expect("made above");
                 let connecting =
@@ -179,7 +184,13 @@ impl LinkTask {
         has_version_6: &AtomicBool,
     ) -> io::Result<()> {
         let mut frames = Vec::with_capacity(FRAMES_MAX);
+        let mut last_copy = None;
         while outbox.recv_many(&mut frames, FRAMES_MAX).await > 0 {
+            if frames.iter().any(|(request, _)| matches!(request, Request::Copy { .. })) {
+                last_copy = Some(Instant::now());
+            }
+            last_copy = last_copy.filter(|time| time.elapsed() < RESYNC_LINGER);
+            self.pacing.set(last_copy.is_some());
             for (request, data) in frames.drain(..) {
                 match request.needs_version_6().filter(|_| !has_version_6.load(Ordering::Relaxed)) {
                     None => write.push(&request, &data),

@@ -20,7 +20,7 @@ pub use inspect::inspect;
 pub use port::ReplicaPort;
 #[cfg(test)]
 pub(crate) use quic::fingerprint_of_pem;
-pub use quic::{ClientEndpoint, QuicError};
+pub use quic::{CLIENT_SOCKETS, ClientEndpoint, QuicError};
 pub use superblock::{log_id, reset_log_id};
 
 use crate::incoming::Buffered;

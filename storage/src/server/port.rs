@@ -226,7 +226,7 @@ mod tests {
         let stores = ["a", "b", "c"].map(|name| open(&dir.path().join(name)));
         let [first, second, third] = &stores;
         let port = first.serve(&dir.path().join("a.sock"), ([127, 0, 0, 1], 0).into()).await.unwrap();
-        let client = ClientEndpoint::new(false).unwrap();
+        let client = ClientEndpoint::new(false, sockets::Pacing::default()).unwrap();
         let ask = async |server: &ReplicaServer, name: Option<&str>| {
             let wanted = server.certificate_fingerprint();
             let own = quic::server_name(&wanted);

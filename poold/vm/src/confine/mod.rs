@@ -12,7 +12,8 @@
 //! - [`filter`]: seccomp allowlist. Any other system call terminates the process, and its number is logged.
 //!
 //! Invariants: the sandbox can't be undone (`no_new_privs`), and it is in force before the first byte from a guest, a
-//! peer or the daemon is read. Devices, taps, the log and the lock are file descriptors opened beforehand.
+//! peer or the daemon is read. Devices, taps, the log, the lock and UDP sockets with large buffers are file descriptors
+//! opened beforehand.
 //!
 //! The jail deliberately uses root rather than a user namespace, because the daemon needs root for taps and bridges
 //! anyway and many hosts forbid user namespaces.

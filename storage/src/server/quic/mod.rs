@@ -4,24 +4,26 @@
 
 mod transport;
 
+pub use transport::CLIENT_SOCKETS;
+
+use quinn::Endpoint;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{AsyncTimer, AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, TokioRuntime};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::server::ResolvesServerCert;
 use rustls::sign::CertifiedKey;
 use rustls::{CipherSuite, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
-use sockets::{DATAGRAM_BUFFER_BYTES, QuietUdp};
+use socket2::Domain;
+use sockets::Pacing;
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_util::task::TaskTracker;
 use types::CertificateFingerprint;
 
@@ -53,35 +55,6 @@ pub struct QuicError {
     pub address: SocketAddr,
     /// Description of why the connection failed.
     pub cause: String,
-}
-
-fn endpoint(
-    address: SocketAddr,
-    server: Option<quinn::ServerConfig>,
-    runtime: Arc<dyn Runtime>,
-) -> io::Result<Endpoint> {
-    let mut config = EndpointConfig::default();
-    config.max_udp_payload_size(DATAGRAM_BUFFER_BYTES).map_err(io::Error::other)?;
-    Endpoint::new(config, server, transport::socket(address)?, runtime)
-}
-
-/// A quinn runtime that uses Tokio with a [`QuietUdp`] socket and tracks the endpoint's tasks. The socket is released
-/// only when all of them have ended.
-#[derive(Debug)]
-struct TrackedRuntime(TaskTracker);
-
-impl Runtime for TrackedRuntime {
-    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(deadline)
-    }
-
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn(future);
-    }
-
-    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(QuietUdp::new(socket)?))
-    }
 }
 
 /// The server's key and self-signed certificate, stored in the store's directory.
@@ -118,7 +91,8 @@ impl ServerIdentity {
     }
 }
 
-/// Creates a listening endpoint that gets its certificates from `certificates` and tracks its tasks in `tasks`.
+/// Creates a listening endpoint that gets its certificates from `certificates` and tracks its tasks in `tasks`. The
+/// socket is released only when all of them have ended.
 pub(super) fn listen(
     address: SocketAddr,
     certificates: Arc<dyn ResolvesServerCert>,
@@ -133,7 +107,9 @@ pub(super) fn listen(
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(transport::settings()));
-    endpoint(address, Some(config), Arc::new(TrackedRuntime(tasks.clone())))
+    let tasks = tasks.clone();
+    let spawn = Box::new(move |task| drop(tasks.spawn(task)));
+    sockets::endpoint(transport::server_socket(address)?, Some(config), Pacing::default(), spawn)
 }
 
 /// SHA-256 of a certificate.
@@ -156,7 +132,7 @@ fn provider() -> CryptoProvider {
     provider
 }
 
-/// The QUIC client endpoint, shared by all connections of a process.
+/// A QUIC client endpoint.
 #[derive(Clone)]
 pub struct ClientEndpoint {
     endpoint: Endpoint,
@@ -167,9 +143,13 @@ impl ClientEndpoint {
     ///
     /// # Errors
     /// Fails if the socket can't be created.
-    pub fn new(ipv6: bool) -> io::Result<Self> {
+    pub fn new(ipv6: bool, pacing: Pacing) -> io::Result<Self> {
         let any: SocketAddr = if ipv6 { ([0_u16; 8], 0).into() } else { ([0, 0, 0, 0], 0).into() };
-        Ok(Self { endpoint: endpoint(any, None, Arc::new(TrackedRuntime(TaskTracker::new())))? })
+        let socket = CLIENT_SOCKETS.take(Domain::for_address(any))?;
+        socket.bind(&any.into())?;
+        Ok(Self {
+            endpoint: sockets::endpoint(socket, None, pacing, Box::new(|task| drop(tokio::spawn(task))))?,
+        })
     }
 
     /// Connects to the store whose certificate has the `pinned` fingerprint.

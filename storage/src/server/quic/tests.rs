@@ -6,6 +6,7 @@ use crate::log::disk::is_aligned;
 use crate::wire::{DATA_BYTES_MAX, Request};
 use bytes::Bytes;
 use rustls::server::ClientHello;
+use std::time::Instant;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, VolumeId};
 
@@ -52,7 +53,7 @@ async fn the_first_write_of_a_connection_waits_for_no_timer() {
             connection.closed().await;
         }
     });
-    let client = ClientEndpoint::new(false).unwrap();
+    let client = ClientEndpoint::new(false, sockets::Pacing::default()).unwrap();
     let mut fastest = Duration::MAX;
     // Measure the fastest of 20 connections: machine load may delay some first writes, but only a QUIC timer would
     // delay all.
@@ -86,7 +87,7 @@ async fn frames_of_all_sizes_come_out_of_quic_as_they_went_in() {
         (1..).zip(blocks).map(|(number, count)| write(number, count * BLOCK_BYTES)).collect();
     let sent = frames.clone();
     let sending = tokio::spawn(async move {
-        let client = ClientEndpoint::new(false).unwrap();
+        let client = ClientEndpoint::new(false, sockets::Pacing::default()).unwrap();
         let connection = client.connect(address, identity.fingerprint).await.unwrap();
         let (stream, _) = connection.open_bi().await.unwrap();
         let mut writer = FrameWriter::new(stream);
