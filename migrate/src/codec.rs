@@ -2,22 +2,34 @@
 //! no I/O.
 //!
 //! ```text
-//!         link is the limit, trial: lz4 faster than the link and saves ≥ 15 %
-//!   Raw ───────────────────────────────────────────────────────────────────▶ Compact
-//!    ▲                                                                        │
-//!    └── raw bytes per second below what the link alone carried (CPU limits) ─┘   then raw for 32 windows
+//!        the link is the limit               the link is still the limit, and slow
+//!   Raw ───────────────────────────▶ Lz4 ─────────────────────────────────────────▶ Zstd
+//!       ◀───────────────────────────     ◀─────────────────────────────────────────
+//!        a fast link, and slower than        the CPU leaves the link underused
+//!        raw pages or saves < 15 %
 //! ```
 //! A window is eight batches. "The link is the limit" means that the sender spent more than half of a window waiting for
-//! the link to take a batch.
+//! the link to take a batch. After a step back, the codec stays for a number of windows.
 
+use crate::{compression::Compression, wire::WireVersion};
 use std::time::Duration;
 
 /// Number of page batches per throughput measurement window (2 MiB in total): enough to smooth out scheduling noise,
 /// yet short compared with a pre-copy round.
 const WINDOW_BATCHES: u32 = 8;
 
-/// Number of measurement windows to wait before retrying compression, after it proved slower than sending raw pages.
+/// Longest wait before compression is tried again on a fast link, in measurement windows.
 const HOLD_WINDOWS: u32 = 32;
+
+/// A link below this rate in bytes per second is slow. One core compresses faster than that with zstd, and trying
+/// incompressible pages takes only a fraction of the time that the sender would wait anyway.
+const SLOW_LINK_BYTES_PER_S: f64 = 200e6;
+
+/// zstd pays off while it keeps the link at least this busy, because lz4's output is about a third larger.
+const ZSTD_UTILISATION_MIN: f64 = 0.75;
+
+/// Weight of the latest measurement window in the estimate of the link's rate.
+const RATE_WEIGHT: f64 = 0.25;
 
 /// Compression is used only if it shrinks pages to at most this percentage of their size; a smaller gain isn't worth
 /// the target's decompression time.
@@ -37,7 +49,19 @@ pub enum Codec {
     /// Pages are sent uncompressed.
     Raw,
     /// Pages are sent as deltas or lz4 blocks where that is smaller.
-    Compact,
+    Lz4,
+    /// Pages are sent as deltas or zstd frames where that is smaller.
+    Zstd,
+}
+
+impl Codec {
+    pub(crate) fn compression(self) -> Option<Compression> {
+        match self {
+            Self::Raw => None,
+            Self::Lz4 => Some(Compression::Lz4),
+            Self::Zstd => Some(Compression::Zstd),
+        }
+    }
 }
 
 /// Size and timing of one batch of pages, as measured by the migration source.
@@ -69,24 +93,26 @@ pub struct CodecChoice {
     hold_windows: u32,
     /// Number of measurement windows for which compression stays off if its next trial finds the pages incompressible.
     next_hold: u32,
-    /// Throughput of the migration link without compression, in bytes of page content per second.
-    raw_rate: f64,
+    /// Estimated rate of the link in bytes per second, from the windows in which it was the limit.
+    link_rate: Option<f64>,
+    target_has_zstd: bool,
 }
 
-impl Default for CodecChoice {
-    fn default() -> Self {
+impl CodecChoice {
+    /// Starts with raw pages, for a target that speaks `version`.
+    #[must_use]
+    pub fn new(version: WireVersion) -> Self {
         Self {
             codec: Codec::Raw,
             window: BatchTiming::default(),
             batches: 0,
             hold_windows: 0,
             next_hold: TRIAL_WINDOWS,
-            raw_rate: 0.0,
+            link_rate: None,
+            target_has_zstd: version >= WireVersion::V6,
         }
     }
-}
 
-impl CodecChoice {
     /// Returns the compression codec to use for the next run of pages.
     #[must_use]
     pub fn codec(&self) -> Codec {
@@ -103,38 +129,53 @@ impl CodecChoice {
         // Stop compressing early if the pages prove incompressible. One batch is not enough to tell, because part of it
         // may have been encoded before compression was enabled.
         let has_shown = self.batches >= TRIAL_BATCHES && self.window.raw_bytes > 0;
-        let is_refuted = has_shown && self.codec == Codec::Compact && !self.window.is_small();
-        if self.batches == WINDOW_BATCHES || is_refuted {
+        if self.batches == WINDOW_BATCHES || (has_shown && self.is_wasted(&self.window)) {
             let window = std::mem::take(&mut self.window);
             self.batches = 0;
             self.on_window(window);
         }
     }
 
+    fn is_link_slow(&self) -> bool {
+        self.link_rate.is_some_and(|rate| rate < SLOW_LINK_BYTES_PER_S)
+    }
+
+    /// Returns whether compression takes CPU time that the transfer needs, and saves too little in return.
+    fn is_wasted(&self, window: &BatchTiming) -> bool {
+        self.codec != Codec::Raw && !window.is_small() && !self.is_link_slow()
+    }
+
     fn on_window(&mut self, window: BatchTiming) {
-        let rate = window.raw_bytes as f64 / window.elapsed.as_secs_f64().max(1e-9);
+        let rate = |bytes: u64| bytes as f64 / window.elapsed.as_secs_f64().max(1e-9);
         let link_limits = window.waited * 2 > window.elapsed;
-        match self.codec {
-            Codec::Raw if self.hold_windows > 0 => self.hold_windows -= 1,
-            Codec::Raw if link_limits => {
-                self.raw_rate = rate;
-                self.codec = Codec::Compact;
-            }
-            Codec::Raw => {}
-            Codec::Compact => {
-                if !window.is_small() {
-                    self.codec = Codec::Raw;
-                    self.hold_windows = self.next_hold;
-                    self.next_hold = (2 * self.next_hold).min(HOLD_WINDOWS);
-                    return;
-                }
-                self.next_hold = TRIAL_WINDOWS;
-                if !link_limits && rate < self.raw_rate {
-                    self.codec = Codec::Raw;
-                    self.hold_windows = HOLD_WINDOWS;
-                }
-            }
+        if link_limits {
+            let (sent, known) = (rate(window.sent_bytes), self.link_rate);
+            // Average the time per byte: a window that only fills buffers would distort an average of rates.
+            self.link_rate =
+                Some(known.map_or(sent, |known| 1.0 / ((1.0 - RATE_WEIGHT) / known + RATE_WEIGHT / sent)));
         }
+        let link_rate = self.link_rate.unwrap_or(f64::INFINITY);
+        let may_step_up = link_limits && self.hold_windows == 0;
+        self.hold_windows = self.hold_windows.saturating_sub(1);
+        if self.is_wasted(&window) {
+            (self.codec, self.hold_windows) = (Codec::Raw, self.next_hold);
+            self.next_hold = (2 * self.next_hold).min(HOLD_WINDOWS);
+            return;
+        }
+        if self.codec != Codec::Raw {
+            self.next_hold = TRIAL_WINDOWS;
+        }
+        (self.codec, self.hold_windows) = match self.codec {
+            Codec::Raw if may_step_up => (Codec::Lz4, 0),
+            Codec::Lz4 if may_step_up && self.target_has_zstd && self.is_link_slow() => (Codec::Zstd, 0),
+            Codec::Lz4 if !link_limits && !self.is_link_slow() && rate(window.raw_bytes) < link_rate => {
+                (Codec::Raw, HOLD_WINDOWS)
+            }
+            Codec::Zstd if !link_limits && rate(window.sent_bytes) < ZSTD_UTILISATION_MIN * link_rate => {
+                (Codec::Lz4, TRIAL_WINDOWS)
+            }
+            codec => (codec, self.hold_windows),
+        };
     }
 }
 
@@ -142,64 +183,67 @@ impl CodecChoice {
 mod tests {
     use super::*;
 
-    fn window(choice: &mut CodecChoice, raw: u64, sent: u64, elapsed_ms: u64, waited_ms: u64) {
-        for _ in 0..WINDOW_BATCHES {
+    const GBIT: f64 = 125e6;
+
+    /// The CPU's rates in bytes per second and the pages' compressed size, for raw pages, lz4 and zstd.
+    type Costs = [(f64, f64); 3];
+
+    const FILES: Costs = [(5e9, 1.0), (700e6, 0.65), (320e6, 0.5)];
+    const RANDOM: Costs = [(5e9, 1.0), (3e9, 1.0), (1.5e9, 1.0)];
+
+    /// Sends 1,000 batches and returns how many were raw, lz4 and zstd.
+    fn send(choice: &mut CodecChoice, link_bytes_per_s: f64, costs: Costs) -> [u32; 3] {
+        let (raw, mut counts) = (f64::from(256 << 10), [0; 3]);
+        for _ in 0..1000 {
+            let (cpu_rate, ratio) = costs[choice.codec() as usize];
+            counts[choice.codec() as usize] += 1;
+            let (busy, link) = (raw / cpu_rate, raw * ratio / link_bytes_per_s);
             choice.on_batch(BatchTiming {
-                raw_bytes: raw,
-                sent_bytes: sent,
-                elapsed: Duration::from_millis(elapsed_ms),
-                waited: Duration::from_millis(waited_ms),
+                raw_bytes: raw as u64,
+                sent_bytes: (raw * ratio) as u64,
+                elapsed: Duration::from_secs_f64(busy.max(link)),
+                waited: Duration::from_secs_f64((link - busy).max(0.0)),
             });
         }
+        counts
+    }
+
+    fn newest() -> CodecChoice {
+        CodecChoice::new(WireVersion::NEWEST)
     }
 
     #[test]
-    fn a_fast_link_gets_raw_pages() {
-        let mut choice = CodecChoice::default();
-        for _ in 0..50 {
-            window(&mut choice, 1000, 1000, 10, 2);
-            assert_eq!(choice.codec(), Codec::Raw);
+    fn the_slower_the_link_the_stronger_the_compression() {
+        assert_eq!(send(&mut newest(), 25.0 * GBIT, FILES), [1000, 0, 0]);
+        assert!(send(&mut newest(), 2.5 * GBIT, FILES)[1] > 980);
+        assert!(send(&mut newest(), GBIT, FILES)[2] > 980);
+    }
+
+    #[test]
+    fn a_target_of_an_earlier_release_gets_no_zstd() {
+        for version in [WireVersion::V4, WireVersion::V5] {
+            assert_eq!(send(&mut CodecChoice::new(version), GBIT, FILES), [8, 992, 0]);
         }
     }
 
     #[test]
-    fn a_slow_link_gets_compressed_pages_as_long_as_they_shrink() {
-        let mut choice = CodecChoice::default();
-        window(&mut choice, 1000, 1000, 10, 9);
-        assert_eq!(choice.codec(), Codec::Compact);
-        window(&mut choice, 1000, 300, 4, 3);
-        assert_eq!(choice.codec(), Codec::Compact);
-        window(&mut choice, 1000, 990, 10, 9);
-        assert_eq!(choice.codec(), Codec::Raw);
+    fn incompressible_pages_are_rarely_tried_on_a_fast_link() {
+        let [_, tried, zstd] = send(&mut newest(), 10.0 * GBIT, RANDOM);
+        assert!((6..=12).contains(&tried) && zstd == 0, "{tried} of 1000 batches");
     }
 
     #[test]
-    fn pages_that_do_not_compress_are_tried_more_and_more_rarely() {
-        let mut choice = CodecChoice::default();
-        let batch = BatchTiming {
-            raw_bytes: 1000,
-            sent_bytes: 1000,
-            elapsed: Duration::from_millis(10),
-            waited: Duration::from_millis(9),
-        };
-        let mut tried = 0;
-        for _ in 0..1000 {
-            tried += u32::from(choice.codec() == Codec::Compact);
-            choice.on_batch(batch);
-        }
-        assert!((6..=12).contains(&tried), "{tried} of 1000 batches");
+    fn incompressible_pages_do_not_turn_compression_off_on_a_slow_link() {
+        let mut choice = newest();
+        send(&mut choice, GBIT, RANDOM);
+        assert_eq!(send(&mut choice, GBIT, FILES), [0, 0, 1000]);
     }
 
     #[test]
-    fn compression_that_is_slower_than_the_link_is_given_up_for_a_while() {
-        let mut choice = CodecChoice::default();
-        window(&mut choice, 1000, 1000, 2, 2);
-        window(&mut choice, 1000, 500, 5, 0);
-        for _ in 0..HOLD_WINDOWS {
-            assert_eq!(choice.codec(), Codec::Raw);
-            window(&mut choice, 1000, 1000, 2, 2);
-        }
-        window(&mut choice, 1000, 1000, 2, 2);
-        assert_eq!(choice.codec(), Codec::Compact, "tried again later");
+    fn compression_that_is_slower_than_the_link_is_given_up_and_tried_again_later() {
+        let [raw, lz4, _] = send(&mut newest(), 10.0 * GBIT, FILES);
+        assert!(raw > 950 && lz4 > WINDOW_BATCHES, "{raw} raw, {lz4} lz4");
+        let [_, lz4, zstd] = send(&mut newest(), GBIT, [FILES[0], FILES[1], (100e6, 0.5)]);
+        assert!(lz4 > 850 && zstd > WINDOW_BATCHES, "{lz4} lz4, {zstd} zstd");
     }
 }

@@ -13,6 +13,7 @@
 use crate::{
     bitmap::{PageBitmap, WORD_PAGES},
     codec::Codec,
+    compression::Compressor,
     held::{Deltas, Shortcut, TargetContents},
     machine::{PAGE_BYTES, SourceVm, VmError},
     proof::is_zero,
@@ -128,8 +129,16 @@ pub fn send_round<V: SourceVm, S: BatchSink>(
     let lane = |_| Lane { writer: BatchWriter::new(buffers.clone()), pages: 0, page_bytes: 0 };
     let lanes = (0..streams).map(lane).collect();
     let totals = RoundTotals::default();
-    let mut encoder =
-        Encoder { round, lanes, totals, held, sink, scratch: Vec::new(), expected: PagePrediction::Plain };
+    let mut encoder = Encoder {
+        round,
+        lanes,
+        totals,
+        held,
+        sink,
+        scratch: Vec::new(),
+        compressor: Compressor::default(),
+        expected: PagePrediction::Plain,
+    };
     let mut left = pages.count_in(start..end);
     for first_word in (start..end).step_by(CHUNK_WORDS) {
         let words = first_word..(first_word + CHUNK_WORDS).min(end);
@@ -197,6 +206,7 @@ struct Encoder<'a, S> {
     held: &'a mut TargetContents,
     sink: &'a mut S,
     scratch: Vec<u8>,
+    compressor: Compressor,
     expected: PagePrediction,
 }
 
@@ -301,7 +311,7 @@ impl<S: BatchSink> Encoder<'_, S> {
         bytes: &[u8],
         mut known: Option<Shortcut>,
     ) -> Result<(), EncodeError> {
-        let deltas = if self.sink.codec() == Codec::Compact { Deltas::Try } else { Deltas::Skip };
+        let deltas = if self.sink.codec() == Codec::Raw { Deltas::Skip } else { Deltas::Try };
         let same_stream = of_lane(lane, self.lanes.len());
         let mut open: Option<PageRun> = None;
         for (at, content) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
@@ -408,17 +418,22 @@ impl<S: BatchSink> Encoder<'_, S> {
     fn data(&mut self, lane: usize, first: u64, data: &[u8]) -> Result<(), EncodeError> {
         let (round, first, pages) = (self.round, PageIndex(first), (data.len() / PAGE_BYTES) as u64);
         let page_bytes = data.len() as u64;
-        if self.sink.codec() == Codec::Compact {
-            let block = lz4_flex::block::compress(data);
-            if block.len() < data.len() {
+        let mut compressor = std::mem::take(&mut self.compressor);
+        let compression = self.sink.codec().compression();
+        let frame = match compression.and_then(|it| Some((it, compressor.compress(it, data)?))) {
+            Some((compression, block)) => {
                 let count = u32::try_from(pages).expect("at most RUN_PAGES_MAX");
                 self.totals.pages.compressed += pages;
-                let frame = PageFrame::Lz4 { round, first, count, block: &block };
-                return self.push(lane, &frame, pages, page_bytes);
+                PageFrame::Compressed { compression, round, first, count, block }
             }
-        }
-        self.totals.pages.raw += pages;
-        self.push(lane, &PageFrame::Raw { round, first, data }, pages, page_bytes)
+            None => {
+                self.totals.pages.raw += pages;
+                PageFrame::Raw { round, first, data }
+            }
+        };
+        let pushed = self.push(lane, &frame, pages, page_bytes);
+        self.compressor = compressor;
+        pushed
     }
 
     fn push(

@@ -9,7 +9,7 @@
 //! - [`machine`]: the traits that a VM implements on the source and on the target.
 //! - [`source`], [`target`]: the state machines, with their diagrams.
 //! - [`wire`]: the wire format of streams, batches and messages.
-//! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`rate`], [`bitmap`]: the page data path;
+//! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`compression`], [`rate`], [`bitmap`]: the page data path;
 //!   [`index`]: the memory image that a host retains for a return migration.
 //! - [`converge`]: pre-copy convergence: when to pause the VM and when to throttle it.
 //! - [`throttle`]: selection of the vCPUs to throttle.
@@ -23,6 +23,7 @@
 pub mod apply;
 pub mod bitmap;
 pub mod codec;
+pub mod compression;
 pub mod converge;
 pub mod encode;
 pub mod held;

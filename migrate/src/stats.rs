@@ -11,7 +11,7 @@ pub struct PageCounts {
     pub zero: u64,
     /// Pages sent uncompressed.
     pub raw: u64,
-    /// Pages sent in lz4 blocks.
+    /// Pages sent compressed.
     pub compressed: u64,
     /// Pages sent as deltas against an earlier version.
     pub delta: u64,

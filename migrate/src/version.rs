@@ -1,9 +1,9 @@
 //! Versions of the migration wire protocol and their negotiation.
 //!
 //! ```text
-//!  source ── TLS: I speak pool-migrate/5 and pool-migrate/1 ──▶ target
-//!         ◀── TLS: pool-migrate/5 ──                              first entry of its own list that the source offers
-//!         ── Hello { version: 5 } ──▶
+//!  source ── TLS: I speak pool-migrate/6, /5 and /1 ──▶ target
+//!         ◀── TLS: pool-migrate/6 ──                              first entry of its own list that the source offers
+//!         ── Hello { version: 6 } ──▶
 //! ```
 //! The version is negotiated in the TLS handshake (ALPN, RFC 7301), so both ends know their newest common version
 //! before the first message, and a man in the middle can't force a downgrade. A control message could not do this,
@@ -21,11 +21,13 @@ pub enum WireVersion {
     V4,
     /// The saved VM state uses named fields, so that different releases can exchange it.
     V5,
+    /// Pages may be compressed with zstd.
+    V6,
 }
 
 impl WireVersion {
     /// All supported versions of the migration protocol, newest first.
-    pub const ALL: [Self; 2] = [Self::V5, Self::V4];
+    pub const ALL: [Self; 3] = [Self::V6, Self::V5, Self::V4];
 
     /// The newest supported version of the migration protocol.
     pub const NEWEST: Self = Self::ALL[0];
@@ -36,6 +38,7 @@ impl WireVersion {
         match self {
             Self::V4 => 4,
             Self::V5 => 5,
+            Self::V6 => 6,
         }
     }
 
@@ -51,6 +54,7 @@ impl WireVersion {
         match self {
             Self::V4 => b"pool-migrate/1",
             Self::V5 => b"pool-migrate/5",
+            Self::V6 => b"pool-migrate/6",
         }
     }
 }

@@ -74,7 +74,7 @@ fn no_write_is_lost_whichever_call_it_falls_on() {
         let (source, target) = (ModelGuest::running(PAGES, b""), ModelGuest::new(PAGES));
         random_pages(&mut rng).into_iter().for_each(|page| source.fill(page, seed));
         let mut applier = PageApplier::new(PAGES as u64, STREAMS, KeepHashes::ALL);
-        let codec = if rng.random() { Codec::Raw } else { Codec::Compact };
+        let codec = [Codec::Raw, Codec::Lz4, Codec::Zstd][rng.random_range(0..3)];
         let hashes = rng.random::<bool>().then(|| PageHashes::new(PAGES as u64));
         let mut held = TargetContents::new(hashes, 500 * PAGE_BYTES);
         if rng.random() {
@@ -113,7 +113,7 @@ fn pages_sent_again_travel_as_deltas_and_duplicates_as_references() {
     let mut applier = PageApplier::new(PAGES as u64, STREAMS, KeepHashes::ALL);
     let held = TargetContents::new(None, 1000 * PAGE_BYTES).with_duplicate_detection(PAGES as u64, [7; 4]);
     let mut sink =
-        Direct { target: &target, applier: &mut applier, held, completed: Vec::new(), codec: Codec::Compact };
+        Direct { target: &target, applier: &mut applier, held, completed: Vec::new(), codec: Codec::Lz4 };
     let mut pages = PageBitmap::new(PAGES as u64);
     pages.fill();
     let totals = round(&source, &mut sink, 1, RoundScope::Everything, &pages);
@@ -141,7 +141,7 @@ fn pages_that_compress_travel_as_blocks_and_the_others_as_they_are() {
         applier: &mut applier,
         held: TargetContents::new(None, 0),
         completed: Vec::new(),
-        codec: Codec::Compact,
+        codec: Codec::Lz4,
     };
     let mut all = PageBitmap::new(PAGES as u64);
     all.fill();

@@ -14,6 +14,7 @@ pub use error::ApplyError;
 
 use crate::{
     bitmap::PageBitmap,
+    compression::{Compression, Decompressor},
     machine::{PAGE_BYTES, TargetVm, VmError},
     proof::{HashedMemory, MemoryHash, MemoryProof, PageHashes, Sample, ZERO_MARK},
     wire::{
@@ -44,6 +45,7 @@ pub struct PageApplier {
     streams: Vec<StreamProgress>,
     completed: Round,
     unpacked: Vec<u8>,
+    decompressor: Decompressor,
     referred: ReferenceResolver,
     on_demand: Option<PostCopyState>,
 }
@@ -86,6 +88,7 @@ impl PageApplier {
             streams: vec![StreamProgress { ended: Round(0), pages: 0 }; usize::from(streams)],
             completed: Round(0),
             unpacked: vec![0; RUN_PAGES_MAX * PAGE_BYTES],
+            decompressor: Decompressor::default(),
             referred: ReferenceResolver::default(),
             on_demand: None,
         }
@@ -201,15 +204,11 @@ impl PageApplier {
                 self.admit(stream, round, first, (data.len() / PAGE_BYTES) as u64)?;
                 self.write(vm, round, first, data)?;
             }
-            PageFrame::Lz4 { round, first, count, block } => {
+            PageFrame::Compressed { compression, round, first, count, block } => {
                 self.admit(stream, round, first, u64::from(count))?;
-                let mut unpacked = std::mem::take(&mut self.unpacked);
-                let want = count as usize * PAGE_BYTES;
-                match lz4_flex::block::decompress_into(block, &mut unpacked[..want]) {
-                    Ok(bytes) if bytes == want => self.write(vm, round, first, &unpacked[..want])?,
-                    _ => return Err(ApplyError::Block { first }),
-                }
-                self.unpacked = unpacked;
+                self.unpack(compression, (first, count), block, |this, pages| {
+                    this.write(vm, round, first, pages)
+                })?;
             }
             PageFrame::Delta { round, page, base, block } => {
                 self.admit(stream, round, page, 1)?;
@@ -240,15 +239,10 @@ impl PageApplier {
                 (0..u64::from(count)).try_for_each(|page| self.place(vm, round, first.0 + page, &zeros))
             }
             PageFrame::Raw { round, first, data } => self.place(vm, round, first.0, data),
-            PageFrame::Lz4 { round, first, count, block } => {
-                let mut unpacked = std::mem::take(&mut self.unpacked);
-                let want = count as usize * PAGE_BYTES;
-                match lz4_flex::block::decompress_into(block, &mut unpacked[..want]) {
-                    Ok(bytes) if bytes == want => self.place(vm, round, first.0, &unpacked[..want])?,
-                    _ => return Err(ApplyError::Block { first }),
-                }
-                self.unpacked = unpacked;
-                Ok(())
+            PageFrame::Compressed { compression, round, first, count, block } => {
+                self.unpack(compression, (first, count), block, |this, pages| {
+                    this.place(vm, round, first.0, pages)
+                })
             }
             // In post-copy, reject frames that are decoded from memory already on the target, since the running guest
             // may have changed it.
@@ -258,6 +252,22 @@ impl PageApplier {
             // Ignore end-of-round frames, since post-copy tracks its completion per page.
             PageFrame::RoundEnd { .. } => Ok(()),
         }
+    }
+
+    /// Decompresses a run of pages and passes them to `store`.
+    fn unpack(
+        &mut self,
+        compression: Compression,
+        (first, count): (PageIndex, u32),
+        block: &[u8],
+        store: impl FnOnce(&mut Self, &[u8]) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let mut unpacked = std::mem::take(&mut self.unpacked);
+        let pages = &mut unpacked[..count as usize * PAGE_BYTES];
+        let is_valid = self.decompressor.decompress(compression, block, pages);
+        let stored = if is_valid { store(self, pages) } else { Err(ApplyError::Block { first }) };
+        self.unpacked = unpacked;
+        stored
     }
 
     /// Installs received post-copy pages in guest memory. Skips those that are no longer missing, because the guest may

@@ -103,7 +103,13 @@ fn lies_of_the_peer_are_typed_errors() {
     assert!(matches!(apply(0, &[zero(1, 0, 4), end(1, 3)]), ApplyError::PageTotal { .. }));
     assert!(matches!(apply(0, &[zero(1, 0, 3), end(1, 3)]), ApplyError::Missing { first: PageIndex(3) }));
     assert!(matches!(apply(1, &[zero(1, 0, 1)]), ApplyError::Stream { stream: 1 }));
-    let block = PageFrame::Lz4 { round: Round(1), first: PageIndex(0), count: 2, block: &[0xff; 40] };
+    let block = PageFrame::Compressed {
+        compression: Compression::Lz4,
+        round: Round(1),
+        first: PageIndex(0),
+        count: 2,
+        block: &[0xff; 40],
+    };
     assert!(matches!(apply(0, &[block]), ApplyError::Block { .. }));
 }
 
@@ -322,7 +328,7 @@ proptest! {
     fn any_block_is_refused_or_unpacked_without_a_panic(count in 1u32..=16, block in prop::collection::vec(any::<u8>(), 0..500)) {
         let memory = Memory::new(16);
         let mut applier = PageApplier::new(16, 1, KeepHashes::ALL);
-        let frame = PageFrame::Lz4 { round: Round(1), first: PageIndex(0), count, block: &block };
+        let frame = PageFrame::Compressed { compression: Compression::Lz4, round: Round(1), first: PageIndex(0), count, block: &block };
         let _ = applier.apply(&memory, 0, batch(&[frame]));
     }
 }

@@ -7,7 +7,7 @@
 use super::cpu::CpuMeter;
 use crate::{
     machine::{PAGE_BYTES, TargetVm},
-    wire::{PageFrame, Pieces, ScatteredFrame, ScatteredReader, batch::Round},
+    wire::{Pieces, batch::Round},
 };
 use std::{ops::Range, sync::Arc};
 use types::{PageIndex, limits::HUGE_PAGE_BYTES};
@@ -55,20 +55,13 @@ impl Progress {
     /// error here; it is reported when it is applied.
     fn new_pieces(&mut self, batch: &Pieces) -> Vec<Range<PageIndex>> {
         let Self::At(mut done) = *self else { return Vec::new() };
-        let (mut pieces, mut frames) = (Vec::new(), ScatteredReader::new(batch.clone()));
-        while let Ok(Some(frame)) = frames.next_frame() {
-            let (first, count) = match frame {
-                ScatteredFrame::Raw { round: Round(1), first, count, .. } => (first.0, count),
-                ScatteredFrame::Whole(PageFrame::Lz4 { round: Round(1), first, count, .. }) => {
-                    (first.0, u64::from(count))
-                }
-                ScatteredFrame::Whole(PageFrame::Reference { round: Round(1), page, .. }) => (page.0, 1),
-                ScatteredFrame::Whole(PageFrame::Zero { round: Round(1), .. }) => continue,
-                _ => {
-                    *self = Self::Over;
-                    return pieces;
-                }
-            };
+        let mut pieces = Vec::new();
+        for header in batch.headers() {
+            if header.round != Round(1) || header.is_round_end() {
+                *self = Self::Over;
+                return pieces;
+            }
+            let Some((PageIndex(first), count)) = header.written_pages() else { continue };
             let end = first.saturating_add(count).div_ceil(PIECE_PAGES).saturating_mul(PIECE_PAGES);
             if end > done {
                 pieces.push(PageIndex(done.max(first - first % PIECE_PAGES))..PageIndex(end));
@@ -83,7 +76,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{BatchWriter, batch::BATCH_PREFIX_BYTES};
+    use crate::wire::{BatchWriter, PageFrame, batch::BATCH_PREFIX_BYTES};
 
     const FIRST: Round = Round(1);
 

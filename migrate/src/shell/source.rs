@@ -392,7 +392,7 @@ impl<V: SourceVm> Driver<V> {
             (link.connection.clone(), link.extra_connections.clone(), self.of_link());
         let (jobs, streams, meter) = (self.jobs.clone(), self.config.streams, self.meter.clone());
         let dials: Vec<_> = ports.into_iter().map(|port| self.dial(port)).collect();
-        let page_count = self.vm.page_count();
+        let (page_count, version) = (self.vm.page_count(), agreed(&connection));
         tokio::spawn(async move {
             let opened = async {
                 if kept == Kept::Image {
@@ -405,7 +405,7 @@ impl<V: SourceVm> Driver<V> {
             };
             let event = match opened.await {
                 Ok(queues) => {
-                    let _ = jobs.send(Job::Streams(queues));
+                    let _ = jobs.send(Job::Streams(queues, version));
                     SourceEvent::BulkOpened
                 }
                 Err(error) => SourceEvent::LinkLost { error: error.to_string() },

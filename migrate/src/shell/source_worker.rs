@@ -33,8 +33,8 @@ const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 /// A job for the worker thread of a migration's source.
 pub(super) enum Job {
-    /// Sets the worker's output queues, one per bulk stream, in stream order.
-    Streams(Vec<mpsc::Sender<Bytes>>),
+    /// Sets the worker's output queues, one per bulk stream, in stream order, and the protocol version of their link.
+    Streams(Vec<mpsc::Sender<Bytes>>, WireVersion),
     /// Tells the worker which pages the target kept from the VM's earlier stay, so that unchanged pages aren't sent.
     UseRetainedImage(Box<RetainedPages>),
     /// Builds an index of the hashes of the pages that were sent to the target, for use in a return migration.
@@ -101,7 +101,7 @@ impl<V: SourceVm> Worker<V> {
         let sink = QueueSink {
             queues: Vec::new(),
             shared: shared.clone(),
-            choice: CodecChoice::default(),
+            choice: CodecChoice::new(WireVersion::V4),
             bucket: config.bandwidth_bytes_per_s.map(|limit| TokenBucket::new(limit, Moment::default())),
             buffers: BatchBuffers::default(),
             origin,
@@ -135,7 +135,8 @@ impl<V: SourceVm> Worker<V> {
             JobResult::Event(SourceEvent::VmFailed { error: error.to_string() })
         };
         let done = match job {
-            Job::Streams(queues) => {
+            Job::Streams(queues, version) => {
+                self.sink.choice = CodecChoice::new(version);
                 self.sink.queues = queues;
                 return None;
             }

@@ -19,6 +19,7 @@ use crate::{
         check_length,
     },
 };
+use bytes::Bytes;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, ReadExactError, RecvStream};
 use std::{
     net::IpAddr,
@@ -39,6 +40,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of characters kept from the source's close reason.
 const WHY_CHARS_MAX: usize = 300;
+
+/// Number of received packets that are taken from a stream in one call.
+const READ_CHUNKS: usize = 128;
 
 /// A job for the apply thread, which owns the received memory and runs jobs in order.
 pub(super) enum ApplyJob {
@@ -274,8 +278,9 @@ async fn serve_stream(
             if index >= BULK_STREAMS_MAX || before & bit != 0 {
                 return Err(WireError::StreamIndex { index }.into());
             }
+            let mut reader = StreamBatches::new(stream);
             loop {
-                let batch = read_batch(&mut stream).await?;
+                let batch = reader.next().await?;
                 if let Some(ahead) = &mut batches.prefaulter {
                     ahead.prepare(&batch).await;
                 }
@@ -284,13 +289,15 @@ async fn serve_stream(
                 }
             }
         }
-        StreamKind::Urgent => loop {
-            let batch = read_batch(&mut stream).await?;
-            let is_queued = batches.urgent.send(batch).await.is_ok();
-            if !is_queued || batches.jobs.send(ApplyJob::Urgent).await.is_err() {
-                return Ok(());
+        StreamKind::Urgent => {
+            let mut reader = StreamBatches::new(stream);
+            loop {
+                let is_queued = batches.urgent.send(reader.next().await?).await.is_ok();
+                if !is_queued || batches.jobs.send(ApplyJob::Urgent).await.is_err() {
+                    return Ok(());
+                }
             }
-        },
+        }
         StreamKind::State => {
             let mut length = [0; 8];
             stream.read_exact(&mut length).await?;
@@ -303,18 +310,34 @@ async fn serve_stream(
     }
 }
 
-/// Reads the next page batch, after checking its length, and returns the received buffers without joining them. An end
-/// of stream counts as a lost connection, which the reader of the control stream reports.
-async fn read_batch(stream: &mut RecvStream) -> Result<Pieces, StreamError> {
-    let mut length = [0; BATCH_PREFIX_BYTES];
-    stream.read_exact(&mut length).await?;
-    let length = check_length("batch", u64::from(u32::from_le_bytes(length)), BATCH_BYTES_MAX)?;
-    let mut batch = Pieces::default();
-    while batch.len() < length {
-        match stream.read_chunk(length - batch.len(), true).await {
-            Ok(Some(chunk)) => batch.push(chunk.bytes),
-            Ok(None) | Err(_) => return Err(StreamError::Link),
-        }
+/// Cuts a stream into batches, without joining the buffers in which they were received.
+struct StreamBatches {
+    stream: RecvStream,
+    received: Pieces,
+    chunks: Vec<Bytes>,
+}
+
+impl StreamBatches {
+    fn new(stream: RecvStream) -> Self {
+        Self { stream, received: Pieces::default(), chunks: vec![Bytes::new(); READ_CHUNKS] }
     }
-    Ok(batch)
+
+    /// Reads the next batch, after checking its length. An end of stream counts as a lost connection, which the reader
+    /// of the control stream reports.
+    async fn next(&mut self) -> Result<Pieces, StreamError> {
+        self.fill(BATCH_PREFIX_BYTES).await?;
+        let length = check_length("batch", self.received.take_u32().into(), BATCH_BYTES_MAX)?;
+        self.fill(length).await?;
+        Ok(self.received.split_to(length))
+    }
+
+    async fn fill(&mut self, bytes: usize) -> Result<(), StreamError> {
+        while self.received.len() < bytes {
+            let Ok(Some(count)) = self.stream.read_chunks(&mut self.chunks).await else {
+                return Err(StreamError::Link);
+            };
+            self.chunks[..count].iter_mut().for_each(|chunk| self.received.push(std::mem::take(chunk)));
+        }
+        Ok(())
+    }
 }

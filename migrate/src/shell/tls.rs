@@ -178,11 +178,15 @@ mod tests {
     /// The migration protocol versions that release 0.1 offers and accepts.
     const FIRST: &[WireVersion] = &[WireVersion::V4];
 
+    /// The migration protocol versions that release 0.2 offers and accepts.
+    const SECOND: &[WireVersion] = &[WireVersion::V5, WireVersion::V4];
+
     #[tokio::test]
     async fn both_ends_speak_the_newest_version_that_both_know() {
-        let all = &WireVersion::ALL;
-        let cases = [(all.as_slice(), all.as_slice(), WireVersion::V5), (FIRST, all, WireVersion::V4)];
-        for (source, target, expected) in cases.into_iter().chain([(all.as_slice(), FIRST, WireVersion::V4)])
+        let all = &WireVersion::ALL[..];
+        let peers = [(all, WireVersion::V6), (SECOND, WireVersion::V5), (FIRST, WireVersion::V4)];
+        for (source, target, expected) in
+            peers.into_iter().flat_map(|(peer, it)| [(all, peer, it), (peer, all, it)])
         {
             let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));

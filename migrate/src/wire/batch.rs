@@ -9,6 +9,7 @@
 //! kind 5 delta      1 page: u32 round of its base │ lz4 block of new XOR base, 4096 bytes unpacked
 //! kind 6 reference  1 page: u64 page that holds the same content │ its blake3 hash
 //! kind 7 kept       no payload, `pages` pages are what the target's index says; in the first round only
+//! kind 8 zstd       one zstd frame that unpacks to pages × 4096 bytes; from protocol version 6
 //! ```
 //! Every frame carries its round, so that the target can tell an older copy of a page from a newer one.
 
@@ -16,13 +17,13 @@ use super::{
     WireError,
     buffers::{BatchBuffers, Buffer},
 };
-use crate::{machine::PAGE_BYTES, proof::MemoryHash};
+use crate::{compression::Compression, machine::PAGE_BYTES, proof::MemoryHash};
 use bytes::Bytes;
 use types::PageIndex;
 
 pub use super::sizes::{BATCH_BYTES_MAX, BATCH_PREFIX_BYTES, FRAME_HEADER_BYTES, RUN_PAGES_MAX};
 
-/// Maximum frame payload, the size of a raw run. lz4 is used only when it is smaller than the raw pages.
+/// Maximum frame payload, the size of a raw run. Pages are compressed only if that makes them smaller.
 const PAYLOAD_BYTES_MAX: usize = RUN_PAGES_MAX * PAGE_BYTES;
 
 const _: () = assert!(PAYLOAD_BYTES_MAX + FRAME_HEADER_BYTES <= BATCH_BYTES_MAX);
@@ -34,6 +35,7 @@ const KIND_ROUND_END: u8 = 4;
 const KIND_DELTA: u8 = 5;
 const KIND_REFERENCE: u8 = 6;
 const KIND_KEPT: u8 = 7;
+const KIND_ZSTD: u8 = 8;
 
 /// Size of a delta frame's `base` round number, which precedes its lz4 block.
 const DELTA_HEAD_BYTES: usize = 4;
@@ -67,15 +69,17 @@ pub enum PageFrame<'a> {
         /// Content of 1 to [`RUN_PAGES_MAX`] whole pages.
         data: &'a [u8],
     },
-    /// A run of pages compressed as one lz4 block.
-    Lz4 {
+    /// A run of pages compressed as one block.
+    Compressed {
+        /// Format of the block.
+        compression: Compression,
         /// Pre-copy round in which the pages were sent.
         round: Round,
         /// Index of the first guest page in the compressed run.
         first: PageIndex,
         /// Number of pages in the compressed run, from 1 to [`RUN_PAGES_MAX`].
         count: u32,
-        /// lz4-compressed page contents.
+        /// Compressed page contents.
         block: &'a [u8],
     },
     /// One page, encoded as a delta against the older content of that page that the target holds.
@@ -119,10 +123,10 @@ pub enum PageFrame<'a> {
     },
 }
 
-pub(super) struct Header {
+pub(crate) struct Header {
     kind: u8,
     pub(super) payload: u32,
-    pub(super) round: Round,
+    pub(crate) round: Round,
     count: u32,
     first: u64,
 }
@@ -140,6 +144,16 @@ impl Header {
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let first = u64::from(word(16)) | u64::from(word(20)) << 32;
         Self { kind: bytes[0], payload: word(4), round: Round(word(8)), count: word(12), first }
+    }
+
+    pub(crate) fn is_round_end(&self) -> bool {
+        self.kind == KIND_ROUND_END
+    }
+
+    /// Returns the first page and the page count if the frame writes content to guest memory.
+    pub(crate) fn written_pages(&self) -> Option<(PageIndex, u64)> {
+        let has_content = self.payload > 0 && (1..=RUN_PAGES_MAX).contains(&(self.count as usize));
+        has_content.then_some((PageIndex(self.first), u64::from(self.count)))
     }
 
     /// Returns the first page and the page count if this is the header of a well-formed raw frame.
@@ -166,7 +180,7 @@ impl<'a> PageFrame<'a> {
         match self {
             Self::Zero { round, .. }
             | Self::Raw { round, .. }
-            | Self::Lz4 { round, .. }
+            | Self::Compressed { round, .. }
             | Self::Delta { round, .. }
             | Self::Reference { round, .. }
             | Self::Kept { round, .. }
@@ -205,8 +219,9 @@ impl<'a> PageFrame<'a> {
                 let count = length(data) / PAGE_BYTES as u32;
                 (Header { kind: KIND_RAW, payload: length(data), round, count, first: first.0 }, data)
             }
-            Self::Lz4 { round, first, count, block } => {
-                (Header { kind: KIND_LZ4, payload: length(block), round, count, first: first.0 }, block)
+            Self::Compressed { compression, round, first, count, block } => {
+                let kind = if compression == Compression::Lz4 { KIND_LZ4 } else { KIND_ZSTD };
+                (Header { kind, payload: length(block), round, count, first: first.0 }, block)
             }
             Self::Delta { round, page, block, .. } => {
                 let payload = length(block) + DELTA_HEAD_BYTES as u32;
@@ -344,8 +359,9 @@ impl<'a> BatchReader<'a> {
             KIND_RAW if is_run && length == count as usize * PAGE_BYTES => {
                 Ok(PageFrame::Raw { round, first, data: self.take(length)? })
             }
-            KIND_LZ4 if is_run && length < count as usize * PAGE_BYTES => {
-                Ok(PageFrame::Lz4 { round, first, count, block: self.take(length)? })
+            KIND_LZ4 | KIND_ZSTD if is_run && length < count as usize * PAGE_BYTES => {
+                let compression = if kind == KIND_LZ4 { Compression::Lz4 } else { Compression::Zstd };
+                Ok(PageFrame::Compressed { compression, round, first, count, block: self.take(length)? })
             }
             KIND_DELTA if count == 1 && (DELTA_HEAD_BYTES..PAGE_BYTES).contains(&length) => {
                 let (base, block) = self.take(length)?.split_at(DELTA_HEAD_BYTES);
@@ -392,7 +408,13 @@ mod tests {
         let frames = [
             PageFrame::Zero { round: Round(1), first: PageIndex(0), count: 9 },
             PageFrame::Raw { round: Round(1), first: PageIndex(9), data: &data },
-            PageFrame::Lz4 { round: Round(2), first: PageIndex(1 << 40), count: 16, block: &[1, 2, 3] },
+            PageFrame::Compressed {
+                compression: Compression::Lz4,
+                round: Round(2),
+                first: PageIndex(1 << 40),
+                count: 16,
+                block: &[1, 2, 3],
+            },
             PageFrame::Delta { round: Round(3), page: PageIndex(4), base: Round(2), block: &[7; 30] },
             PageFrame::Reference { round: Round(3), page: PageIndex(5), source: PageIndex(9), hash: [8; 32] },
             PageFrame::Kept { round: Round(1), first: PageIndex(7), count: 300 },

@@ -1,6 +1,6 @@
 //! Reads the frames of a batch directly from the packets in which it arrived.
 //!
-//! A 256 KiB batch arrives in about forty pieces. Raw pages are not reassembled, because the kernel copies them into
+//! A 256 KiB batch arrives in about 180 pieces. Raw pages are not reassembled, because the kernel copies them into
 //! guest memory piece by piece. All other frames are small; they are copied into one buffer and parsed as usual.
 
 use super::{
@@ -36,6 +36,48 @@ impl Pieces {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.length == 0
+    }
+
+    /// Removes a little-endian number from the front.
+    ///
+    /// # Panics
+    /// Fewer than four bytes are available.
+    pub fn take_u32(&mut self) -> u32 {
+        let mut bytes = Vec::new();
+        self.take_into(size_of::<u32>(), &mut bytes);
+        bytes.as_slice().get_u32_le()
+    }
+
+    /// Removes and returns the first `bytes` bytes, without copying them.
+    ///
+    /// # Panics
+    /// Fewer bytes are available.
+    #[must_use]
+    pub fn split_to(&mut self, bytes: usize) -> Self {
+        let mut front = Vec::with_capacity(self.pieces.len());
+        self.cut_into(bytes, &mut front);
+        Self { pieces: front.into(), length: bytes }
+    }
+
+    /// Iterates over the headers of the frames in a batch without validating them, up to the first truncated one.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
+        let mut pieces = self.pieces.iter();
+        let (mut piece, mut skip): (&[u8], usize) = (&[], 0);
+        std::iter::from_fn(move || {
+            let (mut bytes, mut filled) = ([0; FRAME_HEADER_BYTES], 0);
+            while filled < FRAME_HEADER_BYTES {
+                while skip >= piece.len() {
+                    skip -= piece.len();
+                    piece = pieces.next()?;
+                }
+                let part = (piece.len() - skip).min(FRAME_HEADER_BYTES - filled);
+                bytes[filled..filled + part].copy_from_slice(&piece[skip..skip + part]);
+                (filled, skip) = (filled + part, skip + part);
+            }
+            let header = Header::read(&bytes);
+            skip += header.payload as usize;
+            Some(header)
+        })
     }
 
     /// Removes `bytes` bytes from the front and copies them to `out`. That many bytes must be available.
@@ -168,6 +210,7 @@ impl ScatteredReader {
 mod tests {
     use super::*;
     use crate::{
+        compression::Compression,
         machine::PAGE_BYTES,
         wire::{BatchWriter, batch::BATCH_PREFIX_BYTES},
     };
@@ -220,7 +263,13 @@ mod tests {
         let frames = [
             PageFrame::Zero { round: Round(1), first: PageIndex(0), count: 9 },
             PageFrame::Raw { round: Round(1), first: PageIndex(9), data: &data },
-            PageFrame::Lz4 { round: Round(2), first: PageIndex(1 << 40), count: 16, block: &[1, 2, 3] },
+            PageFrame::Compressed {
+                compression: Compression::Lz4,
+                round: Round(2),
+                first: PageIndex(1 << 40),
+                count: 16,
+                block: &[1, 2, 3],
+            },
             PageFrame::Reference { round: Round(3), page: PageIndex(5), source: PageIndex(9), hash: [8; 32] },
             PageFrame::Raw { round: Round(3), first: PageIndex(30), data: &data[..PAGE_BYTES] },
             PageFrame::RoundEnd { round: Round(2), pages: 77 },

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use migrate::{
     Policy, Proof, SourcePhase, VcpuActivity,
     apply::{KeepHashes, PageApplier},
+    compression::Compression,
     index::{self, RetainedPages},
     machine::PAGE_BYTES,
     moment::Moment,
@@ -75,7 +76,13 @@ fn batch(rng: &mut Random) -> Vec<u8> {
         PageFrame::Zero { round, first: PageIndex(0), count: 40 },
         PageFrame::Raw { round, first: PageIndex(40), data: &data },
         PageFrame::Kept { round, first: PageIndex(42), count: 2 },
-        PageFrame::Lz4 { round, first: PageIndex(44), count: 2, block: &block },
+        PageFrame::Compressed {
+            compression: Compression::Lz4,
+            round,
+            first: PageIndex(44),
+            count: 2,
+            block: &block,
+        },
         PageFrame::Reference { round, page: PageIndex(46), source: PageIndex(40), hash },
         PageFrame::Delta { round, page: PageIndex(40), base: Round(1), block: &change },
         PageFrame::Zero { round, first: PageIndex(47), count: 49 },

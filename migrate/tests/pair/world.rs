@@ -565,7 +565,7 @@ impl BatchSink for Sink<'_> {
     }
 
     fn codec(&self) -> Codec {
-        if self.world.plan.seed.is_multiple_of(2) { Codec::Compact } else { Codec::Raw }
+        [Codec::Lz4, Codec::Raw, Codec::Zstd, Codec::Raw][(self.world.plan.seed % 4) as usize]
     }
 
     fn remaining(&mut self, _pages: u64) {

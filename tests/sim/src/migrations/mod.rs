@@ -74,7 +74,7 @@ impl BatchSink for Batches {
     }
 
     fn codec(&self) -> Codec {
-        Codec::Compact
+        Codec::Lz4
     }
 
     fn remaining(&mut self, _: u64) {}

@@ -179,7 +179,7 @@ impl SourceVm for OutgoingVm {
     fn save_state(&self, version: WireVersion) -> Result<Vec<u8>, VmError> {
         let version = match version {
             WireVersion::V4 => StateVersion::V4,
-            WireVersion::V5 => StateVersion::V5,
+            WireVersion::V5 | WireVersion::V6 => StateVersion::V5,
         };
         let state = self.machine.save().map_err(|error| VmError::new("save its state", error))?;
         state.encode(version).map_err(|error| VmError::new("encode its state", error))
