@@ -103,6 +103,19 @@ fn cut<T>(
     items.last().map(place).map(|(number, text)| format!("{number} {text}")).unwrap_or_default()
 }
 
+/// Selects the objects that the requested page can hold, and one more to show that another page follows. `objects` are
+/// in the order of their ids. Building messages for all objects instead would make paging through a list quadratic.
+pub fn candidates<T>(
+    request: &impl PageRequest,
+    objects: impl Iterator<Item = T>,
+    id: impl Fn(&T) -> u64,
+) -> impl Iterator<Item = T> {
+    let (size, token) = request.page();
+    let after = token.split_once(' ').and_then(|(number, _)| number.parse::<u64>().ok());
+    let count = if size == 0 { usize::MAX } else { size as usize + 1 };
+    objects.skip_while(move |object| Some(id(object)) <= after).take(count)
+}
+
 /// Returns the page of `list` that the request asks for.
 ///
 /// # Errors
@@ -130,8 +143,9 @@ mod tests {
     use super::*;
 
     fn page(ids: &[u64], page_size: u32, page_token: &str) -> (Vec<u64>, String) {
-        let vms = ids.iter().map(|id| Vm { id: *id, ..Vm::default() }).collect();
         let request = ListVmsRequest { page_size, page_token: page_token.to_owned() };
+        let vms =
+            candidates(&request, ids.iter(), |id| **id).map(|id| Vm { id: *id, ..Vm::default() }).collect();
         let list = ListVmsResponse { vms, ..ListVmsResponse::default() };
         let page = answer(&request, list).unwrap().into_inner();
         (page.vms.iter().map(|vm| vm.id).collect(), page.next_page_token)

@@ -292,7 +292,8 @@ impl VmService for VmApi {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let mut vms: Vec<Vm> = state.vms.values().map(|vm| views::vm(&state, vm)).collect();
+        let page = pagination::candidates(request.get_ref(), state.vms.values(), |vm| vm.id.0);
+        let mut vms: Vec<Vm> = page.map(|vm| views::vm(&state, vm)).collect();
         guest_info::add_addresses(&self.agents, &state, &mut vms).await;
         pagination::answer(
             request.get_ref(),
