@@ -12,7 +12,7 @@ pub const SEND_BYTES_MAX: usize = 65_400;
 /// Number of datagrams that quinn passes while it has more to send.
 const QUINN_SEGMENTS: usize = 10;
 
-/// What all datagrams of one send call have in common.
+/// Addresses, ECN mark and segment size that all datagrams of one send call must share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Route {
     destination: SocketAddr,

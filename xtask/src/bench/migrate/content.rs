@@ -12,7 +12,7 @@ const BYTES: u64 = 512 << 20;
 /// Directory with the programs, libraries and data files that a guest's page cache would hold.
 const SYSTEM_FILES: &str = "/usr";
 
-/// What half of the guest's memory holds.
+/// Content of the initrd, which fills half of the guest's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Content {
     /// Incompressible bytes

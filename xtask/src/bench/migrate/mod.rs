@@ -122,7 +122,7 @@ pub struct Options {
     /// Runs only these workloads, and skips the cases without a qemu counterpart
     #[arg(long, value_enum)]
     only: Vec<Workload>,
-    /// What half of the guest's memory holds
+    /// Content of the initrd, which fills half of the guest's memory
     #[arg(long, value_enum, default_value_t = Content::Random)]
     content: Content,
     /// Measures only the downtime of this many migrations; every second one returns to the previous host
