@@ -380,7 +380,7 @@ impl Pool {
     #[must_use]
     pub fn poold_command(&self, host: usize, arguments: &[&str]) -> std::process::Command {
         let mut command = self.fabric.at_host(host, &self.binaries.poold);
-        command.args(arguments);
+        command.args(arguments).envs(self.hosts.get(host).and_then(|host| host.environment.clone()));
         command
     }
 
@@ -411,7 +411,10 @@ impl Pool {
             index,
             log_path: self.run.dir.join(format!("{name}.log")),
             serve: words.map(ToOwned::to_owned).collect(),
-            environment: ethernet.map(|ethernet| ethernet.environment(&self.run.dir)).transpose()?,
+            environment: match ethernet {
+                Some(ethernet) => Some(ethernet.environment(&self.run.dir)?),
+                None => crate::preload::kvm_placeholder(&self.run.dir)?,
+            },
             name,
             data_dir,
             disk,

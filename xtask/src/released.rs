@@ -33,5 +33,6 @@ pub fn run_older(programs: &Path) -> Result<()> {
 
 fn script(name: &str, release: &str, programs: &Path) -> Result<()> {
     let path = workspace_dir().join("tests/released").join(name);
-    build::run(Command::new(path).arg(programs).env("RELEASE", release))
+    let placeholder = ::tests::preload::kvm_placeholder(programs)?;
+    build::run(Command::new(path).arg(programs).env("RELEASE", release).envs(placeholder))
 }

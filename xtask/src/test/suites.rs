@@ -7,6 +7,7 @@ use super::record;
 use crate::build::{cargo, prebuilt};
 use crate::together::{self, Job};
 use ::tests::binaries::{ALL_PACKAGES, PROGRAMS, build_probe, forget_this_package};
+use ::tests::preload::kvm_placeholder;
 use ::tests::turn::TIMES_VARIABLE;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,12 @@ const FULL_LIST: &str = "all-executables.json";
 
 /// Packages whose integration tests start machines.
 const NEED_KVM: [&str; 2] = ["vmm", "poold-vm"];
+
+/// Unit tests that create a machine: a package and a filter for test names.
+const UNIT_TESTS_WITH_KVM: [(&str, &str); 2] = [("vmm", "machine::tests::"), ("vmm", "slots::tests::")];
+
+/// Package whose unit tests create pools, which refuse a host without `/dev/kvm`.
+const CREATES_POOLS: &str = "poold";
 
 /// Tests without a real-time deadline, which can therefore run at idle priority: a package and a filter for test names.
 /// The other tests of the package run with the unit tests.
@@ -153,11 +160,17 @@ pub fn simulations() -> Result<()> {
 pub fn unit(end_to_end: &[&str], has_kvm: bool) -> Result<()> {
     let (mut unit, mut integration) = (Vec::new(), Vec::new());
     for suite in built(FULL_LIST)?.iter().filter(|suite| !suite.is_one_of(end_to_end)) {
-        let skip: Vec<_> = suite.simulation_filter().into_iter().flat_map(|it| ["--skip", it]).collect();
+        let impossible =
+            UNIT_TESTS_WITH_KVM.iter().filter(|(package, _)| !has_kvm && *package == suite.package);
+        let skipped = impossible.map(|(_, filter)| *filter).chain(suite.simulation_filter());
+        let mut job = suite.job(&skipped.flat_map(|filter| ["--skip", filter]).collect::<Vec<_>>());
+        if suite.package == CREATES_POOLS {
+            job.command.envs(kvm_placeholder(&record::directory())?);
+        }
         if suite.integration.is_none() {
-            unit.push(suite.job(&skip));
+            unit.push(job);
         } else if has_kvm || !NEED_KVM.contains(&suite.package.as_str()) {
-            integration.push(suite.job(&skip));
+            integration.push(job);
         }
     }
     together::run(vec![unit, integration], show)
