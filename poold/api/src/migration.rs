@@ -199,8 +199,9 @@ impl MigrationService for MigrationApi {
     ) -> Result<Response<ListMigrationsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let migrations =
-            state.migrations.values().map(|migration| views::migration(&state, migration)).collect();
+        let page =
+            pagination::candidates(request.get_ref(), state.migrations.values(), |migration| migration.id.0);
+        let migrations = page.map(|migration| views::migration(&state, migration)).collect();
         pagination::answer(
             request.get_ref(),
             ListMigrationsResponse { revision: state.revision, migrations, ..Default::default() },

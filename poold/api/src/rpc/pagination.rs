@@ -103,6 +103,11 @@ fn cut<T>(
     items.last().map(place).map(|(number, text)| format!("{number} {text}")).unwrap_or_default()
 }
 
+fn parse_token(token: &str) -> Option<SortKey> {
+    let (number, text) = token.split_once(' ')?;
+    Some((number.parse().ok()?, text.to_owned()))
+}
+
 /// Selects the objects that the requested page can hold, and one more to show that another page follows. `objects` are
 /// in the order of their ids. Building messages for all objects instead would make paging through a list quadratic.
 pub fn candidates<T>(
@@ -111,7 +116,7 @@ pub fn candidates<T>(
     id: impl Fn(&T) -> u64,
 ) -> impl Iterator<Item = T> {
     let (size, token) = request.page();
-    let after = token.split_once(' ').and_then(|(number, _)| number.parse::<u64>().ok());
+    let after = parse_token(token).map(|(number, _)| number);
     let count = if size == 0 { usize::MAX } else { size as usize + 1 };
     objects.skip_while(move |object| Some(id(object)) <= after).take(count)
 }
@@ -125,11 +130,7 @@ pub fn answer<R: PageRequest>(request: &R, list: R::List) -> Result<Response<R::
     if size == 0 && token.is_empty() {
         return Ok(Response::new(list));
     }
-    let after = match token.split_once(' ') {
-        _ if token.is_empty() => None,
-        Some((number, text)) => number.parse().ok().map(|number| (number, text.to_owned())),
-        None => None,
-    };
+    let after = parse_token(token);
     if after.is_none() && !token.is_empty() {
         let remedy = "pass the next_page_token of the last response, or an empty token for the first page";
         let message = "`page_token` is not a valid page token";

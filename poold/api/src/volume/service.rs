@@ -99,7 +99,8 @@ impl VolumeService for VolumeApi {
         let up = state.members().filter(|host| host.is_up()).map(|host| host.id);
         let facts = self.agents.facts_of(up).await;
         let view = |volume| progress::volume(&state, volume, &facts);
-        let volumes = state.volumes.values().map(view).collect();
+        let page = pagination::candidates(request.get_ref(), state.volumes.values(), |volume| volume.id.0);
+        let volumes = page.map(view).collect();
         let unclaimed = progress::unclaimed(&state, &facts);
         pagination::answer(
             request.get_ref(),

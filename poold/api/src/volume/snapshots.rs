@@ -94,7 +94,8 @@ impl SnapshotService for SnapshotApi {
             volume.is_none_or(|id| snapshot.volume == id) && state.is_whole(snapshot)
         };
         let snapshots = state.snapshots.values().filter(is_meant);
-        let snapshots = snapshots.map(|snapshot| views::snapshot(&state, snapshot)).collect();
+        let page = pagination::candidates(request.get_ref(), snapshots, |snapshot| snapshot.id.0);
+        let snapshots = page.map(|snapshot| views::snapshot(&state, snapshot)).collect();
         pagination::answer(
             request.get_ref(),
             ListSnapshotsResponse { revision: state.revision, snapshots, ..Default::default() },
