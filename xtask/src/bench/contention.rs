@@ -12,7 +12,7 @@ use super::report::{Report, quantile};
 use super::storage::fio::{self, Pattern, Target};
 use crate::machine;
 use ::tests::Pool;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::{Args, ValueEnum};
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,12 @@ struct Run {
     seconds_together: f64,
 }
 
+/// One transfer: its duration in seconds, and the rates of the writes before and during it if there were any.
+struct Sample {
+    seconds: f64,
+    rates: Option<(f64, f64)>,
+}
+
 /// Runs the contention benchmark and prints its results.
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
@@ -72,17 +78,16 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     let written = export(&testbed.pool, "written", WRITTEN_BYTES, 3)?;
     let mut report = Report::default();
     if options.only != Some(Transfer::Resync) {
-        let migrate = |with_writes| {
-            testbed.boot(&guest)?;
+        let migrate = |volume| {
             // The guest occupies a CPU, so it also runs while the writes are measured alone.
-            let alone = writes_alone(&written, with_writes)?;
-            environment.memory.prepare(TARGET_MEMORY_BYTES)?;
+            testbed.boot(&guest)?;
+            let prepare = || environment.memory.prepare(TARGET_MEMORY_BYTES);
             let migration = || Ok(number(&testbed.migrate(1, &[])?, "total_ms")? / 1e3);
-            let (together, seconds) = beside_writes(&written, with_writes, migration)?;
+            let sample = sample(volume, prepare, migration)?;
             testbed.end()?;
-            Ok((alone, together, seconds))
+            Ok(sample)
         };
-        compare(&mut report, "migration", options.pairs, migrate)?;
+        compare(&mut report, "migration", options.pairs, &written, migrate)?;
     }
     if options.only != Some(Transfer::Migration) {
         let pool = &testbed.pool;
@@ -92,16 +97,15 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
             pool.wait_in_sync("resynced", 3, PATIENCE)?;
             Ok(begun.elapsed().as_secs_f64())
         };
-        let resync = |with_writes| {
+        let resync = |volume| {
             // Use a new volume for each run: a replica that was just removed still has its data.
             export(pool, "resynced", RESYNCED_BYTES, 2)?;
-            let alone = writes_alone(&written, with_writes)?;
-            let (together, seconds) = beside_writes(&written, with_writes, add_replica)?;
+            let sample = sample(volume, || Ok(()), add_replica)?;
             pool.json(&["volume", "nbd", "resynced", "--stop"])?;
             pool.json(&["volume", "delete", "resynced"])?;
-            Ok((alone, together, seconds))
+            Ok(sample)
         };
-        compare(&mut report, "resync", options.pairs, resync)?;
+        compare(&mut report, "resync", options.pairs, &written, resync)?;
     }
     report.end(options.check)
 }
@@ -114,38 +118,40 @@ fn export(pool: &Pool, name: &str, bytes: u64, replicas: u32) -> Result<Target> 
     Ok(target)
 }
 
-/// Returns the rate of flushed writes on the idle link, or zero if it isn't `wanted`.
-fn writes_alone(volume: &Target, wanted: bool) -> Result<f64> {
-    Ok(if wanted { fio::run(volume, Pattern::WriteFlush, WRITTEN_BYTES, ALONE)?.iops } else { 0.0 })
-}
-
-/// Runs `transfer`, beside flushed writes if they are `wanted`. Returns their rate and the result of `transfer`.
-fn beside_writes(
-    volume: &Target,
-    wanted: bool,
+/// Runs `transfer` after `prepare`, beside flushed writes if a `volume` is given.
+fn sample(
+    volume: Option<&Target>,
+    prepare: impl FnOnce() -> Result<()>,
     transfer: impl FnOnce() -> Result<f64>,
-) -> Result<(f64, f64)> {
-    if !wanted {
-        return Ok((0.0, transfer()?));
-    }
-    let (writes, seconds) = fio::run_during(volume, Pattern::WriteFlush, WRITTEN_BYTES, transfer)?;
-    Ok((writes.iops, seconds))
+) -> Result<Sample> {
+    let Some(volume) = volume else {
+        prepare()?;
+        return Ok(Sample { seconds: transfer()?, rates: None });
+    };
+    let alone = fio::run(volume, Pattern::WriteFlush, WRITTEN_BYTES, ALONE)?;
+    prepare()?;
+    let (together, seconds) = fio::run_during(volume, Pattern::WriteFlush, WRITTEN_BYTES, transfer)?;
+    Ok(Sample { seconds, rates: Some((alone.iops, together.iops)) })
 }
 
-/// Runs `transfer` alternately with and without writes. It returns the rate of the writes before and during the
-/// transfer, and the transfer's duration.
-fn compare(
+/// Runs `transfer` alternately with and without writes to `volume`, and reports the medians.
+fn compare<'a>(
     report: &mut Report,
     name: &str,
     pairs: u32,
-    mut transfer: impl FnMut(bool) -> Result<(f64, f64, f64)>,
+    volume: &'a Target,
+    mut transfer: impl FnMut(Option<&'a Target>) -> Result<Sample>,
 ) -> Result<()> {
     let mut runs = Vec::new();
     for pair in 0..pairs {
-        let writes_first = pair % 2 == 0;
-        let (first, second) = (transfer(writes_first)?, transfer(!writes_first)?);
-        let ((rate_alone, rate_together, seconds_together), (_, _, seconds_alone)) =
-            if writes_first { (first, second) } else { (second, first) };
+        let (together, alone) = if pair % 2 == 0 {
+            (transfer(Some(volume))?, transfer(None)?)
+        } else {
+            let alone = transfer(None)?;
+            (transfer(Some(volume))?, alone)
+        };
+        let (rate_alone, rate_together) = together.rates.context("the writes were not measured")?;
+        let (seconds_alone, seconds_together) = (alone.seconds, together.seconds);
         println!(
             "{name}: {seconds_alone:.2} s alone, {seconds_together:.2} s beside the writes; \
              writes: {rate_alone:.0}/s alone, {rate_together:.0}/s beside the {name}"
