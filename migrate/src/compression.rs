@@ -20,12 +20,18 @@ pub enum Compression {
 
 /// Compresses runs of pages, reusing its buffer and context.
 #[derive(Default)]
-pub(crate) struct Compressor {
+pub struct Compressor {
     zstd: Option<zstd::bulk::Compressor<'static>>,
     block: Vec<u8>,
     /// Number of consecutive attempts that saved nothing, and of the runs that are still to be skipped because of them.
     failures: u32,
     skips: u32,
+}
+
+impl fmt::Debug for Compressor {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str("Compressor")
+    }
 }
 
 impl Compressor {

@@ -62,6 +62,9 @@ pub trait BatchSink {
     /// Returns the compression codec to use for the next run of pages.
     fn codec(&self) -> Codec;
 
+    /// Returns the compressor, which outlives the round because its context is expensive to set up.
+    fn compressor(&mut self) -> &mut Compressor;
+
     /// Reports the number of pages that are still to be sent in the current pre-copy round.
     fn remaining(&mut self, pages: u64);
 
@@ -129,16 +132,8 @@ pub fn send_round<V: SourceVm, S: BatchSink>(
     let lane = |_| Lane { writer: BatchWriter::new(buffers.clone()), pages: 0, page_bytes: 0 };
     let lanes = (0..streams).map(lane).collect();
     let totals = RoundTotals::default();
-    let mut encoder = Encoder {
-        round,
-        lanes,
-        totals,
-        held,
-        sink,
-        scratch: Vec::new(),
-        compressor: Compressor::default(),
-        expected: PagePrediction::Plain,
-    };
+    let mut encoder =
+        Encoder { round, lanes, totals, held, sink, scratch: Vec::new(), expected: PagePrediction::Plain };
     let mut left = pages.count_in(start..end);
     for first_word in (start..end).step_by(CHUNK_WORDS) {
         let words = first_word..(first_word + CHUNK_WORDS).min(end);
@@ -206,7 +201,6 @@ struct Encoder<'a, S> {
     held: &'a mut TargetContents,
     sink: &'a mut S,
     scratch: Vec<u8>,
-    compressor: Compressor,
     expected: PagePrediction,
 }
 
@@ -418,7 +412,7 @@ impl<S: BatchSink> Encoder<'_, S> {
     fn data(&mut self, lane: usize, first: u64, data: &[u8]) -> Result<(), EncodeError> {
         let (round, first, pages) = (self.round, PageIndex(first), (data.len() / PAGE_BYTES) as u64);
         let page_bytes = data.len() as u64;
-        let mut compressor = std::mem::take(&mut self.compressor);
+        let mut compressor = std::mem::take(self.sink.compressor());
         let compression = self.sink.codec().compression();
         let frame = match compression.and_then(|it| Some((it, compressor.compress(it, data)?))) {
             Some((compression, block)) => {
@@ -432,7 +426,7 @@ impl<S: BatchSink> Encoder<'_, S> {
             }
         };
         let pushed = self.push(lane, &frame, pages, page_bytes);
-        self.compressor = compressor;
+        *self.sink.compressor() = compressor;
         pushed
     }
 

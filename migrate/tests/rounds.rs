@@ -10,6 +10,7 @@ use migrate::{
     PAGE_BYTES, PageBitmap, SourceVm,
     apply::{KeepHashes, PageApplier, TargetMemory},
     codec::Codec,
+    compression::Compressor,
     encode::{BatchSink, RoundPlan, RoundScope, RoundTotals, Stopped, send_round},
     held::TargetContents,
     proof::{PageHashes, SourceMemory, hash_memory},
@@ -30,6 +31,7 @@ struct Direct<'a> {
     held: TargetContents,
     completed: Vec<Round>,
     codec: Codec,
+    compressor: Compressor,
 }
 
 impl BatchSink for Direct<'_> {
@@ -41,6 +43,10 @@ impl BatchSink for Direct<'_> {
 
     fn codec(&self) -> Codec {
         self.codec
+    }
+
+    fn compressor(&mut self) -> &mut Compressor {
+        &mut self.compressor
     }
 
     fn remaining(&mut self, _pages: u64) {}
@@ -80,7 +86,14 @@ fn no_write_is_lost_whichever_call_it_falls_on() {
         if rng.random() {
             held = held.with_duplicate_detection(PAGES as u64, [seed; 4]);
         }
-        let mut sink = Direct { target: &target, applier: &mut applier, held, completed: Vec::new(), codec };
+        let mut sink = Direct {
+            target: &target,
+            applier: &mut applier,
+            held,
+            completed: Vec::new(),
+            compressor: Compressor::default(),
+            codec,
+        };
         source.start_dirty_tracking().unwrap();
         let mut dirty = PageBitmap::new(PAGES as u64);
         dirty.fill();
@@ -112,8 +125,14 @@ fn pages_sent_again_travel_as_deltas_and_duplicates_as_references() {
     (0..500).for_each(|page| source.fill(page, page as u64 % 100));
     let mut applier = PageApplier::new(PAGES as u64, STREAMS, KeepHashes::ALL);
     let held = TargetContents::new(None, 1000 * PAGE_BYTES).with_duplicate_detection(PAGES as u64, [7; 4]);
-    let mut sink =
-        Direct { target: &target, applier: &mut applier, held, completed: Vec::new(), codec: Codec::Lz4 };
+    let mut sink = Direct {
+        target: &target,
+        applier: &mut applier,
+        held,
+        completed: Vec::new(),
+        compressor: Compressor::default(),
+        codec: Codec::Lz4,
+    };
     let mut pages = PageBitmap::new(PAGES as u64);
     pages.fill();
     let totals = round(&source, &mut sink, 1, RoundScope::Everything, &pages);
@@ -141,6 +160,7 @@ fn pages_that_compress_travel_as_blocks_and_the_others_as_they_are() {
         applier: &mut applier,
         held: TargetContents::new(None, 0),
         completed: Vec::new(),
+        compressor: Compressor::default(),
         codec: Codec::Lz4,
     };
     let mut all = PageBitmap::new(PAGES as u64);

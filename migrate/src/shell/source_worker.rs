@@ -4,6 +4,7 @@ use super::{cpu::CpuMeter, source_handle::SourceConfig};
 use crate::{
     bitmap::PageBitmap,
     codec::{BatchTiming, Codec, CodecChoice},
+    compression::Compressor,
     encode::{BatchSink, EncodeError, RoundPlan, RoundScope, RoundTotals, Stopped, send_round},
     held::{FingerprintKey, TargetContents, VERSIONS_BYTES},
     index::{self, RetainedPages},
@@ -102,6 +103,7 @@ impl<V: SourceVm> Worker<V> {
             queues: Vec::new(),
             shared: shared.clone(),
             choice: CodecChoice::new(WireVersion::V4),
+            compressor: Compressor::default(),
             bucket: config.bandwidth_bytes_per_s.map(|limit| TokenBucket::new(limit, Moment::default())),
             buffers: BatchBuffers::default(),
             origin,
@@ -308,6 +310,7 @@ struct QueueSink {
     queues: Vec<mpsc::Sender<Bytes>>,
     shared: Arc<Shared>,
     choice: CodecChoice,
+    compressor: Compressor,
     bucket: Option<TokenBucket>,
     buffers: BatchBuffers,
     origin: Instant,
@@ -352,6 +355,10 @@ impl BatchSink for QueueSink {
 
     fn codec(&self) -> Codec {
         self.choice.codec()
+    }
+
+    fn compressor(&mut self) -> &mut Compressor {
+        &mut self.compressor
     }
 
     fn remaining(&mut self, pages: u64) {

@@ -90,8 +90,7 @@ impl World {
         let vm = self.source_vm.clone();
         let plan =
             RoundPlan { round: self.on_demand_round, scope: RoundScope::Last, pages, window: None, streams };
-        send_round(&*vm, plan, &mut TargetContents::new(None, 0), &mut Sink { world: self, as_stream })
-            .unwrap();
+        send_round(&*vm, plan, &mut TargetContents::new(None, 0), &mut Sink::new(self, as_stream)).unwrap();
     }
 
     pub fn list_missing(&mut self, after: Duration) {

@@ -10,6 +10,7 @@ use migrate::{
     Outcome, PageBitmap, Proof, SourcePhase, SourceVm, TargetPhase, TargetVm,
     apply::PageApplier,
     codec::Codec,
+    compression::Compressor,
     encode::{BatchSink, RoundPlan, RoundScope, Stopped, send_round},
     held::TargetContents,
     moment::Moment,
@@ -492,7 +493,7 @@ impl World {
         let (pages, vm) = (self.dirty.clone(), self.source_vm.clone());
         let plan = RoundPlan { round, scope, pages: &pages, window: None, streams: self.plan.streams };
         let mut held = std::mem::replace(&mut self.held, TargetContents::new(None, 0));
-        let totals = send_round(&*vm, plan, &mut held, &mut Sink { world: self, as_stream: None }).unwrap();
+        let totals = send_round(&*vm, plan, &mut held, &mut Sink::new(self, None)).unwrap();
         self.held = held;
         let took = Duration::from_micros(4 * totals.pages.total());
         self.later(took, Happening::Source(SourceEvent::RoundSent(totals)));
@@ -551,9 +552,16 @@ impl World {
 
 /// Batch sink that sends into the simulated link and lets the guest keep writing while a round is read.
 pub struct Sink<'a> {
-    pub world: &'a mut World,
+    world: &'a mut World,
     /// If set, batches are sent on this stream instead of the bulk streams.
-    pub as_stream: Option<Stream>,
+    as_stream: Option<Stream>,
+    compressor: Compressor,
+}
+
+impl<'a> Sink<'a> {
+    pub fn new(world: &'a mut World, as_stream: Option<Stream>) -> Self {
+        Self { world, as_stream, compressor: Compressor::default() }
+    }
 }
 
 impl BatchSink for Sink<'_> {
@@ -566,6 +574,10 @@ impl BatchSink for Sink<'_> {
 
     fn codec(&self) -> Codec {
         [Codec::Lz4, Codec::Raw, Codec::Zstd, Codec::Raw][(self.world.plan.seed % 4) as usize]
+    }
+
+    fn compressor(&mut self) -> &mut Compressor {
+        &mut self.compressor
     }
 
     fn remaining(&mut self, _pages: u64) {

@@ -21,6 +21,7 @@ use crate::world::World;
 use bytes::Bytes;
 use migrate::apply::PageApplier;
 use migrate::codec::Codec;
+use migrate::compression::Compressor;
 use migrate::encode::{BatchSink, RoundPlan, RoundScope, Stopped, send_round};
 use migrate::moment::Moment;
 use migrate::proof::SourceMemory;
@@ -65,7 +66,8 @@ fn expect_ok<T>(result: Result<T, VmError>) -> T {
 }
 
 /// The page batches of a pre-copy round, each with its stream number.
-struct Batches(Vec<(u8, Bytes)>);
+#[derive(Default)]
+struct Batches(Vec<(u8, Bytes)>, Compressor);
 
 impl BatchSink for Batches {
     fn send(&mut self, stream: u8, batch: Bytes, _: u64) -> Result<(), Stopped> {
@@ -75,6 +77,10 @@ impl BatchSink for Batches {
 
     fn codec(&self) -> Codec {
         Codec::Lz4
+    }
+
+    fn compressor(&mut self) -> &mut Compressor {
+        &mut self.1
     }
 
     fn remaining(&mut self, _: u64) {}
@@ -333,7 +339,7 @@ impl World {
         }
         let Outgoing { dirty, sent, .. } = part;
         let plan = RoundPlan { round, scope, pages: dirty, window: None, streams: STREAMS };
-        let mut batches = Batches(Vec::new());
+        let mut batches = Batches::default();
         let totals = send_round(&*memory, plan, sent, &mut batches);
         let totals = totals.unwrap_or_else(|error| panic!("{id}: {error}"));
         memory.finish_writes();

@@ -67,7 +67,7 @@ impl World {
         let mut pages = PageBitmap::new(PAGES);
         pages.insert(page);
         let plan = RoundPlan { round, scope: RoundScope::Last, pages: &pages, window: None, streams: 1 };
-        let mut batches = Batches(Vec::new());
+        let mut batches = Batches::default();
         if let Err(error) = send_round(&*memory, plan, &mut TargetContents::new(None, 0), &mut batches) {
             panic!("{id}: {error}");
         }
