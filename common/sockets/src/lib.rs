@@ -1,8 +1,9 @@
 //! The sockets of the data paths, built for few system calls and few wakeups.
 //!
 //! - [`QuietStream`]: a connected stream.
-//! - [`endpoint`]: a QUIC endpoint that sends up to 64 KiB per system call, and that can yield to other traffic on its
-//!   link ([`Pacing`]).
+//! - [`endpoint`]: a QUIC endpoint whose packets span several Ethernet frames, and that can yield to other traffic on
+//!   its link ([`Pacing`]).
+//! - [`StreamReader`]: reads a QUIC stream without copying it.
 //! - [`SocketReserve`]: UDP sockets with large buffers, for a process that drops its privileges.
 //!
 //! A task wakes for incoming data, but for writability only while a send is blocked:
@@ -13,10 +14,13 @@
 //! With small sequential requests, spurious wakeups cost more CPU time than the requests themselves, and they occur
 //! just when the peer needs the CPU to process the data.
 
-mod batch;
 mod endpoint;
+mod fragment;
+mod inbox;
 mod pacer;
+mod pieces;
 mod reserve;
+mod route;
 mod stream;
 mod timer;
 mod udp;
@@ -24,5 +28,6 @@ mod writable;
 
 pub use endpoint::{Spawn, endpoint, mtu_discovery};
 pub use pacer::Pacing;
+pub use pieces::{Pieces, StreamReader};
 pub use reserve::{SocketReserve, udp_socket};
 pub use stream::QuietStream;

@@ -17,8 +17,9 @@ use types::CertificateFingerprint;
 /// Range of UDP ports on which a migration target may listen.
 pub(super) type Ports = RangeInclusive<u16>;
 
-/// Number of packets per acknowledgement. Each acknowledgement costs a packet of its own.
-const ACK_EVERY: u32 = 16;
+/// Number of packets that the receiver may leave unacknowledged. Packets are large, and on a lossy link the congestion
+/// window holds only a few of them, so a higher value stalls the sender.
+const UNACKNOWLEDGED_MAX: u32 = 1;
 
 /// Size of the receive windows and largest send window: enough for 10 Gbit/s at a round trip time of 13 ms.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -50,7 +51,7 @@ const ACK_DELAY: Duration = Duration::from_millis(1);
 
 fn transport() -> Arc<TransportConfig> {
     let mut acks = AckFrequencyConfig::default();
-    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY)).max_ack_delay(Some(ACK_DELAY));
+    acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_MAX)).max_ack_delay(Some(ACK_DELAY));
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
     let mut transport = TransportConfig::default();
@@ -134,24 +135,81 @@ pub(super) fn server(
 mod tests {
     use super::super::identity::SERVER_NAME;
     use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Instant;
+    use tokio::net::UdpSocket;
+
+    const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    /// Above this size, a packet is fragmented even on loopback.
+    const JUMBO_BYTES: u16 = 8_952;
+
+    /// Forwards the datagrams that `passes` accepts between `target` and one client. Returns the address to connect to.
+    async fn relay(target: SocketAddr, passes: impl Fn(&[u8]) -> bool + Send + 'static) -> SocketAddr {
+        let socket = UdpSocket::bind((LOOPBACK, 0)).await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let (mut buffer, mut client) = (vec![0; 1 << 16], target);
+            while let Ok((bytes, from)) = socket.recv_from(&mut buffer).await {
+                if from != target {
+                    client = from;
+                }
+                if passes(&buffer[..bytes]) {
+                    let _ =
+                        socket.send_to(&buffer[..bytes], if from == target { client } else { target }).await;
+                }
+            }
+        });
+        address
+    }
+
+    /// Connects a source to a target through a [`relay`].
+    async fn connect(passes: impl Fn(&[u8]) -> bool + Send + 'static) -> (Connection, Connection) {
+        let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+        let target = server(&theirs, LOOPBACK, None, ours.fingerprint()).unwrap();
+        let address = relay(target.local_addr().unwrap(), passes).await;
+        let source = client(&ours, LOOPBACK, theirs.fingerprint(), Pacing::on()).unwrap();
+        let connecting = async { source.connect(address, SERVER_NAME).unwrap().await.unwrap() };
+        tokio::join!(connecting, async { target.accept().await.unwrap().await.unwrap() })
+    }
+
+    /// Sends and verifies data until the source's packet size is within `sizes`.
+    async fn transfer_until((source, target): &(Connection, Connection), sizes: RangeInclusive<u16>) {
+        // The relay's socket buffer holds this much, so only its filter loses packets.
+        let (begun, sent): (_, Vec<u8>) = (Instant::now(), (0..50_000).map(|at| (at % 251) as u8).collect());
+        loop {
+            let write = async { source.open_uni().await.unwrap().write_all(&sent).await.unwrap() };
+            let read = async { target.accept_uni().await.unwrap().read_to_end(sent.len()).await.unwrap() };
+            assert!(tokio::join!(write, read).1 == sent);
+            if sizes.contains(&source.stats().path.current_mtu) {
+                return;
+            }
+            assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", source.stats().path);
+        }
+    }
+
+    /// Returns whether QUIC's fixed bit is set. A host of release 0.1 or 0.2 can use no other datagram.
+    fn is_quic(datagram: &[u8]) -> bool {
+        datagram[0] & 0x40 != 0
+    }
 
     #[tokio::test]
-    async fn packets_grow_to_the_size_of_a_jumbo_frame() {
-        let (ours, theirs) = (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let ip = IpAddr::from([127, 0, 0, 1]);
-        let target = server(&theirs, ip, None, ours.fingerprint()).unwrap();
-        let address = target.local_addr().unwrap();
-        let source = client(&ours, ip, theirs.fingerprint(), Pacing::on()).unwrap();
-        let accepting = tokio::spawn(async move { target.accept().await.unwrap().await.unwrap() });
-        let connection = source.connect(address, SERVER_NAME).unwrap().await.unwrap();
-        let _accepted = accepting.await.unwrap();
-        let begun = Instant::now();
-        // Wait until the path MTU is near the maximum, which is quick because discovery is a binary search.
-        while connection.stats().path.current_mtu < 8_900 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", connection.stats().path);
-            tokio::task::yield_now().await;
-        }
+    async fn packets_outgrow_the_link_and_shrink_when_fragments_stop_arriving() {
+        static IS_FILTERED: AtomicBool = AtomicBool::new(false);
+        let link = connect(|datagram| is_quic(datagram) || !IS_FILTERED.load(Ordering::Relaxed)).await;
+        transfer_until(&link, JUMBO_BYTES + 1..=u16::MAX).await;
+        IS_FILTERED.store(true, Ordering::Relaxed);
+        transfer_until(&link, 0..=JUMBO_BYTES).await;
+    }
+
+    #[tokio::test]
+    async fn a_peer_that_does_not_join_fragments_gets_whole_packets() {
+        transfer_until(&connect(is_quic).await, 5_000..=JUMBO_BYTES).await;
+    }
+
+    #[tokio::test]
+    async fn packets_fit_a_path_that_is_narrower_than_the_link() {
+        transfer_until(&connect(|datagram| datagram.len() <= 1_400).await, 1_201..=1_400).await;
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use super::cpu::CpuMeter;
 use crate::{
     machine::{PAGE_BYTES, TargetVm},
-    wire::{Pieces, batch::Round},
+    wire::{Pieces, batch::Round, headers},
 };
 use std::{ops::Range, sync::Arc};
 use types::{PageIndex, limits::HUGE_PAGE_BYTES};
@@ -56,7 +56,7 @@ impl Progress {
     fn new_pieces(&mut self, batch: &Pieces) -> Vec<Range<PageIndex>> {
         let Self::At(mut done) = *self else { return Vec::new() };
         let mut pieces = Vec::new();
-        for header in batch.headers() {
+        for header in headers(batch) {
             if header.round != Round(1) || header.is_round_end() {
                 *self = Self::Over;
                 return pieces;

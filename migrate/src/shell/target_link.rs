@@ -19,8 +19,9 @@ use crate::{
         check_length,
     },
 };
-use bytes::Bytes;
+use bytes::Buf as _;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, ReadExactError, RecvStream};
+use sockets::StreamReader;
 use std::{
     net::IpAddr,
     sync::{
@@ -40,9 +41,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of characters kept from the source's close reason.
 const WHY_CHARS_MAX: usize = 300;
-
-/// Number of received packets that are taken from a stream in one call.
-const READ_CHUNKS: usize = 128;
 
 /// A job for the apply thread, which owns the received memory and runs jobs in order.
 pub(super) enum ApplyJob {
@@ -278,9 +276,9 @@ async fn serve_stream(
             if index >= BULK_STREAMS_MAX || before & bit != 0 {
                 return Err(WireError::StreamIndex { index }.into());
             }
-            let mut reader = StreamBatches::new(stream);
+            let mut reader = StreamReader::new(stream);
             loop {
-                let batch = reader.next().await?;
+                let batch = read_batch(&mut reader).await?;
                 if let Some(ahead) = &mut batches.prefaulter {
                     ahead.prepare(&batch).await;
                 }
@@ -290,9 +288,9 @@ async fn serve_stream(
             }
         }
         StreamKind::Urgent => {
-            let mut reader = StreamBatches::new(stream);
+            let mut reader = StreamReader::new(stream);
             loop {
-                let is_queued = batches.urgent.send(reader.next().await?).await.is_ok();
+                let is_queued = batches.urgent.send(read_batch(&mut reader).await?).await.is_ok();
                 if !is_queued || batches.jobs.send(ApplyJob::Urgent).await.is_err() {
                     return Ok(());
                 }
@@ -310,34 +308,12 @@ async fn serve_stream(
     }
 }
 
-/// Cuts a stream into batches, without joining the buffers in which they were received.
-struct StreamBatches {
-    stream: RecvStream,
-    received: Pieces,
-    chunks: Vec<Bytes>,
-}
-
-impl StreamBatches {
-    fn new(stream: RecvStream) -> Self {
-        Self { stream, received: Pieces::default(), chunks: vec![Bytes::new(); READ_CHUNKS] }
-    }
-
-    /// Reads the next batch, after checking its length. An end of stream counts as a lost connection, which the reader
-    /// of the control stream reports.
-    async fn next(&mut self) -> Result<Pieces, StreamError> {
-        self.fill(BATCH_PREFIX_BYTES).await?;
-        let length = check_length("batch", self.received.take_u32().into(), BATCH_BYTES_MAX)?;
-        self.fill(length).await?;
-        Ok(self.received.split_to(length))
-    }
-
-    async fn fill(&mut self, bytes: usize) -> Result<(), StreamError> {
-        while self.received.len() < bytes {
-            let Ok(Some(count)) = self.stream.read_chunks(&mut self.chunks).await else {
-                return Err(StreamError::Link);
-            };
-            self.chunks[..count].iter_mut().for_each(|chunk| self.received.push(std::mem::take(chunk)));
-        }
-        Ok(())
-    }
+/// Reads the next batch, after checking its length. An end of stream counts as a lost connection, which the reader of
+/// the control stream reports.
+async fn read_batch(reader: &mut StreamReader) -> Result<Pieces, StreamError> {
+    reader.fill_to(BATCH_PREFIX_BYTES).await.map_err(|_| StreamError::Link)?;
+    let length = reader.received.split_to(BATCH_PREFIX_BYTES).first(BATCH_PREFIX_BYTES).get_u32_le();
+    let length = check_length("batch", length.into(), BATCH_BYTES_MAX)?;
+    reader.fill_to(length).await.map_err(|_| StreamError::Link)?;
+    Ok(reader.received.split_to(length))
 }

@@ -28,7 +28,9 @@ pub use super::version::WireVersion;
 pub use batch::{BatchReader, BatchWriter, PageFrame};
 pub use buffers::BatchBuffers;
 pub use control::{FinalTransfer, Kept, PageWords, Refusal, ToSource, ToTarget};
-pub use scattered::{Pieces, ScatteredFrame, ScatteredReader};
+pub(crate) use scattered::headers;
+pub use scattered::{ScatteredFrame, ScatteredReader};
+pub use sockets::Pieces;
 
 /// Maximum size of the saved VM state in bytes. The state of 64 vCPUs and 32 devices is below 2 MiB; the rest is
 /// headroom.

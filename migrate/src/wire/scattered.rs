@@ -1,130 +1,35 @@
 //! Reads the frames of a batch directly from the packets in which it arrived.
 //!
-//! A 256 KiB batch arrives in about 180 pieces. Raw pages are not reassembled, because the kernel copies them into
-//! guest memory piece by piece. All other frames are small; they are copied into one buffer and parsed as usual.
+//! Raw pages are not reassembled, because the kernel copies them into guest memory piece by piece.
+//! All other frames are small; they are copied into one buffer and parsed as usual.
 
 use super::{
     BatchReader, PageFrame, WireError,
     batch::{FRAME_HEADER_BYTES, Header, Round},
 };
-use bytes::{Buf, Bytes};
-use std::collections::VecDeque;
+use bytes::Bytes;
+use sockets::Pieces;
 use types::PageIndex;
 
-/// A byte sequence, kept as the scattered buffers in which it was received.
-#[derive(Debug, Clone, Default)]
-pub struct Pieces {
-    pieces: VecDeque<Bytes>,
-    length: usize,
-}
-
-impl Pieces {
-    /// Appends a buffer received from the network to the batch's pieces, without copying it.
-    pub fn push(&mut self, piece: Bytes) {
-        self.length += piece.len();
-        if !piece.is_empty() {
-            self.pieces.push_back(piece);
-        }
-    }
-
-    /// Returns the combined length of all buffers, in bytes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.length
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.length == 0
-    }
-
-    /// Removes a little-endian number from the front.
-    ///
-    /// # Panics
-    /// Fewer than four bytes are available.
-    pub fn take_u32(&mut self) -> u32 {
-        let mut bytes = Vec::new();
-        self.take_into(size_of::<u32>(), &mut bytes);
-        bytes.as_slice().get_u32_le()
-    }
-
-    /// Removes and returns the first `bytes` bytes, without copying them.
-    ///
-    /// # Panics
-    /// Fewer bytes are available.
-    #[must_use]
-    pub fn split_to(&mut self, bytes: usize) -> Self {
-        let mut front = Vec::with_capacity(self.pieces.len());
-        self.cut_into(bytes, &mut front);
-        Self { pieces: front.into(), length: bytes }
-    }
-
-    /// Iterates over the headers of the frames in a batch without validating them, up to the first truncated one.
-    pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
-        let mut pieces = self.pieces.iter();
-        let (mut piece, mut skip): (&[u8], usize) = (&[], 0);
-        std::iter::from_fn(move || {
-            let (mut bytes, mut filled) = ([0; FRAME_HEADER_BYTES], 0);
-            while filled < FRAME_HEADER_BYTES {
-                while skip >= piece.len() {
-                    skip -= piece.len();
-                    piece = pieces.next()?;
-                }
-                let part = (piece.len() - skip).min(FRAME_HEADER_BYTES - filled);
-                bytes[filled..filled + part].copy_from_slice(&piece[skip..skip + part]);
-                (filled, skip) = (filled + part, skip + part);
+/// Iterates over the headers of the frames in a batch without validating them, up to the first truncated one.
+pub(crate) fn headers(batch: &Pieces) -> impl Iterator<Item = Header> {
+    let mut pieces = batch.buffers();
+    let (mut piece, mut skip): (&[u8], usize) = (&[], 0);
+    std::iter::from_fn(move || {
+        let (mut bytes, mut filled) = ([0; FRAME_HEADER_BYTES], 0);
+        while filled < FRAME_HEADER_BYTES {
+            while skip >= piece.len() {
+                skip -= piece.len();
+                piece = pieces.next()?;
             }
-            let header = Header::read(&bytes);
-            skip += header.payload as usize;
-            Some(header)
-        })
-    }
-
-    /// Removes `bytes` bytes from the front and copies them to `out`. That many bytes must be available.
-    fn take_into(&mut self, mut bytes: usize, out: &mut Vec<u8>) {
-        self.length -= bytes;
-        while bytes > 0 {
-            let piece = self.pieces.front_mut().expect("the length is that of all pieces");
-            let part = bytes.min(piece.len());
-            out.extend_from_slice(&piece[..part]);
-            piece.advance(part);
-            bytes -= part;
-            if piece.is_empty() {
-                self.pieces.pop_front();
-            }
+            let part = (piece.len() - skip).min(FRAME_HEADER_BYTES - filled);
+            bytes[filled..filled + part].copy_from_slice(&piece[skip..skip + part]);
+            (filled, skip) = (filled + part, skip + part);
         }
-    }
-
-    /// Moves the first `bytes` buffered bytes to `out` without copying. The buffer must hold at least that many.
-    fn cut_into(&mut self, mut bytes: usize, out: &mut Vec<Bytes>) {
-        self.length -= bytes;
-        while bytes > 0 {
-            let piece = self.pieces.front_mut().expect("the length is that of all pieces");
-            if piece.len() <= bytes {
-                bytes -= piece.len();
-                out.extend(self.pieces.pop_front());
-            } else {
-                out.push(piece.split_to(bytes));
-                bytes = 0;
-            }
-        }
-    }
-}
-
-impl From<Bytes> for Pieces {
-    fn from(bytes: Bytes) -> Self {
-        let mut pieces = Self::default();
-        pieces.push(bytes);
-        pieces
-    }
-}
-
-impl From<Vec<Bytes>> for Pieces {
-    fn from(bytes: Vec<Bytes>) -> Self {
-        let mut pieces = Self::default();
-        bytes.into_iter().for_each(|piece| pieces.push(piece));
-        pieces
-    }
+        let header = Header::read(&bytes);
+        skip += header.payload as usize;
+        Some(header)
+    })
 }
 
 /// A page frame parsed from a migration batch whose bytes are spread over several receive buffers.
@@ -188,20 +93,20 @@ impl ScatteredReader {
         if self.rest.len() < FRAME_HEADER_BYTES {
             return Err(truncated(FRAME_HEADER_BYTES, self.rest.len()));
         }
-        self.rest.take_into(FRAME_HEADER_BYTES, &mut self.whole);
+        self.rest.consume(FRAME_HEADER_BYTES, |piece| self.whole.extend_from_slice(&piece));
         let header = Header::read(self.whole[..].try_into().expect("just cut to this length"));
         let payload = header.payload as usize;
         if payload > self.rest.len() {
             return Err(truncated(payload, self.rest.len()));
         }
         let Some((first, count)) = header.raw_pages() else {
-            self.rest.take_into(payload, &mut self.whole);
+            self.rest.consume(payload, |piece| self.whole.extend_from_slice(&piece));
             // Validate the frame now, so that reading stops at the first malformed frame.
             BatchReader::new(&self.whole).next().transpose()?;
             return Ok(None);
         };
         self.raw.clear();
-        self.rest.cut_into(payload, &mut self.raw);
+        self.rest.consume(payload, |piece| self.raw.push(piece));
         Ok(Some((header.round, first, count)))
     }
 }

@@ -3,12 +3,12 @@
 use super::config::ReplicaRoute;
 use super::core::Generation;
 use crate::frames::{FRAMES_MAX, Frame, FrameReader, FrameWriter, WriteChunks};
-use crate::incoming::{Buffered, Incoming, QuicChunks};
+use crate::incoming::{Buffered, Incoming};
 use crate::server::ClientEndpoint;
 use crate::wire::{Answer, Request, Response, VERSION_6_OFFER, WIRE_VERSION};
 use bytes::Bytes;
 use socket2::SockRef;
-use sockets::{Pacing, QuietStream};
+use sockets::{Pacing, QuietStream, StreamReader};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -117,7 +117,7 @@ impl LinkTask {
                     tokio::time::timeout(CONNECT_TIMEOUT, client.connect(*address, *fingerprint));
                 let connection = connecting.await?.map_err(io::Error::other)?;
                 let (write, read) = connection.open_bi().await.map_err(io::Error::other)?;
-                let result = self.converse(QuicChunks::new(read), write).await;
+                let result = self.converse(StreamReader::new(read), write).await;
                 connection.close(0_u32.into(), b"done");
                 result
             }

@@ -12,11 +12,11 @@
 use super::connection::Connection;
 use super::quic::{self, ANY_STORE};
 use super::{ReplicaServer, Shared};
-use crate::incoming::QuicChunks;
 use crate::replica::StoreError;
 use quinn::crypto::rustls::HandshakeData;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use sockets::StreamReader;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -153,8 +153,9 @@ impl ReplicaPort {
                 let server = store.server.clone();
                 store.server.spawn(async move {
                     while let Ok((write, read)) = connection.accept_bi().await {
-                        server
-                            .spawn(Connection::new(server.shared.clone()).run(QuicChunks::new(read), write));
+                        server.spawn(
+                            Connection::new(server.shared.clone()).run(StreamReader::new(read), write),
+                        );
                     }
                 });
             });
@@ -211,7 +212,7 @@ mod tests {
     ) -> Option<Incarnation> {
         let connection = client.connect_as(port.address, wanted, name).await.ok()?;
         let (write, read) = connection.open_bi().await.ok()?;
-        let (mut write, mut read) = (FrameWriter::new(write), FrameReader::new(QuicChunks::new(read)));
+        let (mut write, mut read) = (FrameWriter::new(write), FrameReader::new(StreamReader::new(read)));
         write.push(&Request::Hello { version: WIRE_VERSION }, &Bytes::new());
         write.flush().await.ok()?;
         match read.next::<Response>().await.ok()?.header {

@@ -1,11 +1,11 @@
 use super::*;
 use crate::frames::{Frame, FrameReader, FrameWriter};
 use crate::hashed::HashedBlocks;
-use crate::incoming::QuicChunks;
 use crate::log::disk::is_aligned;
 use crate::wire::{DATA_BYTES_MAX, Request};
 use bytes::Bytes;
 use rustls::server::ClientHello;
+use sockets::StreamReader;
 use std::time::Instant;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, VolumeId};
@@ -102,7 +102,7 @@ async fn frames_of_all_sizes_come_out_of_quic_as_they_went_in() {
     });
     let connection = server.accept().await.unwrap().await.unwrap();
     let (_, stream) = connection.accept_bi().await.unwrap();
-    let mut reader = FrameReader::new(QuicChunks::new(stream));
+    let mut reader = FrameReader::new(StreamReader::new(stream));
     reader.trust();
     for (request, content) in frames.iter().chain(&frames) {
         let Frame { header, data }: Frame<Request> = reader.next().await.unwrap();

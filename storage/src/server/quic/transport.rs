@@ -5,8 +5,6 @@
 //!  64 KiB written at once    12 KB, then 25 ms of silence, …      all of it at once
 //!  the last packet is lost   noticed after 25 ms                  after 1 ms
 //! ```
-//! A receiver acknowledges every [`ACK_EVERY`]th packet immediately, and other packets after a delay. A sender whose
-//! window holds fewer packets than that has to wait for the delay.
 
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, TransportConfig, VarInt};
@@ -28,8 +26,9 @@ const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
 /// Round-trip time assumed before the first measurement. An unanswered first packet, as during a daemon restart, is
 /// retransmitted after three times this value.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
-/// Number of packets covered by one acknowledgement. A standalone ACK costs a packet, and responses carry ACKs anyway.
-const ACK_EVERY: u32 = 16;
+/// Number of packets that the receiver may leave unacknowledged. Responses carry acknowledgements anyway, but a sender
+/// whose congestion window holds no more packets than this has to wait for [`ACK_DELAY`].
+const UNACKNOWLEDGED_MAX: u32 = 3;
 /// Maximum acknowledgement delay; the shortest that quinn's timers support.
 const ACK_DELAY: Duration = Duration::from_millis(1);
 /// Maximum number of streams per connection: one per volume of a VM.
@@ -42,7 +41,7 @@ pub static CLIENT_SOCKETS: SocketReserve = SocketReserve::new(16, 4 << 20);
 /// Returns the transport settings, which are the same on client and server.
 pub(super) fn settings() -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
-    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY)).max_ack_delay(Some(ACK_DELAY));
+    acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_MAX)).max_ack_delay(Some(ACK_DELAY));
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
     let mut transport = TransportConfig::default();
