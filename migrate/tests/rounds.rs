@@ -34,6 +34,12 @@ struct Direct<'a> {
     compressor: Compressor,
 }
 
+impl<'a> Direct<'a> {
+    fn new(target: &'a ModelGuest, applier: &'a mut PageApplier, held: TargetContents, codec: Codec) -> Self {
+        Self { target, applier, held, completed: Vec::new(), codec, compressor: Compressor::default() }
+    }
+}
+
 impl BatchSink for Direct<'_> {
     fn send(&mut self, stream: u8, batch: Bytes, _page_bytes: u64) -> Result<(), Stopped> {
         let rounds = self.applier.apply(self.target, stream, packets::in_packets(batch)).unwrap();
@@ -86,14 +92,7 @@ fn no_write_is_lost_whichever_call_it_falls_on() {
         if rng.random() {
             held = held.with_duplicate_detection(PAGES as u64, [seed; 4]);
         }
-        let mut sink = Direct {
-            target: &target,
-            applier: &mut applier,
-            held,
-            completed: Vec::new(),
-            compressor: Compressor::default(),
-            codec,
-        };
+        let mut sink = Direct::new(&target, &mut applier, held, codec);
         source.start_dirty_tracking().unwrap();
         let mut dirty = PageBitmap::new(PAGES as u64);
         dirty.fill();
@@ -125,14 +124,7 @@ fn pages_sent_again_travel_as_deltas_and_duplicates_as_references() {
     (0..500).for_each(|page| source.fill(page, page as u64 % 100));
     let mut applier = PageApplier::new(PAGES as u64, STREAMS, KeepHashes::ALL);
     let held = TargetContents::new(None, 1000 * PAGE_BYTES).with_duplicate_detection(PAGES as u64, [7; 4]);
-    let mut sink = Direct {
-        target: &target,
-        applier: &mut applier,
-        held,
-        completed: Vec::new(),
-        compressor: Compressor::default(),
-        codec: Codec::Lz4,
-    };
+    let mut sink = Direct::new(&target, &mut applier, held, Codec::Lz4);
     let mut pages = PageBitmap::new(PAGES as u64);
     pages.fill();
     let totals = round(&source, &mut sink, 1, RoundScope::Everything, &pages);
@@ -155,14 +147,7 @@ fn pages_that_compress_travel_as_blocks_and_the_others_as_they_are() {
     (0..100).for_each(|page| source.store(page, 9, 5));
     (200..300).for_each(|page| source.fill(page, page as u64));
     let mut applier = PageApplier::new(PAGES as u64, STREAMS, KeepHashes::No);
-    let mut sink = Direct {
-        target: &target,
-        applier: &mut applier,
-        held: TargetContents::new(None, 0),
-        completed: Vec::new(),
-        compressor: Compressor::default(),
-        codec: Codec::Lz4,
-    };
+    let mut sink = Direct::new(&target, &mut applier, TargetContents::new(None, 0), Codec::Lz4);
     let mut all = PageBitmap::new(PAGES as u64);
     all.fill();
     let totals = round(&source, &mut sink, 1, RoundScope::Everything, &all);
