@@ -71,7 +71,7 @@ struct Sample {
 pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     machine::prepare_bench()?;
     let mut environment = *environment;
-    environment.mbit.get_or_insert(MBIT_PER_S);
+    let mbit_per_s = *environment.mbit.get_or_insert(MBIT_PER_S);
     let files = GuestFiles::random()?;
     let guest = files.small_guest();
     let mut testbed = Testbed::prepare(&environment, &guest, 3)?;
@@ -94,6 +94,10 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         let add_replica = || {
             let begun = Instant::now();
             pool.json(&["volume", "set", "resynced", "--replicas", "3"])?;
+            // Each poll starts `poolctl`, which takes CPU time from the writes. The link allows no earlier end than this.
+            std::thread::sleep(
+                Duration::from_micros(8 * RESYNCED_BYTES / mbit_per_s).saturating_sub(begun.elapsed()),
+            );
             pool.wait_in_sync("resynced", 3, PATIENCE)?;
             Ok(begun.elapsed().as_secs_f64())
         };

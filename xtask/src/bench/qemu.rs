@@ -193,7 +193,8 @@ pub fn migrate(
     let found = wait_until(PATIENCE, "qemu's migration completes", || {
         let found = source.ask("query-migrate", json!({}))?;
         match found["status"].as_str() {
-            Some("completed") => Ok(Some(found)),
+            // qemu reports the completion before it has computed the times.
+            Some("completed") if found["total-time"] != 0 => Ok(Some(found)),
             Some("failed" | "cancelled") => bail!("qemu's migration failed: {found}"),
             _ => Ok(None),
         }
