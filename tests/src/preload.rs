@@ -43,7 +43,7 @@ pub fn library(name: &str, code: &str, run: &Path) -> Result<(String, String)> {
 }
 
 /// Returns the environment variable with which a machine without `/dev/kvm` runs pools that have volumes but no VMs;
-/// `poold init` and `join` would refuse it. Returns `None` if the device exists.
+/// `poold init` and `join` would refuse it. Returns `None` if the device can be opened.
 ///
 /// # Errors
 /// Fails if no C compiler is installed.
@@ -52,7 +52,8 @@ pub fn kvm_placeholder(run: &Path) -> Result<Option<(String, String)>> {
 }
 
 fn placeholder_library(run: &Path) -> Result<Option<String>> {
-    (!Path::new("/dev/kvm").exists()).then(|| compile("kvm-placeholder", KVM_PLACEHOLDER, run)).transpose()
+    let device = fs::File::options().read(true).write(true).open("/dev/kvm");
+    device.is_err().then(|| compile("kvm-placeholder", KVM_PLACEHOLDER, run)).transpose()
 }
 
 fn compile(name: &str, code: &str, run: &Path) -> Result<String> {
