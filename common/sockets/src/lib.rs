@@ -30,4 +30,5 @@ pub use endpoint::{Spawn, endpoint, mtu_discovery};
 pub use pacer::Pacing;
 pub use pieces::{Pieces, StreamReader};
 pub use reserve::{SocketReserve, udp_socket};
+pub use route::route_mtu;
 pub use stream::QuietStream;

@@ -38,14 +38,21 @@ impl Routes {
     }
 }
 
-/// Asks the kernel for the MTU of the route to `peer`, and subtracts the headers. Sends nothing.
-fn udp_payload_max(mut peer: SocketAddr) -> io::Result<usize> {
+fn udp_payload_max(peer: SocketAddr) -> io::Result<usize> {
+    let header_bytes = if peer.ip().to_canonical().is_ipv4() { 28 } else { 48 };
+    Ok(route_mtu(peer)?.saturating_sub(header_bytes) as usize)
+}
+
+/// Returns the kernel's path MTU for `peer`. Sends nothing.
+///
+/// # Errors
+/// Fails if there is no route, or if no socket can be opened.
+pub fn route_mtu(mut peer: SocketAddr) -> io::Result<u32> {
     peer.set_ip(peer.ip().to_canonical());
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM, None)?;
     socket.connect(&peer.into())?;
-    let payload =
-        if peer.is_ipv4() { getsockopt(&socket, sockopt::IpMtu)? - 28 } else { ipv6_mtu(&socket)? - 48 };
-    usize::try_from(payload).map_err(io::Error::other)
+    let mtu = if peer.is_ipv4() { getsockopt(&socket, sockopt::IpMtu)? } else { ipv6_mtu(&socket)? };
+    u32::try_from(mtu).map_err(io::Error::other)
 }
 
 fn ipv6_mtu(socket: &Socket) -> io::Result<libc::c_int> {

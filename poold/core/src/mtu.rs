@@ -103,18 +103,18 @@ pub async fn measure(address: SocketAddr) -> PathMtu {
         carried_bytes,
         tcp_bytes: 0,
     };
-    let Ok(full) = route_mtu(address).await else { return path(0, 0) };
+    let Ok(full) = full_size(address) else { return path(0, 0) };
     if carries(address, full, 1).await {
         return path(full, full);
     }
     // Re-read the route's MTU: a router may have reported a smaller one by now, which the kernel then uses.
-    let full = route_mtu(address).await.unwrap_or(full);
+    let full = full_size(address).unwrap_or(full);
     let sizes = std::iter::once(full).chain(USUAL_BYTES.into_iter().filter(|bytes| *bytes < full));
     let tried =
         sizes.map(|bytes| async move { if carries(address, bytes, TRIES).await { bytes } else { 0 } });
     let carried = futures::future::join_all(tried).await.into_iter().max().unwrap_or(0);
     // Re-read the route's MTU, since another router may have reported an even smaller one during the probes.
-    let known = route_mtu(address).await.unwrap_or(full).min(full);
+    let known = full_size(address).unwrap_or(full).min(full);
     if known < full && carried > 0 && carries(address, known, 1).await {
         path(known, known)
     } else {
@@ -126,17 +126,9 @@ fn ip_header_bytes(address: SocketAddr) -> u32 {
     if address.is_ipv4() { 20 } else { 40 }
 }
 
-/// Returns the kernel's path MTU for an address.
-async fn route_mtu(address: SocketAddr) -> io::Result<u32> {
-    let socket = socket_to(address).await?;
-    let (level, name) = if address.is_ipv4() {
-        (libc::IPPROTO_IP, libc::IP_MTU)
-    } else {
-        (libc::IPPROTO_IPV6, libc::IPV6_MTU)
-    };
-    // SAFETY: any bit pattern is a valid `u32`.
-    let mtu: u32 = unsafe { option(socket.as_raw_fd(), level, name) }?;
-    Ok(mtu.min(PACKET_BYTES_MAX))
+/// Returns the size of the largest packet to probe on the route to an address.
+fn full_size(address: SocketAddr) -> io::Result<u32> {
+    Ok(sockets::route_mtu(address)?.min(PACKET_BYTES_MAX))
 }
 
 /// Returns whether an IP packet of this size gets an answer.
