@@ -1,6 +1,6 @@
 //! Holds the messages of one receive call, and hands them to quinn as whole packets.
 
-use crate::fragment::{Reassembler, is_fragment};
+use crate::fragment::{Reassembler, is_fragment, join_consecutive};
 use quinn::udp::RecvMeta;
 use std::io::{self, IoSliceMut};
 
@@ -47,36 +47,40 @@ impl Inbox {
         Ok(self.unread.len() == MESSAGES_MAX)
     }
 
-    /// Moves packets to `buffers` and returns the number of buffers used. Drops packets that don't fit a buffer.
-    pub fn take(&mut self, buffers: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> usize {
-        let mut used = 0;
-        while !self.is_empty() && used < buffers.len().min(meta.len()) {
+    /// Moves the next packets to `buffer`, and drops those that don't fit. Returns `None` once the inbox is empty.
+    pub fn take(&mut self, buffer: &mut [u8]) -> Option<RecvMeta> {
+        while !self.is_empty() {
             let message = self.messages[self.unread.start];
             let rest = &self.buffer[self.unread.start * MESSAGE_BYTES_MAX..][self.offset..message.len];
             let stride = message.stride.max(1);
-            // Consecutive whole packets share a buffer, because quinn allocates memory for each buffer.
-            let whole =
-                rest.chunks(stride).take(buffers[used].len() / stride).take_while(|it| !is_fragment(it));
-            let datagrams = &rest[..rest.len().min(stride * whole.count().max(1))];
-            let packets = if is_fragment(datagrams) {
-                self.reassembler.add(message.addr, datagrams).map(|packet| (packet, packet.len()))
+            let (read, taken) = if !is_fragment(rest) {
+                // Consecutive whole packets share the buffer, because quinn allocates memory for each one that it gets.
+                let whole = rest.chunks(stride).take(buffer.len() / stride).take_while(|it| !is_fragment(it));
+                let packets = &rest[..rest.len().min(stride * whole.count().max(1))];
+                (packets.len(), copy(packets, buffer).map(|len| (len, stride)))
+            } else if let Some((read, len)) = join_consecutive(rest, stride, buffer) {
+                (read, Some((len, len)))
             } else {
-                Some((datagrams, stride))
+                let fragment = &rest[..rest.len().min(stride)];
+                let packet = self.reassembler.add(message.addr, fragment);
+                (fragment.len(), packet.and_then(|packet| copy(packet, buffer)).map(|len| (len, len)))
             };
-            if let Some((packets, stride)) = packets
-                && let Some(buffer) = buffers[used].get_mut(..packets.len())
-            {
-                buffer.copy_from_slice(packets);
-                meta[used] = RecvMeta { len: packets.len(), stride, ..message };
-                used += 1;
-            }
-            self.offset += datagrams.len();
+            self.offset += read;
             if self.offset == message.len {
                 (self.offset, self.unread.start) = (0, self.unread.start + 1);
             }
+            if let Some((len, stride)) = taken {
+                return Some(RecvMeta { len, stride, ..message });
+            }
         }
-        used
+        None
     }
+}
+
+/// Copies `bytes` to the start of `buffer` and returns their number, or `None` if they don't fit.
+fn copy(bytes: &[u8], buffer: &mut [u8]) -> Option<usize> {
+    buffer.get_mut(..bytes.len())?.copy_from_slice(bytes);
+    Some(bytes.len())
 }
 
 #[cfg(test)]
@@ -84,26 +88,41 @@ mod tests {
     use super::*;
     use crate::fragment::Splitter;
 
-    #[test]
-    fn one_message_may_mix_whole_packets_and_fragments() {
-        let fragments = Splitter::default().split(&[0x42; 24], 24, 20).0.to_vec();
-        let mixed = [&[0x41; 60][..], &fragments, &[0x43; 25]].concat();
-        let messages = [(&mixed[..], 20), (&[], 0), (&[0x44; 51], 51), (&[0x45], 1)];
+    /// Returns the packets in `messages`, each of which is a run of datagrams and their size.
+    fn packets(messages: &[(&[u8], usize)]) -> Vec<Vec<u8>> {
         let mut inbox = Inbox::new();
         let filled = inbox.fill(|buffers, meta| {
-            for (index, (message, stride)) in messages.into_iter().enumerate() {
+            for (index, &(message, stride)) in messages.iter().enumerate() {
                 buffers[index][..message.len()].copy_from_slice(message);
                 meta[index] = RecvMeta { len: message.len(), stride, ..RecvMeta::default() };
             }
             Ok(messages.len())
         });
-        assert!(filled.unwrap());
-        let (mut buffer, mut meta, mut packets) = ([0; 50], [RecvMeta::default()], Vec::new());
-        while inbox.take(&mut [IoSliceMut::new(&mut buffer)], &mut meta) == 1 {
-            packets.extend(buffer[..meta[0].len].chunks(meta[0].stride.max(1)).map(|it| (it[0], it.len())));
+        assert_eq!(filled.unwrap(), messages.len() == MESSAGES_MAX);
+        let (mut buffer, mut packets) = ([0; 50], Vec::new());
+        while let Some(meta) = inbox.take(&mut buffer) {
+            packets.extend(buffer[..meta.len].chunks(meta.stride).map(<[u8]>::to_vec));
         }
+        packets
+    }
+
+    #[test]
+    fn a_message_may_end_after_any_fragment() {
+        let (sent, mut splitter): (Vec<u8>, _) = ((0..100).collect(), Splitter::default());
+        let (fragments, stride) = splitter.split(&sent, 35, 20);
+        for end in (0..fragments.len()).step_by(stride) {
+            let (first, second) = fragments.split_at(end);
+            assert!(packets(&[(first, stride), (second, stride)]).iter().eq(sent.chunks(35)), "{end}");
+        }
+    }
+
+    #[test]
+    fn one_message_may_mix_whole_packets_and_fragments() {
+        let fragments = Splitter::default().split(&[0x42; 24], 24, 20).0.to_vec();
+        let mixed = [&[0x41; 60][..], &fragments, &[0x43; 25]].concat();
+        let messages = [(&mixed[..], 20), (&[], 0), (&[0x44; 51], 51), (&[0x45], 1)];
         assert_eq!(
-            packets,
+            packets(&messages).iter().map(|it| (it[0], it.len())).collect::<Vec<_>>(),
             [(0x41, 20), (0x41, 20), (0x41, 20), (0x42, 24), (0x43, 20), (0x43, 5), (0x45, 1)]
         );
     }

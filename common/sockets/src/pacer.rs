@@ -235,7 +235,7 @@ mod tests {
         fn run(&mut self, bytes_per_s: f64, lag: Duration, time: Duration) -> (f64, Duration) {
             let (end, mut sent, mut waits) = (self.now + time, 0, Vec::new());
             while self.now < end {
-                let bytes = self.pacer.burst_bytes().clamp(16_192, 64_768);
+                let bytes = self.pacer.burst_bytes().clamp(14_720, 58_880);
                 self.unreported.retain(|(sent_at, _)| *sent_at + lag > self.now);
                 let queued = self.unreported.iter().map(|(_, bytes)| bytes).sum();
                 match self.pacer.admit(self.now, bytes, &mut self.slot, || queued) {

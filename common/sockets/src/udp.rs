@@ -18,8 +18,9 @@ use std::time::Instant;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Maximum total bytes of all datagrams in one send call.
-const SEND_BYTES_MAX: usize = 65_400;
+/// Maximum total bytes of all datagrams in one send call: as many Ethernet frames as fit into 64 KiB with their headers.
+/// A traffic shaper whose burst has that size segments a larger send in software, which doubles its CPU cost.
+const SEND_BYTES_MAX: usize = 43 * (1500 - 28);
 
 /// Size from which a transmit is bulk data, as opposed to a request or an acknowledgement. quinn passes at most ten
 /// packets at a time, and the smallest MTU is 1,200 bytes.
@@ -138,8 +139,10 @@ impl AsyncUdpSocket for QuicSocket {
                     ready.clear_ready();
                 }
             }
-            if let count @ 1.. = inbox.take(buffers, meta) {
-                return Poll::Ready(Ok(count));
+            // quinn copies the packet again. Using only its first buffer keeps that copy in the CPU's fastest cache.
+            if let Some(taken) = inbox.take(&mut buffers[0]) {
+                meta[0] = taken;
+                return Poll::Ready(Ok(1));
             }
         }
         cx.waker().wake_by_ref();
@@ -219,7 +222,7 @@ mod tests {
     async fn packets_of_any_size_arrive_whole_and_later_transmits_fill_a_send_call() {
         let (ours, theirs) = (socket(Pacing::default()), socket(Pacing::default()));
         let contents: Vec<u8> = (0..70_000_u32).map(|index| 0x40 | (index / 257) as u8).collect();
-        for (packet_bytes, packets_per_call) in [(1452, 45), (8952, 7), (8953, 7), (PACKET, 4)] {
+        for (packet_bytes, packets_per_call) in [(1452, 43), (8952, 7), (8953, 7), (PACKET, 4)] {
             ours.try_send(&transmit(&theirs, &contents, packet_bytes)).unwrap();
             assert!(receive(&theirs, contents.len()).await.iter().eq(contents.chunks(packet_bytes)));
             assert_eq!(ours.max_transmit_segments(), packets_per_call);
