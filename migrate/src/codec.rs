@@ -2,14 +2,16 @@
 //! no I/O.
 //!
 //! ```text
-//!        the link is the limit               the link is still the limit, and slow
-//!   Raw ───────────────────────────▶ Lz4 ─────────────────────────────────────────▶ Zstd
-//!       ◀───────────────────────────     ◀─────────────────────────────────────────
-//!        a fast link, and slower than        the CPU leaves the link underused
+//!        the link is the limit               a slow link has a backlog
+//!   Raw ───────────────────────────▶ Lz4 ───────────────────────────────▶ Zstd
+//!       ◀───────────────────────────     ◀───────────────────────────────
+//!        a fast link, and slower than        the backlog is gone
 //!        raw pages or saves < 15 %
 //! ```
-//! A window is eight batches. "The link is the limit" means that the sender spent more than half of a window waiting for
-//! the link to take a batch. After a step back, the codec stays for a number of windows.
+//! Whether to compress is decided for each window of eight batches. "The link is the limit" means that the sender spent
+//! more than half of a window waiting for the link to take a batch, or that every batch met a backlog; a fast link needs
+//! the former to start compression. The format is chosen for each batch, so zstd uses only the time that the sender
+//! would otherwise wait, and the link stays full.
 
 use crate::{compression::Compression, wire::WireVersion};
 use std::time::Duration;
@@ -24,9 +26,6 @@ const HOLD_WINDOWS: u32 = 32;
 /// A link below this rate in bytes per second is slow. One core compresses faster than that with zstd, and trying
 /// incompressible pages takes only a fraction of the time that the sender would wait anyway.
 const SLOW_LINK_BYTES_PER_S: f64 = 200e6;
-
-/// zstd pays off while it keeps the link at least this busy, because lz4's output is about a third larger.
-const ZSTD_UTILISATION_MIN: f64 = 0.75;
 
 /// Weight of the latest measurement window in the estimate of the link's rate.
 const RATE_WEIGHT: f64 = 0.25;
@@ -75,9 +74,19 @@ pub struct BatchTiming {
     pub elapsed: Duration,
     /// The part of `elapsed` that was spent waiting for the network link to accept data.
     pub waited: Duration,
+    /// Whether earlier batches were still waiting for the link.
+    pub has_backlog: bool,
 }
 
 impl BatchTiming {
+    fn is_link_limited(&self) -> bool {
+        self.has_backlog || self.is_mostly_waiting()
+    }
+
+    fn is_mostly_waiting(&self) -> bool {
+        self.waited * 2 > self.elapsed
+    }
+
     /// Returns whether compression saved enough to justify decompression time on the target.
     fn is_small(&self) -> bool {
         self.sent_bytes * 100 <= self.raw_bytes * RATIO_PERCENT_MAX
@@ -125,6 +134,7 @@ impl CodecChoice {
         self.window.sent_bytes += batch.sent_bytes;
         self.window.elapsed += batch.elapsed;
         self.window.waited += batch.waited;
+        self.window.has_backlog = batch.has_backlog && (self.batches == 0 || self.window.has_backlog);
         self.batches += 1;
         // Stop compressing early if the pages prove incompressible. One batch is not enough to tell, because part of it
         // may have been encoded before compression was enabled.
@@ -133,6 +143,10 @@ impl CodecChoice {
             let window = std::mem::take(&mut self.window);
             self.batches = 0;
             self.on_window(window);
+        }
+        if self.codec != Codec::Raw {
+            let has_time = self.is_link_slow() && batch.is_link_limited();
+            self.codec = if has_time && self.target_has_zstd { Codec::Zstd } else { Codec::Lz4 };
         }
     }
 
@@ -147,7 +161,7 @@ impl CodecChoice {
 
     fn on_window(&mut self, window: BatchTiming) {
         let rate = |bytes: u64| bytes as f64 / window.elapsed.as_secs_f64().max(1e-9);
-        let link_limits = window.waited * 2 > window.elapsed;
+        let link_limits = window.is_link_limited();
         if link_limits {
             let (sent, known) = (rate(window.sent_bytes), self.link_rate);
             // Average the time per byte: a window that only fills buffers would distort an average of rates.
@@ -155,7 +169,11 @@ impl CodecChoice {
                 Some(known.map_or(sent, |known| 1.0 / ((1.0 - RATE_WEIGHT) / known + RATE_WEIGHT / sent)));
         }
         let link_rate = self.link_rate.unwrap_or(f64::INFINITY);
-        let may_step_up = link_limits && self.hold_windows == 0;
+        let may_step_up = if self.is_link_slow() {
+            link_limits
+        } else {
+            window.is_mostly_waiting() && self.hold_windows == 0
+        };
         self.hold_windows = self.hold_windows.saturating_sub(1);
         if self.is_wasted(&window) {
             (self.codec, self.hold_windows) = (Codec::Raw, self.next_hold);
@@ -167,12 +185,8 @@ impl CodecChoice {
         }
         (self.codec, self.hold_windows) = match self.codec {
             Codec::Raw if may_step_up => (Codec::Lz4, 0),
-            Codec::Lz4 if may_step_up && self.target_has_zstd && self.is_link_slow() => (Codec::Zstd, 0),
             Codec::Lz4 if !link_limits && !self.is_link_slow() && rate(window.raw_bytes) < link_rate => {
                 (Codec::Raw, HOLD_WINDOWS)
-            }
-            Codec::Zstd if !link_limits && rate(window.sent_bytes) < ZSTD_UTILISATION_MIN * link_rate => {
-                (Codec::Lz4, TRIAL_WINDOWS)
             }
             codec => (codec, self.hold_windows),
         };
@@ -191,21 +205,32 @@ mod tests {
     const FILES: Costs = [(5e9, 1.0), (700e6, 0.65), (320e6, 0.5)];
     const RANDOM: Costs = [(5e9, 1.0), (3e9, 1.0), (1.5e9, 1.0)];
 
-    /// Sends 1,000 batches and returns how many were raw, lz4 and zstd.
-    fn send(choice: &mut CodecChoice, link_bytes_per_s: f64, costs: Costs) -> [u32; 3] {
+    /// Sends 1,000 batches through a queue of 3 MB, whose last third is the backlog. Returns how many were raw, lz4 and
+    /// zstd, and the link's utilisation.
+    fn simulate(choice: &mut CodecChoice, link_bytes_per_s: f64, costs: Costs) -> ([u32; 3], f64) {
         let (raw, mut counts) = (f64::from(256 << 10), [0; 3]);
+        let (mut queued, mut bytes, mut seconds) = (3e6, 0.0, 0.0);
         for _ in 0..1000 {
             let (cpu_rate, ratio) = costs[choice.codec() as usize];
             counts[choice.codec() as usize] += 1;
-            let (busy, link) = (raw / cpu_rate, raw * ratio / link_bytes_per_s);
+            let (busy, sent) = (raw / cpu_rate, raw * ratio);
+            let left = f64::max(queued - busy * link_bytes_per_s, 0.0);
+            queued = (left + sent).min(3e6);
+            let waited = (left + sent - queued) / link_bytes_per_s;
+            (bytes, seconds) = (bytes + sent, seconds + busy + waited);
             choice.on_batch(BatchTiming {
                 raw_bytes: raw as u64,
-                sent_bytes: (raw * ratio) as u64,
-                elapsed: Duration::from_secs_f64(busy.max(link)),
-                waited: Duration::from_secs_f64((link - busy).max(0.0)),
+                sent_bytes: sent as u64,
+                elapsed: Duration::from_secs_f64(busy + waited),
+                waited: Duration::from_secs_f64(waited),
+                has_backlog: left > 2e6,
             });
         }
-        counts
+        (counts, bytes / seconds / link_bytes_per_s)
+    }
+
+    fn send(choice: &mut CodecChoice, link_bytes_per_s: f64, costs: Costs) -> [u32; 3] {
+        simulate(choice, link_bytes_per_s, costs).0
     }
 
     fn newest() -> CodecChoice {
@@ -243,7 +268,14 @@ mod tests {
     fn compression_that_is_slower_than_the_link_is_given_up_and_tried_again_later() {
         let [raw, lz4, _] = send(&mut newest(), 10.0 * GBIT, FILES);
         assert!(raw > 950 && lz4 > WINDOW_BATCHES, "{raw} raw, {lz4} lz4");
-        let [_, lz4, zstd] = send(&mut newest(), GBIT, [FILES[0], FILES[1], (100e6, 0.5)]);
-        assert!(lz4 > 850 && zstd > WINDOW_BATCHES, "{lz4} lz4, {zstd} zstd");
+    }
+
+    #[test]
+    fn zstd_takes_only_the_time_that_a_full_link_leaves() {
+        for (lz4_rate, zstd_rate) in [(700e6, 100e6), (700e6, 200e6), (300e6, 150e6)] {
+            let costs = [FILES[0], (lz4_rate, 0.65), (zstd_rate, 0.5)];
+            let ([_, _, zstd], utilisation) = simulate(&mut newest(), GBIT, costs);
+            assert!(zstd > 300 && utilisation > 0.98, "{costs:?}: {zstd} zstd, utilisation {utilisation}");
+        }
     }
 }

@@ -32,6 +32,10 @@ use types::{MigrationId, PageIndex};
 /// Longest single sleep under a bandwidth limit, so that a cancellation is noticed quickly.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
+/// Number of queued batches that show a backlog behind a full send window. A single one may just be waiting for the
+/// connection's thread to wake.
+const BACKLOG_BATCHES: usize = 2;
+
 /// A job for the worker thread of a migration's source.
 pub(super) enum Job {
     /// Sets the worker's output queues, one per bulk stream, in stream order, and the protocol version of their link.
@@ -318,9 +322,11 @@ struct QueueSink {
 }
 
 impl QueueSink {
-    fn wait_for_bandwidth(&mut self, bytes: u64) -> Result<(), Stopped> {
-        let Some(bucket) = &mut self.bucket else { return Ok(()) };
+    /// Waits until the bandwidth limit admits `bytes`, and returns whether it has delayed them.
+    fn wait_for_bandwidth(&mut self, bytes: u64) -> Result<bool, Stopped> {
+        let Some(bucket) = &mut self.bucket else { return Ok(false) };
         let mut left = bucket.take(Moment(self.origin.elapsed()), bytes);
+        let is_delayed = !left.is_zero();
         while !left.is_zero() {
             if self.shared.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Stopped);
@@ -329,7 +335,7 @@ impl QueueSink {
             std::thread::sleep(nap);
             left -= nap;
         }
-        Ok(())
+        Ok(is_delayed)
     }
 }
 
@@ -340,7 +346,8 @@ impl BatchSink for QueueSink {
         }
         let sent_bytes = batch.len() as u64;
         let begun = Instant::now();
-        self.wait_for_bandwidth(sent_bytes)?;
+        let queued: usize = self.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum();
+        let has_backlog = self.wait_for_bandwidth(sent_bytes)? || queued >= BACKLOG_BATCHES;
         self.queues[usize::from(stream)].blocking_send(batch).map_err(|_| Stopped)?;
         let end = Instant::now();
         self.choice.on_batch(BatchTiming {
@@ -348,6 +355,7 @@ impl BatchSink for QueueSink {
             sent_bytes,
             elapsed: end - self.last_batch,
             waited: end - begun,
+            has_backlog,
         });
         self.last_batch = end;
         Ok(())
