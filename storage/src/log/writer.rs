@@ -19,6 +19,7 @@ pub struct LogWriter {
     durable_lsn: u64,
     previous: [u8; 32],
     unsynced: BTreeSet<SegmentId>,
+    unsynced_bytes: u64,
     /// Whether nothing has been appended since the log was opened.
     is_fresh: bool,
     /// Whether a failed write may have left part of a batch beyond the end of the log.
@@ -90,6 +91,7 @@ impl LogWriter {
             durable_lsn: 0,
             previous: end.previous,
             unsynced: end.segment.into_iter().collect(),
+            unsynced_bytes: 0,
             is_fresh: true,
             has_partial_batch: false,
             is_sparse: false,
@@ -118,6 +120,12 @@ impl LogWriter {
         } else {
             0
         }
+    }
+
+    /// Returns the number of bytes appended since the last sync.
+    #[must_use]
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.unsynced_bytes
     }
 
     /// Returns the number of the next segment to be created.
@@ -221,6 +229,7 @@ impl LogWriter {
             self.track_partial_batch(&written);
             written?;
             self.unsynced.insert(segment);
+            self.unsynced_bytes += batch_bytes;
         }
         let offset = u32::try_from(self.offset + header_bytes).expect("a segment is smaller than 4 GiB");
         self.offset += batch_bytes;
@@ -244,7 +253,7 @@ impl LogWriter {
                 return Err(error);
             }
         }
-        self.durable_lsn = self.lsn;
+        (self.durable_lsn, self.unsynced_bytes) = (self.lsn, 0);
         Ok(())
     }
 

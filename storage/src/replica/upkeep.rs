@@ -45,9 +45,13 @@ const DEAD_SHARE_DIVISOR: usize = 4;
 /// one leaf to this budget.
 const LEAVES_MIN: usize = 8;
 
+/// Amount of unsynced log at which the store syncs without being asked. The writes in flight bridge a sync of this size,
+/// whereas that of a whole segment leaves the owners and the network idle. It also bounds what a guest's flush waits for.
+const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
+
 impl<T> Engine<T> {
-    /// Advances each background task by one step: layer maintenance, garbage collection, checkpointing and segment
-    /// removal.
+    /// Advances each background task by one step: layer maintenance, garbage collection, checkpointing, segment removal
+    /// and syncing.
     pub(super) fn upkeep(&mut self, share: UpkeepBudget) -> Result<(), LogError> {
         let leaves = share.blocks + LEAVES_MIN;
         self.tidy_layers(leaves);
@@ -55,7 +59,7 @@ impl<T> Engine<T> {
         self.collect_garbage(share.blocks, should_scan)?;
         self.advance_checkpoint(should_scan)?;
         self.remove_some(share);
-        Ok(())
+        if self.log.unsynced_bytes() >= UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
     }
 
     /// Does one step of background layer maintenance, first prefetching its map pages without the catalog lock.

@@ -48,6 +48,10 @@ const SCAN_BLOCKS_MIN: usize = 64;
 /// garbage, which matters less on an emptier disk.
 const LIVE_PERCENT: RangeInclusive<u64> = 50..=70;
 
+/// Lower end of [`LIVE_PERCENT`] during a burst of writes. Collection would take the disk from the guests, to copy blocks
+/// that the burst may be about to overwrite.
+const DEFERRED_LIVE_PERCENT: u64 = 33;
+
 /// Maximum percentage of live data in a segment chosen for garbage collection; above it, almost nothing is freed.
 const VICTIM_PERCENT_MAX: u64 = 95;
 
@@ -103,6 +107,7 @@ impl GcState {
         self.cursor = Some(Cursor { segment, offset: 0, record: 0 });
         self.window = Some(Window::new(segment));
         self.pace = pace;
+        self.victims_left = self.victims_left.saturating_sub(1);
     }
 }
 
@@ -118,11 +123,21 @@ impl<T> Engine<T> {
         self.gc.cursor.is_some() && self.gc.no_space_at != self.log.segment()
     }
 
+    /// Whether an idle store should look for another victim, because the last search found one. On a disk that is short
+    /// of space, the checkpoint after each victim leads to that search.
+    pub(super) fn may_have_more_garbage(&self) -> bool {
+        self.gc.found_victim
+            && self.gc.victims_left > 0
+            && self.gc.no_space_at.is_none()
+            && !self.is_short_of_space()
+    }
+
     /// Does one step of garbage collection, if any is due. `written` is the number of blocks just committed; `should_scan`
     /// permits a search for a new victim.
     pub(super) fn collect_garbage(&mut self, written: usize, should_scan: bool) -> Result<(), LogError> {
         if written > 0 {
             self.gc.series = None;
+            self.gc.victims_left = self.segments.len();
         }
         if !should_scan && self.gc.no_space_at.is_some() && self.gc.no_space_at == self.log.segment() {
             return Ok(());
@@ -214,7 +229,8 @@ impl<T> Engine<T> {
     fn victim(&self) -> Option<Victim> {
         let current = self.log.segment()?;
         let blocks = self.reader.disk().segment_bytes() / BLOCK_BYTES as u64;
-        let live_percent = self.space.percent().clamp(*LIVE_PERCENT.start(), *LIVE_PERCENT.end());
+        let lowest = if self.gc.is_deferred { DEFERRED_LIVE_PERCENT } else { *LIVE_PERCENT.start() };
+        let live_percent = self.space.percent().clamp(lowest, *LIVE_PERCENT.end());
         let (is_short, budget) = (self.is_short_of_space(), self.gc_budget());
         self.reader.look(|catalog| {
             let in_use = self.in_use(catalog);

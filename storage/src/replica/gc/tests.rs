@@ -9,6 +9,7 @@ use crate::safety::Rule;
 use crate::types::Tail;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use types::limits::BLOCK_BYTES;
 use types::{BlockIndex, Sequence, VolumeId};
 
@@ -113,6 +114,25 @@ fn a_damaged_block_is_kept_for_repair_and_stops_nothing_else() {
     (0..ROUNDS).for_each(|round| store.write(hot, 0, 8, Some(round as u8)));
     assert_eq!(store.read(hot, 0), Some(((ROUNDS - 1) % 256) as u8));
     assert_eq!(store.disk.list().unwrap()[0], first);
+}
+
+#[test]
+fn a_burst_defers_collection_only_on_a_mostly_empty_disk() {
+    // Returns the bytes that the disk takes during random overwrites, and the segments in use at their end.
+    let overwrite = |is_deferred, capacity| {
+        let (mut store, mut random) = (Store::new(), blake3::Hasher::new().finalize_xof());
+        store.disk.segments_max.store(capacity, Ordering::Relaxed);
+        store.engine.gc.is_deferred = is_deferred;
+        for _ in 0..ROUNDS {
+            let mut place = [0];
+            random.fill(&mut place);
+            store.write(VolumeId(1), 16 * u64::from(place[0]), 16, Some(1));
+        }
+        (store.disk.written.load(Ordering::Relaxed), store.engine.segments_in_use())
+    };
+    let (eager, deferred) = (overwrite(false, 1000), overwrite(true, 1000));
+    assert!(deferred.0 < eager.0 / 10 * 9 && deferred.1 < eager.1 * 16 / 10, "{eager:?}, {deferred:?}");
+    assert_eq!(overwrite(true, 80), overwrite(false, 80));
 }
 
 proptest! {

@@ -89,7 +89,7 @@ pub(super) struct EngineState {
     pub(super) engine: Engine<OpWaiter>,
     /// Background work that has accrued from writes made inline by their submitters, and that is still to be done.
     owed: UpkeepBudget,
-    /// Whether the store's thread is waiting for a message without a timeout.
+    /// Whether the store's thread has no work, and needs a wakeup for new work.
     is_asleep: bool,
     /// A wakeup has already been sent to the store's thread.
     wake_pending: bool,

@@ -2,7 +2,7 @@ use super::*;
 use crate::hashed::HashedBlocks;
 use crate::log::Disk;
 use crate::replica::store::{Store, StoreError};
-use crate::replica::testing::{EPOCH, RamDisk};
+use crate::replica::testing::{EPOCH, RamDisk, SEGMENT_BLOCKS};
 use crate::replica::{Attached, Session};
 use crate::types::{ReplicaHistory, Tail};
 use std::collections::HashSet;
@@ -35,7 +35,11 @@ struct Pair {
 
 impl Pair {
     async fn new() -> Self {
-        let (disk, folder) = (Arc::new(RamDisk::default()), tempfile::tempdir().unwrap());
+        Self::on(RamDisk::default()).await
+    }
+
+    async fn on(disk: RamDisk) -> Self {
+        let (disk, folder) = (Arc::new(disk), tempfile::tempdir().unwrap());
         let store = Store::open(folder.path(), disk.clone()).unwrap();
         let Attached { session, .. } = store.attach(VOLUME, EPOCH, ReplicaHistory::Blank).await.unwrap();
         let (sink, marks) = watch::channel(Watermark::default());
@@ -175,4 +179,41 @@ async fn the_thread_cleans_behind_what_others_write() {
     let left = pair.disk.list().unwrap().len();
     assert!(left <= 24, "{left} segments");
     assert!(writers(&pair.disk).is_superset(&here()));
+}
+
+#[tokio::test]
+async fn a_stream_of_writes_is_synced_in_steps_long_before_its_segment_is_full() {
+    let mut pair = Pair::on(RamDisk::with_segments(8192)).await;
+    let mut durable = Vec::new();
+    for _ in 0..20 {
+        let mebibyte = pair.write(0, 256);
+        pair.submit(vec![mebibyte]).await;
+        durable.push(pair.written().await.durable.0);
+    }
+    durable.dedup();
+    assert_eq!(durable, [0, 8, 16]);
+}
+
+#[tokio::test]
+async fn the_garbage_of_a_burst_is_collected_without_further_writes() {
+    const WRITES: usize = 600;
+    const STEP_BLOCKS: usize = 8;
+    let mut pair = Pair::new().await;
+    // Each write replaces 60 % of the previous one, so no segment becomes free by itself.
+    for index in 0..WRITES {
+        let write = pair.write((index * STEP_BLOCKS) as u64, 20);
+        pair.submit(vec![write]).await;
+        pair.written().await;
+    }
+    let begun = Instant::now();
+    let in_use = loop {
+        pair.idle().await;
+        let desk = pair.store.worker().lock_engine().unwrap().unwrap();
+        if desk.is_asleep && !desk.engine.gc.is_deferred {
+            let live_blocks = desk.engine.live_bytes() as usize / BLOCK_BYTES;
+            break (desk.engine.segments_in_use() * SEGMENT_BLOCKS) as f64 / live_blocks as f64;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "the burst does not end");
+    };
+    assert!(in_use < 2.1, "the log is {in_use} times its live data");
 }
