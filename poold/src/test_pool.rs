@@ -20,8 +20,9 @@ use proto::v1::host_service_client::HostServiceClient;
 use proto::v1::start_service_server::StartServiceServer;
 use proto::{ByteCount, CertificateFingerprint, HostId, Incarnation};
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, UdpSocket};
@@ -171,10 +172,13 @@ pub struct TestPool {
     dir: TempDir,
 }
 
-/// Returns a loopback address whose TCP and UDP ports are currently free.
+/// Returns a loopback address whose TCP and UDP ports are currently free. Each call uses another IP address, because on
+/// 127.0.0.1 any connection or other test may take the port while its host is down.
 pub fn free_address() -> SocketAddr {
+    static NEXT: AtomicU32 = AtomicU32::new(Ipv4Addr::new(127, 0, 2, 1).to_bits());
+    let ip = Ipv4Addr::from_bits(NEXT.fetch_add(1, Ordering::Relaxed));
     loop {
-        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap();
         if std::net::UdpSocket::bind(address).is_ok() {
             return address;
         }
