@@ -89,22 +89,6 @@ impl Splitter {
     }
 }
 
-/// Joins the packet at the start of `datagrams` into `out`, if all its fragments follow in order, as they usually do.
-/// Each datagram has `stride` bytes. Returns the number of bytes read and the packet's length.
-pub fn join_consecutive(datagrams: &[u8], stride: usize, out: &mut [u8]) -> Option<(usize, usize)> {
-    let first = Header::from_bytes(*datagrams.first_chunk()?);
-    let part_bytes = stride.checked_sub(HEADER_BYTES).filter(|bytes| *bytes > 0)?;
-    let packet = out.get_mut(..first.length.into()).filter(|packet| !packet.is_empty())?;
-    let (mut fragments, mut read) = (datagrams.chunks(stride), 0);
-    for (index, part) in packet.chunks_mut(part_bytes).enumerate() {
-        let header = Header { index: index.try_into().ok()?, offset: (index * part_bytes) as u16, ..first };
-        let fragment = fragments.next().filter(|fragment| is_fragment(fragment))?;
-        part.copy_from_slice(fragment.strip_prefix(&header.to_bytes())?.get(..part.len())?);
-        read += fragment.len();
-    }
-    Some((read, packet.len()))
-}
-
 /// A packet of which some fragments have arrived.
 #[derive(Debug)]
 struct Incomplete {
@@ -220,22 +204,6 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unbroken_run_of_fragments_is_joined_directly() {
-        let (packets, mut out) = (pattern(2 * PACKET), vec![0; PACKET]);
-        let fragments = split(&packets, PACKET, 1472);
-        let mut direct = |order: &[usize]| {
-            let datagrams: Vec<u8> = order.iter().flat_map(|index| &fragments[*index]).copied().collect();
-            join_consecutive(&datagrams, 1472, &mut out)
-        };
-        assert_eq!(direct(&[0, 1, 2, 3, 4, 5, 6, 7, 8]), None, "truncated");
-        assert_eq!(direct(&[0, 1, 2, 4, 3, 5, 6, 7, 8, 9]), None, "reordered");
-        assert_eq!(direct(&[0, 1, 2, 3, 4, 15, 16, 17, 18, 19]), None, "two packets");
-        assert_eq!(direct(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]), None, "no first fragment");
-        assert_eq!(direct(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]), Some((10 * 1472, PACKET)));
-        assert!(out == packets[..PACKET]);
-    }
-
-    #[test]
     fn incomplete_packets_are_bounded_and_one_peer_does_not_displace_another() {
         let (packet, mut reassembler) = (pattern(PACKET), Reassembler::default());
         let fragments = split(&packet, PACKET, 1472);
@@ -274,10 +242,6 @@ mod tests {
                 let header = Header { index, packet, offset, length: length * 500 };
                 let fragment = [&header.to_bytes()[..], &pattern(bytes)].concat();
                 prop_assert!(reassembler.add(peer(1), &fragment[..bytes]).is_none_or(|it| it.len() <= PACKET));
-                for stride in [1, HEADER_BYTES, 1472, bytes] {
-                    let joined = join_consecutive(&fragment[..bytes], stride, &mut [0; PACKET]);
-                    prop_assert!(joined.is_none_or(|(read, length)| 0 < length && length < read && read <= bytes));
-                }
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Holds the messages of one receive call, and hands them to quinn as whole packets.
 
-use crate::fragment::{Reassembler, is_fragment, join_consecutive};
+use crate::fragment::{Reassembler, is_fragment};
 use quinn::udp::RecvMeta;
 use std::io::{self, IoSliceMut};
 
@@ -53,17 +53,15 @@ impl Inbox {
             let message = self.messages[self.unread.start];
             let rest = &self.buffer[self.unread.start * MESSAGE_BYTES_MAX..][self.offset..message.len];
             let stride = message.stride.max(1);
-            let (read, taken) = if !is_fragment(rest) {
+            let (read, taken) = if is_fragment(rest) {
+                let fragment = &rest[..rest.len().min(stride)];
+                let packet = self.reassembler.add(message.addr, fragment);
+                (fragment.len(), packet.and_then(|packet| copy(packet, buffer)).map(|len| (len, len)))
+            } else {
                 // Consecutive whole packets share the buffer, because quinn allocates memory for each one that it gets.
                 let whole = rest.chunks(stride).take(buffer.len() / stride).take_while(|it| !is_fragment(it));
                 let packets = &rest[..rest.len().min(stride * whole.count().max(1))];
                 (packets.len(), copy(packets, buffer).map(|len| (len, stride)))
-            } else if let Some((read, len)) = join_consecutive(rest, stride, buffer) {
-                (read, Some((len, len)))
-            } else {
-                let fragment = &rest[..rest.len().min(stride)];
-                let packet = self.reassembler.add(message.addr, fragment);
-                (fragment.len(), packet.and_then(|packet| copy(packet, buffer)).map(|len| (len, len)))
             };
             self.offset += read;
             if self.offset == message.len {

@@ -19,7 +19,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Maximum total bytes of all datagrams in one send call: as many Ethernet frames as fit into 64 KiB with their headers.
-/// A traffic shaper whose burst has that size segments a larger send in software, which doubles its CPU cost.
+/// A traffic shaper whose burst has that size segments a larger send in software.
 const SEND_BYTES_MAX: usize = 43 * (1500 - 28);
 
 /// Size from which a transmit is bulk data, as opposed to a request or an acknowledgement. quinn passes at most ten
