@@ -30,5 +30,5 @@ pub use endpoint::{Spawn, endpoint, mtu_discovery};
 pub use pacer::Pacing;
 pub use pieces::{Pieces, StreamReader};
 pub use reserve::{SocketReserve, udp_socket};
-pub use route::route_mtu;
+pub use route::{UDP_HEADER_BYTES, ip_header_bytes, route_mtu, socket_option};
 pub use stream::QuietStream;

@@ -1,11 +1,13 @@
 //! The size of the largest datagram that the route to a peer carries.
 
-use nix::sys::socket::{getsockopt, sockopt};
 use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::{Duration, Instant};
+
+/// Size of a UDP header.
+pub const UDP_HEADER_BYTES: u32 = 8;
 
 /// UDP payload that every path must carry for QUIC to work.
 const DATAGRAM_BYTES_MIN: usize = 1200;
@@ -39,8 +41,13 @@ impl Routes {
 }
 
 fn udp_payload_max(peer: SocketAddr) -> io::Result<usize> {
-    let header_bytes = if peer.ip().to_canonical().is_ipv4() { 28 } else { 48 };
-    Ok(route_mtu(peer)?.saturating_sub(header_bytes) as usize)
+    Ok(route_mtu(peer)?.saturating_sub(ip_header_bytes(peer) + UDP_HEADER_BYTES) as usize)
+}
+
+/// Returns the size of the IP header of a packet to `peer`.
+#[must_use]
+pub fn ip_header_bytes(peer: SocketAddr) -> u32 {
+    if peer.ip().to_canonical().is_ipv4() { 20 } else { 40 }
 }
 
 /// Returns the kernel's path MTU for `peer`. Sends nothing.
@@ -51,23 +58,28 @@ pub fn route_mtu(mut peer: SocketAddr) -> io::Result<u32> {
     peer.set_ip(peer.ip().to_canonical());
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM, None)?;
     socket.connect(&peer.into())?;
-    let mtu = if peer.is_ipv4() { getsockopt(&socket, sockopt::IpMtu)? } else { ipv6_mtu(&socket)? };
-    u32::try_from(mtu).map_err(io::Error::other)
+    let (level, name) =
+        if peer.is_ipv4() { (libc::IPPROTO_IP, libc::IP_MTU) } else { (libc::IPPROTO_IPV6, libc::IPV6_MTU) };
+    // SAFETY: any bytes are a valid integer.
+    unsafe { socket_option(&socket, level, name) }
 }
 
-fn ipv6_mtu(socket: &Socket) -> io::Result<libc::c_int> {
-    let (mut mtu, mut length): (libc::c_int, _) = (0, size_of::<libc::c_int>() as libc::socklen_t);
-    // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes to `mtu`.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_IPV6,
-            libc::IPV6_MTU,
-            (&raw mut mtu).cast(),
-            &raw mut length,
-        )
-    };
-    if result == 0 { Ok(mtu) } else { Err(io::Error::last_os_error()) }
+/// Reads a socket option for which `nix` has no type.
+///
+/// # Errors
+/// Fails if the socket does not have the option.
+///
+/// # Safety
+/// Any bytes must be a valid `T`.
+pub unsafe fn socket_option<T>(socket: &impl AsFd, level: libc::c_int, name: libc::c_int) -> io::Result<T> {
+    let mut len = libc::socklen_t::try_from(size_of::<T>()).map_err(io::Error::other)?;
+    let socket = socket.as_fd().as_raw_fd();
+    // SAFETY: zeros are a valid `T`, and the kernel writes at most `len` bytes into it.
+    unsafe {
+        let mut value: T = std::mem::zeroed();
+        let result = libc::getsockopt(socket, level, name, (&raw mut value).cast(), &raw mut len);
+        if result == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
+    }
 }
 
 #[cfg(test)]

@@ -10,12 +10,8 @@
 use crate::reach::{probe_datagram, socket_to};
 use nix::libc;
 use proto::v1::PathMtu;
-use std::{
-    io,
-    net::SocketAddr,
-    os::fd::{AsRawFd as _, RawFd},
-    time::Duration,
-};
+use sockets::{UDP_HEADER_BYTES, ip_header_bytes, socket_option};
+use std::{io, net::SocketAddr, os::fd::AsRawFd as _, time::Duration};
 use tokio::net::{TcpStream, UdpSocket};
 
 /// Largest packet size to probe: the largest common jumbo frame MTU. Loopback and InfiniBand allow more, but switches
@@ -33,7 +29,6 @@ const TRIES: u32 = 4;
 /// Timeout for the TCP connection with which a path MTU probe learns the negotiated maximum segment size.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-const UDP_HEADER_BYTES: u32 = 8;
 const TCP_HEADER_BYTES: u32 = 20;
 
 /// Size of the TCP timestamp option, and its bit in `tcpi_options` (linux/tcp.h).
@@ -122,10 +117,6 @@ pub async fn measure(address: SocketAddr) -> PathMtu {
     }
 }
 
-fn ip_header_bytes(address: SocketAddr) -> u32 {
-    if address.is_ipv4() { 20 } else { 40 }
-}
-
 /// Returns the size of the largest packet to probe on the route to an address.
 fn full_size(address: SocketAddr) -> io::Result<u32> {
     Ok(sockets::route_mtu(address)?.min(PACKET_BYTES_MAX))
@@ -166,23 +157,9 @@ fn forbid_fragments(socket: &UdpSocket, address: SocketAddr) -> io::Result<()> {
 async fn tcp_packet_bytes(address: SocketAddr) -> io::Result<u32> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     // SAFETY: `tcp_info` consists only of integers.
-    let info: libc::tcp_info = unsafe { option(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO) }?;
+    let info: libc::tcp_info = unsafe { socket_option(&stream, libc::IPPROTO_TCP, libc::TCP_INFO) }?;
     let timestamps = if info.tcpi_options & TCPI_OPT_TIMESTAMPS == 0 { 0 } else { TCP_TIMESTAMP_BYTES };
     Ok((info.tcpi_snd_mss + timestamps + TCP_HEADER_BYTES + ip_header_bytes(address)).min(PACKET_BYTES_MAX))
-}
-
-/// Reads a socket option.
-///
-/// # Safety
-/// Any bytes must be a valid `T`.
-unsafe fn option<T>(socket: RawFd, level: libc::c_int, name: libc::c_int) -> io::Result<T> {
-    let mut len = libc::socklen_t::try_from(size_of::<T>()).map_err(io::Error::other)?;
-    // SAFETY: zeros are a valid `T`, and the kernel writes at most `len` bytes into it.
-    unsafe {
-        let mut value: T = std::mem::zeroed();
-        let result = libc::getsockopt(socket, level, name, (&raw mut value).cast(), &raw mut len);
-        if result == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
-    }
 }
 
 #[cfg(test)]
