@@ -145,6 +145,7 @@ impl<T> Engine<T> {
             clones: Clones::default(),
             writeback_steps_left: None,
         };
+        engine.gc.victims_left = engine.segments.len();
         engine.space.measure(engine.reader.disk());
         if must_save {
             // Checkpoint the replicas that were invalidated while opening, before any new epoch is promised or write

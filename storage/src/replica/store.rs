@@ -4,6 +4,7 @@
 //! for all requests. A watermark is the only form of acknowledgement, and background work runs after it is sent. A
 //! small write to an idle store is done by the submitting thread (see `worker`).
 
+use super::burst::{BURST_WINDOW, BurstDetector};
 use super::checkpoint::Checkpoints;
 use super::engine::Engine;
 use super::files::Folder;
@@ -32,10 +33,6 @@ pub const MESSAGES_MAX: usize = 256;
 /// Time for which the store must be idle before it starts background work. Without this delay, a guest that issues one
 /// request at a time would wait for background work on every request.
 const QUIET: Duration = Duration::from_millis(5);
-
-/// Time without queued operations that ends a burst of writes. Shorter gaps occur while an owner waits for its other
-/// replicas.
-const BURST_GAP: Duration = Duration::from_millis(250);
 
 /// The store can't be opened, or has failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -230,7 +227,7 @@ enum Wait {
 fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogError> {
     let waits =
         tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(LogError::List)?;
-    let (mut wait, mut burst_end) = (Wait::Timeout(QUIET), Instant::now());
+    let (mut wait, mut bursts) = (Wait::Timeout(QUIET), BurstDetector::new(Instant::now()));
     loop {
         let received = match wait {
             Wait::Message => Ok(queue.blocking_recv()),
@@ -238,10 +235,8 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
         };
         let Some(mut desk) = worker.lock_engine()? else { return Ok(()) };
         let owed = desk.mark_awake();
-        if matches!(received, Ok(Some(Message::Ops(_)))) {
-            burst_end = Instant::now() + BURST_GAP;
-        }
-        desk.engine.gc.is_deferred = Instant::now() < burst_end;
+        let gc = &mut desk.engine.gc;
+        gc.is_deferred = bursts.observe(Instant::now(), std::mem::take(&mut gc.written_blocks));
         let silence = match received {
             Ok(None) => return Ok(()),
             Ok(Some(first)) => {
@@ -263,12 +258,12 @@ fn run(worker: &Worker, mut queue: mpsc::Receiver<Message>) -> Result<(), LogErr
         if let Some(owed) = owed {
             desk.engine.upkeep(owed)?;
         }
-        wait = if desk.engine.is_busy() || desk.engine.may_have_more_garbage() {
+        wait = if desk.engine.is_busy() {
             Wait::Timeout(silence)
         } else {
             desk.sleep();
             // Wake once more after a burst, to collect the garbage that it has left.
-            if desk.engine.gc.is_deferred { Wait::Timeout(BURST_GAP) } else { Wait::Message }
+            if desk.engine.gc.is_deferred { Wait::Timeout(BURST_WINDOW) } else { Wait::Message }
         };
     }
 }

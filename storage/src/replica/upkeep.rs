@@ -117,6 +117,7 @@ impl<T> Engine<T> {
         let (work, is_restructured) = self.reader.look(|catalog| (catalog.work, catalog.is_restructured));
         self.scans.idle < IDLE_SCANS
             || self.is_collecting()
+            || self.may_have_more_garbage()
             || self.writeback_steps_left.is_some()
             || !self.dead_segments.is_empty()
             || is_restructured

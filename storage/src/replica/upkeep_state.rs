@@ -55,6 +55,8 @@ impl ScanSchedule {
 pub(super) struct GcState {
     /// Whether a burst of writes is in progress, during which a mostly empty disk may hold more garbage.
     pub(super) is_deferred: bool,
+    /// Number of blocks written since the store's thread last measured the write rate.
+    pub(super) written_blocks: usize,
     /// Position of the next log record to examine in the segment that is being garbage-collected.
     pub(super) cursor: Option<Cursor>,
     /// Read-ahead buffer over the victim segment.
@@ -68,8 +70,8 @@ pub(super) struct GcState {
     /// Whether garbage collection's last search found a victim segment. If so, it searches again without waiting for
     /// the next periodic scan.
     pub(super) found_victim: bool,
-    /// Number of victims that an idle store may still collect: one pass over the log after the last write. Collection
-    /// rewrites map pages and so creates garbage itself.
+    /// Number of victims that an idle store may still collect: one pass over the log after the last write or a restart.
+    /// Collection rewrites map pages and so creates garbage itself.
     pub(super) victims_left: usize,
     /// The log segment that was being written when garbage collection ran out of space for relocated blocks.
     pub(super) no_space_at: Option<SegmentId>,

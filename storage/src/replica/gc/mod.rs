@@ -137,6 +137,7 @@ impl<T> Engine<T> {
     pub(super) fn collect_garbage(&mut self, written: usize, should_scan: bool) -> Result<(), LogError> {
         if written > 0 {
             self.gc.series = None;
+            self.gc.written_blocks += written;
             self.gc.victims_left = self.segments.len();
         }
         if !should_scan && self.gc.no_space_at.is_some() && self.gc.no_space_at == self.log.segment() {

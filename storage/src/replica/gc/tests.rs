@@ -135,6 +135,28 @@ fn a_burst_defers_collection_only_on_a_mostly_empty_disk() {
     assert_eq!(overwrite(true, 80), overwrite(false, 80));
 }
 
+#[test]
+fn a_restart_after_a_burst_collects_its_garbage_in_bounded_work() {
+    let mut store = Store::new();
+    store.engine.gc.is_deferred = true;
+    // Each write replaces 60 % of the previous one, so no segment becomes free by itself.
+    for index in 0..600 {
+        store.write(VolumeId(1), 8 * index, 20, Some(1));
+    }
+    let log_percent = |store: &Store| {
+        let log_bytes = store.engine.segments_in_use() * SEGMENT_BLOCKS * BLOCK_BYTES;
+        100 * log_bytes as u64 / store.engine.live_bytes()
+    };
+    assert!(log_percent(&store) > 230, "{}", log_percent(&store));
+    store.reopen();
+    let mut steps = 0..10_000;
+    while store.engine.is_busy() {
+        steps.next().expect("the store becomes idle");
+        store.engine.commit(&mut |(), _| {}).unwrap();
+    }
+    assert!(log_percent(&store) < 210, "{}", log_percent(&store));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
