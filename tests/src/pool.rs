@@ -541,8 +541,11 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.save_logs();
+        // A test that returns an error does not panic, so each test keeps the logs of its latest pool.
+        match std::thread::current().name().filter(|thread| *thread != "main") {
+            _ if std::thread::panicking() => self.save_logs(&self.run.tag),
+            Some(test) => self.save_logs(test),
+            None => {}
         }
         for host in &self.hosts {
             host.kill9_daemon().ok();
@@ -553,9 +556,10 @@ impl Drop for Pool {
 }
 
 impl Pool {
-    /// Copies the logs of the daemons and of the VM processes to `TAG-logs` next to the run, for a post-mortem.
-    fn save_logs(&self) {
-        let kept = self.run.dir.with_file_name(format!("{}-logs", self.run.tag));
+    /// Copies the logs of the daemons and of the VM processes to `logs/NAME` next to the run, for a post-mortem.
+    fn save_logs(&self, name: &str) {
+        let kept = self.run.dir.with_file_name("logs").join(name);
+        fs::remove_dir_all(&kept).ok();
         self.copy_logs(&kept);
         #[expect(clippy::print_stderr, reason = "the reader of a failed test needs the place of the logs")]
         {
