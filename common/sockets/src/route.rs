@@ -58,10 +58,11 @@ pub fn route_mtu(mut peer: SocketAddr) -> io::Result<u32> {
     peer.set_ip(peer.ip().to_canonical());
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM, None)?;
     socket.connect(&peer.into())?;
-    let (level, name) =
-        if peer.is_ipv4() { (libc::IPPROTO_IP, libc::IP_MTU) } else { (libc::IPPROTO_IPV6, libc::IPV6_MTU) };
+    if peer.is_ipv4() {
+        return Ok(nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::IpMtu)?.unsigned_abs());
+    }
     // SAFETY: any bytes are a valid integer.
-    unsafe { socket_option(&socket, level, name) }
+    unsafe { socket_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU) }
 }
 
 /// Reads a socket option for which `nix` has no type.
