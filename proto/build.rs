@@ -34,6 +34,7 @@ const JSON_MESSAGES: &[&str] = &[
     "NetworkAtHost",
     "Nic",
     "PageCounts",
+    "PcSpec",
     "PlannedMove",
     "Pool",
     "Replica",
@@ -92,6 +93,8 @@ const KEYS: &[(&str, &str)] = &[
     ("Network.id", "serialize_with = \"crate::json::network\""),
     // Leave the supported feature level out of the pool's JSON; only `poolctl upgrade status` shows it.
     ("Pool.feature_level_supported", "skip"),
+    ("PcSpec.disk_models", "serialize_with = \"crate::json::ordered\""),
+    ("PcSpec.nic_models", "serialize_with = \"crate::json::ordered\""),
     ("ReplicaSync.permille", "rename = \"percent\", serialize_with = \"crate::json::percent_if_known\""),
     ("Replica.obstacle", "skip_serializing_if = \"String::is_empty\""),
     ("Snapshot.id", "serialize_with = \"crate::json::snapshot\""),

@@ -10,6 +10,7 @@
 //! - [`listen`]: addresses of NBD servers.
 //! - [`limits`]: bounds that both ends of a connection rely on.
 //! - [`machine_version`]: versions of the device model that a guest sees.
+//! - [`pc`]: hardware choices of a q35 VM.
 //! - [`process`]: phases and states of the processes of VMs and volumes, and how they are stopped.
 //! - [`sabotage`]: safety rules that a build for chaos campaigns can leave out.
 
@@ -23,6 +24,7 @@ pub mod machine_version;
 pub mod names;
 pub mod net;
 pub mod page;
+pub mod pc;
 pub mod process;
 pub mod sabotage;
 pub mod units;

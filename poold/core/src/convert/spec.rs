@@ -28,6 +28,8 @@ const MMIO: &str = "mmio";
 /// The request names an unknown object or contains an invalid value.
 pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> Result<VmSpec, Status> {
     let v1::VmSpec {
+        machine: _,
+        pc: _,
         vcpus,
         memory_bytes,
         disks,
@@ -219,6 +221,8 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         memory_max,
     } = spec;
     v1::VmSpec {
+        machine: None,
+        pc: None,
         vcpus: Some(*vcpus),
         memory_bytes: Some(memory.0),
         disks: disks.iter().map(|disk| volume_name(state, disk.volume)).collect(),

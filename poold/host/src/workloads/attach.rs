@@ -103,7 +103,7 @@ pub fn disks_of(state: &PoolState, vm: &Vm, me: HostId) -> Vec<v1::MachineDisk> 
     let disk = |(id, place): (&VolumeId, &u8)| {
         let volume = state.volumes.get(id)?;
         let (volume, place) = (Some(attachment(state, volume, me)), u32::from(*place));
-        Some(v1::MachineDisk { volume, place, leaving: leaving.contains(id) })
+        Some(v1::MachineDisk { volume, place, leaving: leaving.contains(id), model: String::new() })
     };
     places.filter_map(disk).collect()
 }
@@ -116,7 +116,7 @@ pub fn nics_of(state: &PoolState, vm: &Vm, defaults: &HostDefaults) -> Vec<v1::M
         let mac = spec.mac?;
         let place = vm.running_spec().pci.as_ref()?.nics.get(&mac)?;
         let (nic, place) = (Some(nic_config(state, vm, spec, defaults)), u32::from(*place));
-        Some(v1::MachineNic { nic, place, leaving: leaving.contains(&mac) })
+        Some(v1::MachineNic { nic, place, leaving: leaving.contains(&mac), model: String::new() })
     };
     spec.nics.iter().filter_map(on_bus).collect()
 }

@@ -343,7 +343,12 @@ impl Executor {
         self.record_status(
             key,
             self.machine(key)?
-                .set_devices(v1::SetDevicesRequest { disks, nics, memory_bytes: vm.memory_now().0 })
+                .set_devices(v1::SetDevicesRequest {
+                    disks,
+                    nics,
+                    memory_bytes: vm.memory_now().0,
+                    cdrom_paths: Vec::new(),
+                })
                 .await,
         )?;
         self.devices().insert(key, DevicesDigest::of(vm));

@@ -26,7 +26,7 @@ async fn a_disk_is_plugged_stays_while_the_guest_has_it_and_is_closed_when_it_is
         let mut client = process.client.clone();
         async move { client.set_devices(v1::SetDevicesRequest { disks, ..Default::default() }).await }
     };
-    let disk = v1::MachineDisk { volume: Some(host.attachment()), place: 2, leaving: false };
+    let disk = v1::MachineDisk { volume: Some(host.attachment()), place: 2, ..Default::default() };
     let active = vec![(VOLUME.0, "active".to_owned())];
     // Send the request twice, as a daemon that missed the reply would.
     for _ in 0..2 {

@@ -1,0 +1,110 @@
+//! Hardware choices of a q35 VM. The names are used in the API and on the command line, and the variants in the pool
+//! state.
+
+use serde::{Deserialize, Serialize};
+use std::{fmt, str::FromStr};
+
+/// QEMU machine type of new VMs. Every supported QEMU has it.
+pub const MACHINE_TYPE_DEFAULT: &str = "pc-q35-7.2";
+
+/// Maximum number of CD drives of a VM.
+pub const CDROMS_MAX: usize = 4;
+
+/// Size of the volume that holds a VM's UEFI variables and TPM state.
+pub const FIRMWARE_VOLUME_BYTES: u64 = 4 << 20;
+
+/// Returns whether `name` has the form of a versioned q35 machine type, such as `pc-q35-7.2`.
+#[must_use]
+pub fn is_machine_type(name: &str) -> bool {
+    let is_version = |text: &str| {
+        (1..=24).contains(&text.len())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+    };
+    name.strip_prefix("pc-q35-").is_some_and(is_version)
+}
+
+/// A name that is not among the choices of a setting.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{given}` is not {setting}: choose one of {}", choices.join(", "))]
+pub struct UnknownChoice {
+    given: String,
+    setting: &'static str,
+    choices: &'static [&'static str],
+}
+
+/// Declares an enum with a name for each variant. The first variant is the default.
+macro_rules! choice {
+    ($(#[$doc:meta])* $name:ident, $setting:literal { $($variant:ident = $word:literal),+ }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum $name {
+            #[default]
+            $(#[doc = concat!("`", $word, "`")] $variant,)+
+        }
+
+        impl $name {
+            /// The names of all variants.
+            pub const NAMES: &'static [&'static str] = &[$($word),+];
+
+            /// Returns the variant's name.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $word,)+
+                }
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(self.as_str())
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = UnknownChoice;
+
+            fn from_str(text: &str) -> Result<Self, UnknownChoice> {
+                match text {
+                    $($word => Ok(Self::$variant),)+
+                    _ => Err(UnknownChoice { given: text.to_owned(), setting: $setting, choices: Self::NAMES }),
+                }
+            }
+        }
+    };
+}
+
+choice! {
+    /// The firmware that boots the guest.
+    Firmware, "a firmware" { Bios = "bios", Uefi = "uefi" }
+}
+
+choice! {
+    /// The guest's operating system, which selects the defaults, the clock and the paravirtual CPU features.
+    GuestOs, "an operating system" { Other = "other", Linux = "linux", Windows = "windows" }
+}
+
+choice! {
+    /// The controller through which the guest sees a disk.
+    DiskModel, "a disk model" { Virtio = "virtio", Sata = "sata", Pvscsi = "pvscsi", LsiSas = "lsi-sas" }
+}
+
+choice! {
+    /// The model of a NIC.
+    NicModel, "a NIC model" { Virtio = "virtio", E1000e = "e1000e", E1000 = "e1000", Vmxnet3 = "vmxnet3" }
+}
+
+choice! {
+    /// A protocol of the VM's screen. A VM with SPICE also has VNC.
+    DisplayProtocol, "a display protocol" { Vnc = "vnc", Spice = "spice" }
+}
+
+choice! {
+    /// A class of devices in the boot order.
+    BootDevice, "a boot device" { Disk = "disk", Cdrom = "cdrom", Net = "net" }
+}
+
+choice! {
+    /// The way in which QEMU executes guest code. TCG is software emulation, for tests.
+    Accelerator, "an accelerator" { Kvm = "kvm", Tcg = "tcg" }
+}
