@@ -240,7 +240,7 @@ impl MigrationService for MigrationApi {
         let ResolvedMigration { vm, target, options } =
             resolve_request(&state, request.get_ref(), Purpose::Plan)?;
         let mut blockers: Vec<String> = state.migration_blockers(vm, target).iter().map(blocker).collect();
-        blockers.extend(state.option_blockers(vm, &options).into_iter().map(|it| blocker(&it.into())));
+        blockers.extend(state.option_blockers(vm, &options).iter().map(blocker));
         let chosen = match target {
             Some(target) => Some(target),
             None => match state.migration_target(vm) {

@@ -158,6 +158,8 @@ pub enum Feature {
     StandardWording,
     /// A VM can't be given the volume with its own saved memory as a disk.
     MemoryIsNoDisk,
+    /// VMs can run on QEMU's q35 machine, and can be created with an empty disk to install on.
+    Q35,
 }
 
 impl Feature {
@@ -215,7 +217,8 @@ impl Feature {
             | Self::ReusableNames
             | Self::AutomaticSnapshots
             | Self::StandardWording
-            | Self::MemoryIsNoDisk => 6,
+            | Self::MemoryIsNoDisk
+            | Self::Q35 => 6,
         }
     }
 }
@@ -261,6 +264,11 @@ impl PoolState {
         self.check_feature(command.feature())?;
         let settings = match command {
             Command::Vm(VmCommand::CreateVm(create)) => create.spec.level(),
+            Command::Vm(VmCommand::ImportVm { vm, .. }) => vm.spec.pc.as_ref().map(|_| Feature::Q35.level()),
+            Command::Template(
+                TemplateCommand::ImportTemplate { template, .. }
+                | TemplateCommand::TemplateFromVm { template, .. },
+            ) => template.spec.pc.as_ref().map(|_| Feature::Q35.level()),
             Command::Vm(VmCommand::SetVm(set)) => {
                 set.to.level().max(set.seed.as_ref().map(|_| Feature::GuestSettings.level()))
             }

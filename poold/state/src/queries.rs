@@ -226,6 +226,7 @@ impl PoolState {
     #[must_use]
     pub fn local_disks(&self, vm: &Vm, host: &Host) -> usize {
         self.disks_of(vm)
+            .filter(|volume| Some(volume.id) != vm.firmware_volume)
             .filter(|volume| {
                 let is_there = |member: &crate::state::IsrMember| self.host_of_store(member.store) == host.id;
                 volume.isr.iter().any(|member| is_there(member) && self.is_current(member))

@@ -136,11 +136,13 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Returns the workload's disks, in device order.
+    /// Returns the workload's disks in device order, then its firmware volume.
     #[must_use]
     pub fn disks(&self) -> Vec<VolumeId> {
         match self.kind {
-            WorkloadKind::Vm(vm) => vm.running_spec().plugged_volumes().collect(),
+            WorkloadKind::Vm(vm) => {
+                vm.running_spec().plugged_volumes().chain(vm.running_spec().firmware_volume()).collect()
+            }
             WorkloadKind::Volume(volume, _) => vec![volume.id],
         }
     }

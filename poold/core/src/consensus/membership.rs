@@ -194,6 +194,7 @@ pub(super) mod tests {
             cluster: None,
             store: None,
             huge_memory: ByteCount(0),
+            qemu: pool_state::state::QemuSupport::default(),
             disk_duty: pool_state::state::DiskMaintenance::Active,
             starts: 0,
             start_attempt: 0,

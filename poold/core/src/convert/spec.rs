@@ -219,6 +219,7 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         no_freeze,
         pci,
         memory_max,
+        pc: _,
     } = spec;
     v1::VmSpec {
         machine: None,

@@ -4,7 +4,7 @@ use super::{
     Applied, Change, admin, audit::Action, host, migration, network, placement, template, vm, volume,
 };
 use crate::{
-    command::{AlertCommand, Command, PoolCommand},
+    command::{AlertCommand, Command, ImageCommand, PoolCommand},
     features::Feature,
     rejection::Rejection,
     state::PoolState,
@@ -52,6 +52,7 @@ impl Command {
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,
             Self::Template(_) => Feature::Templates,
+            Self::Image(ImageCommand::CreateFirmwareImage { .. }) => Feature::Q35,
             Self::Image(_) => Feature::Base,
             Self::Volume(command) => volume::commands::volume_feature(command),
             Self::Unclaimed(command) => volume::commands::lost_found_feature(command),

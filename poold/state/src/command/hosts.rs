@@ -2,7 +2,7 @@
 
 use crate::{
     form::is_default,
-    state::{CertificateFingerprint, Copies, HostAddresses, StoreSpace},
+    state::{CertificateFingerprint, Copies, HostAddresses, QemuSupport, StoreSpace},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,6 +96,8 @@ pub enum HostCommand {
     },
     /// Makes a joining host a witness, which only votes in Raft.
     SetWitness { host: HostId },
+    /// Reports a host's support for q35 VMs.
+    SetHostQemu { host: HostId, qemu: QemuSupport },
 }
 
 /// The properties that a host reports when it joins.

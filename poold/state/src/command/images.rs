@@ -1,6 +1,6 @@
 //! Commands for boot images.
 
-use crate::state::ContentHash;
+use crate::state::{ContentHash, FirmwareSupport};
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, HostId, ImageId};
 
@@ -21,4 +21,12 @@ pub enum ImageCommand {
     AddImageHolder { image: ImageId, host: HostId },
     /// Deletes an image that no VM uses.
     DeleteImage { image: ImageId },
+    /// Registers an imported file as a firmware image, like `CreateImage`. Returns `Outcome::Image`.
+    CreateFirmwareImage {
+        name: String,
+        blake3: ContentHash,
+        size: ByteCount,
+        holders: Vec<HostId>,
+        support: FirmwareSupport,
+    },
 }

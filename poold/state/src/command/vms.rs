@@ -26,7 +26,7 @@ pub enum VmCommand {
     /// Changes a VM's settings, immediately where the running VM supports that and otherwise at its next boot. Returns
     /// `Outcome::Vm`.
     SetVm(Box<SetVm>),
-    /// Deletes a stopped VM but keeps its volumes.
+    /// Deletes a stopped VM but keeps its disks.
     DeleteVm { vm: VmId },
     /// Starts a stopped or failed VM. Returns `Outcome::Task`.
     StartVm {
@@ -247,6 +247,12 @@ pub enum VmCommand {
         /// Whether `keys` replaced the guest user's previous SSH keys, rather than being added to them.
         replace: bool,
     },
+    /// Creates a stopped VM whose first disk is a new, empty volume. Returns `Outcome::Task`.
+    CreateVmWithDisk { vm: Box<CreateVm>, size: ByteCount },
+    /// Starts a q35 VM like `StartVm`, and lets this one boot wait for a viewer of its screen.
+    StartVmForViewer { vm: VmId, host: Option<HostId> },
+    /// Inserts and ejects the CDs of a running VM, if that was not possible when its settings changed.
+    ChangeVmMedia { vm: VmId, epoch: Epoch },
     /// Deletes a stopped VM and the disks that were created with it. Returns `Outcome::Vm`.
     DeleteVmWithDisks { vm: VmId },
 }

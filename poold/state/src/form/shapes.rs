@@ -30,7 +30,7 @@ use std::{
     any::type_name,
     net::{IpAddr, SocketAddr},
 };
-use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages};
+use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages, pc};
 
 /// Collects the serialisation formats of a set of types, and any values that fail to round-trip.
 pub struct Shapes {
@@ -185,6 +185,12 @@ fn shared() -> Shapes {
         Ipv6Mode,
         NetworkFault,
         MemoryPages,
+        pc::BootDevice,
+        pc::DiskModel,
+        pc::DisplayProtocol,
+        pc::Firmware,
+        pc::GuestOs,
+        pc::NicModel,
     );
     shapes
 }

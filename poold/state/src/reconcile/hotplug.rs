@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     command::{Command, VmCommand},
-    state::Vm,
+    state::{PoolState, Vm},
 };
 use types::{ByteCount, process::MemoryPhase};
 
@@ -20,7 +20,7 @@ pub(super) fn has_current_devices(vm: &Vm, process: &ObservedProcess) -> bool {
 
 /// Returns the next hot-plug action for a VM on this host. The VM process is sent the desired device set first; only
 /// after that does a device's absence from the process mean that it was released.
-pub(super) fn next(vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
+pub(super) fn next(state: &PoolState, vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
     vm.running_spec().pci.as_ref()?;
     // Skip hot-plug while the VM process is migrating: it refuses device changes, and failing attempts must not hold up
     // the migration.
@@ -62,5 +62,6 @@ pub(super) fn next(vm: &Vm, process: &ObservedProcess) -> Option<HostAction> {
     let is_there = process.memory <= memory && memory.0 - process.memory.0 < MEMORY_BLOCK.0;
     let is_new = is_there && memory != vm.running_spec().memory;
     let changed = is_new.then_some(VmCommand::VmMemory { vm: id, epoch, memory });
-    released.or(plugged).or(changed).map(|command| Command::Vm(command).into())
+    let media = state.media_due(vm).map(|_| VmCommand::ChangeVmMedia { vm: id, epoch });
+    released.or(plugged).or(changed).or(media).map(|command| Command::Vm(command).into())
 }

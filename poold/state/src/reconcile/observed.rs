@@ -167,6 +167,9 @@ impl DevicesDigest {
             hasher.update(&mac.0);
             hasher.update(&[*place, u8::from(nics.contains(mac))]);
         }
+        for drive in vm.running_spec().pc.iter().flat_map(|pc| &pc.cdroms) {
+            hasher.update(&drive.map_or(0, |image| image.0).to_le_bytes());
+        }
         hasher.update(&vm.memory_now().0.to_le_bytes());
         let digest = hasher.finalize();
         let first = digest.as_bytes().first_chunk().expect("a digest has 32 bytes");

@@ -51,7 +51,7 @@ impl HostReconciler<'_> {
             && workload.is_reported
             && !process.is_new()
         {
-            actions.extend(hotplug::next(vm, process));
+            actions.extend(hotplug::next(self.state, vm, process));
         }
         match self.outgoing_migration(workload) {
             Some(migration) => self.sending(migration, process, actions),

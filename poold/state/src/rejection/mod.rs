@@ -10,6 +10,7 @@ mod govern;
 mod guidance;
 mod memory;
 mod network;
+mod pc;
 mod placement;
 mod range;
 mod replicas;
@@ -24,6 +25,7 @@ pub use govern::GovernRejection;
 pub use guidance::RejectionClass;
 pub use memory::MemoryRejection;
 pub use network::NetworkRejection;
+pub use pc::PcRejection;
 pub use placement::PlacementRejection;
 pub(crate) use range::{check_length, check_range};
 pub use replicas::CopyRejection;
@@ -403,4 +405,7 @@ pub enum Rejection {
     /// A rejection that explains why no host can take a VM.
     #[error(transparent)]
     Placement(#[from] PlacementRejection),
+    /// A rejection concerning q35 VMs.
+    #[error(transparent)]
+    Pc(#[from] PcRejection),
 }

@@ -25,22 +25,22 @@ pub struct PciBus {
 }
 
 /// Serialises a map as a list of pairs, because the named encoding can read back only integer and string keys.
-mod pairs {
-    use serde::{Deserialize, Deserializer, Serializer};
+pub(super) mod pairs {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use std::collections::BTreeMap;
     use types::MacAddress;
 
-    pub fn serialize<S: Serializer>(
-        map: &BTreeMap<MacAddress, u8>,
+    pub fn serialize<S: Serializer, V: Serialize>(
+        map: &BTreeMap<MacAddress, V>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(map)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(
+    pub fn deserialize<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
         deserializer: D,
-    ) -> Result<BTreeMap<MacAddress, u8>, D::Error> {
-        Vec::<(MacAddress, u8)>::deserialize(deserializer).map(|pairs| pairs.into_iter().collect())
+    ) -> Result<BTreeMap<MacAddress, V>, D::Error> {
+        Vec::<(MacAddress, V)>::deserialize(deserializer).map(|pairs| pairs.into_iter().collect())
     }
 }
 

@@ -4,10 +4,12 @@
 //! they need and, for settings of a running process, when a change takes effect.
 
 mod bus;
+mod pc;
 pub mod seed;
 pub mod vm;
 
 pub use bus::PciBus;
+pub use pc::PcSpec;
 pub use seed::{GuestSeed, NetworkConfig, ReplacedKeys, SeedChange, SeedText, UserKeys};
 pub(crate) use vm::check_stop_timeout;
 pub use vm::{DiskSpec, HaPolicy, NicSpec, Setting, TakesEffect, VmSpec};

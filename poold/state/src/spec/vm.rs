@@ -4,20 +4,23 @@
 //! and entries of a pool at an older level don't contain it. [`check`](VmSpec::check), [`level`](VmSpec::level) and
 //! [`changes`](VmSpec::changes) destructure every field and don't compile until they handle the new one.
 
-use super::{GuestSeed, PciBus};
+use super::{GuestSeed, PcSpec, PciBus};
 use crate::{
     form::is_default,
     limits::{
         CMDLINE_BYTES_MAX, STOP_TIMEOUT_S_DEFAULT, STOP_TIMEOUT_S_MAX, VCPUS_MAX, VM_MEMORY_BYTES_MAX,
         VM_MEMORY_BYTES_MIN, VM_NICS_MAX,
     },
-    rejection::{Field, MemoryRejection, NetworkRejection, Rejection, check_length, check_range},
+    rejection::{
+        Field, MemoryRejection, NetworkRejection, PcRejection, Rejection, check_length, check_range,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use types::{
     ByteCount, ClusterId, CpuLevel, CpuProfile, ImageId, MacAddress, MemoryPages, NetworkId, VolumeId,
     limits::{BLOCK_BYTES, is_valid_name},
+    pc::{BootDevice, DiskModel, NicModel},
 };
 
 /// Upper limit of a VM's maximum memory, as a multiple of its boot memory.
@@ -76,6 +79,9 @@ pub struct VmSpec {
     /// The x86-64 level that the guest needs regardless of the CPU profile; `None` means any level.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cpu_level: Option<CpuLevel>,
+    /// The hardware of QEMU's q35 machine; `None` selects the built-in machine.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pc: Option<Box<PcSpec>>,
 }
 
 /// A VM's disk. Serialised as just the volume ID while that is its only field.
@@ -167,6 +173,10 @@ pub enum Setting {
     Bus,
     /// The VM's maximum memory for hot-plug, [`VmSpec::memory_max`].
     MemoryMax,
+    /// Whether the VM runs on the q35 machine, [`VmSpec::pc`].
+    Machine,
+    /// A field of [`PcSpec`], by name.
+    Pc(&'static str),
 }
 
 /// The time at which a change to a VM setting takes effect.
@@ -204,6 +214,8 @@ impl Setting {
             Self::Freeze => "freeze",
             Self::Bus => "bus",
             Self::MemoryMax => "memory_max_bytes",
+            Self::Machine => "machine",
+            Self::Pc(name) => name,
         }
     }
 
@@ -267,6 +279,7 @@ impl Default for VmSpec {
             no_freeze: false,
             pci: None,
             memory_max: None,
+            pc: None,
         }
     }
 }
@@ -284,16 +297,60 @@ pub(crate) fn level_of(profile: CpuProfile) -> Option<u32> {
 }
 
 impl VmSpec {
-    /// Returns the VM's volumes in device order.
+    /// Returns the VM's volumes: its disks in device order, then its firmware volume.
     pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.disk_volumes().chain(self.firmware_volume())
+    }
+
+    /// Returns the volumes of the VM's disks in device order.
+    pub fn disk_volumes(&self) -> impl Iterator<Item = VolumeId> {
         self.disks.iter().map(|disk| disk.volume)
+    }
+
+    /// Returns the volume with the UEFI variables and the TPM's state, if the VM uses one.
+    #[must_use]
+    pub fn firmware_volume(&self) -> Option<VolumeId> {
+        self.pc.as_ref()?.firmware_volume
+    }
+
+    /// Returns the images that the VM needs: kernel, initrd, firmware and CDs.
+    pub fn images(&self) -> impl Iterator<Item = ImageId> {
+        let of_pc = self.pc.iter().flat_map(|pc| pc.firmware_image.into_iter().chain(pc.media()));
+        self.kernel.into_iter().chain(self.initrd).chain(of_pc)
+    }
+
+    /// Returns whether the VM has a kernel, disk, CD or network to boot from.
+    #[must_use]
+    pub fn has_boot_source(&self) -> bool {
+        let has_other = |pc: &PcSpec| pc.media().next().is_some() || pc.boot.contains(&BootDevice::Net);
+        self.kernel.is_some() || !self.disks.is_empty() || self.pc.as_deref().is_some_and(has_other)
+    }
+
+    /// Returns the model of a disk. The built-in machine has only virtio devices.
+    #[must_use]
+    pub fn disk_model(&self, disk: VolumeId) -> DiskModel {
+        self.pc.as_ref().map_or(DiskModel::Virtio, |pc| pc.model_of_disk(disk))
+    }
+
+    /// Returns the model of a NIC.
+    #[must_use]
+    pub fn nic_model(&self, nic: &NicSpec) -> NicModel {
+        self.pc.as_ref().map_or(NicModel::Virtio, |pc| pc.model_of_nic(nic.mac))
+    }
+
+    /// Removes the models of absent devices and those that equal the default, so that equal hardware compares equal.
+    pub(crate) fn prune_models(&mut self) {
+        let Some(pc) = self.pc.as_deref_mut() else { return };
+        pc.disk_models.retain(|disk, model| *model != pc.disk_model && self.disks.contains(&(*disk).into()));
+        pc.nic_models
+            .retain(|mac, model| *model != pc.nic_model && self.nics.iter().any(|nic| nic.mac == Some(*mac)));
     }
 
     /// Returns the volumes that the guest sees, in device order. A disk that was removed by force has no PCI slot and
     /// is left out, although its volume is still open.
     pub fn plugged_volumes(&self) -> impl Iterator<Item = VolumeId> {
         let bus = self.pci.as_ref();
-        self.volumes().filter(move |volume| bus.is_none_or(|bus| bus.disks.contains_key(volume)))
+        self.disk_volumes().filter(move |volume| bus.is_none_or(|bus| bus.disks.contains_key(volume)))
     }
 
     /// Returns the VM's NICs with their tap numbers: the PCI slot or, without PCI, the list index. A NIC that was
@@ -341,6 +398,7 @@ impl VmSpec {
             no_freeze: _,
             pci,
             memory_max,
+            pc,
         } = self;
         check_range(Field::Vcpus, u64::from(*vcpus), 1, VCPUS_MAX.into())?;
         check_range(Field::Memory, memory.0, VM_MEMORY_BYTES_MIN, VM_MEMORY_BYTES_MAX)?;
@@ -373,6 +431,10 @@ impl VmSpec {
         if let Some(seconds) = stop_timeout_s {
             check_stop_timeout(*seconds)?;
         }
+        if let Some(pc) = pc {
+            pci.as_ref().ok_or(PcRejection::WithoutPci)?;
+            pc.check()?;
+        }
         seed.as_ref().map_or(Ok(()), |seed| seed.check())
     }
 
@@ -401,12 +463,13 @@ impl VmSpec {
             no_freeze,
             pci,
             memory_max,
+            pc,
         } = self;
         let of_profile = cpu_profile.and_then(level_of).max(cpu_level.map(|_| 6));
         let is_new = hostname.is_some() || seed.is_some() || stop_timeout_s.is_some() || *no_freeze;
         let is_new = is_new || pci.is_some() || memory_max.is_some();
         let of_seed = seed.as_ref().is_some_and(|seed| seed.has_changes()).then_some(6);
-        is_new.then_some(5).max(of_profile).max(of_seed)
+        is_new.then_some(5).max(of_profile).max(of_seed).max(pc.as_ref().map(|_| 6))
     }
 
     /// Returns the settings that differ in `to`, each with the time at which the change takes effect.
@@ -432,6 +495,7 @@ impl VmSpec {
             no_freeze,
             pci,
             memory_max,
+            pc,
         } = self;
         // Enabling HA takes effect only at the next boot: a VM that was started without a lease might keep running on a
         // host that the pool considers down.
@@ -456,7 +520,28 @@ impl VmSpec {
             (*no_freeze != to.no_freeze, Setting::Freeze, TakesEffect::Now),
             (pci.is_some() != to.pci.is_some(), Setting::Bus, TakesEffect::NextBoot),
             (*memory_max != to.memory_max, Setting::MemoryMax, TakesEffect::NextBoot),
+            (pc.is_some() != to.pc.is_some(), Setting::Machine, TakesEffect::NextBoot),
         ];
-        all.into_iter().filter(|(differs, ..)| *differs).map(|(_, setting, when)| (setting, when)).collect()
+        let common =
+            all.into_iter().filter(|(differs, ..)| *differs).map(|(_, setting, when)| (setting, when));
+        common
+            .chain(self.pc_changes(to).into_iter().map(|name| (Setting::Pc(name), TakesEffect::NextBoot)))
+            .collect()
+    }
+
+    /// Returns the names of the q35 settings that differ. The model of an added or removed device does not count.
+    fn pc_changes(&self, to: &Self) -> Vec<&'static str> {
+        let (Some(old), Some(new)) = (&self.pc, &to.pc) else { return Vec::new() };
+        let mut names: Vec<_> = old.changes(new).collect();
+        let mut disks = self.disk_volumes().filter(|disk| to.disks.contains(&(*disk).into()));
+        if old.disk_model == new.disk_model && disks.any(|disk| self.disk_model(disk) != to.disk_model(disk))
+        {
+            names.push("disk_models");
+        }
+        let mut nics = self.nics.iter().filter(|nic| to.nics.contains(nic));
+        if old.nic_model == new.nic_model && nics.any(|nic| self.nic_model(nic) != to.nic_model(nic)) {
+            names.push("nic_models");
+        }
+        names
     }
 }

@@ -29,6 +29,7 @@ pub use admin::user::{AccessToken, FOUNDER, Login, Role, Totp, User};
 pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
+pub use host::qemu::{LibtpmsRelease, QemuSupport};
 pub use host::record::{
     DiskMaintenance, FIRST_HOST, Host, HostAddresses, HostMaintenance, Silence, StartCountedBy, StoreSpace,
     Token, TokenState, ZONE_LABEL,
@@ -48,7 +49,7 @@ pub use placement::cluster::{Cluster, DEFAULT_CLUSTER};
 pub use request::{Answer, RequestTable};
 pub use table::Table;
 pub use task::{Copies, RewriteKind, Task, TaskKind, TaskState};
-pub use template::image::Image;
+pub use template::image::{FirmwareSupport, Image};
 pub use template::record::{
     AfterProvisioning, DiskProvisioning, NewTemplate, NewVm, Product, Provisioning, Template, TemplateCopy,
     TemplateSource, TemplateVersion, template_volume_name,

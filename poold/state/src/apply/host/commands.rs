@@ -31,6 +31,7 @@ impl Change<'_> {
             HostCommand::ConfirmDead { host } => self.confirm_dead(*host),
             HostCommand::HostSilent { host, silent_ms } => self.host_silent(*host, *silent_ms),
             HostCommand::HostResponded { host } => self.host_heard(*host),
+            HostCommand::SetHostQemu { host, qemu } => self.set_host_qemu(*host, qemu),
             HostCommand::SetWitness { host } => self.set_witness(*host),
             HostCommand::CountStart { host, start, attempt } => self.count_start(*host, *start, *attempt),
             HostCommand::SetHostAddresses { host, addresses } => self.set_host_addresses(*host, addresses),
@@ -56,6 +57,7 @@ pub(crate) fn host_feature(command: &HostCommand) -> Feature {
         HostCommand::CountStart { .. } => Feature::CountedStarts,
         HostCommand::SetHostAddresses { .. } => Feature::HostAddresses,
         HostCommand::SetWitness { .. } => Feature::Witnesses,
+        HostCommand::SetHostQemu { .. } => Feature::Q35,
         _ => Feature::Base,
     }
 }

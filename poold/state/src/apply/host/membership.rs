@@ -13,8 +13,8 @@ use crate::{
     rejection::{Field, GovernRejection, ObjectKind, Rejection, VolumeRejection},
     state::{
         Desired, DiskMaintenance, EventKind, HaPolicy, Host, HostAddresses, HostMaintenance, HostNetwork,
-        HostState, IsrMember, MigrationOutcome, PoolState, StoreSpace, TargetChoice, TaskState, Token,
-        TokenState, Volume,
+        HostState, IsrMember, MigrationOutcome, PoolState, QemuSupport, StoreSpace, TargetChoice, TaskState,
+        Token, TokenState, Volume,
     },
 };
 use std::collections::BTreeMap;
@@ -115,6 +115,7 @@ impl Change<'_> {
             cluster: None,
             store: None,
             huge_memory: ByteCount::default(),
+            qemu: QemuSupport::default(),
             disk_duty: DiskMaintenance::Active,
             starts: 0,
             start_attempt: 0,

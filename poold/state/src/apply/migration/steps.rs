@@ -53,7 +53,7 @@ impl Change<'_> {
             return Err(blocker);
         }
         if let Some(blocker) = self.state.option_blockers(id, &options).into_iter().next() {
-            return Err(blocker.into());
+            return Err(blocker);
         }
         let vm = self.state.vm(id)?;
         let source = vm.placement.ok_or_else(|| self.state.without_host(vm))?;

@@ -84,6 +84,7 @@ impl Change<'_> {
             self.resolve_guest_cpu(id, host)?;
             self.resolve_machine_version(id)?;
         }
+        self.record_libtpms(id, host)?;
         let owner = VolumeOwner { holder: Holder::Vm(id), host };
         for volume in volumes {
             if let EpochStartKind::Cold(StartCause::Operator) | EpochStartKind::Stored(StartCause::Operator) =
@@ -122,15 +123,16 @@ impl Change<'_> {
         self.raise_volume_epoch(volume, Some(VolumeOwner { holder: Holder::Vm(id), host }), None)
     }
 
-    /// Discards the spec that a VM was running with, so that its configured spec applies from now on. Returns the disks
-    /// that were detached while the VM ran, which are now free.
+    /// Discards the spec that a VM was running with, so that its configured spec applies from now on. Returns the
+    /// volumes that the VM no longer opens; the disks among them are now free.
     pub(super) fn discard_running_spec(&mut self, id: VmId) -> Result<Vec<VolumeId>, Rejection> {
         let vm = self.vm_mut(id)?;
         vm.boot_memory = None;
         let Some(machine) = vm.booted.take() else { return Ok(Vec::new()) };
         let stay: Vec<VolumeId> = vm.spec.volumes().collect();
         let taken: Vec<VolumeId> = machine.volumes().filter(|volume| !stay.contains(volume)).collect();
-        for volume in &taken {
+        let firmware = vm.firmware_volume;
+        for volume in taken.iter().filter(|volume| Some(**volume) != firmware) {
             self.volume_mut(*volume)?.attached_to = None;
         }
         Ok(taken)

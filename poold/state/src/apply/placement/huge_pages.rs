@@ -6,23 +6,12 @@
 
 use super::reservations::Reserved;
 use crate::{
-    PoolState,
     apply::{Applied, Change},
     outcome::Outcome,
     rejection::MemoryRejection,
-    state::{Host, MigrationOptions, Vm},
+    state::{Host, Vm},
 };
-use types::{ByteCount, HostId, VmId};
-
-impl PoolState {
-    /// Returns the reasons why a VM can't be migrated with these options, in addition to [`Self::migration_blockers`].
-    #[must_use]
-    pub fn option_blockers(&self, vm: VmId, options: &MigrationOptions) -> Vec<MemoryRejection> {
-        let is_huge = |vm: &&Vm| vm.running_spec().pages.is_huge();
-        let vm = self.vms.get(&vm).filter(is_huge).filter(|_| options.policy.is_post_copy());
-        vm.map(|vm| MemoryRejection::HugePagesOnDemand { vm: vm.name.clone() }).into_iter().collect()
-    }
-}
+use types::{ByteCount, HostId};
 
 /// Returns a rejection if the host's unreserved huge pages are fewer than the VM needs.
 pub(crate) fn huge_pages_obstacle(

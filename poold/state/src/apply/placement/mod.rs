@@ -8,6 +8,7 @@ mod cpu_profiles;
 pub(super) mod huge_pages;
 pub(super) mod migration_limits;
 pub(super) mod obstacles;
+pub(super) mod qemu;
 pub(super) mod reservations;
 pub(super) mod search;
 mod start_order;

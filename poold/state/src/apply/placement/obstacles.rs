@@ -148,10 +148,7 @@ impl PoolState {
             return Some(PlacementRejection::DiskOutOfReach { vm: name(), volume }.into());
         }
         let is_up = |host: &HostId| self.hosts.get(host).is_some_and(crate::state::Host::is_up);
-        let mut images = [vm.spec.kernel, vm.spec.initrd]
-            .into_iter()
-            .flatten()
-            .filter_map(|image| self.images.get(&image));
+        let mut images = vm.spec.images().filter_map(|image| self.images.get(&image));
         let missing = images.find(|image| !image.holders.iter().any(is_up))?;
         Some(PlacementRejection::ImageOutOfReach { vm: name(), image: missing.name.clone() }.into())
     }

@@ -4,14 +4,16 @@
 //! A single list of obstacles determines what `apply` rejects, what the planner avoids and what `explain` shows to an
 //! operator.
 
-use super::{cpu_profiles, huge_pages, reservations::Reserved};
+use super::{cpu_profiles, huge_pages, qemu::qemu_obstacles, reservations::Reserved};
 use crate::{
     apply::{network::host_reports::unready_networks, placement::migration_limits::MigrationCounts},
     features::Feature,
     limits::STORE_STEP_PERCENT,
-    rejection::{ClusterRejection, NetworkRejection, Rejection, VmRejection},
+    rejection::{ClusterRejection, MemoryRejection, NetworkRejection, PcRejection, Rejection, VmRejection},
     spec::VmSpec,
-    state::{Desired, GroupRule, GroupStrength, Host, HostMaintenance, PoolState, Store, Vm},
+    state::{
+        Desired, GroupRule, GroupStrength, Host, HostMaintenance, MigrationOptions, PoolState, Store, Vm,
+    },
 };
 use std::{
     cmp::Reverse,
@@ -153,14 +155,15 @@ impl PoolState {
             })
     }
 
-    /// Returns why a VM that is due to boot can't do so on its host: the host can't run VMs or lacks one of the VM's
-    /// networks.
+    /// Returns why a VM that is due to boot can't do so on its host: the host can't run VMs or lacks the VM's QEMU or one
+    /// of its networks.
     #[must_use]
     pub fn why_stranded(&self, vm: &Vm) -> Option<String> {
         let host = vm.placement.and_then(|host| self.hosts.get(&host)).filter(|host| host.is_up())?;
         let is_booting = vm.desired != Desired::Stopped && !vm.is_reported_running() && vm.intent.is_none();
         let missing = || self.missing_networks(&vm.spec, host).first().map(ToString::to_string);
-        is_booting.then(|| host.problem().map(str::to_owned).or_else(missing))?
+        let qemu = || qemu_obstacles(vm, vm.running_spec(), host).first().map(ToString::to_string);
+        is_booting.then(|| host.problem().map(str::to_owned).or_else(missing).or_else(qemu))?
     }
 
     /// Returns whether a VM is due to boot on a host that can't run it.
@@ -199,6 +202,7 @@ impl PoolState {
             let (vm, group) = (vm.name.clone(), (*group).to_owned());
             obstacles.push(Rejection::GroupForbids { vm, host: host.name.clone(), group });
         }
+        obstacles.extend(qemu_obstacles(vm, search.spec(vm), host));
         obstacles.extend(self.cluster_obstacle(vm, host));
         obstacles.extend(self.missing_networks(search.spec(vm), host));
         match search {
@@ -306,6 +310,16 @@ impl PoolState {
             None => blockers.extend(self.migration_target(vm.id).err()),
         }
         blockers
+    }
+
+    /// Returns the reasons why a VM can't be migrated with these options, in addition to [`Self::migration_blockers`].
+    #[must_use]
+    pub fn option_blockers(&self, vm: VmId, options: &MigrationOptions) -> Vec<Rejection> {
+        let Some(vm) = self.vms.get(&vm).filter(|_| options.policy.is_post_copy()) else { return Vec::new() };
+        let (spec, name) = (vm.running_spec(), || vm.name.clone());
+        let huge = spec.pages.is_huge().then(|| MemoryRejection::HugePagesOnDemand { vm: name() }.into());
+        let q35 = spec.pc.as_ref().map(|_| PcRejection::PostCopy { vm: name() }.into());
+        huge.into_iter().chain(q35).collect()
     }
 
     fn target_blockers(&self, vm: &Vm, source: HostId, target: HostId, blockers: &mut Vec<Rejection>) {

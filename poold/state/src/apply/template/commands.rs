@@ -34,7 +34,10 @@ impl Change<'_> {
     pub(crate) fn dispatch_image(&mut self, command: &ImageCommand) -> Applied {
         match command {
             ImageCommand::CreateImage { name, blake3, size, holders } => {
-                self.create_image(name, *blake3, *size, holders)
+                self.create_image(name, *blake3, *size, holders, None)
+            }
+            ImageCommand::CreateFirmwareImage { name, blake3, size, holders, support } => {
+                self.create_image(name, *blake3, *size, holders, Some(*support))
             }
             ImageCommand::AddImageHolder { image, host } => self.add_image_holder(*image, *host),
             ImageCommand::DeleteImage { image } => self.delete_image(*image),
@@ -73,7 +76,9 @@ pub(crate) fn describe_template(state: &PoolState, change: &TemplateCommand) -> 
 /// Returns the action and object for the audit log, or `None` if the command is not audited.
 pub(crate) fn describe_image(state: &PoolState, command: &ImageCommand) -> Option<Action> {
     Some(match command {
-        ImageCommand::CreateImage { name, .. } => ("image.create", format!("image {name}")),
+        ImageCommand::CreateImage { name, .. } | ImageCommand::CreateFirmwareImage { name, .. } => {
+            ("image.create", format!("image {name}"))
+        }
         ImageCommand::DeleteImage { image } => {
             let name = state.images.get(image).map_or_else(|| image.to_string(), |image| image.name.clone());
             ("image.delete", format!("image {name}"))

@@ -1,12 +1,12 @@
-//! Boot images (kernels and initrds): creation, deletion and the hosts that hold them.
+//! Boot images (kernels, initrds, CDs and firmware): creation, deletion and the hosts that hold them.
 
 use crate::{
     apply::{Applied, Change, check_name, check_object_limit, find_mut},
     limits::IMAGES_MAX,
     outcome::Outcome,
-    rejection::{ObjectKind, Rejection},
+    rejection::{ObjectKind, PcRejection, Rejection},
     spec::VmSpec,
-    state::{ContentHash, EventKind, Image, Vm},
+    state::{ContentHash, EventKind, FirmwareSupport, Image, Vm, VmSnapshot},
 };
 use types::{ByteCount, HostId, ImageId};
 
@@ -17,6 +17,7 @@ impl Change<'_> {
         blake3: ContentHash,
         size: ByteCount,
         holders: &[HostId],
+        firmware: Option<FirmwareSupport>,
     ) -> Applied {
         check_name(ObjectKind::Image, name, self.state.images.values().map(|image| image.name.as_str()))?;
         check_object_limit(ObjectKind::Image, self.state.images.len(), IMAGES_MAX)?;
@@ -31,7 +32,7 @@ impl Change<'_> {
         }
         let id = ImageId(self.index);
         let (name, created_ms) = (name.to_owned(), self.creation_ms());
-        let image = Image { id, name, blake3, size, holders: distinct, created_ms };
+        let image = Image { id, name, blake3, size, holders: distinct, created_ms, firmware };
         let object = format!("image {}", image.name);
         self.state.images.insert(id, image);
         self.event(EventKind::Image, object, format!("imported, {size}"));
@@ -53,11 +54,21 @@ impl Change<'_> {
 
     pub(crate) fn delete_image(&mut self, id: ImageId) -> Applied {
         let name = self.state.image(id)?.name.clone();
-        let names = |spec: &VmSpec| [spec.kernel, spec.initrd].contains(&Some(id));
+        let names = |spec: &VmSpec| spec.images().any(|image| image == id);
         // A VM that is starting still needs the images it was started with, even if its settings have changed.
         let uses = |vm: &&Vm| names(&vm.spec) || names(vm.running_spec());
         if let Some(vm) = self.state.vms.values().find(uses) {
+            if vm.spec.pc.as_ref().is_some_and(|pc| pc.cdroms.contains(&Some(id))) {
+                return Err(PcRejection::Inserted { image: name, vm: vm.name.clone() }.into());
+            }
             return Err(Rejection::ImageInUse { image: name, vm: vm.name.clone() });
+        }
+        // Unlike the built-in machine, QEMU needs a VM's images to resume it.
+        let needs =
+            |it: &&VmSnapshot| it.memory.as_ref().is_some_and(|it| it.spec.pc.is_some() && names(&it.spec));
+        if let Some(snapshot) = self.state.vm_snapshots.values().find(needs) {
+            let snapshot = self.state.vm_snapshot_name(snapshot.id);
+            return Err(PcRejection::ImageOfSnapshot { image: name, snapshot }.into());
         }
         self.check_image_unused_by_templates(id)?;
         self.state.images.remove(&id);

@@ -5,7 +5,7 @@ use crate::{
     apply::{
         Applied, Change, check_name, check_object_limit, check_range, find_mut, volume::lifecycle::check_size,
     },
-    command::TransferEnd,
+    command::{CreateVm, TransferEnd},
     features::Feature,
     limits::{LOGIN_BYTES_MAX, TEMPLATE_SOURCE_BYTES_MAX, TEMPLATES_MAX, VMS_MAX},
     outcome::Outcome,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use std::collections::BTreeSet;
-use types::{ImageId, SnapshotId, TemplateId, VmId, VolumeId};
+use types::{ByteCount, ImageId, SnapshotId, TemplateId, VmId, VolumeId};
 
 impl PoolState {
     /// Returns the VMs whose disks are clones of a template, or of one version of it.
@@ -45,6 +45,9 @@ impl PoolState {
         self.check_feature(Feature::Templates)?;
         if spec.cpu_level.is_some() {
             self.check_feature(Feature::ConsistentCpus)?;
+        }
+        if spec.pc.is_some() {
+            self.check_feature(Feature::Q35)?;
         }
         let texts = source.iter().flat_map(|it| [&it.system, &it.entry, &it.checksum]);
         let source_bytes = texts.map(|text| text.len() as u64).sum();
@@ -101,8 +104,12 @@ impl Change<'_> {
     }
 
     pub(crate) fn template_from_vm(&mut self, id: VmId, new: &NewTemplate) -> Applied {
-        let template = self.checked_template(new)?;
+        let mut template = self.checked_template(new)?;
         let vm = self.state.vm(id)?;
+        // A template has one model for all disks, so it takes the one from which the guest is known to boot.
+        if let (Some(pc), Some(first)) = (&mut template.spec.pc, vm.spec.disk_volumes().next()) {
+            pc.disk_model = new.spec.disk_model(first);
+        }
         let name = vm.name.clone();
         if vm.spec.disks.is_empty() {
             return Err(TemplateRejection::VmWithoutDisk { vm: name }.into());
@@ -112,20 +119,23 @@ impl Change<'_> {
                 VolumeRejection::DisksNotQuiescent { vm: name, disks: vm.spec.disks.len() as u64 }.into()
             );
         }
-        self.check_none_served(&vm.spec.volumes().collect::<Vec<_>>())?;
+        self.check_none_served(&vm.spec.disk_volumes().collect::<Vec<_>>())?;
         let disk = |source| DiskProvisioning { source: Some(source), ..DiskProvisioning::default() };
-        let disks = vm.spec.volumes().map(disk).collect();
+        let disks = vm.spec.disk_volumes().map(disk).collect();
         let product = Product::Template(Box::new(template));
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::TemplateCreate, product, disks)))
     }
 
-    /// Validates a new template and strips the VM-specific settings (NICs, host name, cloud-init seed). The template's
-    /// disks are added later, during provisioning.
+    /// Validates a new template and strips the VM-specific settings (NICs, host name, cloud-init seed, UUID, firmware
+    /// volume). The template's disks are added later, during provisioning.
     fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
         let NewTemplate { name, user, spec, source } = new;
         let spec = VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..spec.clone() };
-        let spec = self.checked_spec(VmId(self.index), &spec)?;
+        let mut spec = self.checked_spec(VmId(self.index), &spec)?;
+        if let Some(pc) = &mut spec.pc {
+            (pc.uuid, pc.firmware_volume) = (None, None);
+        }
         Ok(NewTemplate { name: name.clone(), user: user.clone(), spec, source: source.clone() })
     }
 
@@ -146,24 +156,45 @@ impl Change<'_> {
                 return Err(TemplateRejection::DiskWouldShrink { template, version, size, wanted }.into());
             }
         }
-        let names = self.state.vms.values().map(|vm| vm.name.as_str()).chain(self.state.pending_vm_names());
-        check_name(ObjectKind::Vm, &new.name, names)?;
-        let vms = self.state.vms.len() + self.state.clonings.len() + self.state.provisionings.len();
-        check_object_limit(ObjectKind::Vm, vms, VMS_MAX)?;
-        for position in 0..origins.len() {
-            let names = self.state.volumes.values().map(|volume| volume.name.as_str());
-            check_name(ObjectKind::Volume, &self.state.new_disk_name(&new.name, position), names)?;
-        }
-        let disks = origins.len() + new.spec.disks.len();
-        check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
-        let spec = self.checked_spec(vm, &new.spec)?;
-        if new.then == AfterProvisioning::Start {
-            self.state.host_for(&Vm::unused(vm, &new.name, spec))?;
-        }
+        self.check_new_vm(new, origins.len())?;
         let disk = |origin| DiskProvisioning { origin: Some(origin), ..DiskProvisioning::default() };
         let product = Product::Vm(Box::new(new.clone()));
         let disks = origins.into_iter().map(disk).collect();
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, product, disks)))
+    }
+
+    /// Creates an empty disk and starts provisioning its VM. That takes a second entry, since an entry creates only one
+    /// volume, and the VM may need a firmware volume.
+    pub(crate) fn create_vm_with_disk(&mut self, create: &CreateVm, size: ByteCount) -> Applied {
+        let CreateVm { name, spec } = create.clone();
+        let new = NewVm { name, spec, disk_size: None, then: AfterProvisioning::Stay };
+        self.check_new_vm(&new, 1)?;
+        self.create_volume(&self.state.new_disk_name(&new.name, 0), size, None)?;
+        let disk = DiskProvisioning { volume: Some(VolumeId(self.index)), ..DiskProvisioning::default() };
+        Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, Product::Vm(Box::new(new)), vec![disk])))
+    }
+
+    /// Validates a VM that is to be provisioned with `new_disks` disks of its own.
+    fn check_new_vm(&self, new: &NewVm, new_disks: usize) -> Result<(), Rejection> {
+        let vm = VmId(self.index);
+        let names = self.state.vms.values().map(|vm| vm.name.as_str()).chain(self.state.pending_vm_names());
+        check_name(ObjectKind::Vm, &new.name, names)?;
+        let vms = self.state.vms.len() + self.state.clonings.len() + self.state.provisionings.len();
+        check_object_limit(ObjectKind::Vm, vms, VMS_MAX)?;
+        for position in 0..new_disks {
+            let names = self.state.volumes.values().map(|volume| volume.name.as_str());
+            check_name(ObjectKind::Volume, &self.state.new_disk_name(&new.name, position), names)?;
+        }
+        let disks = new_disks + new.spec.disks.len();
+        check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
+        let spec = self.checked_spec(vm, &new.spec)?;
+        if let Some(pc) = &spec.pc {
+            self.state.firmware_for(pc)?;
+        }
+        if new.then == AfterProvisioning::Start {
+            self.state.host_for(&Vm::unused(vm, &new.name, spec))?;
+        }
+        Ok(())
     }
 
     /// Deletes a template or one of its versions; a deleted template's name is free immediately. Its volumes are
@@ -224,7 +255,7 @@ impl Change<'_> {
 
     /// Checks that no template boots from an image.
     pub(crate) fn check_image_unused_by_templates(&self, id: ImageId) -> Result<(), Rejection> {
-        let boots = |spec: &VmSpec| [spec.kernel, spec.initrd].contains(&Some(id));
+        let boots = |spec: &VmSpec| spec.images().any(|image| image == id);
         let uses = |template: &&Template| template.versions.iter().any(|version| boots(&version.spec));
         let Some(template) = self.state.templates.values().find(uses) else { return Ok(()) };
         let (image, template) = (self.state.image(id)?.name.clone(), template.name.clone());

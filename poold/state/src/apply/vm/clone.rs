@@ -29,6 +29,16 @@ enum Step {
     Abort(String),
 }
 
+/// Gives each device of a clone the model of the source's device at the same position.
+fn copy_models(source: &VmSpec, clone: &mut VmSpec) {
+    let Some(pc) = &mut clone.pc else { return };
+    let disks = clone.disks.iter().zip(source.disk_volumes());
+    pc.disk_models = disks.map(|(new, old)| (new.volume, source.disk_model(old))).collect();
+    let nics = clone.nics.iter().zip(&source.nics);
+    pc.nic_models = nics.filter_map(|(new, old)| Some((new.mac?, source.nic_model(old)))).collect();
+    clone.prune_models();
+}
+
 impl PoolState {
     /// Returns whether snapshots taken one disk at a time are mutually consistent: the VM has at most one disk or is
     /// not writing.
@@ -89,8 +99,8 @@ impl Change<'_> {
         }
         let spec = vm.spec.clone();
         self.check_none_served(&spec.volumes().collect::<Vec<_>>())?;
-        let task = self.begin_vm_clone(id, name, cloning, spec.disks.len())?;
-        let disks = vec![ClonedDisk::Wanted; spec.disks.len()];
+        let task = self.begin_vm_clone(id, name, cloning, spec.volumes().count())?;
+        let disks = vec![ClonedDisk::Wanted; spec.volumes().count()];
         let cloning = VmCloning { task, source: id, spec, name: name.to_owned(), cloning, disks };
         self.state.clonings.insert(task, cloning);
         Ok(Outcome::Task(task))
@@ -147,8 +157,8 @@ impl Change<'_> {
             Step::Wait => return Err(Rejection::TaskNotFinished { task }),
             Step::Abort(problem) => return self.abort_vm_clone(task, TaskState::Failed { problem }),
             Step::Snapshot(position) => {
-                let kept =
-                    self.take_snapshot(cloning.spec.disks[position].volume, &format!("clone-{}", task.0));
+                let volume = cloning.spec.volumes().nth(position).ok_or(Rejection::TaskEnded { task })?;
+                let kept = self.take_snapshot(volume, &format!("clone-{}", task.0));
                 kept.and_then(|outcome| {
                     let Outcome::Task(kept) = outcome else { return Ok(outcome) };
                     let snapshot = SnapshotId(kept.0);
@@ -171,7 +181,11 @@ impl Change<'_> {
     fn clone_disk(&mut self, cloning: &VmCloning, position: usize) -> Applied {
         let task = cloning.task;
         let snapshot = cloning.disks[position].snapshot().ok_or(Rejection::TaskEnded { task })?;
-        let name = self.state.new_disk_name(&cloning.name, position);
+        let name = if position < cloning.spec.disks.len() {
+            self.state.new_disk_name(&cloning.name, position)
+        } else {
+            self.firmware_volume_name(&cloning.name)
+        };
         let begun = match cloning.cloning {
             DiskCloning::Linked => self.clone_volume(snapshot, &name)?,
             DiskCloning::Full => self.copy_snapshot(snapshot, &name, None)?,
@@ -188,8 +202,12 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    fn create_clone(&mut self, cloning: &VmCloning, disks: Vec<VolumeId>) -> Applied {
-        let of_origin = cloning.spec.clone();
+    fn create_clone(&mut self, cloning: &VmCloning, mut disks: Vec<VolumeId>) -> Applied {
+        let firmware = cloning.spec.firmware_volume().and_then(|_| disks.pop());
+        let mut of_origin = cloning.spec.clone();
+        if let Some(pc) = &mut of_origin.pc {
+            pc.uuid = None;
+        }
         let spec = VmSpec {
             disks: disks.iter().copied().map(DiskSpec::from).collect(),
             // Keep the source VM's cluster only if it still exists: it may have been deleted while the disks were
@@ -202,14 +220,17 @@ impl Change<'_> {
             seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy(self.index))),
             ..of_origin
         };
-        let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;
+        let made = self.create_vm_with_firmware(&CreateVm { name: cloning.name.clone(), spec }, firmware)?;
         self.mark_own_disks(disks.into_iter())?;
         if let Outcome::Vm(vm) = made {
             // The clone inherits `SeedUse::Unread`, which means that the guest has no cloud-init. Otherwise the clone's
             // guest reads its own seed when it boots.
             let origin = self.state.vms.get(&cloning.source).map(|origin| origin.seed_use);
             let is_copy = self.state.has_feature(Feature::OwnIdentities);
+            let libtpms = firmware.and_then(|_| self.state.vms.get(&cloning.source)?.libtpms);
             let copy = self.vm_mut(vm)?;
+            copy.libtpms = libtpms;
+            copy_models(&cloning.spec, &mut copy.spec);
             copy.is_copy = is_copy;
             copy.seed_use = origin.filter(|it| *it == SeedUse::Unread).unwrap_or_default();
         }

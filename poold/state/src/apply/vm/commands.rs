@@ -14,10 +14,13 @@ impl Change<'_> {
     pub(crate) fn dispatch_vm(&mut self, command: &VmCommand) -> Applied {
         match command {
             VmCommand::CreateVm(create) => self.create_vm(create),
+            VmCommand::CreateVmWithDisk { vm, size } => self.create_vm_with_disk(vm, *size),
+            VmCommand::StartVmForViewer { vm, host } => self.start_vm_for_viewer(*vm, *host),
+            VmCommand::ChangeVmMedia { vm, epoch } => self.change_vm_media(*vm, *epoch),
             VmCommand::CloneVm { vm, name, disks } => self.clone_vm(*vm, name, *disks),
             VmCommand::StepVmClone { task } => self.step_vm_clone(*task),
             VmCommand::SetVm(set) => self.set_vm(set),
-            VmCommand::DeleteVm { vm } => self.delete_vm(*vm),
+            VmCommand::DeleteVm { vm } => self.delete_vm(*vm, Vec::new()),
             VmCommand::DeleteVmWithDisks { vm } => self.delete_vm_with_disks(*vm),
             VmCommand::StartVm { vm, host } => self.start_vm(*vm, *host),
             VmCommand::StopVm { vm, mode } => self.stop_vm(*vm, *mode),
@@ -68,6 +71,9 @@ impl Change<'_> {
 pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
     match command {
         VmCommand::SetVm(_) => Feature::VmSettings,
+        VmCommand::CreateVmWithDisk { .. }
+        | VmCommand::StartVmForViewer { .. }
+        | VmCommand::ChangeVmMedia { .. } => Feature::Q35,
         VmCommand::VmShortOfSpace { .. } => Feature::GuestTroubles,
         VmCommand::VmSeedRead { .. } => Feature::ReadSeeds,
         VmCommand::SnapshotVm { .. }
@@ -117,16 +123,18 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::RevertVm { snapshot, .. } => {
             ("vm.revert", format!("snapshot {}", state.vm_snapshot_name(*snapshot)))
         }
-        VmCommand::CreateVm(create) => ("vm.create", format!("vm {}", create.name)),
+        VmCommand::CreateVm(create) | VmCommand::CreateVmWithDisk { vm: create, .. } => {
+            ("vm.create", format!("vm {}", create.name))
+        }
         VmCommand::ImportVm { vm, .. } => ("vm.import", format!("vm {}", vm.name)),
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
         VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),
-        VmCommand::StartVm { vm: id, .. } | VmCommand::StartVmInOrder { vm: id } => {
-            ("vm.start", vm(state, *id))
-        }
+        VmCommand::StartVm { vm: id, .. }
+        | VmCommand::StartVmForViewer { vm: id, .. }
+        | VmCommand::StartVmInOrder { vm: id } => ("vm.start", vm(state, *id)),
         VmCommand::StopVm { vm: id, .. }
         | VmCommand::StopVmWithin { vm: id, .. }
         | VmCommand::StopVmInOrder { vm: id } => ("vm.stop", vm(state, *id)),

@@ -41,16 +41,25 @@ impl Change<'_> {
     /// snapshots. Fails if an operator has taken a separate snapshot of one of these disks.
     pub(crate) fn delete_vm_with_disks(&mut self, id: VmId) -> Applied {
         let disks: Vec<VolumeId> = self.state.own_disks(self.state.vm(id)?).map(|disk| disk.id).collect();
+        self.delete_vm(id, disks)
+    }
+
+    /// Deletes a VM with its firmware volume and `disks`.
+    pub(crate) fn delete_vm(&mut self, id: VmId, mut disks: Vec<VolumeId>) -> Applied {
+        let firmware = self.state.vm(id)?.firmware_volume;
+        disks.extend(firmware);
         let goes = |snapshot: &&Snapshot| {
             let of_vm = snapshot.of_vm.and_then(|of_vm| self.state.vm_snapshots.get(&of_vm));
-            of_vm.is_some_and(|of_vm| of_vm.vm == id) || snapshot.delete_ms != 0
+            of_vm.is_some_and(|of_vm| of_vm.vm == id)
+                || snapshot.delete_ms != 0
+                || Some(snapshot.volume) == firmware
         };
         let snapshots = disks.iter().flat_map(|disk| self.state.snapshots_of(*disk));
         let snapshots: Vec<SnapshotId> = snapshots.filter(goes).map(|snapshot| snapshot.id).collect();
         for snapshot in &snapshots {
             self.check_not_being_cloned(&[*snapshot], || self.state.snapshot_name(*snapshot))?;
         }
-        let outcome = self.delete_vm(id)?;
+        let outcome = self.remove_vm(id)?;
         for snapshot in snapshots {
             self.end_snapshot_task(snapshot, TaskState::Cancelled)?;
             self.set_snapshot(snapshot, SnapshotState::Deleting { task: None })?;

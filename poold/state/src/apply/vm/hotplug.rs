@@ -21,7 +21,7 @@ use crate::{
     state::{Desired, EventKind, Vm},
 };
 use std::collections::BTreeSet;
-use types::{ByteCount, Epoch, MacAddress, VmId, VolumeId};
+use types::{ByteCount, Epoch, MacAddress, VmId, VolumeId, pc::DiskModel};
 
 impl Vm {
     /// Returns whether devices can be hot-plugged or hot-unplugged now. Changes wait until a migration has ended,
@@ -33,24 +33,28 @@ impl Vm {
         runs && may_change && self.running_spec().pci.is_some() && self.spec.pci.is_some()
     }
 
-    /// Returns the configured disks that are still to be hot-plugged.
+    /// Returns the configured disks that are still to be hot-plugged. Models other than virtio wait for a boot.
     pub fn disks_to_plug(&self) -> impl Iterator<Item = VolumeId> {
-        let machine: Vec<VolumeId> = self.running_spec().volumes().collect();
-        self.spec.volumes().filter(move |disk| !machine.contains(disk))
+        let machine: Vec<VolumeId> = self.running_spec().disk_volumes().collect();
+        self.spec
+            .disk_volumes()
+            .filter(move |disk| !machine.contains(disk) && self.spec.disk_model(*disk) == DiskModel::Virtio)
     }
 
     /// Returns the disks that were force-unplugged from the running VM but that its process has not closed yet.
     #[must_use]
     pub fn pulled_disks(&self) -> Vec<VolumeId> {
         let plugged: Vec<VolumeId> = self.running_spec().plugged_volumes().collect();
-        self.running_spec().volumes().filter(|disk| !plugged.contains(disk)).collect()
+        self.running_spec().disk_volumes().filter(|disk| !plugged.contains(disk)).collect()
     }
 
-    /// Returns the disks to hot-unplug. A disk that was removed by force and then configured again is released first
-    /// and plugged in afterwards.
+    /// Returns the virtio disks to hot-unplug. A disk that was removed by force and then configured again is released
+    /// first and plugged in afterwards.
     pub fn disks_to_release(&self) -> impl Iterator<Item = VolumeId> {
-        let (wanted, pulled) = (self.spec.volumes().collect::<Vec<_>>(), self.pulled_disks());
-        self.running_spec().volumes().filter(move |disk| !wanted.contains(disk) || pulled.contains(disk))
+        let (wanted, pulled) = (self.spec.disk_volumes().collect::<Vec<_>>(), self.pulled_disks());
+        let machine = self.running_spec();
+        let removable = machine.disk_volumes().filter(|disk| machine.disk_model(*disk) == DiskModel::Virtio);
+        removable.filter(move |disk| !wanted.contains(disk) || pulled.contains(disk))
     }
 
     /// Returns the configured NICs that are still to be hot-plugged.
@@ -88,7 +92,8 @@ impl Vm {
     }
 
     /// Sets the configuration of the VM's running instance.
-    fn set_running_spec(&mut self, machine: VmSpec) {
+    pub(super) fn set_running_spec(&mut self, mut machine: VmSpec) {
+        machine.prune_models();
         self.booted = (machine != self.spec).then(|| Box::new(machine));
     }
 }
@@ -117,6 +122,9 @@ impl Change<'_> {
         self.check_not_rewriting(volume)?;
         bus.disks.insert(volume, place);
         machine.disks.push(volume.into());
+        if let Some(pc) = &mut machine.pc {
+            pc.disk_models.insert(volume, DiskModel::Virtio);
+        }
         self.own_by_vm(volume, id, host)?;
         self.vm_mut(id)?.set_running_spec(machine);
         let name = self.state.volume(volume)?.name.clone();
@@ -148,6 +156,9 @@ impl Change<'_> {
         };
         bus.nics.insert(mac, place);
         machine.nics.push(nic.clone());
+        if let Some(pc) = &mut machine.pc {
+            pc.nic_models.insert(mac, vm.spec.nic_model(nic));
+        }
         self.vm_mut(id)?.set_running_spec(machine);
         self.vm_event(EventKind::VmChanged, id, format!("network interface {mac} {}", self.hot_plugged()));
         Ok(Outcome::Vm(id))
@@ -249,7 +260,7 @@ impl Change<'_> {
         }
         vm.set_running_spec(machine);
         vm.short_of_space.remove(&volume);
-        let is_wanted = vm.spec.volumes().any(|disk| disk == volume);
+        let is_wanted = vm.spec.disk_volumes().any(|disk| disk == volume);
         self.volume_mut(volume)?.attached_to = is_wanted.then_some(id);
         // Raise the epoch to fence any writes that the VM's process still has in flight.
         self.raise_volume_epoch(volume, None, None)?;

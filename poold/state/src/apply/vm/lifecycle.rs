@@ -11,18 +11,33 @@ use crate::{
     spec::check_stop_timeout,
     state::{Desired, EventKind, HostState, MigrationOutcome, StartCause, StopMode, TaskKind, TaskState, Vm},
 };
-use types::{HostId, TaskId, VmId};
+use types::{HostId, TaskId, VmId, VolumeId};
 
 impl Change<'_> {
     pub(crate) fn create_vm(&mut self, create: &CreateVm) -> Applied {
+        self.create_vm_with_firmware(create, None)
+    }
+
+    /// Creates a VM that takes over the cloned firmware volume `firmware`, if there is one.
+    pub(super) fn create_vm_with_firmware(
+        &mut self,
+        create: &CreateVm,
+        firmware: Option<VolumeId>,
+    ) -> Applied {
         check_name(ObjectKind::Vm, &create.name, self.state.vms.values().map(|vm| vm.name.as_str()))?;
         check_object_limit(ObjectKind::Vm, self.state.vms.len(), VMS_MAX)?;
         let id = VmId(self.index);
-        let spec = self.checked_spec(id, &create.spec)?;
+        let mut spec = self.checked_spec(id, &create.spec)?;
+        self.check_disks(id, firmware.as_slice())?;
+        self.complete_pc((id, &create.name), &mut spec, firmware)?;
         for disk in spec.volumes() {
             self.volume_mut(disk)?.attached_to = Some(id);
         }
-        let vm = Vm { created_ms: self.creation_ms(), ..Vm::unused(id, &create.name, spec) };
+        let vm = Vm {
+            created_ms: self.creation_ms(),
+            firmware_volume: spec.firmware_volume(),
+            ..Vm::unused(id, &create.name, spec)
+        };
         self.state.vms.insert(id, vm);
         self.vm_event(EventKind::VmCreated, id, format!("created by {}", self.principal));
         Ok(Outcome::Vm(id))
@@ -34,7 +49,8 @@ impl Change<'_> {
         if self.state.has_feature(Feature::CreationTimes) { self.time_ms } else { 0 }
     }
 
-    pub(crate) fn delete_vm(&mut self, id: VmId) -> Applied {
+    /// Removes a stopped VM and detaches its volumes.
+    pub(super) fn remove_vm(&mut self, id: VmId) -> Applied {
         let vm = self.state.vm(id)?;
         if vm.placement.is_some() {
             return Err(Rejection::VmNotStopped { vm: vm.name.clone() });
@@ -71,7 +87,7 @@ impl Change<'_> {
                 Desired::Running | Desired::Paused => Rejection::VmAlreadyPlaced { vm: vm.name.clone() },
             });
         }
-        if vm.spec.kernel.is_none() && vm.spec.disks.is_empty() {
+        if !vm.spec.has_boot_source() {
             return Err(Rejection::VmWithoutKernel { vm: vm.name.clone() });
         }
         for disk in vm.spec.volumes() {

@@ -7,6 +7,7 @@ mod disks;
 mod hotplug;
 mod lifecycle;
 mod machine_version;
+mod pc;
 mod revert;
 mod settings;
 pub(super) mod snapshot_memory;

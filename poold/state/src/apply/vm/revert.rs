@@ -39,6 +39,7 @@ impl Change<'_> {
         let now: BTreeSet<VolumeId> = vm.spec.volumes().collect();
         let differ: Vec<String> = then
             .symmetric_difference(&now)
+            .filter(|id| Some(**id) != vm.firmware_volume)
             .map(|id| self.state.volumes.get(id).map_or_else(|| id.to_string(), |volume| volume.name.clone()))
             .collect();
         if then.is_disjoint(&now) || (!only_common && !differ.is_empty()) {

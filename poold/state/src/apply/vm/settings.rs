@@ -7,7 +7,7 @@
 use crate::{
     apply::{
         Applied, Change, check_name,
-        placement::{huge_pages, reservations::Reserved},
+        placement::{huge_pages, qemu::qemu_obstacles, reservations::Reserved},
     },
     command::SetVm,
     features::Feature,
@@ -29,6 +29,7 @@ impl Change<'_> {
         if let Some(change) = &set.seed {
             spec.seed = Some(self.changed_seed(&before.name, spec.seed.as_deref(), change)?);
         }
+        self.complete_pc((id, set.name.as_ref().unwrap_or(&before.name)), &mut spec, before.firmware_volume)?;
         let changes = before.spec.changes(&spec);
         let name = set.name.as_ref().filter(|name| **name != before.name);
         if let Some(name) = name {
@@ -37,13 +38,15 @@ impl Change<'_> {
             check_name(ObjectKind::Vm, name, names)?;
         }
         let vm = self.vm_mut(id)?;
+        vm.firmware_volume = vm.firmware_volume.or(spec.firmware_volume());
         vm.set_desired_spec(spec);
         if changes.iter().any(|(setting, _)| *setting == Setting::Cluster) {
             // Clear the VM's home (the drained host that it would return to), because that host is in the VM's previous
             // cluster.
             vm.home = None;
         }
-        let after = vm.clone();
+        self.apply_due_media(id)?;
+        let after = self.state.vm(id)?.clone();
         if before.placement.is_some() || before.is_suspended() {
             if let Some((setting, _)) = changes.iter().find(|(_, when)| *when == TakesEffect::WhileStopped) {
                 let (vm, setting) = (before.name.clone(), setting.word());
@@ -71,13 +74,16 @@ impl Change<'_> {
     /// NICs have addresses.
     pub(crate) fn checked_spec(&self, id: VmId, spec: &VmSpec) -> Result<VmSpec, Rejection> {
         spec.check(self.state.disks_max(spec))?;
-        for image in spec.kernel.iter().chain(&spec.initrd) {
-            self.state.image(*image)?;
+        for image in spec.images() {
+            self.state.image(image)?;
+        }
+        if let Some(pc) = &spec.pc {
+            self.state.check_pc_images(pc)?;
         }
         if let Some(cluster) = spec.cluster {
             self.state.cluster(cluster)?;
         }
-        self.check_disks(id, spec)?;
+        self.check_disks(id, &spec.disk_volumes().collect::<Vec<_>>())?;
         let seed = self.with_identity(id, spec.seed.as_deref())?;
         let nics = self.with_addresses(id, &spec.nics)?;
         // A running or suspended VM's devices occupy PCI slots that the new layout must respect. For any other VM, only
@@ -85,17 +91,24 @@ impl Change<'_> {
         let machine = self.state.vms.get(&id).filter(|vm| vm.placement.is_some() || vm.is_suspended());
         let machine = machine.and_then(|vm| vm.running_spec().pci.as_ref());
         let macs = nics.iter().filter_map(|nic| nic.mac);
-        let pci = spec.pci.as_ref().map(|bus| bus.with(spec.volumes(), macs, machine));
-        Ok(VmSpec { nics, seed, pci, ..spec.clone() })
+        let pci = spec.pci.as_ref().map(|bus| bus.with(spec.disk_volumes(), macs, machine));
+        let mut checked = VmSpec { nics, seed, pci, ..spec.clone() };
+        if let Some(pc) = &mut checked.pc {
+            // A NIC keeps its model if it gets another address than the requested one.
+            let nics = checked.nics.iter().zip(&spec.nics);
+            pc.nic_models = nics.filter_map(|(nic, asked)| Some((nic.mac?, spec.nic_model(asked)))).collect();
+        }
+        checked.prune_models();
+        Ok(checked)
     }
 
-    fn check_disks(&self, id: VmId, spec: &VmSpec) -> Result<(), Rejection> {
-        let disks: Vec<VolumeId> = spec.volumes().collect();
+    pub(super) fn check_disks(&self, id: VmId, disks: &[VolumeId]) -> Result<(), Rejection> {
         for (position, disk) in disks.iter().enumerate() {
             let volume = self.state.volume(*disk)?;
             if disks[..position].contains(disk) {
                 return Err(Rejection::DuplicateDisk { volume: volume.name.clone() });
             }
+            self.state.check_no_firmware(*disk)?;
             if volume.attached_to == Some(id) {
                 // A volume that is already attached to this VM may be the one that holds its saved memory. Reject that
                 // one as a disk, since it is deleted after use.
@@ -120,7 +133,8 @@ impl Change<'_> {
 
     /// Checks that a VM can restart with its new settings on its current host and on its migration target.
     fn check_boots_again(&self, before: &Vm, after: &Vm) -> Result<(), Rejection> {
-        if after.spec.kernel.is_none() && after.spec.disks.is_empty() {
+        // The only CD of a q35 VM may be ejected, since its firmware runs without a boot device.
+        if !after.spec.has_boot_source() && after.spec.pc.is_none() {
             return Err(Rejection::VmWithoutKernel { vm: before.name.clone() });
         }
         let kept: Vec<VolumeId> = before.spec.volumes().collect();
@@ -143,6 +157,12 @@ impl Change<'_> {
                 && let Some(obstacle) = huge_pages::huge_pages_obstacle(after, new.huge_memory, host, taken)
             {
                 return Err(obstacle.into());
+            }
+            let known = qemu_obstacles(before, &before.spec, host);
+            if let Some(obstacle) =
+                qemu_obstacles(after, &after.spec, host).into_iter().find(|it| !known.contains(it))
+            {
+                return Err(obstacle);
             }
             if (before.spec.cpu_profile, before.spec.cpu_level)
                 != (after.spec.cpu_profile, after.spec.cpu_level)
@@ -190,7 +210,10 @@ impl Change<'_> {
 fn describe(changes: &[(Setting, TakesEffect)], after: &Vm) -> String {
     // Describe hot-pluggable settings as taking effect now; the hot-plug itself emits separate events.
     let follows = |setting: &Setting| match setting {
-        Setting::Disks | Setting::Nics => true,
+        Setting::Disks => {
+            after.spec.pc.is_none() || after.disks_to_plug().chain(after.disks_to_release()).next().is_some()
+        }
+        Setting::Nics => true,
         Setting::Memory => after.memory_now() == after.spec.memory,
         _ => false,
     };

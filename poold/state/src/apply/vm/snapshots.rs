@@ -383,10 +383,18 @@ impl Change<'_> {
         let snapshot = self.state.vm_snapshot(id)?.clone();
         self.check_vm_snapshot_ready(&snapshot)?;
         // The clone gets the VM's current settings, because the snapshot covers only the disks.
-        let mut spec = self.state.vm(snapshot.vm)?.spec.clone();
-        spec.disks = snapshot.disks.iter().map(|disk| disk.volume.into()).collect();
-        let disks = snapshot.parts().map(|snapshot| ClonedDisk::Kept { snapshot }).collect();
-        let task = self.begin_vm_clone(snapshot.vm, name, cloning, spec.disks.len())?;
+        let vm = self.state.vm(snapshot.vm)?;
+        let mut spec = vm.spec.clone();
+        let volumes = snapshot.disks.iter().map(|disk| disk.volume);
+        let (firmware, disks): (Vec<_>, Vec<_>) =
+            volumes.partition(|volume| Some(*volume) == vm.firmware_volume);
+        spec.disks = disks.into_iter().map(Into::into).collect();
+        if let Some(pc) = &mut spec.pc {
+            pc.firmware_volume = pc.firmware_volume.filter(|volume| firmware.contains(volume));
+        }
+        let count = spec.volumes().count();
+        let disks = snapshot.parts().take(count).map(|snapshot| ClonedDisk::Kept { snapshot }).collect();
+        let task = self.begin_vm_clone(snapshot.vm, name, cloning, count)?;
         let cloning = VmCloning { task, source: snapshot.vm, spec, name: name.to_owned(), cloning, disks };
         self.state.clonings.insert(task, cloning);
         Ok(Outcome::Task(task))

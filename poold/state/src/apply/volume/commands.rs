@@ -9,9 +9,13 @@ use crate::{
     features::Feature,
     state::PoolState,
 };
+use types::VolumeId;
 
 impl Change<'_> {
     pub(crate) fn dispatch_volume(&mut self, command: &VolumeCommand) -> Applied {
+        if let Some(volume) = used_as_disk(self.state, command) {
+            self.state.check_no_firmware(volume)?;
+        }
         match command {
             VolumeCommand::CreateVolume { name, size, replicas } => {
                 self.create_volume(name, *size, *replicas)
@@ -67,6 +71,23 @@ impl Change<'_> {
             VolumeCommand::SkipInventoryReport { store } => self.stop_awaiting_report(*store),
             VolumeCommand::RecordDamage(report) => self.record_damage(report),
         }
+    }
+}
+
+/// Returns the volume whose content or size an operator's command reads or changes.
+fn used_as_disk(state: &PoolState, command: &VolumeCommand) -> Option<VolumeId> {
+    match command {
+        VolumeCommand::DeleteVolume { volume }
+        | VolumeCommand::ResizeVolume { volume, .. }
+        | VolumeCommand::ServeVolume { volume, .. }
+        | VolumeCommand::ExportVolume { volume, .. }
+        | VolumeCommand::TakeSnapshot { volume, .. } => Some(*volume),
+        VolumeCommand::RevertVolume { snapshot }
+        | VolumeCommand::CloneVolume { snapshot, .. }
+        | VolumeCommand::CopySnapshot { snapshot, .. } => {
+            state.snapshots.get(snapshot).map(|snapshot| snapshot.volume)
+        }
+        _ => None,
     }
 }
 

@@ -1,4 +1,5 @@
 //! Stored state of hosts and their disks.
 
 pub mod disk;
+pub mod qemu;
 pub mod record;

@@ -1,5 +1,6 @@
 //! Hosts and the tokens with which they join.
 
+use super::qemu::QemuSupport;
 use crate::form::is_default;
 use crate::limits::STORE_REPLICAS_PERCENT_MAX;
 use crate::phases::HostState;
@@ -77,6 +78,9 @@ pub struct Host {
     /// The host's separate addresses for storage and migration traffic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub addresses: HostAddresses,
+    /// The host's support for q35 VMs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub qemu: QemuSupport,
 }
 
 /// A host's addresses on dedicated storage and migration networks.

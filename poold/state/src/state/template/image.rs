@@ -1,4 +1,4 @@
-//! Imported kernels, initrds and disk images.
+//! Imported kernels, initrds, CDs and firmware images.
 
 use crate::content_hash::ContentHash;
 use crate::form::is_default;
@@ -21,4 +21,14 @@ pub struct Image {
     /// Unix time of the image's creation; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub created_ms: u64,
+    /// Set if this is a firmware image for q35 VMs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub firmware: Option<FirmwareSupport>,
+}
+
+/// The firmware that an image has in addition to the BIOS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirmwareSupport {
+    pub uefi: bool,
+    pub secure_boot: bool,
 }

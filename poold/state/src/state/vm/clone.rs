@@ -24,7 +24,7 @@ pub struct VmCloning {
     pub name: String,
     /// Whether the new VM's disks are linked or full clones of the source VM's.
     pub cloning: DiskCloning,
-    /// Progress of each disk, in device order.
+    /// Progress of each disk in device order, then of the firmware volume.
     pub disks: Vec<ClonedDisk>,
 }
 

@@ -21,7 +21,7 @@
 use crate::{
     form::is_default,
     spec::{HaPolicy, Setting, TakesEffect, VmSpec},
-    state::{MemoryStage, StoredMemory},
+    state::{LibtpmsRelease, MemoryStage, StoredMemory},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
@@ -115,6 +115,15 @@ pub struct Vm {
     /// The memory size at boot, if hot-plug has changed it since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub boot_memory: Option<ByteCount>,
+    /// The volume with the UEFI variables and the TPM's state. The VM keeps it while its settings need neither.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub firmware_volume: Option<VolumeId>,
+    /// The newest libtpms that may have written the TPM's state.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub libtpms: Option<LibtpmsRelease>,
+    /// The epoch whose boot waits for a viewer of the screen.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub viewer_epoch: Option<Epoch>,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -276,6 +285,9 @@ impl Vm {
             memory: None,
             went_back: 0,
             boot_memory: None,
+            firmware_volume: None,
+            libtpms: None,
+            viewer_epoch: None,
         }
     }
 
@@ -320,13 +332,13 @@ impl Vm {
         self.spec.stop_timeout_s().max(self.stop_within_s.unwrap_or(0))
     }
 
-    /// Returns the volumes reserved for the VM: its current disks, its disks for the next boot, and its memory volume.
+    /// Returns the volumes reserved for the VM: its current and next disks, and its firmware and memory volumes.
     #[must_use]
     pub fn attached(&self) -> BTreeSet<VolumeId> {
-        self.open_volumes().chain(self.spec.volumes()).collect()
+        self.open_volumes().chain(self.spec.volumes()).chain(self.firmware_volume).collect()
     }
 
-    /// Returns the volumes that the VM's process has open: its disks in device order, then its memory volume.
+    /// Returns the volumes that the VM's process has open: its disks in order, then its firmware and memory volumes.
     pub fn open_volumes(&self) -> impl Iterator<Item = VolumeId> {
         self.running_spec().volumes().chain(self.memory_volume())
     }

@@ -24,7 +24,7 @@ pub struct VmSnapshot {
     pub vm: VmId,
     /// Unix time at which the snapshot was requested.
     pub created_ms: u64,
-    /// The snapshotted disks, in device order.
+    /// The snapshotted disks in device order, then the firmware volume.
     pub disks: Vec<VmSnapshotDisk>,
     pub state: VmSnapshotState,
     /// Whether the guest's file systems were frozen for the snapshot.

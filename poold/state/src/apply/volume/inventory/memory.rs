@@ -156,6 +156,10 @@ impl RecoveryReconciler<'_> {
         else {
             return false;
         };
+        // QEMU can't resume without the VM's images, which may be newer than the backup.
+        if machine.pc.is_some() && !machine.images().all(|image| state.images.contains(&image)) {
+            return false;
+        }
         if !state.volumes.contains(&id) {
             let mut hosts = BTreeSet::new();
             let survives = |member: &&IsrMember| {

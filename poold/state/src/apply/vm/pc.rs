@@ -1,0 +1,149 @@
+//! The parts of a q35 VM that the pool manages: firmware image, firmware volume, UUID and CDs.
+//!
+//! The firmware volume is created when a VM first gets UEFI or a TPM, and is deleted only with the VM. Switching the TPM
+//! off, or the VM to the built-in machine, therefore destroys no keys.
+
+use crate::{
+    apply::{Applied, Change},
+    outcome::Outcome,
+    rejection::{PcRejection, Rejection},
+    spec::{PcSpec, VmSpec},
+    state::{Image, PoolState, Vm, Volume},
+};
+use types::{
+    ByteCount, Epoch, HostId, ImageId, VmId, VolumeId,
+    limits::is_valid_name,
+    pc::{FIRMWARE_VOLUME_BYTES, Firmware},
+};
+
+/// Returns whether an image has the firmware files that a VM needs.
+fn has_firmware(image: &Image, pc: &PcSpec) -> bool {
+    image.firmware.is_some_and(|files| match pc.firmware {
+        Firmware::Bios => true,
+        Firmware::Uefi if pc.secure_boot => files.secure_boot,
+        Firmware::Uefi => files.uefi,
+    })
+}
+
+fn firmware_name(pc: &PcSpec) -> String {
+    if pc.secure_boot { "Secure Boot".to_owned() } else { pc.firmware.as_str().to_uppercase() }
+}
+
+impl PoolState {
+    /// Returns the newest firmware image that has the files for these settings.
+    #[must_use]
+    pub fn default_firmware(&self, pc: &PcSpec) -> Option<&Image> {
+        self.images.values().filter(|image| has_firmware(image, pc)).max_by_key(|image| image.id)
+    }
+
+    /// Returns the firmware image that a VM with these settings gets.
+    pub(crate) fn firmware_for(&self, pc: &PcSpec) -> Result<ImageId, Rejection> {
+        let image = pc.firmware_image.or_else(|| self.default_firmware(pc).map(|image| image.id));
+        image.ok_or_else(|| PcRejection::NoFirmware { needed: firmware_name(pc) }.into())
+    }
+
+    /// Checks that the firmware image and the CDs are images of the right kinds.
+    pub(super) fn check_pc_images(&self, pc: &PcSpec) -> Result<(), Rejection> {
+        if let Some(image) = pc.firmware_image.map(|id| self.image(id)).transpose()?
+            && !has_firmware(image, pc)
+        {
+            return Err(PcRejection::UnsuitableFirmware {
+                image: image.name.clone(),
+                needed: firmware_name(pc),
+            }
+            .into());
+        }
+        match pc.media().filter_map(|id| self.images.get(&id)).find(|image| image.firmware.is_some()) {
+            Some(image) => Err(PcRejection::FirmwareAsCdrom { image: image.name.clone() }.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the VM whose UEFI variables and TPM are in this volume, if any.
+    #[must_use]
+    pub fn vm_with_firmware_in(&self, volume: &Volume) -> Option<&Vm> {
+        self.vms.get(&volume.attached_to?).filter(|vm| vm.firmware_volume == Some(volume.id))
+    }
+
+    /// Checks that a volume is not a VM's firmware volume, which has the TPM's secrets and changes only with its VM.
+    ///
+    /// # Errors
+    /// Fails for a firmware volume.
+    pub fn check_no_firmware(&self, id: VolumeId) -> Result<(), Rejection> {
+        let Some(volume) = self.volumes.get(&id) else { return Ok(()) };
+        let Some(vm) = self.vm_with_firmware_in(volume) else { return Ok(()) };
+        Err(PcRejection::FirmwareVolume { volume: volume.name.clone(), vm: vm.name.clone() }.into())
+    }
+
+    /// Derives a VM's system UUID (version 8 of RFC 9562), which is the same whenever the VM is switched to q35.
+    fn uuid_of(&self, vm: VmId) -> [u8; 16] {
+        let mut uuid = [0; 16];
+        uuid.copy_from_slice(&blake3::derive_key("poold system UUID", self.identity_of(vm).as_bytes())[..16]);
+        (uuid[6], uuid[8]) = (uuid[6] & 0x0f | 0x80, uuid[8] & 0x3f | 0x80);
+        uuid
+    }
+
+    /// Returns the new content of a running VM's CD drives, if a change is due. It waits until the VM's host has the
+    /// images. Additional drives appear at the next boot.
+    pub(crate) fn media_due(&self, vm: &Vm) -> Option<Vec<Option<ImageId>>> {
+        let (running, wanted, host) = (vm.running_spec().pc.as_ref()?, vm.spec.pc.as_ref()?, vm.placement?);
+        let mut media = wanted.cdroms.clone();
+        media.resize(running.cdroms.len(), None);
+        let is_there = |id| self.images.get(id).is_some_and(|image| image.holders.contains(&host));
+        let is_due = vm.can_plug() && media != running.cdroms && media.iter().flatten().all(is_there);
+        is_due.then_some(media)
+    }
+}
+
+impl Change<'_> {
+    /// Gives the settings of a q35 VM their firmware image, UUID and firmware volume. The volume is `present`, or else a
+    /// new one. A rejection changes nothing.
+    pub(super) fn complete_pc(
+        &mut self,
+        (id, name): (VmId, &str),
+        spec: &mut VmSpec,
+        present: Option<VolumeId>,
+    ) -> Result<(), Rejection> {
+        let Some(pc) = &mut spec.pc else { return Ok(()) };
+        pc.firmware_image = Some(self.state.firmware_for(pc)?);
+        pc.uuid.get_or_insert_with(|| self.state.uuid_of(id));
+        pc.firmware_volume = present.filter(|_| pc.needs_firmware_volume());
+        if pc.needs_firmware_volume() && present.is_none() {
+            self.create_volume(&self.firmware_volume_name(name), ByteCount(FIRMWARE_VOLUME_BYTES), None)?;
+            pc.firmware_volume = Some(VolumeId(self.index));
+        }
+        Ok(())
+    }
+
+    /// Returns the name for the firmware volume that this entry creates.
+    pub(super) fn firmware_volume_name(&self, vm: &str) -> String {
+        let name = format!("{vm}-firmware");
+        let is_free = is_valid_name(&name) && self.state.volumes.values().all(|volume| volume.name != name);
+        if is_free { name } else { format!("firmware-{}", self.index) }
+    }
+
+    pub(super) fn start_vm_for_viewer(&mut self, id: VmId, host: Option<HostId>) -> Applied {
+        let outcome = self.start_vm(id, host)?;
+        let vm = self.vm_mut(id)?;
+        vm.viewer_epoch = vm.memory_to_load().is_none().then_some(vm.epoch);
+        Ok(outcome)
+    }
+
+    pub(super) fn change_vm_media(&mut self, id: VmId, epoch: Epoch) -> Applied {
+        self.placed_at(id, epoch)?;
+        self.apply_due_media(id)?;
+        Ok(Outcome::Vm(id))
+    }
+
+    /// Inserts and ejects the CDs of a running VM, if that is due.
+    pub(super) fn apply_due_media(&mut self, id: VmId) -> Result<(), Rejection> {
+        let Some(media) = self.state.media_due(self.state.vm(id)?) else { return Ok(()) };
+        let vm = self.vm_mut(id)?;
+        let mut machine = vm.running_spec().clone();
+        if let Some(pc) = &mut machine.pc {
+            pc.cdroms = media;
+        }
+        vm.set_running_spec(machine);
+        Ok(())
+    }
+}
