@@ -1,6 +1,6 @@
 //! gRPC errors with a machine-readable cause (`pool.v1.ErrorDetail`) in their details.
 
-use pool_state::{Outcome, Rejection, RejectionClass, resolve::Unresolved};
+use pool_state::{Outcome, Rejection, RejectionClass, rejection::PcRejection, resolve::Unresolved};
 use prost::Message as _;
 use proto::v1::ErrorDetail;
 use tonic::{Code, Status};
@@ -52,7 +52,7 @@ macro_rules! refusal {
         }
     )*};
 }
-refusal!(Rejection, Unresolved);
+refusal!(Rejection, PcRejection, Unresolved);
 
 /// Converts a rejected command or an unresolved reference to a gRPC status.
 pub fn rejected(refusal: &impl Refusal) -> Status {

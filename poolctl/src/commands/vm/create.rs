@@ -4,11 +4,13 @@ use super::{
     from,
     from::FromArguments,
     nics::{self, NewNics},
+    pc,
     settings::{Settings, require_support},
     warn_of_macs,
 };
 use crate::{
     client::{call, new_meta},
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
     output::warning,
     reference,
@@ -85,6 +87,9 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         let template = template.clone();
         return from::run(name, template, spec, from, session).await;
     }
+    if from.disk_size.is_some() {
+        require_level(session, LEVEL_OF_0_3, "--disk-size without --from").await?;
+    }
     let (nets, macs): (Vec<String>, Vec<String>) = nics.into_iter().map(|nic| (nic.network, nic.mac)).unzip();
     let request = CreateVmRequest {
         meta: new_meta(),
@@ -101,17 +106,27 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         ha: spec.ha.take().unwrap_or_default(),
         ha_priority: spec.ha_priority.take().unwrap_or_default(),
         nets,
-        macs: macs.clone(),
+        macs,
         cpu_profile: spec.cpu_profile.take().unwrap_or_default(),
         cluster: spec.cluster.take().unwrap_or_default(),
         huge_pages: hugepages,
         spec: Some(spec),
+        disk_size_bytes: from.disk_size.map_or(0, |size| sizes::whole("disk size", size)),
     };
+    send(request, session).await
+}
+
+/// Creates a VM without a template, and tells the user about choices that the pool has made.
+async fn send(request: CreateVmRequest, session: &mut Session) -> Result<(), Failure> {
+    let macs = request.macs.clone();
     let newer = request.spec.clone().unwrap_or_default();
     let made = call!(session.client, VmServiceClient, create, request).await;
     let vm = made.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     warn_of_macs(&vm, &macs);
-    if vm.disks.is_empty() && vm.kernel.is_empty() {
+    if let Some(reason) = pc::why_q35(&newer, &vm) {
+        warning(&reason);
+    }
+    if vm.disks.is_empty() && vm.kernel.is_empty() && vm.pc.is_none() {
         warning(&format!(
             "warning: vm {} has neither a disk nor a kernel to boot from; delete it and create it again with --disk or --kernel",
             vm.name

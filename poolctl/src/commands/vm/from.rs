@@ -33,15 +33,15 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval for polling the guest's IP address.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Options of `poolctl vm create` that apply only with a template.
+/// Options of `poolctl vm create` for a template. Only the disk size also applies without one.
 #[derive(Debug, Args)]
 pub struct FromArguments {
     /// Template to create the VM from, such as debian-12, or debian-12@3 for version 3
     #[arg(long, value_name = "TEMPLATE", value_parser = reference::name)]
     pub from: Option<String>,
-    /// Size of the first disk, such as 20GiB [default: the template's]
-    #[arg(long, value_name = "SIZE", requires = "from", value_parser = reference::size)]
-    disk_size: Option<ByteCount>,
+    /// Size of the first disk, such as 20GiB; without --from, a new, empty disk [default: the template's]
+    #[arg(long, value_name = "SIZE", value_parser = reference::size)]
+    pub disk_size: Option<ByteCount>,
     /// SSH public key to authorize, as a file or as text; may be repeated
     #[arg(long = "ssh-key", value_name = "FILE|KEY", requires = "from", value_hint = ValueHint::FilePath)]
     ssh_keys: Vec<String>,

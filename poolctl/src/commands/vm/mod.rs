@@ -10,6 +10,7 @@ mod from;
 mod import;
 mod login;
 mod nics;
+mod pc;
 pub mod power;
 mod set;
 mod settings;
@@ -50,7 +51,7 @@ use std::time::Duration;
 /// `poolctl vm …`
 #[derive(Debug, Subcommand)]
 pub enum VmCommand {
-    /// Create a VM, from a template or from volumes
+    /// Create a VM, from a template, from volumes or for an installation from a CD
     ///
     /// With --from, the VM gets its own copy of the template's disks and starts immediately, and the command prints how
     /// to log in. Otherwise, start the VM with `vm start`.
@@ -164,8 +165,8 @@ pub enum VmCommand {
     },
     /// Change settings of a VM
     ///
-    /// Name, priority and `--ha none` take effect immediately. Disks, NICs and memory are hot-plugged if the VM has a
-    /// PCI bus. Other settings take effect at the next boot; `vm show` lists them.
+    /// Name, priority, CDs and `--ha none` take effect immediately. Virtio disks, NICs and memory are hot-plugged if
+    /// the VM has a PCI bus. Other settings take effect at the next boot; `vm show` lists them.
     Set(Box<SetArguments>),
     /// Take a snapshot of all disks of a VM at one instant; the VM may keep running
     ///
@@ -397,6 +398,8 @@ impl Object for v1::Vm {
         "GUEST",
         "CREATED",
         "AT NEXT BOOT",
+        "MACHINE",
+        "CDROMS",
     ];
 
     fn name(&self) -> String {
@@ -430,6 +433,8 @@ impl Object for v1::Vm {
             self.guest.as_ref().map(guest).unwrap_or_default(),
             utc(self.created_ms),
             set::pending(self),
+            pc::describe(self),
+            self.pc.as_ref().map(pc::cdroms).unwrap_or_default(),
         ]
     }
 }

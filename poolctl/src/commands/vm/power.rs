@@ -87,7 +87,13 @@ pub async fn start(
     let in_turn = turn == StartOrder::Follow;
     let begin = async |session: &mut Session, vm: String| {
         let host = host.clone().unwrap_or_default();
-        let request = StartVmRequest { meta: new_meta(), vm: vm.clone(), host: host.clone(), in_turn };
+        let request = StartVmRequest {
+            meta: new_meta(),
+            vm: vm.clone(),
+            host: host.clone(),
+            in_turn,
+            wait_for_viewer: false,
+        };
         let answer = call!(session.client, VmServiceClient, start, request).await;
         let runs = |vm: &Vm| matches!(vm.state.as_str(), "running" | "starting" | "migrating");
         let done = idempotent::vm(session, &vm, answer, "VM_ALREADY_PLACED", runs).await?;

@@ -4,6 +4,7 @@ use super::{
     cloud_init::{self, SeedArguments},
     create::import_first,
     nics::{self, NewNics},
+    pc,
     settings::{Settings, require_support},
     warn_of_macs,
 };
@@ -77,6 +78,9 @@ pub struct SetArguments {
     force: bool,
     #[command(flatten)]
     settings: Settings,
+    /// ISO image to take out of its CD drive; may be repeated or a comma-separated list
+    #[arg(long, value_name = "IMAGE", value_parser = reference::name, value_delimiter = ',', help_heading = pc::HEADING)]
+    eject: Vec<String>,
     #[command(flatten)]
     seed: SeedArguments,
 }
@@ -101,6 +105,7 @@ impl TryFrom<SetArguments> for SetVmRequest {
             hugepages,
             force,
             settings,
+            eject,
             seed,
         } = arguments;
         let none = no_kernel.then(String::new);
@@ -126,16 +131,27 @@ impl TryFrom<SetArguments> for SetVmRequest {
             force,
             change_nics,
             seed,
+            eject,
         })
     }
 }
 
 /// Returns whether a `SetVm` request asks for any change to the VM.
 fn changes(request: &SetVmRequest) -> bool {
-    let SetVmRequest { meta: _, vm: _, name, spec, remove_disks, remove_nics, force, change_nics, seed } =
-        request;
+    let SetVmRequest {
+        meta: _,
+        vm: _,
+        name,
+        spec,
+        remove_disks,
+        remove_nics,
+        force,
+        change_nics,
+        seed,
+        eject,
+    } = request;
     let is_same = spec.as_ref().is_none_or(|spec| *spec == v1::VmSpec::default());
-    let is_same = is_same && change_nics.is_empty() && seed.is_none();
+    let is_same = is_same && change_nics.is_empty() && seed.is_none() && eject.is_empty();
     // `--force` on its own counts as a change, because it completes a pending hot-unplug.
     *force || !(name.is_empty() && is_same && remove_disks.is_empty() && remove_nics.is_empty())
 }
@@ -184,7 +200,9 @@ fn is_hotplug_pending(vm: &v1::Vm) -> bool {
     };
     // A pending change of the maximum memory needs a reboot, so it does not count as a hot-plug.
     let can_follow = vm.spec.as_ref().is_some_and(is_possible) && !is_pending("memory_max_bytes");
-    let is_coming = is_pending("disks") || is_pending("nics") || (can_follow && is_pending("memory_bytes"));
+    let is_coming = (is_pending("disks") && pc::hotplugs_disk(vm))
+        || is_pending("nics")
+        || (can_follow && is_pending("memory_bytes"));
     vm.state == "running" && has_bus && is_coming && !is_pending("bus")
 }
 
@@ -208,7 +226,10 @@ pub fn pending(vm: &v1::Vm) -> String {
             return "cloud-init settings".to_owned();
         }
         let name = key.trim_end_matches("_bytes").replace('_', " ");
-        let value = match &wanted[key] {
+        let value = match wanted.get(key).unwrap_or(&wanted["pc"][key]) {
+            Value::Object(models) => words(
+                &models.iter().map(|(device, model)| format!("{device}={}", text(model))).collect::<Vec<_>>(),
+            ),
             Value::Number(count) if key.ends_with("_bytes") => bytes(count.as_u64().unwrap_or_default()),
             value => text(value),
         };

@@ -1,5 +1,6 @@
 //! VM settings whose flags are shared by `vm create` and `vm set`.
 
+use super::pc::{HEADING, Machine, PcSettings};
 use crate::{
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::Failure,
@@ -66,6 +67,11 @@ pub struct Settings {
     /// 0]
     #[arg(long, value_name = "SIZE", value_parser = memory_max)]
     memory_max: Option<ByteCount>,
+    /// Machine to run on [default for a new VM: builtin, or q35 if an option below needs it]
+    #[arg(long, value_enum, help_heading = HEADING)]
+    machine: Option<Machine>,
+    #[command(flatten)]
+    pc: PcSettings,
 }
 
 /// Parses a shutdown timeout as whole seconds for the API, where 0 selects the default.
@@ -106,6 +112,8 @@ impl From<Settings> for v1::VmSpec {
             freeze,
             bus,
             memory_max,
+            machine,
+            pc,
         } = settings;
         Self {
             cmdline,
@@ -119,6 +127,8 @@ impl From<Settings> for v1::VmSpec {
             freeze,
             bus: bus.map(reference::word),
             memory_max_bytes: memory_max.map(|max| sizes::whole("maximum memory", max)),
+            machine: machine.map(reference::word),
+            pc: pc.message(),
             ..Self::default()
         }
     }
@@ -128,6 +138,9 @@ impl From<Settings> for v1::VmSpec {
 pub async fn require_support(session: &Session, spec: &v1::VmSpec) -> Result<(), Failure> {
     if !spec.cpu_level().is_empty() {
         require_level(session, LEVEL_OF_0_3, "--cpu-level").await?;
+    }
+    if spec.pc.is_some() || spec.machine() == reference::word(Machine::Q35) {
+        require_level(session, LEVEL_OF_0_3, "the q35 machine").await?;
     }
     Ok(())
 }

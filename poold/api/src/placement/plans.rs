@@ -2,17 +2,17 @@
 //! operations.
 
 use crate::{template::service, views};
-use pool_state::command::{CreateVm, TemplateCommand, VmCommand};
+use pool_state::command::{CreateVm, ImageCommand, TemplateCommand, VmCommand};
 use pool_state::explain::explain;
 use pool_state::spec::{DiskSpec, VmSpec};
-use pool_state::state::{Host, Vm, Volume};
+use pool_state::state::{ContentHash, FirmwareSupport, Host, Vm, Volume};
 use pool_state::{Command, DrainBlocker, Outcome, PoolState};
 use poold_core::clock::pool_ms;
 use poold_core::convert::spec;
 use poold_core::status::rejected;
 use prost::Message as _;
 use proto::{
-    HostId, VmId,
+    ByteCount, HostId, VmId,
     v1::{
         CreateVmFromTemplateRequest, CreateVmPlan, CreateVmRequest, DrainPlan, ErrorDetail, PlanBlocker,
         PlanCreateVmRequest, PlannedMove, StayingVm,
@@ -100,17 +100,36 @@ fn blocker(status: &Status) -> PlanBlocker {
 
 /// Dry-runs the creation and start of a VM on a copy of the pool state.
 fn rehearse(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(), Status> {
+    let state = &with_firmware(state);
     let refused = |refusal| rejected(&refusal);
     if !request.template.is_empty() {
         let command = service::create_command(state, from_template(request))?;
         return state.rehearse(command, pool_ms()).map(drop).map_err(refused);
     }
     let create = CreateVm { name: request.name.clone(), spec: without_template(state, request)? };
-    let create = Command::Vm(VmCommand::CreateVm(Box::new(create)));
-    let (draft, outcome) = state.rehearse(create, pool_ms()).map_err(refused)?;
-    let Outcome::Vm(vm) = outcome else { return Err(views::unexpected(outcome)) };
+    let create = crate::vm::create::command(create, request.disk_size_bytes);
+    let (mut draft, outcome) = state.rehearse(create.into(), pool_ms()).map_err(refused)?;
+    if let Outcome::Task(task) = outcome {
+        (draft, _) =
+            draft.rehearse(TemplateCommand::StepProvisioning { task }.into(), pool_ms()).map_err(refused)?;
+    }
+    let vm = views::found(draft.resolve_vm(&request.name))?.id;
     let start = Command::Vm(VmCommand::StartVm { vm, host: None });
     draft.rehearse(start, pool_ms()).map(drop).map_err(refused)
+}
+
+/// Returns the state with a placeholder for the firmware image that the creation of the first q35 VM imports.
+fn with_firmware(state: &PoolState) -> PoolState {
+    let import = ImageCommand::CreateFirmwareImage {
+        name: UNNAMED.to_owned(),
+        blake3: ContentHash([0; 32]),
+        size: ByteCount(0),
+        holders: state.members().map(|host| host.id).collect(),
+        support: FirmwareSupport { uefi: true, secure_boot: true },
+    };
+    let has_none = state.images.values().all(|image| image.firmware.is_none());
+    let imported = has_none.then(|| state.rehearse(import.into(), pool_ms()).ok()).flatten();
+    imported.map_or_else(|| state.clone(), |(draft, _)| draft)
 }
 
 fn without_template(state: &PoolState, request: &PlanCreateVmRequest) -> Result<VmSpec, Status> {

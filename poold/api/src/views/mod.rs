@@ -116,6 +116,8 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         cpu_profile: state.cpu_profile(vm.running_spec()).to_string(),
         cluster: machine.cluster().to_owned(),
         huge_pages: machine.huge_pages(),
+        machine: machine.machine().to_owned(),
+        pc: machine.pc,
         disks: machine.disks,
         nics: machine.nics,
         spec: Some(spec::message(state, &vm.spec)),
@@ -255,6 +257,8 @@ fn content(state: &PoolState, volume: &Volume) -> &'static str {
         "template"
     } else if state.holds_memory(volume) {
         "memory"
+    } else if state.vm_with_firmware_in(volume).is_some() {
+        "firmware"
     } else {
         "data"
     }

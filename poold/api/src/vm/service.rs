@@ -5,24 +5,25 @@ use crate::{
     placement::plans,
     rpc::pagination,
     views,
-    vm::{guest_info, snapshots, stats},
+    vm::{create, guest_info, snapshots, stats},
 };
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
-    command::{CloneSource, CreateVm, SetVm, VmCommand},
+    command::{CloneSource, SetVm, VmCommand},
     features::Feature,
-    rejection::VmRejection,
+    rejection::{PcRejection, VmRejection},
     spec::{GuestSeed, Setting, UserKeys},
     state::{DiskCloning, StopMode},
 };
 use poold_core::auth::{Principal, require_user};
 use poold_core::context::NodeContext;
-use poold_core::convert::{guest, spec};
+use poold_core::convert::{guest, pc, spec};
 use poold_core::status::{reason, rejected};
 use poold_host::supervisor::Supervisor;
 use poold_host::transfers::{ImportedVms, VolumeTransfers};
 use proto::{
     VmId,
+    pc::DiskModel,
     v1::{
         ChangeVmGuestRequest, CloneVmRequest, CreateVmPlan, CreateVmRequest, ImportVmsResponse,
         ImportVolumePart, ImportedVm, ListVmSnapshotsRequest, ListVmSnapshotsResponse, ListVmsRequest,
@@ -104,13 +105,28 @@ fn view_of(state: &PoolState, vm: VmId) -> Result<Vm, Status> {
 
 /// Builds the `SetVm` command by applying a request to the VM's current settings.
 fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Status> {
-    let SetVmRequest { meta: _, vm, name, spec, remove_disks, remove_nics, force: _, change_nics, seed } =
-        request;
+    let SetVmRequest {
+        meta: _,
+        vm,
+        name,
+        spec,
+        remove_disks,
+        remove_nics,
+        force: _,
+        change_nics,
+        seed,
+        eject,
+    } = request;
     let vm = views::found(state.resolve_vm(vm))?;
     let kept = spec::without_devices(state, vm, remove_disks, remove_nics)?;
-    let kept = spec::with_changed_nics(state, vm, kept, change_nics)?;
+    let mut kept = spec::with_changed_nics(state, vm, kept, change_nics)?;
+    pc::eject(state, &vm.name, &mut kept, eject)?;
     let seed = guest::seed_change(vm.spec.seed.as_deref(), seed.as_ref())?;
     let to = spec::with_changes(state, kept, spec.clone().unwrap_or_default())?;
+    // An existing guest gets another machine only on request.
+    if vm.spec.pc.is_none() && to.pc.is_some() && spec.as_ref().is_some_and(|spec| spec.machine.is_none()) {
+        return Err(rejected(&PcRejection::NeedsQ35));
+    }
     let name = (!name.is_empty()).then(|| name.clone());
     Ok(Command::Vm(VmCommand::SetVm(Box::new(SetVm { vm: vm.id, name, from: vm.spec.clone(), to, seed }))))
 }
@@ -142,6 +158,16 @@ fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> 
         let vm = vm.name.clone();
         return views::found(Err(Rejection::from(VmRejection::CannotForceUnplug { vm })));
     }
+    let machine = vm.running_spec();
+    for disk in request.remove_disks.iter().filter(|_| request.force && has_machine) {
+        if let Ok(volume) = state.resolve_volume(disk)
+            && machine.disks.contains(&volume.id.into())
+            && machine.disk_model(volume.id) != DiskModel::Virtio
+        {
+            let (volume, vm) = (volume.name.clone(), vm.name.clone());
+            return Err(rejected(&PcRejection::FixedDisk { volume, vm }));
+        }
+    }
     Ok(())
 }
 
@@ -149,12 +175,7 @@ fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> 
 impl VmService for VmApi {
     async fn create(&self, request: Request<CreateVmRequest>) -> Result<Response<Vm>, Status> {
         let principal = require_user(&request)?;
-        let request = request.into_inner();
-        let spec = spec::from_create_request(&*self.context.read().await?, &request)?;
-        let command = Command::Vm(VmCommand::CreateVm(Box::new(CreateVm { name: request.name, spec })));
-        let (outcome, state) = self.context.change(&principal, request.meta, command).await?;
-        let Outcome::Vm(vm) = outcome else { return Err(views::unexpected(outcome)) };
-        Ok(Response::new(view_of(&state, vm)?))
+        Ok(Response::new(create::create(&self.context, &principal, request.into_inner()).await?))
     }
 
     async fn import(
@@ -221,7 +242,7 @@ impl VmService for VmApi {
 
     async fn start(&self, request: Request<StartVmRequest>) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
-        let StartVmRequest { meta, vm, host, in_turn } = request.into_inner();
+        let StartVmRequest { meta, vm, host, in_turn, wait_for_viewer } = request.into_inner();
         let state = self.context.read().await?;
         let host = match host.as_str() {
             "" => None,
@@ -229,8 +250,12 @@ impl VmService for VmApi {
         };
         crate::vm::start_check::check(&state, &vm, meta.as_ref())?;
         let in_turn = in_turn && host.is_none() && state.has_feature(Feature::StartOrder);
-        let command =
-            |vm| if in_turn { VmCommand::StartVmInOrder { vm } } else { VmCommand::StartVm { vm, host } };
+        let waits = wait_for_viewer && state.resolve_vm(&vm).is_ok_and(|vm| vm.spec.pc.is_some());
+        let command = |vm| match (waits, in_turn) {
+            (true, _) => VmCommand::StartVmForViewer { vm, host },
+            (false, true) => VmCommand::StartVmInOrder { vm },
+            (false, false) => VmCommand::StartVm { vm, host },
+        };
         self.task(&principal, meta, &vm, |vm| Command::Vm(command(vm))).await
     }
 

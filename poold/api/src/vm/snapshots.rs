@@ -14,13 +14,15 @@ fn view(state: &PoolState, snapshot: &pool_state::state::VmSnapshot) -> v1::VmSn
         GuestFiles::Running { why } => why.clone(),
         GuestFiles::ToFreeze | GuestFiles::Frozen => String::new(),
     };
+    let firmware = state.vms.get(&snapshot.vm).and_then(|vm| vm.firmware_volume);
+    let disks = snapshot.disks.iter().filter(|disk| Some(disk.volume) != firmware);
     v1::VmSnapshot {
         id: snapshot.id.0,
         name: snapshot.name.clone(),
         vm: state.vms.get(&snapshot.vm).map(|vm| vm.name.clone()).unwrap_or_default(),
         created_ms: snapshot.created_ms,
         state: if snapshot.is_ready() { "ready" } else { "taking" }.to_owned(),
-        disks: snapshot.parts().map(|part| state.snapshot_name(part)).collect(),
+        disks: disks.filter_map(|disk| disk.snapshot).map(|part| state.snapshot_name(part)).collect(),
         frozen: snapshot.guest == GuestFiles::Frozen,
         not_frozen,
         delete_ms: snapshot.delete_ms,

@@ -1,9 +1,11 @@
 //! Conversions between API messages and the pool state.
 //!
-//! - [`spec`] converts VM settings, and [`guest`] validates guest settings. This module converts the reports of VM
-//!   processes.
+//! - [`spec`] and [`pc`] convert VM settings, and [`guest`] validates guest settings. This module converts the reports
+//!   of VM processes.
 
 pub mod guest;
+mod names;
+pub mod pc;
 pub mod spec;
 
 use pool_state::state::{self, MigrationRecord, PageCounts, RoundRecord};

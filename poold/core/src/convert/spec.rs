@@ -1,7 +1,11 @@
 //! Converts VM settings to and from API messages. One function parses them, for both new and existing VMs, and one
 //! renders them.
 
-use super::guest;
+use super::{
+    guest,
+    names::{image, image_name, volume_name},
+    pc,
+};
 use crate::status::{detailed, found};
 use pool_state::{
     PoolState, Rejection,
@@ -11,7 +15,7 @@ use pool_state::{
     state::{ContentHash, Vm},
 };
 use proto::{
-    ByteCount, ImageId, MacAddress, MemoryPages, VolumeId,
+    ByteCount, MacAddress, MemoryPages,
     cpu::{CpuProfile, ParseCpuLevelError, ParseCpuProfileError},
     net::ParseMacError,
     v1,
@@ -28,8 +32,8 @@ const MMIO: &str = "mmio";
 /// The request names an unknown object or contains an invalid value.
 pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> Result<VmSpec, Status> {
     let v1::VmSpec {
-        machine: _,
-        pc: _,
+        machine,
+        pc,
         vcpus,
         memory_bytes,
         disks,
@@ -63,12 +67,8 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
         spec.initrd = image(state, &initrd)?;
     }
     spec.cmdline = cmdline.unwrap_or(spec.cmdline);
-    if let Some(word) = ha {
-        spec.ha = policy(&word)?;
-    }
-    if let Some(number) = ha_priority {
-        spec.priority = priority(number)?;
-    }
+    spec.ha = ha.as_deref().map_or(Ok(spec.ha), policy)?;
+    spec.priority = ha_priority.map_or(Ok(spec.priority), priority)?;
     for nic in nics {
         let network = found(state.resolve_network(&nic.network))?.id;
         spec.nics.push(NicSpec { mac: mac(&nic.mac)?, ..NicSpec::on(network) });
@@ -100,6 +100,7 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
     if let Some(max) = memory_max_bytes {
         spec.memory_max = (max != 0).then_some(ByteCount(max));
     }
+    pc::change(state, &mut spec, machine.as_deref(), &pc.unwrap_or_default())?;
     if let Some(word) = bus {
         spec.pci = self::bus(&word, spec.pci)?;
     }
@@ -219,11 +220,11 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         no_freeze,
         pci,
         memory_max,
-        pc: _,
+        pc,
     } = spec;
     v1::VmSpec {
-        machine: None,
-        pc: None,
+        machine: Some(if pc.is_some() { pc::Q35 } else { pc::BUILTIN }.to_owned()),
+        pc: pc.as_deref().map(|pc| pc::message(state, pc)),
         vcpus: Some(*vcpus),
         memory_bytes: Some(memory.0),
         disks: disks.iter().map(|disk| volume_name(state, disk.volume)).collect(),
@@ -271,7 +272,11 @@ pub fn from_create_request(state: &PoolState, request: &v1::CreateVmRequest) -> 
     // Clients that predate PCI support send no `spec`; give their VMs the defaults of that time.
     let new = if request.spec.is_some() { state.new_vm_spec() } else { VmSpec::default() };
     let spec = with_changes(state, new, legacy_fields(request))?;
-    with_changes(state, spec, request.spec.clone().unwrap_or_default())
+    let mut named = request.spec.clone().unwrap_or_default();
+    if spec.kernel.is_none() {
+        pc::assume_unknown_os(&mut named);
+    }
+    with_changes(state, spec, named)
 }
 
 /// Converts the legacy top-level fields of a create request to a spec message. An empty field selects the default.
@@ -338,13 +343,6 @@ fn bus(word: &str, present: Option<PciBus>) -> Result<Option<PciBus>, Status> {
     }
 }
 
-fn image(state: &PoolState, text: &str) -> Result<Option<ImageId>, Status> {
-    match text {
-        "" => Ok(None),
-        text => found(state.resolve_image(text)).map(|image| Some(image.id)),
-    }
-}
-
 fn policy(word: &str) -> Result<HaPolicy, Status> {
     let policies = [HaPolicy::Restart, HaPolicy::None];
     policies.into_iter().find(|policy| policy.as_str() == word).ok_or_else(|| {
@@ -358,20 +356,11 @@ fn priority(number: u32) -> Result<u8, Status> {
         .ok_or_else(|| Status::invalid_argument(format!("ha priority {number} is not in the range 1 to 255")))
 }
 
-fn volume_name(state: &PoolState, volume: VolumeId) -> String {
-    state.volumes.get(&volume).map_or_else(|| volume.to_string(), |volume| volume.name.clone())
-}
-
-fn image_name(state: &PoolState, image: Option<ImageId>) -> String {
-    let Some(image) = image else { return String::new() };
-    state.images.get(&image).map_or_else(|| image.to_string(), |image| image.name.clone())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use pool_state::state::Volume;
-    use proto::VmId;
+    use proto::{VmId, VolumeId};
 
     fn state() -> PoolState {
         let mut state = PoolState::default();

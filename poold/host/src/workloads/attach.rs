@@ -1,5 +1,6 @@
 //! Builds a process's configuration and volume attachments from the pool state.
 
+use super::files::ImageFiles;
 use crate::network::HostDefaults;
 use pool_state::{
     PoolState,
@@ -14,22 +15,13 @@ use proto::{
 };
 use std::path::Path;
 
-/// The kernel and initrd that a VM boots from.
-#[derive(Debug, Clone, Default)]
-pub struct BootFiles {
-    /// Absolute path of the kernel.
-    pub kernel: String,
-    /// Absolute path of the initrd, or empty if there is none.
-    pub initrd: String,
-}
-
 /// Builds the configuration for a workload's process at `epoch` on this host.
 pub fn machine_config(
     context: &NodeContext,
     state: &PoolState,
     workload: &Workload<'_>,
     epoch: Epoch,
-    files: BootFiles,
+    files: &ImageFiles,
     defaults: &HostDefaults,
 ) -> MachineConfig {
     let common = MachineConfig {
@@ -49,8 +41,8 @@ pub fn machine_config(
             vcpus: vm.running_spec().vcpus,
             memory_bytes: vm.boot_memory().0,
             memory_max_bytes: vm.running_spec().memory_max.map_or(0, |max| max.0),
-            kernel_path: files.kernel,
-            initrd_path: files.initrd,
+            kernel_path: files.path(vm.running_spec().kernel),
+            initrd_path: files.path(vm.running_spec().initrd),
             cmdline: vm.running_spec().cmdline.clone(),
             migration_ip: context.migration_address.unwrap_or(context.address.ip()).to_string(),
             migration_port_first: context.migration_ports.map_or(0, |ports| ports.first.into()),
@@ -72,6 +64,7 @@ pub fn machine_config(
             generation: state.generation_of(vm),
             identity: if vm.is_copy { state.identity_of(vm.id) } else { String::new() },
             pci: pci_slots(vm.running_spec()),
+            pc: pc_config(vm, epoch, files),
             ..common
         },
         WorkloadKind::Volume(_, service) => {
@@ -85,6 +78,31 @@ pub fn machine_config(
             }
         }
     }
+}
+
+/// Describes the hardware with which a q35 VM runs. Pending settings are left out, since a migration's target and a
+/// resumed VM must have the devices of the saved state.
+fn pc_config(vm: &Vm, epoch: Epoch, files: &ImageFiles) -> Option<v1::PcConfig> {
+    let spec = vm.running_spec();
+    let pc = spec.pc.as_ref()?;
+    Some(v1::PcConfig {
+        machine_type: pc.machine_type.clone(),
+        firmware_path: files.path(pc.firmware_image),
+        firmware: pc.firmware.to_string(),
+        secure_boot: pc.secure_boot,
+        tpm: pc.tpm,
+        firmware_volume_id: pc.firmware_volume.map_or(0, |volume| volume.0),
+        os: pc.os.to_string(),
+        uuid: pc.uuid.unwrap_or_default().to_vec(),
+        cdrom_paths: files.cdrom_paths(spec),
+        boot: pc.boot.iter().map(ToString::to_string).collect(),
+        display: pc.display.to_string(),
+        disk_models: spec.plugged_volumes().map(|disk| spec.disk_model(disk).to_string()).collect(),
+        nic_models: spec.plugged_nics().map(|(_, nic)| spec.nic_model(nic).to_string()).collect(),
+        timezone: pc.timezone.clone(),
+        efi_loader: pc.efi_loader.clone(),
+        wait_for_viewer: vm.viewer_epoch == Some(epoch),
+    })
 }
 
 /// Describes the saved memory from which a suspended VM resumes.
@@ -103,7 +121,12 @@ pub fn disks_of(state: &PoolState, vm: &Vm, me: HostId) -> Vec<v1::MachineDisk> 
     let disk = |(id, place): (&VolumeId, &u8)| {
         let volume = state.volumes.get(id)?;
         let (volume, place) = (Some(attachment(state, volume, me)), u32::from(*place));
-        Some(v1::MachineDisk { volume, place, leaving: leaving.contains(id), model: String::new() })
+        Some(v1::MachineDisk {
+            volume,
+            place,
+            leaving: leaving.contains(id),
+            model: vm.running_spec().disk_model(*id).to_string(),
+        })
     };
     places.filter_map(disk).collect()
 }
@@ -116,7 +139,12 @@ pub fn nics_of(state: &PoolState, vm: &Vm, defaults: &HostDefaults) -> Vec<v1::M
         let mac = spec.mac?;
         let place = vm.running_spec().pci.as_ref()?.nics.get(&mac)?;
         let (nic, place) = (Some(nic_config(state, vm, spec, defaults)), u32::from(*place));
-        Some(v1::MachineNic { nic, place, leaving: leaving.contains(&mac), model: String::new() })
+        Some(v1::MachineNic {
+            nic,
+            place,
+            leaving: leaving.contains(&mac),
+            model: vm.running_spec().nic_model(spec).to_string(),
+        })
     };
     spec.nics.iter().filter_map(on_bus).collect()
 }

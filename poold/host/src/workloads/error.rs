@@ -25,14 +25,14 @@ pub enum ActionError {
     /// The VM or volume process refused a request, failed or did not answer.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// The kernel or initrd image is unusable.
+    /// An image of the VM is unusable.
     #[error(transparent)]
     Image(#[from] ImageError),
     /// A network of the VM is not ready on this host.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The kernel and initrd can't be placed in the process's directory.
-    #[error("{key} can't be given its kernel and initrd: {source}; check the disk of this host")]
+    /// The VM's images can't be placed in the process's directory.
+    #[error("{key} can't be given its images: {source}; check the disk of this host")]
     GiveFiles { key: ProcessKey, source: io::Error },
     /// The process did not accept the tap of a hot-plugged NIC.
     #[error("{key} did not accept the hot-plugged NIC: {source}")]

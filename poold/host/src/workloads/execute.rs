@@ -4,8 +4,9 @@
 //! refused by the process or planned again in the next pass.
 
 use super::{
-    attach::{BootFiles, attachments, disks_of, machine_config, nics_of},
+    attach::{attachments, disks_of, machine_config, nics_of},
     error::ActionError,
+    files::{ImageFiles, remove_ejected},
     observe,
 };
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     network::Networks,
     supervisor::{
         CachedMemory, Inherited, Machine, MachineError, MemoryCache, ProcessKey, StopMode, Subject,
-        Supervisor, kept_budget, launch,
+        Supervisor, kept_budget,
     },
 };
 use pool_state::{
@@ -29,13 +30,11 @@ use pool_state::{
 };
 use poold_core::context::NodeContext;
 use proto::{
-    ImageId, VolumeId,
+    VolumeId,
     v1::{self, MachineConfig, MachineStatus},
 };
 use std::{
     collections::BTreeMap,
-    io,
-    path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -44,7 +43,7 @@ use std::{
 pub struct Executor {
     pub(super) context: NodeContext,
     pub(super) supervisor: Supervisor,
-    images: ImageStore,
+    pub(super) images: ImageStore,
     pub(super) lease: LeaseClient,
     networks: Networks,
     /// Digest of the volume attachments last sent to each process.
@@ -199,15 +198,17 @@ impl Executor {
         }
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
         check_available(&state, &workload.volumes())?;
-        let files = match workload.vm().filter(|vm| vm.memory_to_load().is_none()) {
-            Some(vm) => self.boot_files(&state, vm).await?,
-            None => BootFiles::default(),
+        let files = match workload.vm() {
+            Some(vm) if vm.memory_to_load().is_some() => {
+                ImageFiles::for_restore(&self.images, &state, vm.running_spec()).await?
+            }
+            Some(vm) => ImageFiles::for_boot(&self.images, &state, vm.running_spec()).await?,
+            None => ImageFiles::default(),
         };
         let machine = self.spawn(&state, &workload, key, None).await?;
         // Check whether other machines use the VM's IP addresses. This needs the bridges, which `spawn` has set up.
         let state = self.networks.settle_addresses(state.clone(), key).await?;
         let workload = state.workload(key.subject).ok_or(ActionError::NotPlaced { key })?;
-        let files = self.give_files(key, files).await?;
         self.configure(&state, &workload, key, &machine, files).await?;
         self.lease.pass_on(&self.supervisor, key).await;
         self.record_status(key, machine.start().await)
@@ -231,21 +232,22 @@ impl Executor {
         Ok(self.supervisor.spawn(key, Inherited { taps, kept }).await?)
     }
 
-    /// Sends the process its configuration, unless it is already configured.
+    /// Gives the process its images and its configuration, unless it is already configured.
     pub(super) async fn configure(
         &self,
         state: &PoolState,
         workload: &Workload<'_>,
         key: ProcessKey,
         machine: &Machine,
-        files: BootFiles,
+        files: ImageFiles,
     ) -> Result<(), ActionError> {
         let status = self.supervisor.process(key).and_then(|process| process.status);
         if status.is_some_and(|status| status.is_configured) {
             return Ok(());
         }
+        let files = files.give(key, self.supervisor.directory(key)).await?;
         let config: MachineConfig =
-            machine_config(&self.context, state, workload, key.epoch, files, &self.networks.defaults());
+            machine_config(&self.context, state, workload, key.epoch, &files, &self.networks.defaults());
         self.record_status(key, machine.configure(config).await)?;
         self.remember(key, VolumesDigest::of(state, &workload.volumes()));
         Ok(())
@@ -266,6 +268,10 @@ impl Executor {
     /// Caches the memory of a VM that has migrated away. A failure does not prevent destroying the process.
     async fn cache_memory(&self, key: ProcessKey) {
         let Subject::Vm(vm) = key.subject else { return };
+        // QEMU's memory is private to it.
+        if self.context.consensus.local().vms.get(&vm).is_some_and(|vm| vm.running_spec().pc.is_some()) {
+            return;
+        }
         let process = self.supervisor.process(key).zip(self.supervisor.machine(key));
         let Some((view, machine)) = process.filter(|(view, _)| view.responsive) else { return };
         let migration = view.status.as_ref().and_then(|status| status.migration.as_ref());
@@ -286,36 +292,6 @@ impl Executor {
         let budget =
             host.map(|host| kept_budget(host.vm_memory, state.free_memory(host))).unwrap_or_default();
         self.memory_cache.trim(budget, |vm| state.vms.contains(&vm));
-    }
-
-    /// Returns the VM's kernel and initrd, each verified against its digest.
-    async fn boot_files(&self, state: &PoolState, vm: &Vm) -> Result<BootFiles, ActionError> {
-        Ok(BootFiles {
-            kernel: self.boot_file(state, vm.running_spec().kernel).await?,
-            initrd: self.boot_file(state, vm.running_spec().initrd).await?,
-        })
-    }
-
-    async fn boot_file(&self, state: &PoolState, image: Option<ImageId>) -> Result<String, ActionError> {
-        let Some(image) = image else { return Ok(String::new()) };
-        let path = self.images.verify(state.image(image)?.blake3).await?;
-        Ok(path.display().to_string())
-    }
-
-    /// Places the boot files in the process's directory, the only one that its sandbox can see.
-    async fn give_files(&self, key: ProcessKey, files: BootFiles) -> Result<BootFiles, ActionError> {
-        let directory = self.supervisor.directory(key);
-        let give = move |name: &str, path: String| match path.as_str() {
-            "" => Ok(path),
-            path => {
-                launch::give_file(&directory, name, Path::new(path)).map(|given| given.display().to_string())
-            }
-        };
-        let given = tokio::task::spawn_blocking(move || {
-            Ok(BootFiles { kernel: give("kernel", files.kernel)?, initrd: give("initrd", files.initrd)? })
-        });
-        let given = given.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        given.map_err(|source| ActionError::GiveFiles { key, source })
     }
 
     async fn update_volumes(&self, state: &PoolState, key: ProcessKey) -> Result<(), ActionError> {
@@ -340,17 +316,16 @@ impl Executor {
         }
         let (disks, nics) =
             (disks_of(state, vm, self.context.host), nics_of(state, vm, &self.networks.defaults()));
-        self.record_status(
-            key,
-            self.machine(key)?
-                .set_devices(v1::SetDevicesRequest {
-                    disks,
-                    nics,
-                    memory_bytes: vm.memory_now().0,
-                    cdrom_paths: Vec::new(),
-                })
-                .await,
-        )?;
+        let (spec, directory) = (vm.running_spec(), self.supervisor.directory(key));
+        let cdroms = ImageFiles::of_cdroms(&self.images, state, spec)?.give(key, directory.clone()).await?;
+        let cdrom_paths = cdroms.cdrom_paths(spec);
+        let request = v1::SetDevicesRequest { disks, nics, memory_bytes: vm.memory_now().0, cdrom_paths };
+        self.record_status(key, self.machine(key)?.set_devices(request).await)?;
+        if spec.pc.is_some()
+            && let Err(error) = remove_ejected(&directory, spec).await
+        {
+            tracing::warn!(process = %key, %error, "an ejected CD keeps its disk space until the VM stops");
+        }
         self.devices().insert(key, DevicesDigest::of(vm));
         Ok(())
     }

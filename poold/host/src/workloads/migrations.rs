@@ -1,11 +1,8 @@
 //! The reconciler's steps of a live migration, on the source and on the target.
 
-use super::{
-    attach::{BootFiles, attachments},
-    error::ActionError,
-    execute::Executor,
-};
+use super::{attach::attachments, error::ActionError, execute::Executor, files::ImageFiles};
 use crate::check::RunName;
+use crate::images::ImageError;
 use crate::supervisor::{MachineError, ProcessError, Subject, status::fingerprint};
 use pool_state::{
     Command, PoolState,
@@ -50,6 +47,8 @@ impl Executor {
             // The target process of an earlier migration attempt is still being removed; retry later instead of
             // aborting.
             Err(error @ ActionError::Process(ProcessError::Exists { .. })) => return Err(error),
+            // This host is still fetching an image; retry until the migration's deadline.
+            Err(error @ ActionError::Image(ImageError::Missing { .. })) => return Err(error),
             Err(error) => {
                 let reason = format!("{} could not prepare: {error}", state.host_name(self.context.host));
                 MigrationCommand::MigrationAbort { migration: migration.id, reason }
@@ -63,10 +62,12 @@ impl Executor {
         let not_ready = |what| ActionError::NotReady { migration: migration.id, what };
         let workload = migrating_workload(state, migration)?;
         let source = migration.source_fingerprint.ok_or_else(|| not_ready("certificate of the source"))?;
-        let machine = self.spawn(state, &workload, key, self.memory_cache.take(migration.vm).await).await?;
-        // Configure the target process without a kernel or initrd: the guest's memory comes from the source, so it
-        // doesn't boot.
-        self.configure(state, &workload, key, &machine, BootFiles::default()).await?;
+        let spec = state.vm(migration.vm)?.running_spec();
+        let files = ImageFiles::for_restore(&self.images, state, spec).await?;
+        // Cached memory is useless if the VM has been switched to q35 since it left this host.
+        let kept = self.memory_cache.take(migration.vm).await.filter(|_| spec.pc.is_none());
+        let machine = self.spawn(state, &workload, key, kept).await?;
+        self.configure(state, &workload, key, &machine, files).await?;
         self.lease.pass_on(&self.supervisor, key).await;
         let answer = machine.prepare_incoming(migration.id, source).await?;
         self.supervisor.poke(key);

@@ -13,6 +13,7 @@
 //! - [`execute`]: executes an action; [`migrations`] has the steps of a migration, [`suspend`] those of a suspend, and
 //!   [`volume_work`] the operations of volume owners.
 //! - [`attach`]: builds a process's configuration and volume attachments.
+//! - [`files`]: gives a process its VM's images.
 //! - [`follow`]: streams migration status, so that no step during the downtime waits for a poll.
 //!
 //! Invariants: at most one action runs on a process at a time, except that stopping it preempts a hung action; every
@@ -22,6 +23,7 @@
 mod attach;
 mod error;
 mod execute;
+mod files;
 mod follow;
 mod migrations;
 mod observe;

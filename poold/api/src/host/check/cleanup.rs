@@ -64,7 +64,7 @@ fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<
     let vms: Vec<_> = state.vms.values().filter(|vm| is_due(&vm.name)).collect();
     if vms.is_empty() {
         // Delete the check's images, except any that an operator has since assigned to another VM.
-        let is_used = |id| state.vms.values().any(|vm| [vm.spec.kernel, vm.spec.initrd].contains(&Some(id)));
+        let is_used = |id| state.vms.values().any(|vm| vm.spec.images().any(|image| image == id));
         let images = state.images.values().filter(|image| is_due(&image.name) && !is_used(image.id));
         let steps: Vec<_> =
             images.map(|image| Command::Image(ImageCommand::DeleteImage { image: image.id })).collect();

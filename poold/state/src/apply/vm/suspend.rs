@@ -16,8 +16,13 @@ use crate::{
 };
 use std::collections::BTreeSet;
 use types::{
-    ByteCount, HostId, TaskId, VmId, VmSnapshotId, VolumeId, limits::STORED_STATE_BYTES, page::whole_size,
+    ByteCount, HostId, TaskId, VmId, VmSnapshotId, VolumeId,
+    limits::{BLOCK_BYTES, STORED_STATE_BYTES},
+    page::whole_size,
 };
+
+/// Space in the memory volume of a q35 VM for video memory, firmware and device state.
+const QEMU_STATE_BYTES: u64 = 256 << 20;
 
 impl PoolState {
     /// Checks that a volume is neither saved memory nor a disk of a suspended VM, whose content must not change.
@@ -128,7 +133,11 @@ impl Change<'_> {
         let machine = vm.running_spec();
         // Include the address range reserved for memory hot-plug, as the VM's process does.
         let memory = whole_size(vm.boot_memory(), machine.memory_max.unwrap_or_default(), machine.pages);
-        let size = ByteCount(memory.0 + STORED_STATE_BYTES);
+        let size = ByteCount(match machine.pc {
+            // QEMU's stream has a header for each page, and repeats pages that the guest changes. The volume is thin.
+            Some(_) => (2 * memory.0 + memory.0 / 64).next_multiple_of(BLOCK_BYTES as u64) + QEMU_STATE_BYTES,
+            None => memory.0 + STORED_STATE_BYTES,
+        });
         // A volume's ID is the index of the log entry that creates it.
         self.create_volume(&format!("memory-{}", self.index), size, None)?;
         let volume = VolumeId(self.index);

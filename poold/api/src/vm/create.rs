@@ -1,0 +1,65 @@
+//! Creates a VM without a template.
+
+use crate::views;
+use pool_state::{
+    Outcome, PoolState,
+    command::{CreateVm, VmCommand},
+    state::TaskState,
+};
+use poold_core::{auth::Principal, context::NodeContext, convert::spec, status::detailed};
+use proto::{
+    ByteCount, TaskId,
+    v1::{self, CreateVmRequest},
+};
+use std::{sync::Arc, time::Duration};
+use tonic::{Code, Status};
+
+/// Time for the leader to create a VM after its empty disk. It takes one entry, unless the leader changes.
+const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Returns the command that creates a VM, with an empty first disk unless `disk_size_bytes` is 0.
+pub fn command(vm: CreateVm, disk_size_bytes: u64) -> VmCommand {
+    match disk_size_bytes {
+        0 => VmCommand::CreateVm(Box::new(vm)),
+        size => VmCommand::CreateVmWithDisk { vm: Box::new(vm), size: ByteCount(size) },
+    }
+}
+
+/// Creates a VM and returns its description.
+pub async fn create(
+    context: &NodeContext,
+    principal: &Principal,
+    request: CreateVmRequest,
+) -> Result<v1::Vm, Status> {
+    let spec = spec::from_create_request(&*context.read().await?, &request)?;
+    let command = command(CreateVm { name: request.name.clone(), spec }, request.disk_size_bytes);
+    match context.change(principal, request.meta, command.into()).await? {
+        (Outcome::Vm(vm), state) => Ok(views::vm(&state, views::found(state.vm(vm))?)),
+        (Outcome::Task(task), _) => {
+            let state = provisioned(context, task, &request.name).await?;
+            Ok(views::vm(&state, views::found(state.resolve_vm(&request.name))?))
+        }
+        (outcome, _) => Err(views::unexpected(outcome)),
+    }
+}
+
+/// Waits until a VM's provisioning task has succeeded, and returns the state with the VM.
+async fn provisioned(context: &NodeContext, task: TaskId, vm: &str) -> Result<Arc<PoolState>, Status> {
+    let mut states = context.consensus.watch();
+    let ended = states.wait_for(|state| !state.provisionings.contains(&task));
+    drop(tokio::time::timeout(PROVISIONING_TIMEOUT, ended).await);
+    let state = context.consensus.local();
+    let (code, cause) = match &views::found(state.task(task))?.state {
+        TaskState::Done => return Ok(state),
+        TaskState::Running => (Code::DeadlineExceeded, "it is still being created"),
+        TaskState::Failed { problem } => (Code::FailedPrecondition, problem.as_str()),
+        TaskState::Cancelled => (Code::FailedPrecondition, "its creation was cancelled"),
+    };
+    Err(detailed(
+        code,
+        "VM_NOT_CREATED",
+        &format!("vm {vm}"),
+        &format!("see `poolctl task show {task}`"),
+        cause,
+    ))
+}
