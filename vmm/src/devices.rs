@@ -12,11 +12,11 @@ use crate::pci::{self, Doorbell, MessageSink, Msix, PciBus, Slot, VirtioFunction
 use crate::slots::MemorySlots;
 use crate::virtio::mmio::{QUEUE_NOTIFY, WINDOW_BYTES};
 use crate::virtio::net::Tap;
-use crate::virtio::serials::serials;
 use crate::virtio::{
     BlockDevice, EntropyDevice, Interrupt, MemoryHotplugDevice, MmioTransport, NetDevice, PortDevice,
     ReportingDevice, SeedDisk, VirtioDevice, Worker,
 };
+use guest_io::serials::serials;
 use guest_io::{BlockBackend, DISKS_MAX, MachineBus, NICS_MAX, PciPositions, PortLink};
 use guest_net::NetConfig;
 use kvm_bindings::kvm_msi;

@@ -1,8 +1,8 @@
 //! Saved state of virtio devices. Field names and types are part of the state format: see [`crate::state`].
 
-use super::seed::SeedState;
 use crate::state::at_most;
 use bytes::Bytes;
+use guest_io::SeedState;
 use serde::{Deserialize, Serialize};
 use types::MacAddress;
 

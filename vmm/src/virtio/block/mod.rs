@@ -31,13 +31,13 @@ mod space;
 
 use super::device::{Cause, Interrupt, VirtioDevice};
 use super::request::{Chain, HEADER_BYTES, ID_BYTES, Operation, Request, RequestError, SECTOR, TransferKind};
-use super::seed::SeedDisk;
-use super::serials::visible;
 use super::state::{BlockState, DeviceState};
 use super::transfer::{CLEAR_BYTES_MAX, Requester, Transfer};
 use crate::memory::GuestRam;
 use bytes::Bytes;
 use completion::complete_chain;
+use guest_io::SeedDisk;
+use guest_io::serials::visible;
 use guest_io::{BlockBackend, BlockError, TRANSFER_BYTES_MAX};
 use in_flight::Core;
 use std::fmt::Display;

@@ -6,7 +6,7 @@
 //!  guest ◀── receive queue ◀──────────────┴── tap ◀── bridge
 //! ```
 //! - The anti-spoofing [`guard`], the [`dhcp`] server and address [`snooping`] come from the crate [`guest_net`].
-//! - [`queues`]: copies frames from and to guest memory. [`tap`]: the host side.
+//! - [`queues`]: copies frames from and to guest memory. [`Tap`]: the host side.
 //!
 //! Checksums and segmentation are offloaded as far as both ends agree, so between two guests on one host they are never
 //! computed. A received frame may span several guest buffers.
@@ -20,26 +20,25 @@
 //! bridge port no longer forwards.
 
 mod queues;
-mod tap;
 
-pub use tap::Tap;
+pub use guest_io::tap::Tap;
 
 use super::device::{Cause, GuestAddresses, Interrupt, VirtioDevice};
 use super::rings::Rings;
 use super::state::{DeviceState, NetState};
 use crate::memory::GuestRam;
-use guest_net::guard::{self, Identity, Verdict};
+use guest_io::tap::{HEADER_BYTES, Received};
+use guest_net::guard::{self, Verdict};
 use guest_net::snooping::{self, LearnedAddresses};
-use guest_net::{Ipv6Use, LinkState, NetConfig, dhcp, frame};
+use guest_net::{LinkState, NetConfig, dhcp, frame};
 use queues::{FRAME_BYTES_MAX, QueueError, RxOutcome, Signal, TxOutcome};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::num::NonZeroU16;
-use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-use tap::{HEADER_BYTES, Received};
 use types::MacAddress;
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 use virtio_bindings::virtio_ids::VIRTIO_ID_NET;
@@ -175,11 +174,6 @@ impl NetDevice {
         }
     }
 
-    fn identity(&self) -> Identity {
-        let ip = self.config.addressing.as_ref().map(|addressing| addressing.ip);
-        Identity { mac: self.config.mac, ip, ipv6: self.config.ipv6 }
-    }
-
     fn wake_worker(&self) {
         if let Err(error) = self.wake.write(1) {
             // The write fails only if the eventfd counter is saturated, in which case the worker is already awake.
@@ -245,7 +239,7 @@ impl DataPath<'_> {
 
     fn send(&mut self, frame: &[u8]) {
         let device = self.device;
-        match guard::judge(&frame[HEADER_BYTES..], device.identity()) {
+        match guard::judge(&frame[HEADER_BYTES..], device.config.identity()) {
             Verdict::Pass => match device.tap.send(frame) {
                 Ok(()) => {
                     self.counters.sent += 1;
@@ -284,10 +278,7 @@ impl DataPath<'_> {
                 return Ok(if count > 0 { PassOutcome::Worked } else { PassOutcome::Idle });
             };
             let frame = &mut self.buffer[..len];
-            // Drop incoming IPv6 frames if the NIC has IPv6 off: a guest that sees an IPv6 router tries IPv6 first and
-            // hangs.
-            let is_ipv6 = frame::u16_at(&frame[HEADER_BYTES..], 12) == Some(frame::TYPE_IPV6);
-            if is_ipv6 && self.device.config.ipv6 == Ipv6Use::Off {
+            if !self.device.config.accepts(&frame[HEADER_BYTES..]) {
                 *self.waiting = None;
                 continue;
             }
@@ -425,7 +416,7 @@ impl VirtioDevice for NetDevice {
         let mut core = self.core();
         let listens = self.is_link_up() && !core.starved && !core.tap_is_gone;
         let usable = core.rings.usable::<2>().is_some();
-        (listens && usable).then(|| self.tap.as_raw_fd())
+        (listens && usable).then(|| self.tap.as_fd().as_raw_fd())
     }
 
     fn quiesce(&self) {
@@ -491,7 +482,7 @@ impl VirtioDevice for NetDevice {
         if !self.is_link_up() {
             return;
         }
-        let identity = self.identity();
+        let identity = self.config.identity();
         for frame in frame::announcements(identity.mac, identity.ip) {
             let whole = [&[0; HEADER_BYTES][..], &frame].concat();
             if let Err(error) = self.tap.send(&whole) {

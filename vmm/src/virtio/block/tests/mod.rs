@@ -5,8 +5,8 @@ use crate::memory::Memory;
 use crate::virtio::device::{INTERRUPT_CONFIG, INTERRUPT_USED_RING};
 use crate::virtio::mmio::{MmioTransport, QUEUE_NOTIFY};
 use crate::virtio::registers::{DeviceRegisters, Half, Register};
-use crate::virtio::seed::SeedState;
 use guest_io::BlockCompletion;
+use guest_io::SeedState;
 use std::collections::VecDeque;
 use types::ByteCount;
 use virtio_bindings::virtio_blk::{

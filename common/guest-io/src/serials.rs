@@ -4,8 +4,9 @@
 //! number is the volume's name, truncated to virtio's limit. On a collision it includes the end of the name, where the
 //! disks of one VM usually differ.
 
-use super::request::ID_BYTES;
 use std::collections::BTreeSet;
+
+const ID_BYTES: usize = virtio_bindings::virtio_blk::VIRTIO_BLK_ID_BYTES as usize;
 
 /// Number of bytes kept from the start and the end of a shortened name. Two dots separate them.
 const HEAD_BYTES: usize = 12;

@@ -3,13 +3,13 @@
 //! Its content migrates with the machine, because the guest may have it mounted, and a target with another release or
 //! newer settings would generate different bytes.
 
+use crate::{BlockBackend, BlockCompletion, BlockError};
 use bytes::Bytes;
-use guest_io::{BlockBackend, BlockCompletion, BlockError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Content and saved state of a seed disk. Field names and types are part of the state format: see [`crate::state`].
+/// Content and saved state of a seed disk. Field names and types are part of both engines' state formats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedState {
     /// Size of the disk in bytes.
@@ -73,6 +73,17 @@ impl SeedDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads `len` bytes at `offset`.
+    pub fn read_at(&self, offset: u64, len: usize) -> Bytes {
+        let mut data = vec![0; len];
+        let mut state = self.state();
+        state.extents.iter().for_each(|extent| extent.put(offset, &mut data));
+        if (offset..offset.saturating_add(len as u64)).contains(&state.settings_offset) {
+            state.reads = state.reads.saturating_add(1);
+        }
+        data.into()
+    }
+
     /// Returns how many times the guest has read its settings from the cloud-init seed disk.
     pub fn reads(&self) -> u64 {
         self.state().reads
@@ -96,14 +107,7 @@ impl BlockBackend for SeedDisk {
     }
 
     fn read(&self, offset: u64, len: usize, done: BlockCompletion<Bytes>) {
-        let mut data = vec![0; len];
-        let mut state = self.state();
-        state.extents.iter().for_each(|extent| extent.put(offset, &mut data));
-        if (offset..offset.saturating_add(len as u64)).contains(&state.settings_offset) {
-            state.reads = state.reads.saturating_add(1);
-        }
-        drop(state);
-        done(Ok(data.into()));
+        done(Ok(self.read_at(offset, len)));
     }
 
     fn write(&self, _: u64, _: Bytes, done: BlockCompletion<()>) {
