@@ -1,0 +1,193 @@
+//! Options of disks, CD drives and NICs, for both the command line and hot-plug.
+//!
+//! ```text
+//!  pcie.0 ─ 01 VGA · 03 USB · 04 balloon · 05 RNG · 06 virtio-mem · 07 sound · 08 PVSCSI · 09 LSI SAS · 0a–0c AHCI
+//!         ├ 02 bridge ─ 01–10 virtio disks · 11–18 NICs · 19 seed · 1a virtio-serial · 1b driver disk
+//!         └ 1f AHCI ─── ports 0–3 CDs · 5 seed
+//! ```
+//! Running and suspended VMs depend on these addresses. One bridge holds the hot-pluggable devices, because QEMU loads
+//! its state several times faster than that of 24 root ports.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::num::NonZeroU16;
+use types::MacAddress;
+use types::pc::{DiskModel, NicModel};
+
+const FIRST_DISK_SLOT: u8 = 0x01;
+const FIRST_NIC_SLOT: u8 = 0x11;
+const AHCI_PORTS: u8 = 6;
+/// Length of a serial number in virtio and ATA.
+const SERIAL_BYTES_MAX: usize = 20;
+
+/// Whether QEMU may write to a block node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// Returns a block node for the NBD connection `fd`, which is a number or a name given to `getfd`.
+#[must_use]
+pub fn nbd_node(name: &str, fd: &str, access: Access) -> Value {
+    json!({
+        "driver": "nbd", "node-name": name, "server": { "type": "fd", "str": fd },
+        "read-only": access == Access::ReadOnly, "discard": "unmap",
+    })
+}
+
+/// Returns the ID of a CD drive.
+#[must_use]
+pub fn cdrom_id(drive: usize) -> String {
+    format!("cdrom{drive}")
+}
+
+/// Returns the name of the block node in a CD drive.
+#[must_use]
+pub fn cdrom_node(drive: usize) -> String {
+    format!("medium{drive}")
+}
+
+/// Adds the fields of `more` that are not null to `options`.
+pub(super) fn with(mut options: Value, more: Value) -> Value {
+    if let (Some(options), Value::Object(more)) = (options.as_object_mut(), more) {
+        options.extend(more.into_iter().filter(|(_, value)| !value.is_null()));
+    }
+    options
+}
+
+fn on_bridge(driver: &str, slot: u8) -> Value {
+    json!({ "driver": driver, "bus": "bridge", "addr": format!("{slot:#x}") })
+}
+
+/// A disk as the guest sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// Position among the disks, below 16.
+    pub position: u8,
+    pub model: DiskModel,
+    pub serial: String,
+    pub size_bytes: u64,
+    /// The size when the disk was attached, which determines its geometry.
+    pub initial_size_bytes: u64,
+    pub boot_index: Option<u32>,
+}
+
+impl Disk {
+    /// Describes a disk that is attached now, and is not in the boot order.
+    #[must_use]
+    pub fn new(position: u8, model: DiskModel, serial: &str, size_bytes: u64) -> Self {
+        let serial = serial[..serial.floor_char_boundary(SERIAL_BYTES_MAX)].to_owned();
+        Self { position, model, serial, size_bytes, initial_size_bytes: size_bytes, boot_index: None }
+    }
+
+    /// Returns the device's ID.
+    #[must_use]
+    pub fn id(&self) -> String {
+        format!("disk{}", self.position)
+    }
+
+    /// Returns the name of the block node that the device uses.
+    #[must_use]
+    pub fn node_name(&self) -> String {
+        format!("raw{}", self.position)
+    }
+
+    /// Returns the name of the NBD node. An NBD connection has a fixed size, so a resize replaces this node.
+    #[must_use]
+    pub fn nbd_node_name(&self) -> String {
+        format!("nbd{}-{:x}", self.position, self.size_bytes)
+    }
+
+    /// Returns the block node between the device and the NBD node.
+    #[must_use]
+    pub fn node(&self) -> Value {
+        json!({ "driver": "raw", "node-name": self.node_name(), "file": self.nbd_node_name(), "discard": "unmap" })
+    }
+
+    /// Returns the controller that the disk needs, which several disks may share.
+    pub(super) fn controller(&self) -> Option<String> {
+        let ahci = self.position / AHCI_PORTS;
+        match self.model {
+            DiskModel::Virtio => None,
+            DiskModel::Sata => Some(format!("ahci,id=ahci{ahci},bus=pcie.0,addr={:#x}", 0xa + ahci)),
+            DiskModel::Pvscsi => Some("pvscsi,id=pvscsi,bus=pcie.0,addr=0x8".to_owned()),
+            DiskModel::LsiSas => Some("mptsas1068,id=sas,bus=pcie.0,addr=0x9".to_owned()),
+        }
+    }
+
+    /// Returns the device's options.
+    #[must_use]
+    pub fn device(&self) -> Value {
+        let at = self.position;
+        // A rotation rate of 1 marks an SSD, which guests trim and don't defragment.
+        let device = match self.model {
+            DiskModel::Virtio => {
+                with(on_bridge("virtio-blk-pci", FIRST_DISK_SLOT + at), json!({ "num-queues": 1 }))
+            }
+            DiskModel::Sata => {
+                let bus = format!("ahci{}.{}", at / AHCI_PORTS, at % AHCI_PORTS);
+                json!({ "driver": "ide-hd", "bus": bus, "rotation_rate": 1 })
+            }
+            DiskModel::Pvscsi => {
+                json!({ "driver": "scsi-hd", "bus": "pvscsi.0", "scsi-id": at, "rotation_rate": 1 })
+            }
+            DiskModel::LsiSas => {
+                json!({ "driver": "scsi-hd", "bus": "sas.0", "scsi-id": at % 8, "lun": at / 8, "rotation_rate": 1 })
+            }
+        };
+        // Without a geometry QEMU reads the partition table, which a migration target can't do yet.
+        let cylinders = (self.initial_size_bytes / (16 * 63 * 512)).clamp(2, 16_383);
+        let common = json!({
+            "id": self.id(), "drive": self.node_name(), "serial": self.serial, "bootindex": self.boot_index,
+            "cyls": cylinders, "heads": 16, "secs": 63, "werror": "report", "rerror": "report",
+        });
+        with(device, common)
+    }
+}
+
+/// A NIC as the guest sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nic {
+    /// Position among the NICs, below 8.
+    pub position: u8,
+    pub model: NicModel,
+    pub mac: MacAddress,
+    pub mtu: Option<NonZeroU16>,
+    /// Only a NIC with a boot index has a boot ROM.
+    pub boot_index: Option<u32>,
+}
+
+impl Nic {
+    /// Returns the device's ID.
+    #[must_use]
+    pub fn id(&self) -> String {
+        format!("nic{}", self.position)
+    }
+
+    /// Returns the ID of the network backend.
+    #[must_use]
+    pub fn netdev_id(&self) -> String {
+        format!("net{}", self.position)
+    }
+
+    /// Returns a backend that exchanges length-prefixed frames over the stream socket `fd`.
+    #[must_use]
+    pub fn netdev(&self, fd: &str) -> Value {
+        json!({ "type": "socket", "id": self.netdev_id(), "fd": fd })
+    }
+
+    /// Returns the device's options. `rom` is the path of the boot ROM, or empty.
+    #[must_use]
+    pub fn device(&self, rom: &str) -> Value {
+        let (driver, mtu) = match self.model {
+            NicModel::Virtio => ("virtio-net-pci", self.mtu),
+            model => (model.as_str(), None),
+        };
+        let options = json!({
+            "id": self.id(), "netdev": self.netdev_id(), "mac": self.mac.to_string(), "romfile": rom,
+            "host_mtu": mtu, "bootindex": self.boot_index,
+        });
+        with(on_bridge(driver, FIRST_NIC_SLOT + self.position), options)
+    }
+}

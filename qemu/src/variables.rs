@@ -1,0 +1,137 @@
+//! Edits the boot entries in OVMF's variable store.
+//!
+//! ```text
+//!  firmware volume header │ store header │ variable: 60-byte header, UTF-16 name, data │ … │ 0xff: free
+//! ```
+//! The format is EDK II's store of authenticated variables (`MdeModulePkg/Include/Guid/VariableFormat.h`). A guest can
+//! write anything into its store, so no content causes a panic.
+
+use std::ops::Range;
+
+const VOLUME_HEADER_LENGTH_AT: usize = 0x30;
+const STORE_HEADER_BYTES: usize = 28;
+const STORE_SIZE_AT: usize = 16;
+/// First bytes of the GUID of a store with authenticated variables.
+const AUTHENTICATED_STORE: [u8; 4] = [0x78, 0x2c, 0xf3, 0xaa];
+const HEADER_BYTES: usize = 60;
+const START: [u8; 2] = [0xaa, 0x55];
+const STATE_AT: usize = 2;
+const NAME_SIZE_AT: usize = 36;
+const DATA_SIZE_AT: usize = 40;
+const VENDOR_AT: usize = 44;
+const ADDED: u8 = 0x3f;
+const DELETED: u8 = 0x3c;
+/// Attributes of a boot entry: non-volatile, and accessible at boot and at runtime.
+const ATTRIBUTES: u32 = 7;
+/// `EFI_GLOBAL_VARIABLE`.
+const GLOBAL: [u8; 16] = uuid::uuid!("8be4df61-93ca-11d2-aa0d-00e098032b8c").to_bytes_le();
+/// Number of the boot entry for an imported disk, above those in the distributions' templates.
+const LOADER_ENTRY: u16 = 0x100;
+
+/// A current variable of the vendor [`GLOBAL`].
+struct Variable {
+    offset: usize,
+    name: Vec<u8>,
+    data: Vec<u8>,
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect()
+}
+
+/// Returns the global variables and the free space.
+fn parse(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
+    let size_at = |at: usize| Some(u32::from_le_bytes(*store.get(at..)?.first_chunk()?) as usize);
+    let start = size_at(VOLUME_HEADER_LENGTH_AT)? & 0xffff;
+    store.get(start..)?.strip_prefix(&AUTHENTICATED_STORE)?;
+    let store = store.get(..start + size_at(start + STORE_SIZE_AT)?)?;
+    let (mut variables, mut offset) = (Vec::new(), start + STORE_HEADER_BYTES);
+    while let Some(header) = store.get(offset..offset + HEADER_BYTES).filter(|it| it.starts_with(&START)) {
+        let (name, rest) =
+            store[offset + HEADER_BYTES..].split_at_checked(size_at(offset + NAME_SIZE_AT)?)?;
+        let data = rest.get(..size_at(offset + DATA_SIZE_AT)?)?;
+        if header[STATE_AT] == ADDED && header[VENDOR_AT..] == GLOBAL {
+            variables.push(Variable { offset, name: name.to_vec(), data: data.to_vec() });
+        }
+        offset = (offset + HEADER_BYTES + name.len() + data.len()).next_multiple_of(4);
+    }
+    Some((variables, offset..store.len()))
+}
+
+fn set(store: &mut [u8], name: &[u8], data: &[u8]) -> Option<()> {
+    let (variables, free) = parse(store)?;
+    let mut record = [&START[..], &[ADDED, 0], &ATTRIBUTES.to_le_bytes()].concat();
+    record.resize(NAME_SIZE_AT, 0);
+    record.extend(u32::try_from(name.len()).ok()?.to_le_bytes());
+    record.extend(u32::try_from(data.len()).ok()?.to_le_bytes());
+    record.extend([&GLOBAL, name, data].concat());
+    store.get_mut(free)?.get_mut(..record.len())?.copy_from_slice(&record);
+    for old in variables.iter().filter(|old| old.name == name) {
+        store[old.offset + STATE_AT] = DELETED;
+    }
+    Some(())
+}
+
+/// Makes the file `path`, on whichever partition has it, the first boot entry. Returns `None` if the store is invalid
+/// or full.
+#[must_use]
+pub fn add_loader(store: &mut [u8], path: &str) -> Option<()> {
+    // The entry is an EFI_LOAD_OPTION with a short-form device path (UEFI 2.10, 3.1.2 and 3.1.3).
+    const ACTIVE: u32 = 1;
+    const FILE_PATH: &[u8] = &[4, 4];
+    const END_OF_PATH: &[u8] = &[0x7f, 0xff, 4, 0];
+    let file = utf16(&format!("\\{}", path.replace('/', "\\").trim_start_matches('\\')));
+    let path = [FILE_PATH, &u16::try_from(4 + file.len()).ok()?.to_le_bytes(), &file, END_OF_PATH].concat();
+    let length = u16::try_from(path.len()).ok()?.to_le_bytes();
+    let option = [&ACTIVE.to_le_bytes()[..], &length, &utf16("Imported system"), &path].concat();
+    set(store, &utf16(&format!("Boot{LOADER_ENTRY:04X}")), &option)?;
+    set(store, &utf16("BootOrder"), &LOADER_ENTRY.to_le_bytes())
+}
+
+/// Copies the boot entries and their order. Returns `None` if a store is invalid or full.
+#[must_use]
+pub fn copy_boot_entries(from: &[u8], to: &mut [u8]) -> Option<()> {
+    let (variables, _) = parse(from)?;
+    let mut entries = variables.iter().filter(|variable| variable.name.starts_with(b"B\0o\0o\0t\0"));
+    entries.try_for_each(|entry| set(to, &entry.name, &entry.data))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::firmware::FirmwareFile;
+
+    fn template(file: FirmwareFile) -> Vec<u8> {
+        crate::host::collect_firmware("/".as_ref()).unwrap().get(file).unwrap().to_vec()
+    }
+
+    fn values(store: &[u8], name: &str) -> Vec<Vec<u8>> {
+        parse(store).unwrap().0.into_iter().filter(|it| it.name == utf16(name)).map(|it| it.data).collect()
+    }
+
+    #[test]
+    fn boot_entries_join_the_secure_boot_keys() {
+        let (mut old, mut new) =
+            (template(FirmwareFile::UefiVariables), template(FirmwareFile::SecureBootVariables));
+        add_loader(&mut old, "EFI/debian/shimx64.efi").unwrap();
+        copy_boot_entries(&old, &mut new).unwrap();
+        assert_eq!(values(&new, "BootOrder"), [[0, 1]]);
+        let path = utf16("\\EFI\\debian\\shimx64.efi");
+        assert!(values(&new, "Boot0100")[0].windows(path.len()).any(|part| part == path));
+        assert_eq!(values(&new, "PK").len(), 1);
+    }
+
+    #[test]
+    fn a_damaged_store_never_damages_the_new_one() {
+        let empty = template(FirmwareFile::UefiVariables);
+        let mut old = empty.clone();
+        add_loader(&mut old, "a.efi").unwrap();
+        for at in 0..400 {
+            let (mut damaged, mut new) = (old.clone(), empty.clone());
+            damaged[at] = 0xff;
+            let _ = copy_boot_entries(&damaged, &mut new);
+            assert!(parse(&new).is_some());
+            assert_eq!(copy_boot_entries(&old[..at], &mut new), None);
+        }
+    }
+}
