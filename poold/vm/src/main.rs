@@ -28,6 +28,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use confine::{ConfineArguments, SandboxPaths};
 use directory::Directory;
+use engine::qemu::{Keeper, QemuArguments};
 use frame::service::{MachineService, REQUESTS_MAX};
 use frame::{Run as _, Workload};
 use guest_io::ConsoleRing;
@@ -39,6 +40,7 @@ use request::{GuestShutdownTimeout, Request};
 use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
@@ -65,6 +67,8 @@ struct Arguments {
     /// Sandbox settings.
     #[command(flatten)]
     confine: ConfineArguments,
+    #[command(flatten)]
+    qemu: QemuArguments,
     /// File descriptor of an open tap device for the next NIC; may be repeated.
     #[arg(long = "tap", value_name = "FD")]
     taps: Vec<RawFd>,
@@ -101,6 +105,10 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.download {
         return download::run(&arguments.dir, &arguments.confine);
     }
+    // SAFETY: no thread has been started yet.
+    let keeper =
+        arguments.qemu.qemu.is_some().then(|| unsafe { Keeper::fork(&arguments.dir, &arguments.qemu) });
+    let keeper = keeper.transpose().context("start QEMU's keeper")?.map(Arc::new);
     storage::heap::tune_allocator();
     let views = if arguments.volume {
         // Don't sandbox a volume process: it runs no guest, and must listen on whatever address the operator chooses.
@@ -126,7 +134,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return runtime.block_on(serve(&directory, console, process));
     }
     let inbox = TapInbox::open(&views.own().join("taps.sock")).context("listen for taps")?;
-    let process = Process::new(console.clone(), StartupResources { views, inbox, taps, kept });
+    let process = Process::new(console.clone(), StartupResources { views, inbox, taps, kept, keeper });
     runtime.block_on(serve(&directory, console, process))
 }
 

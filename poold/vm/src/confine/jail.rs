@@ -25,29 +25,34 @@ const OWN_MODE: u32 = 0o1770;
 /// Width of a capability set. Kernels define fewer capabilities and return EINVAL for the rest.
 const CAPABILITY_BITS: u32 = 64;
 
-const NOTHING: Option<&str> = None;
+pub(super) const NOTHING: Option<&str> = None;
 
-fn failed(action: &'static str) -> impl FnOnce(io::Error) -> ConfineError {
+pub(super) fn failed(action: &'static str) -> impl FnOnce(io::Error) -> ConfineError {
     move |source| ConfineError::Jail { action, source }
 }
 
-fn refused(action: &'static str) -> impl FnOnce(Errno) -> ConfineError {
+pub(super) fn refused(action: &'static str) -> impl FnOnce(Errno) -> ConfineError {
     move |errno| ConfineError::Jail { action, source: errno.into() }
 }
 
 /// Makes `dir` the root directory and switches to `uid` as user and group.
 pub(super) fn enter(dir: &Path, replica_dir: Option<&Path>, uid: u32) -> Result<(), ConfineError> {
     hand_over(dir, uid).map_err(failed("change the owner of the process directory"))?;
-    let spaces = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
-    unshare(spaces).map_err(refused("create new namespaces"))?;
-    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    mount(NOTHING, "/", NOTHING, private, NOTHING).map_err(refused("make the mounts private"))?;
+    leave_namespaces(CloneFlags::empty())?;
     bind(dir, dir, MsFlags::empty())?;
     if let Some(replicas) = replica_dir {
         bind(replicas, &dir.join(REPLICA_DIR), MsFlags::MS_RDONLY)?;
     }
     change_root(dir).map_err(refused("change the root directory"))?;
     drop_privileges(uid)
+}
+
+/// Gives this process its own mounts, IPC and host name, and the namespaces in `more`.
+pub(super) fn leave_namespaces(more: CloneFlags) -> Result<(), ConfineError> {
+    let spaces = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
+    unshare(spaces | more).map_err(refused("create new namespaces"))?;
+    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    mount(NOTHING, "/", NOTHING, private, NOTHING).map_err(refused("make the mounts private"))
 }
 
 /// Gives the jailed process's group write access to its jail directory `dir`. Root stays the owner, so that the process
@@ -69,7 +74,7 @@ fn bind(from: &Path, to: &Path, more: MsFlags) -> Result<(), ConfineError> {
     mount(NOTHING, to, NOTHING, flags, NOTHING).map_err(refused("protect a directory"))
 }
 
-fn change_root(dir: &Path) -> Result<(), Errno> {
+pub(super) fn change_root(dir: &Path) -> Result<(), Errno> {
     chdir(dir)?;
     match pivot_root(".", ".") {
         // The old root is now mounted on top of the new one; detach it.
@@ -84,7 +89,7 @@ fn change_root(dir: &Path) -> Result<(), Errno> {
     chdir("/")
 }
 
-fn drop_privileges(uid: u32) -> Result<(), ConfineError> {
+pub(super) fn drop_privileges(uid: u32) -> Result<(), ConfineError> {
     for capability in 0..CAPABILITY_BITS {
         // SAFETY: this `prctl` call takes only integer arguments.
         let dropped = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };

@@ -10,6 +10,7 @@
 //! - [`landlock`]: denies files outside of the directory, TCP, abstract unix sockets and signals to other processes, as
 //!   far as the kernel supports this. Needs no privilege.
 //! - [`filter`]: seccomp allowlist. Any other system call terminates the process, and its number is logged.
+//! - [`emulator`]: the separate sandbox of QEMU and swtpm.
 //!
 //! Invariants: the sandbox can't be undone (`no_new_privs`), and it is in force before the first byte from a guest, a
 //! peer or the daemon is read. Devices, taps, the log, the lock and UDP sockets with large buffers are file descriptors
@@ -18,6 +19,7 @@
 //! The jail deliberately uses root rather than a user namespace, because the daemon needs root for taps and bridges
 //! anyway and many hosts forbid user namespaces.
 
+pub mod emulator;
 mod filter;
 mod jail;
 mod landlock;

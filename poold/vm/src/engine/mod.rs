@@ -6,19 +6,26 @@
 //! ```
 //! An engine emulates the machine. Volumes, the lease, the guest agent client and every decision stay in the VM process.
 //!
-//! [`Engine`] has the operations that every engine supports. Hot-plug, live migration and suspend are capabilities of
+//! [`Engine`] has the operations that every engine supports. Live migration and suspend are capabilities of
 //! [`builtin::BuiltinEngine`] and not part of the trait; a request for one is refused if the VM runs on another engine.
 
 pub mod builtin;
+mod hotplug;
+pub mod qemu;
+
+pub use hotplug::Hotplug;
 
 use crate::frame::gate::Vcpus;
-use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink};
+use crate::volumes::DiskBackend;
+use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink, SeedState};
 use guest_net::NetConfig;
+use proto::pc::DisplayProtocol;
 use proto::{ByteCount, CpuFeatures, MacAddress, MachineVersion, MemoryPages};
 use std::any::Any;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -28,7 +35,7 @@ use std::time::{Duration, Instant};
 ///
 /// Only the run gate pauses and resumes it, through [`Vcpus`]. Methods that are documented as blocking must not be called
 /// from the process's main task.
-pub trait Engine: Vcpus<Error = EngineError> + Any + Send + Sync {
+pub trait Engine: Vcpus<Error = EngineError> + Hotplug + Any + Send + Sync {
     /// Loads the guest's kernel and sets its VM generation ID. Called at most once, before the first resume. Blocks.
     ///
     /// # Errors
@@ -49,6 +56,14 @@ pub trait Engine: Vcpus<Error = EngineError> + Any + Send + Sync {
 
     /// Writes to the serial console and returns the number of bytes accepted. Output goes to [`EngineConfig::console`].
     fn serial_input(&self, bytes: &[u8]) -> usize;
+
+    /// Opens a viewer's connection to the screen. Blocks.
+    ///
+    /// # Errors
+    /// The machine has no screen, or none with this protocol.
+    fn open_screen(&self, _protocol: DisplayProtocol) -> Result<UnixStream, EngineError> {
+        Err(EngineError::Hypervisor("the built-in machine has no screen".into()))
+    }
 
     /// Returns the guest agent's port, if the machine has one.
     fn agent_port(&self) -> Option<Arc<PortLink>>;
@@ -75,6 +90,8 @@ pub trait Engine: Vcpus<Error = EngineError> + Any + Send + Sync {
 
 /// Description of the machine that an engine builds.
 pub struct EngineConfig {
+    /// Set for a q35 VM.
+    pub qemu: Option<qemu::QemuConfig>,
     pub version: MachineVersion,
     pub bus: MachineBus,
     pub vcpus: u32,
@@ -85,8 +102,7 @@ pub struct EngineConfig {
     pub pages: MemoryPages,
     /// CPU features exposed to the guest; if unknown, all features of the host.
     pub cpu: CpuFeatures,
-    /// Name and backend of each disk.
-    pub disks: Vec<(String, Arc<dyn BlockBackend>)>,
+    pub disks: Vec<DiskBackend>,
     pub seed: Option<SeedConfig>,
     /// Configuration and tap of each NIC.
     pub nics: Vec<(NetConfig, OwnedFd)>,
@@ -105,6 +121,13 @@ pub struct SeedConfig {
     pub image: seed::Image,
     /// Machine UUID that the firmware reports.
     pub uuid: [u8; 16],
+}
+
+impl SeedConfig {
+    fn into_state(self) -> SeedState {
+        let extents = self.image.extents.into_iter().map(|extent| (extent.offset, extent.data));
+        SeedState::new(self.image.bytes, self.image.settings_offset, extents)
+    }
 }
 
 /// Source of the kernel that a VM boots.
@@ -181,8 +204,11 @@ pub fn open_host_devices() {
 ///
 /// # Errors
 /// The hypervisor can't build the machine.
-pub fn create(config: EngineConfig) -> Result<Arc<dyn Engine>, EngineError> {
-    Ok(builtin::BuiltinEngine::new(config, None)?)
+pub fn create(mut config: EngineConfig) -> Result<Arc<dyn Engine>, EngineError> {
+    match config.qemu.take() {
+        Some(qemu) => Ok(qemu::QemuEngine::new(config, qemu)?),
+        None => Ok(builtin::BuiltinEngine::new(config, None)?),
+    }
 }
 
 /// Runs a blocking engine operation on the blocking thread pool.

@@ -9,7 +9,7 @@
 //! - [`run`]: the main task of a process, which owns its state and handles requests and events one at a time.
 //! - [`workload`]: the trait that each kind of process implements. [`state`]: the process's phase and reported status.
 //! - [`lease`], [`fence`], [`gate`]: the lease deadline, the thread that enforces it, and the set of reasons that pause
-//!   the vCPUs.
+//!   the vCPUs. [`io_gate`]: holds back I/O without a lease.
 //! - [`service`]: the gRPC control socket. [`stop`]: shutdown of the volumes when a process ends.
 //!
 //! Invariants: the main task never waits for a volume, a peer, a device or the guest, so it can forward a lease
@@ -19,6 +19,7 @@
 pub mod clock;
 pub mod fence;
 pub mod gate;
+pub mod io_gate;
 pub mod lease;
 pub mod run;
 pub mod service;

@@ -7,12 +7,13 @@
 //! request is answered without a lease.
 
 mod client;
-mod io_gate;
+mod gated;
 mod listener;
 mod spec;
 
 use crate::frame::fence::{self, Fence, SharedGate};
 use crate::frame::gate::{Hold, RunGate};
+use crate::frame::io_gate::IoGate;
 use crate::frame::lease::LeaseGuard;
 use crate::frame::stop::{QUIESCE_TIMEOUT, close, drain};
 use crate::frame::{Configured, Event, Frame, Run as _, Workload};
@@ -20,7 +21,6 @@ use crate::request::{Content, Refusal, VmRequest};
 use crate::volumes::VolumeSet;
 use crate::volumes::attachment::Attachment;
 use futures::future::BoxFuture;
-use io_gate::IoGate;
 use listener::{BoundSocket, Listener};
 use proto::{ProcessKey, ProcessPhase, v1};
 use spec::VolumeSpec;
@@ -121,7 +121,7 @@ impl Workload for VolumeProcess {
                 None => None,
             };
             volumes.recover().await.map_err(|error| error.to_string())?;
-            let serve = |bound: BoundSocket| bound.serve(name, io_gate::guarded(&volumes, io_gate));
+            let serve = |bound: BoundSocket| bound.serve(name, gated::guarded(&volumes, io_gate));
             Ok(bound.map(|bound| volumes.on_first_runtime(|| serve(bound))))
         }))
     }
@@ -143,7 +143,7 @@ impl Workload for VolumeProcess {
 
     fn open_content(&self) -> Result<Content, Refusal> {
         let service = self.served("VolumeRead and VolumeWrite")?;
-        Ok(Content(io_gate::guarded(&service.volumes, service.io_gate.clone())))
+        Ok(Content(gated::guarded(&service.volumes, service.io_gate.clone())))
     }
 
     /// Drains and closes the volume before the process stops. Returns `None` if the volume is not being served.

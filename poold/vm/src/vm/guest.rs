@@ -118,10 +118,9 @@ fn requested_snapshots(
     let wanted: Vec<_> =
         request.disks.iter().map(|disk| (VolumeId(disk.volume_id), SnapshotId(disk.snapshot_id))).collect();
     let has = |disk: VolumeId| wanted.iter().filter(|(volume, _)| *volume == disk).count() == 1;
-    let is_whole = wanted.len() == vm.spec.disks.len() && vm.spec.disks.iter().all(|disk| has(disk.volume));
-    check(is_whole, "disks", || {
-        format!("must have one entry for each of the {} disks", vm.spec.disks.len())
-    })?;
+    let volumes = vm.spec.volumes();
+    let is_whole = wanted.len() == volumes.len() && volumes.iter().all(|disk| has(disk.volume));
+    check(is_whole, "disks", || format!("must have one entry for each of the {} disks", volumes.len()))?;
     Ok(wanted)
 }
 

@@ -4,6 +4,7 @@ use super::Event;
 use super::spec::{LeaseNeed, MachineSpec};
 use super::superseded;
 use crate::engine::builtin::BuiltinEngine;
+use crate::engine::qemu::{Keeper, QemuConfig};
 use crate::engine::{Engine, EngineConfig, EngineError, blocking};
 use crate::frame::fence::{Fence, SharedGate, holds_of, lock};
 use crate::frame::gate::{Hold, RunGate};
@@ -60,7 +61,7 @@ impl Vm {
         }
         let gate = Arc::new(Mutex::new(RunGate::new(holds)));
         let fence = Fence::spawn(spec.lease.guard(), gate.clone())?;
-        let volumes = VolumeSet::open(&spec.disks, spec.replica_socket.clone());
+        let volumes = VolumeSet::open(&spec.volumes(), spec.replica_socket.clone());
         tokio::spawn(superseded::watch(volumes.clone(), gate.clone()));
         Ok(Self {
             config,
@@ -87,7 +88,7 @@ impl Vm {
         self.engine = Some(engine);
     }
 
-    /// Returns the VM's engine if it is the built-in one, which supports hot-plug, live migration and suspend.
+    /// Returns the VM's engine if it is the built-in one, which supports live migration and suspend.
     pub(super) fn builtin_engine(&self) -> Option<Arc<BuiltinEngine>> {
         self.engine.clone().and_then(BuiltinEngine::downcast)
     }
@@ -99,8 +100,16 @@ impl Vm {
         console: ConsoleRing,
         events: mpsc::Sender<Event>,
         taps: Vec<OwnedFd>,
+        keeper: Option<Arc<Keeper>>,
     ) -> EngineConfig {
+        let backend = |disk: &Attachment| self.volumes.only(disk.volume).backends().pop();
+        let firmware_volume = self.spec.firmware_volume.as_ref().and_then(backend).map(|disk| disk.backend);
         EngineConfig {
+            qemu: self.spec.pc.clone().zip(keeper).map(|(pc, keeper)| QemuConfig {
+                pc,
+                keeper,
+                firmware_volume,
+            }),
             version: self.spec.version,
             bus: self.spec.bus.clone(),
             vcpus: self.spec.vcpus,
@@ -108,7 +117,7 @@ impl Vm {
             memory_max: self.spec.memory_max,
             pages: self.spec.pages,
             cpu: self.spec.cpu,
-            disks: self.volumes.backends(),
+            disks: self.spec.disks.iter().filter_map(backend).collect(),
             seed: self.spec.seed.clone(),
             nics: self.spec.nics.iter().cloned().zip(taps).collect(),
             console,

@@ -23,6 +23,7 @@ mod superseded;
 mod suspend;
 
 use crate::confine::SandboxPaths;
+use crate::engine::qemu::Keeper;
 use crate::engine::{Engine, EngineExit};
 use crate::frame::gate::Hold;
 use crate::frame::{self, Configured, Frame, Run as _, Workload};
@@ -96,6 +97,8 @@ pub struct StartupResources {
     pub taps: Vec<OwnedFd>,
     /// Memory image of the VM that this host retained from an earlier migration.
     pub kept: Option<RetainedMemory>,
+    /// The process that runs QEMU, if the daemon has asked for one.
+    pub keeper: Option<Arc<Keeper>>,
 }
 
 /// The VM workload, which owns all state of a VM process.
@@ -112,6 +115,7 @@ pub struct Process {
     preparing: Option<Preparing>,
     /// Retained memory image of the VM, held until an incoming migration uses it.
     kept: Option<RetainedMemory>,
+    keeper: Option<Arc<Keeper>>,
     given: ExportedIndex,
     console: ConsoleRing,
     keyboard: Keyboard,
@@ -125,7 +129,7 @@ pub struct Process {
 impl Process {
     /// Creates an unconfigured VM process.
     pub fn new(console: ConsoleRing, equipment: StartupResources) -> Self {
-        let StartupResources { views, inbox, taps, kept } = equipment;
+        let StartupResources { views, inbox, taps, kept, keeper } = equipment;
         Self {
             frame: Frame::default(),
             views,
@@ -135,6 +139,7 @@ impl Process {
             part: None,
             preparing: None,
             kept,
+            keeper,
             given: ExportedIndex::default(),
             console,
             keyboard: Keyboard::default(),
@@ -177,6 +182,9 @@ impl Workload for Process {
 
     fn configure_first(&mut self, config: v1::MachineConfig) -> Result<(), Refusal> {
         let spec = MachineSpec::from_message(&config, &self.views)?;
+        check(spec.pc.is_none() || self.keeper.is_some(), "pc", || {
+            "is set, but this process was started without --qemu".to_owned()
+        })?;
         check(spec.nics.len() == self.taps.len(), "nics", || {
             format!("{} NICs, and {} taps were inherited", spec.nics.len(), self.taps.len())
         })?;
@@ -262,9 +270,7 @@ impl Workload for Process {
         self.release_disks();
         let Some(vm) = &self.vm else { return };
         if let (ProcessPhase::Live, Some(engine)) = (self.frame.phase(), &vm.engine) {
-            if let Some(builtin) = vm.builtin_engine() {
-                builtin.resend_hotplug_events();
-            }
+            engine.resend_hotplug_events();
             self.space.check_space(engine, &vm.gate);
         }
         // If another thread holds the run gate's lock, skip the NIC link check; the next call repeats it.

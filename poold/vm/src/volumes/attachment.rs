@@ -24,7 +24,7 @@ const TEXT_BYTES_MAX: usize = 256;
 pub struct Attachment {
     pub volume: VolumeId,
     pub name: String,
-    size: ByteCount,
+    pub size: ByteCount,
     pub epoch: Epoch,
     isr_version: IsrVersion,
     secret: AttachmentSecret,

@@ -37,6 +37,7 @@ use storage::owner::{
     ActivateError, ActivationStart, IoCounts, IoStats, ResyncStatus, VolumeError, VolumeHandle, VolumeState,
     VolumeStatus,
 };
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// Errors of operations on a set of volumes.
@@ -86,6 +87,14 @@ pub struct VolumeSet {
     disks: Vec<Disk>,
     snapshot_barrier: SnapshotBarrier,
     replica_socket: PathBuf,
+}
+
+/// A volume as a VM's disk.
+pub struct DiskBackend {
+    pub name: String,
+    pub backend: Arc<dyn BlockBackend>,
+    /// The runtime of the backend's requests. A task that submits them from there wakes no other thread.
+    pub runtime: Handle,
 }
 
 /// Last write sequence number of each volume.
@@ -160,8 +169,8 @@ impl VolumeSet {
         self.disks.iter().map(|disk| disk.handle.watch()).collect()
     }
 
-    /// Returns the name and block backend of each of the VM's disks.
-    pub fn backends(&self) -> Vec<(String, Arc<dyn BlockBackend>)> {
+    /// Returns each volume as a disk.
+    pub fn backends(&self) -> Vec<DiskBackend> {
         let backend = |disk: &Disk| {
             let (volume, limiter) = (disk.handle.clone(), disk.limiter.clone());
             let backend: Arc<dyn BlockBackend> = Arc::new(VolumeDisk::new(
@@ -170,7 +179,7 @@ impl VolumeSet {
                 self.snapshot_barrier.clone(),
                 disk.runtime.clone(),
             ));
-            (disk.attachment.name.clone(), backend)
+            DiskBackend { name: disk.attachment.name.clone(), backend, runtime: Handle::clone(&disk.runtime) }
         };
         self.disks.iter().map(backend).collect()
     }

@@ -5,6 +5,7 @@ mod devices;
 mod machine;
 mod migration;
 mod nbd;
+mod q35;
 mod reclaim;
 mod return_migration;
 mod support;

@@ -27,6 +27,8 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 pub const VOLUME: VolumeId = VolumeId(20);
 /// Volume that holds the memory of a suspended VM.
 pub const MEMORY: VolumeId = VolumeId(21);
+/// Volume that holds the UEFI variables and the TPM's state of a q35 VM.
+pub const FIRMWARE: VolumeId = VolumeId(22);
 pub const VM: u64 = 7;
 const DISK: ByteCount = ByteCount(8 << 20);
 const HOST: HostId = HostId(1);
@@ -56,7 +58,7 @@ struct Ownership {
     epoch_history: Vec<EpochStart>,
 }
 
-/// A fake pool with two volumes: a disk and a memory volume.
+/// A fake pool with a disk, a memory volume and a firmware volume.
 pub struct Pool {
     ownership: Mutex<BTreeMap<VolumeId, Ownership>>,
 }
@@ -130,7 +132,7 @@ impl Host {
             };
             (volume, own)
         };
-        let ownership = [VOLUME, MEMORY].map(ownership).into_iter().collect();
+        let ownership = [VOLUME, MEMORY, FIRMWARE].map(ownership).into_iter().collect();
         let pool = Arc::new(Pool { ownership: Mutex::new(ownership) });
         let options = ReplicaOptions {
             dir: root.path().join("store"),
@@ -267,8 +269,8 @@ impl Host {
         self.spawn_with(name, None).await
     }
 
-    /// Like `spawn`, optionally passing a retained memory image and its index.
-    pub async fn spawn_with(&self, name: &str, kept: Option<[File; 2]>) -> VmProcess {
+    /// Creates the directory of a VM process, and returns it with the command that starts the process.
+    pub fn command(&self, name: &str) -> (Command, PathBuf) {
         let directory = self.root.path().join(name);
         std::fs::create_dir(&directory).unwrap();
         std::fs::copy(probe(), directory.join("kernel")).unwrap();
@@ -277,6 +279,12 @@ impl Host {
         if nix::unistd::Uid::effective().is_root() {
             command.args(["--uid", &UID.to_string()]);
         }
+        (command, directory)
+    }
+
+    /// Like `spawn`, optionally passing a retained memory image and its index.
+    pub async fn spawn_with(&self, name: &str, kept: Option<[File; 2]>) -> VmProcess {
+        let (mut command, directory) = self.command(name);
         if let Some(files) = &kept {
             let [memory, index] = files.each_ref().map(File::as_raw_fd);
             command.args(["--kept-memory-fd", &memory.to_string(), "--kept-index-fd", &index.to_string()]);
@@ -310,7 +318,7 @@ pub struct VmProcess {
 
 impl VmProcess {
     /// Spawns a VM process, waits for its control socket to appear, and connects to it.
-    async fn begin(mut command: Command, directory: &Path) -> Self {
+    pub async fn begin(mut command: Command, directory: &Path) -> Self {
         let log = directory.with_extension("log");
         let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
         let socket = directory.join("machine.sock");

@@ -8,8 +8,8 @@
 //! PROBE agent changed=1         a password was set; 2: SSH keys were added
 //! ```
 
-use crate::registers::{DeviceQuery, Registers};
-use crate::serial::{self, say};
+use crate::registers::{self, DeviceQuery, Registers};
+use crate::serial::say;
 use crate::sleep;
 use core::ptr;
 use core::sync::atomic::{Ordering, fence};
@@ -32,7 +32,6 @@ const READY: [u8; 3] = [0, 3, 6];
 const LOOKS: u32 = 4;
 /// Number of file system thaw requests that the guest agent ignores when it simulates a hang.
 const IGNORED_THAWS: u64 = 2;
-const EXIT_PORT: u16 = 0xf4;
 
 #[repr(C, align(16))]
 struct Descriptor {
@@ -79,6 +78,8 @@ pub enum Manners {
 pub struct Agent {
     registers: Registers,
     manners: Manners,
+    /// Number of the agent's port. QEMU reserves port 0 for a console.
+    port: u8,
     /// Number of buffers added to each virtqueue's available ring; `taken` counts those consumed from its used ring.
     issued: [u16; QUEUES],
     taken: [u16; QUEUES],
@@ -106,6 +107,7 @@ impl Agent {
         let mut agent = Self {
             registers,
             manners,
+            port: registers::is_q35().into(),
             issued: [0; QUEUES],
             taken: [0; QUEUES],
             line: [0; BUFFER],
@@ -123,7 +125,7 @@ impl Agent {
         }
         registers.write(0x70, SETUP[2]);
         for queue in 0..QUEUES {
-            registers.write(0x30, queue as u32);
+            registers.write(0x30, agent.number(queue).into());
             registers.write(0x38, ENTRIES as u32);
             // SAFETY: the rings are accessed only through raw pointers, and the device is not using them yet.
             unsafe {
@@ -141,10 +143,10 @@ impl Agent {
             for entry in 0..ENTRIES {
                 agent.give(queue, entry, BUFFER);
             }
-            registers.kick(queue as u16);
+            registers.kick(agent.number(queue));
         }
         for about in READY {
-            agent.send(CONTROL_TRANSMIT, &[&[0, 0, 0, 0, about, 0, 1, 0]]);
+            agent.send(CONTROL_TRANSMIT, &[&[agent.port, 0, 0, 0, about, 0, 1, 0]]);
         }
         Some(agent)
     }
@@ -152,6 +154,11 @@ impl Agent {
     /// Whether the file systems are frozen, so that the guest must not write.
     pub fn is_frozen(&self) -> bool {
         self.is_frozen
+    }
+
+    /// Returns the device's number for a queue. The queues of port 1 follow the control queues.
+    fn number(&self, queue: usize) -> u16 {
+        queue as u16 + if queue < CONTROL_RECEIVE { 4 * u16::from(self.port) } else { 0 }
     }
 
     /// Makes a buffer available to the device.
@@ -200,7 +207,7 @@ impl Agent {
             len += 1;
         }
         self.give(queue, 0, len);
-        self.registers.kick(queue as u16);
+        self.registers.kick(self.number(queue));
         while self.take(queue).is_none() {
             sleep::back_off(0);
         }
@@ -232,7 +239,7 @@ impl Agent {
                 }
             }
             self.give(RECEIVE, entry, BUFFER);
-            self.registers.kick(RECEIVE as u16);
+            self.registers.kick(self.number(RECEIVE));
         }
     }
 
@@ -276,7 +283,7 @@ impl Agent {
             say!("PROBE agent changed=", 2_u64);
             self.value(b"{}");
         } else if asks(b"shutdown") {
-            serial::out(EXIT_PORT, 0);
+            registers::exit(0);
         } else {
             self.send(TRANSMIT, &[b"{\"error\": {\"class\": \"CommandNotFound\", \"desc\": \"unknown\"}}\n"]);
         }

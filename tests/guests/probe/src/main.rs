@@ -56,9 +56,6 @@ global_asm!(include_str!("entry.s"), options(att_syntax));
 /// Maximum number of pages walked per main loop iteration, to keep it well under a second even on an emulated CPU.
 const PAGES_PER_TURN: u64 = 4096;
 
-/// I/O port that stops the VM: writing 0 powers it off, and any other value signals a crash.
-const EXIT_PORT: u16 = 0xf4;
-
 #[unsafe(no_mangle)]
 extern "C" fn guest_main(start_info: u64) -> ! {
     let params = Params::parse(start::cmdline(start_info));
@@ -139,7 +136,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
         say!("PROBE beat=", beat, " pass=", pass, " acked=", acked, " errors=", errors);
         serial::echo();
         if params.turns != 0 && beat >= params.turns {
-            serial::out(EXIT_PORT, u8::from(errors > 0 || params.crash));
+            registers::exit(u8::from(errors > 0 || params.crash));
         }
     }
 }
@@ -148,7 +145,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
 fn panic(info: &PanicInfo<'_>) -> ! {
     let line = info.location().map_or(0, |location| u64::from(location.line()));
     say!("PROBE ERROR panic line=", line);
-    serial::out(EXIT_PORT, 2);
+    registers::exit(2);
     loop {
         core::hint::spin_loop();
     }

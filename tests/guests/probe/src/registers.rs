@@ -16,6 +16,11 @@ const ENABLED: u32 = 1 << 31;
 /// PCI vendor ID of virtio, and the base that is added to the virtio device type to form the PCI device ID.
 const VENDOR: u32 = 0x1af4;
 const DEVICE_BASE: u32 = 0x1040;
+/// Offset of the subsystem IDs, in which a transitional device gives its virtio type.
+const SUBSYSTEM: u32 = 0x2c;
+/// IDs of the q35 machine's host bridge. That machine has its virtio devices on bus 1.
+const Q35: u32 = 0x29c0_8086;
+const SLOTS_PER_BUS: u32 = 32;
 /// PCI command register bits that enable memory space access and bus mastering.
 const COMMAND: u32 = 1 << 1 | 1 << 2;
 const CAPABILITY_VENDOR: u32 = 0x09;
@@ -36,6 +41,8 @@ pub struct DeviceQuery {
 pub struct Registers {
     common: u64,
     kick: u64,
+    /// Distance between the notification registers of consecutive queues.
+    kick_stride: u64,
     config: u64,
     on_pci: bool,
 }
@@ -56,6 +63,11 @@ fn port_in(port: u16) -> u32 {
 fn slot_word(slot: u32, at: u32) -> u32 {
     port_out(CONFIG_ADDRESS, ENABLED | slot << 11 | at);
     port_in(CONFIG_DATA)
+}
+
+/// Returns whether the guest runs on QEMU's q35 machine.
+pub fn is_q35() -> bool {
+    slot_word(0, 0) == Q35
 }
 
 /// Returns the address of the virtio PCI structure of type `wanted` (virtio 1.2, 4.1.4).
@@ -87,17 +99,19 @@ impl Registers {
         // SAFETY: any MMIO window can be read; one without a device reads as all ones.
         let word = |address: u64| unsafe { ptr::read_volatile(address as *const u32) };
         let start = starts.find(|start| word(*start) == MAGIC && word(*start + 8) == kind)?;
-        Some(Self { common: start, kick: start + 0x50, config: start + 0x100, on_pci: false })
+        Some(Self { common: start, kick: start + 0x50, kick_stride: 0, config: start + 0x100, on_pci: false })
     }
 
-    fn in_slot(kind: u32, mut slots: Range<u32>) -> Option<Self> {
+    fn in_slot(kind: u32, slots: Range<u32>) -> Option<Self> {
         let id = VENDOR | (DEVICE_BASE + kind) << 16;
-        let slot = slots.find(|slot| slot_word(*slot, 0) == id)?;
+        let (first, kick_stride) = if is_q35() { (SLOTS_PER_BUS, 4) } else { (0, 0) };
+        let has_kind = |slot| slot_word(slot, 0) == id || slot_word(slot, SUBSYSTEM) == VENDOR | kind << 16;
+        let slot = slots.map(|slot| first + slot).find(|slot| has_kind(*slot))?;
         port_out(CONFIG_ADDRESS, ENABLED | slot << 11 | 4);
         port_out(CONFIG_DATA, COMMAND);
         let (common, kick) = (structure(slot, 1)?, structure(slot, 2)?);
         // Not every device has a device-specific configuration structure.
-        Some(Self { common, kick, config: structure(slot, 4).unwrap_or(common), on_pci: true })
+        Some(Self { common, kick, kick_stride, config: structure(slot, 4).unwrap_or(common), on_pci: true })
     }
 
     /// Maps an MMIO register offset to its offset and width in bytes in the PCI common configuration.
@@ -156,7 +170,7 @@ impl Registers {
         // SAFETY: the address is the device's write-only notification register.
         unsafe {
             if self.on_pci {
-                ptr::write_volatile(self.kick as *mut u16, queue);
+                ptr::write_volatile((self.kick + self.kick_stride * u64::from(queue)) as *mut u16, queue);
             } else {
                 ptr::write_volatile(self.kick as *mut u32, queue.into());
             }
@@ -173,5 +187,20 @@ impl Registers {
     pub fn config_byte(&self, at: u64) -> u8 {
         // SAFETY: the configuration is mapped, and reading it is harmless.
         unsafe { ptr::read_volatile((self.config + at) as *const u8) }
+    }
+}
+
+/// Stops the VM. Status 0 powers it off, and any other value signals a crash, which q35 can't report.
+pub fn exit(status: u8) {
+    const EXIT_PORT: u16 = 0xf4;
+    const Q35_PM1_CONTROL: u16 = 0x604;
+    const SLEEP_ENABLE: u16 = 1 << 13;
+    if is_q35() {
+        // SAFETY: port I/O in this VM can't corrupt the program's memory.
+        unsafe {
+            asm!("out dx, ax", in("dx") Q35_PM1_CONTROL, in("ax") SLEEP_ENABLE, options(nomem, nostack))
+        };
+    } else {
+        crate::serial::out(EXIT_PORT, status);
     }
 }

@@ -13,7 +13,7 @@ mod throttle;
 
 use super::{
     BootSource, Engine, EngineConfig, EngineError, EngineExit, EngineStats, EngineStatus, NicAddresses,
-    SeedConfig, VcpuStats,
+    VcpuStats,
 };
 use crate::frame::gate::Vcpus;
 use guest_io::PortLink;
@@ -24,7 +24,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
-use vmm::virtio::{GuestAddresses, SeedState};
+use vmm::virtio::GuestAddresses;
 use vmm::{BootConfig, GuestExit, Machine, MachineConfig, MachineError, VcpuActivity};
 
 /// Unit of the block count that `stat` reports, in bytes.
@@ -48,8 +48,8 @@ impl BuiltinEngine {
             pages: config.pages,
             memory_file,
             cpu: config.cpu,
-            disks: config.disks,
-            seed: config.seed.map(seed_disk),
+            disks: config.disks.into_iter().map(|disk| (disk.name, disk.backend)).collect(),
+            seed: config.seed.map(|seed| vmm::Seed { uuid: seed.uuid, disk: seed.into_state() }),
             nics: config.nics,
             console: config.console,
             lease_deadline_ns: config.lease_deadline_ns,
@@ -170,11 +170,6 @@ pub(super) fn open_host_devices() {
 #[cfg(test)]
 pub fn try_allocating_memory(size: ByteCount) -> std::io::Result<()> {
     vmm::Memory::new(size).map(drop).map_err(std::io::Error::other)
-}
-
-fn seed_disk(SeedConfig { image, uuid }: SeedConfig) -> vmm::Seed {
-    let extents = image.extents.into_iter().map(|extent| (extent.offset, extent.data));
-    vmm::Seed { disk: SeedState::new(image.bytes, image.settings_offset, extents), uuid }
 }
 
 /// Starts a thread that waits for the guest's exit and passes it to `on_exit`.

@@ -1,4 +1,4 @@
-//! Hot-plug and hot-unplug of disks and memory. NICs are handled by [`super::nic_hotplug`].
+//! Hot-plug and hot-unplug of disks, CDs and memory. NICs are handled by [`super::nic_hotplug`].
 //!
 //! ```text
 //!  SetDevices ─┬─ new ──────▶ volume opened, taken over ──▶ plugged
@@ -13,20 +13,23 @@
 
 use super::nic_hotplug::{DesiredNic, NicChanges};
 use super::tap_inbox::TapInbox;
-use crate::engine::builtin::BuiltinEngine;
+use crate::engine::qemu::FIRMWARE_POSITION;
 use crate::engine::{Engine, blocking};
 use crate::frame::Run as _;
 use crate::frame::fence::SharedGate;
 use crate::frame::stop::{close, drain};
 use crate::request::{Refusal, Reply, check};
 use crate::vm::machine::Vm;
+use crate::vm::spec::pc;
 use crate::vm::{Event, Process, superseded};
 use crate::volumes::VolumeSet;
 use crate::volumes::attachment::Attachment;
 use guest_io::{DevicePlugState, DevicePosition, MachineBus};
+use proto::pc::DiskModel;
 use proto::{ByteCount, MacAddress, ProcessPhase, VolumeId, v1};
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -87,7 +90,7 @@ impl HotplugState {
     }
 
     /// Returns the devices that will be on the VM's bus once all pending removals have finished.
-    fn plugged(&self, engine: &BuiltinEngine) -> Vec<(DevicePosition, DevicePlugState)> {
+    fn plugged(&self, engine: &dyn Engine) -> Vec<(DevicePosition, DevicePlugState)> {
         let mut plugged = engine.plugged();
         plugged.retain(|(place, _)| !self.pending.pulled.contains(place));
         plugged
@@ -104,6 +107,7 @@ impl HotplugState {
 /// Desired state of one disk of the VM.
 struct DesiredDisk {
     attachment: Attachment,
+    model: DiskModel,
     place: u8,
     is_leaving: bool,
 }
@@ -116,7 +120,12 @@ impl DesiredDisk {
         check(place < guest_io::DISKS_MAX, "disks.place", || {
             format!("{} is not below {}", disk.place, guest_io::DISKS_MAX)
         })?;
-        Ok(Self { attachment, place, is_leaving: disk.leaving })
+        Ok(Self {
+            attachment,
+            model: pc::choice("disks.model", &disk.model)?,
+            place,
+            is_leaving: disk.leaving,
+        })
     }
 }
 
@@ -131,6 +140,9 @@ impl Vm {
     pub(crate) fn volume_at(&self, place: usize) -> Option<VolumeId> {
         match &self.spec.bus {
             MachineBus::Mmio => self.spec.disks.get(place).map(|disk| disk.volume),
+            MachineBus::Pci(_) if place == FIRMWARE_POSITION => {
+                self.spec.firmware_volume.as_ref().map(|it| it.volume)
+            }
             MachineBus::Pci(_) => {
                 let disks = self.disks_with_slots();
                 disks.into_iter().find(|(_, at)| usize::from(*at) == place).map(|(volume, _)| volume)
@@ -140,6 +152,7 @@ impl Vm {
 
     /// Opens the volume of a disk that is to be plugged, unless an earlier request has opened it.
     fn open_disk(&mut self, disk: &DesiredDisk) -> Result<(VolumeSet, u8), Refusal> {
+        check(disk.model == DiskModel::Virtio, "disks.model", || format!("{} has no hot-plug", disk.model))?;
         let (here, volume) = (self.disks_with_slots(), disk.attachment.volume);
         let taken = here.iter().any(|(other, place)| *place == disk.place && *other != volume);
         check(!taken, "disks.place", || format!("{} is taken", disk.place))?;
@@ -159,7 +172,7 @@ impl Vm {
 
     /// Forgets disks that the guest released before the migration and that the pool has since detached.
     pub(crate) fn forget_freed(&mut self, left: &[Attachment]) {
-        let plugged = self.builtin_engine().map(|engine| engine.plugged()).unwrap_or_default();
+        let plugged = self.engine.clone().map(|engine| engine.plugged()).unwrap_or_default();
         let is_freed = |(volume, place): &(VolumeId, u8)| {
             let is_plugged = plugged.iter().any(|(at, _)| *at == DevicePosition::Disk(*place));
             !is_plugged && left.iter().all(|disk| disk.volume != *volume)
@@ -204,10 +217,10 @@ impl Process {
         let (refusal, is_moving) = (self.wrong_state(ACTION), self.is_leaving() || self.is_stored());
         let is_live = self.frame.phase() == ProcessPhase::Live;
         let Some(vm) = self.vm.as_mut().filter(|_| is_live) else { return Err(refusal) };
-        let Some(engine) = vm.builtin_engine() else { return Err(refusal) };
+        let Some(engine) = vm.engine.clone() else { return Err(refusal) };
         let here = vm.disks_with_slots();
         let is_here = |disk: &DesiredDisk| here.contains(&(disk.attachment.volume, disk.place));
-        let plugged = self.changes.plugged(&engine);
+        let plugged = self.changes.plugged(&*engine);
         let is_plugged = |place: u8| plugged.iter().any(|(at, _)| *at == DevicePosition::Disk(place));
         let missing = |volume: &VolumeId| !wanted.iter().any(|disk| disk.attachment.volume == *volume);
         let pulled: Vec<_> = here.iter().copied().filter(|(volume, _)| missing(volume)).collect();
@@ -217,11 +230,12 @@ impl Process {
             .collect();
         let leaving: Vec<_> = wanted.iter().filter(|disk| disk.is_leaving && is_here(disk)).collect();
         let nics = NicChanges::new(vm, &plugged, nics);
+        let cdroms = Some(pc::cdroms(&request.cdrom_paths, &self.views)?).filter(|it| *it != engine.cdroms());
         let is_nothing = pulled.is_empty() && new.is_empty() && leaving.is_empty() && nics.is_empty();
         // Refuse device changes while the VM is migrating away, being saved or being restored. Also refuse to hot-plug
         // a disk whose volume is still being closed after an earlier unplug.
         let is_closing = |disk: &DesiredDisk| self.changes.closing.contains(&disk.attachment.volume);
-        if is_moving && !is_nothing || new.iter().any(|disk| is_closing(disk)) {
+        if is_moving && (!is_nothing || cdroms.is_some()) || new.iter().any(|disk| is_closing(disk)) {
             return Err(refusal);
         }
         if !is_moving {
@@ -252,7 +266,7 @@ impl Process {
         let at_work =
             PendingChanges { pulled: pulled.iter().copied().chain(nics.pulled()).collect(), coming };
         let (gate, taps, turns) = (vm.gate.clone(), self.changes.taps.clone(), self.changes.locks.clone());
-        Ok((at_work, HotplugJob { engine, gate, taps, locks: turns, pulled, nics, new }))
+        Ok((at_work, HotplugJob { engine, gate, taps, locks: turns, pulled, nics, cdroms, new }))
     }
 
     /// Closes the volumes of disks that the guest has released, and forgets those that are closed.
@@ -267,7 +281,7 @@ impl Process {
         self.changes.going.retain(is_here);
         self.changes.closing.retain(is_here);
         let has_work = !is_moving && !self.changes.going.is_empty();
-        let Some(engine) = vm.builtin_engine().filter(|_| has_work) else { return };
+        let Some(engine) = vm.engine.clone().filter(|_| has_work) else { return };
         let plugged = engine.plugged();
         let is_plugged = |place: u8| plugged.iter().any(|(at, _)| *at == DevicePosition::Disk(place));
         for (volume, place) in here {
@@ -292,25 +306,28 @@ impl Process {
 
 /// The device changes that one hot-plug request asks for, which run in a background task.
 struct HotplugJob {
-    engine: Arc<BuiltinEngine>,
+    engine: Arc<dyn Engine>,
     gate: SharedGate<dyn Engine>,
     taps: TapInbox,
     locks: HotplugLocks,
     /// Slots of the disks that are removed without asking the guest.
     pulled: Vec<DevicePosition>,
     nics: NicChanges,
+    /// The new content of the CD drives, if it changes.
+    cdroms: Option<Vec<Option<PathBuf>>>,
     /// Volumes of the disks to hot-plug, with their PCI slots.
     new: Result<Vec<(VolumeSet, u8)>, Refusal>,
 }
 
 impl HotplugJob {
     async fn carry_out(self) -> Result<(), Refusal> {
-        let Self { engine, gate, taps, locks: turns, pulled, nics, new } = self;
-        if !(pulled.is_empty() && nics.is_empty()) {
+        let Self { engine, gate, taps, locks: turns, pulled, nics, cdroms, new } = self;
+        if !(pulled.is_empty() && nics.is_empty() && cdroms.is_none()) {
             let engine = engine.clone();
             let change = move || {
                 pulled.into_iter().try_for_each(|place| engine.force_unplug(place)).map_err(failed)?;
-                nics.make(&engine, &gate, &taps)
+                cdroms.map_or(Ok(()), |images| engine.set_cdroms(&images)).map_err(failed)?;
+                nics.make(&*engine, &gate, &taps)
             };
             let _bus = turns.bus.lock().await;
             tokio::task::spawn_blocking(change).await.map_err(failed)??;
@@ -325,12 +342,7 @@ impl HotplugJob {
 }
 
 /// Activates a volume and hot-plugs it as a disk, skipping the steps that an earlier request has completed.
-async fn plug(
-    engine: &Arc<BuiltinEngine>,
-    bus: &Mutex<()>,
-    disk: VolumeSet,
-    place: u8,
-) -> Result<(), Refusal> {
+async fn plug(engine: &Arc<dyn Engine>, bus: &Mutex<()>, disk: VolumeSet, place: u8) -> Result<(), Refusal> {
     if !disk.is_active() {
         disk.recover().await.map_err(failed)?;
     }
@@ -338,9 +350,9 @@ async fn plug(
     if engine.plugged().iter().any(|(at, _)| *at == DevicePosition::Disk(place)) {
         return Ok(());
     }
-    for (name, backend) in disk.backends() {
+    for backend in disk.backends() {
         let engine = engine.clone();
-        let plugged = blocking("plug a disk", move || engine.plug_disk(place, &name, backend)).await;
+        let plugged = blocking("plug a disk", move || engine.plug_disk(place, backend)).await;
         plugged.map_err(failed)?;
     }
     Ok(())

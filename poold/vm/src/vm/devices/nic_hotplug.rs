@@ -1,20 +1,20 @@
 //! NIC hot-plug and hot-unplug. A new NIC's tap is passed in beforehand: see [`super::tap_inbox`].
 
 use super::tap_inbox::TapInbox;
-use crate::engine::builtin::BuiltinEngine;
 use crate::engine::{Engine, EngineError};
 use crate::frame::fence::{SharedGate, lock};
-use crate::frame::gate::Vcpus as _;
 use crate::request::{Refusal, check};
 use crate::vm::machine::Vm;
-use crate::vm::spec::nics;
+use crate::vm::spec::{nics, pc};
 use guest_io::{DevicePlugState, DevicePosition, MachineBus};
 use guest_net::{LinkState, NetConfig};
+use proto::pc::NicModel;
 use proto::{MacAddress, v1};
 
 /// Desired state of one NIC of the VM.
 pub(crate) struct DesiredNic {
     config: NetConfig,
+    model: NicModel,
     place: u8,
     is_leaving: bool,
 }
@@ -35,7 +35,7 @@ impl DesiredNic {
         check(place < guest_io::NICS_MAX, "nics.place", || {
             format!("{} is not below {}", nic.place, guest_io::NICS_MAX)
         })?;
-        Ok(Self { config, place, is_leaving: nic.leaving })
+        Ok(Self { config, model: pc::choice("nics.model", &nic.model)?, place, is_leaving: nic.leaving })
     }
 }
 
@@ -95,7 +95,7 @@ impl NicChanges {
     /// A NIC's tap has not been received, or the VMM fails to make a change.
     pub(crate) fn make(
         self,
-        engine: &BuiltinEngine,
+        engine: &dyn Engine,
         gate: &SharedGate<dyn Engine>,
         taps: &TapInbox,
     ) -> Result<(), Refusal> {
@@ -114,7 +114,7 @@ impl NicChanges {
                         problem: format!("the tap of {mac} has not been received"),
                     };
                     let tap = taps.take(mac).ok_or_else(missing)?;
-                    engine.plug_nic(nic.place, nic.config, tap).map_err(failed)?;
+                    engine.plug_nic(nic.place, nic.model, nic.config, tap).map_err(failed)?;
                     // Keep the VM's run gate locked, so that a lease expiry can't take the link down between checking
                     // its state and bringing it up.
                     let gate = lock(gate);
@@ -128,7 +128,7 @@ impl NicChanges {
     }
 }
 
-fn is_plugged(engine: &BuiltinEngine, place: u8) -> bool {
+fn is_plugged(engine: &dyn Engine, place: u8) -> bool {
     engine.plugged().iter().any(|(at, _)| *at == DevicePosition::Nic(place))
 }
 
@@ -152,7 +152,7 @@ impl Vm {
 
     /// Returns the MAC addresses of the NICs that are on the VM's bus.
     pub(crate) fn plugged_nics(&self) -> Vec<MacAddress> {
-        let plugged = self.builtin_engine().map(|engine| engine.plugged()).unwrap_or_default();
+        let plugged = self.engine.clone().map(|engine| engine.plugged()).unwrap_or_default();
         let is_there = |place: u8| plugged.iter().any(|(at, _)| *at == DevicePosition::Nic(place));
         let present = self.nics_with_slots().into_iter().filter(|(_, place)| is_there(*place));
         present.map(|(mac, _)| mac).collect()

@@ -6,12 +6,10 @@
 //! ```
 
 use guest_io::NICS_MAX;
-use nix::cmsg_space;
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use proto::MacAddress;
 use std::collections::BTreeMap;
-use std::io::{self, IoSliceMut, Write as _};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -67,41 +65,23 @@ impl TapInbox {
 
 fn receive(stream: &UnixStream) -> io::Result<(MacAddress, OwnedFd)> {
     let mut nic = [0; 6];
-    let mut space = cmsg_space!([RawFd; 1]);
-    let mut parts = [IoSliceMut::new(&mut nic)];
-    let message =
-        recvmsg::<()>(stream.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    let is_whole = message.bytes == nic_bytes();
-    let mut tap = None;
-    for part in message.cmsgs()? {
-        let ControlMessageOwned::ScmRights(descriptors) = part else { continue };
-        for descriptor in descriptors {
-            // SAFETY: the kernel has just created this descriptor for this process, and nothing else owns it.
-            tap = Some(unsafe { OwnedFd::from_raw_fd(descriptor) });
-        }
-    }
-    match tap.filter(|_| is_whole) {
+    let (length, mut descriptors) = qemu::fds::receive(stream, &mut nic)?;
+    match descriptors.pop().filter(|_| length == nic.len()) {
         Some(tap) => Ok((MacAddress(nic), tap)),
         None => Err(io::Error::other("the message lacks a MAC address or a file descriptor")),
     }
 }
 
-const fn nic_bytes() -> usize {
-    size_of::<MacAddress>()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::sys::socket::{ControlMessage, sendmsg};
     use std::fs::File;
-    use std::io::{IoSlice, Read as _};
+    use std::io::Read as _;
+    use std::os::fd::{AsFd as _, BorrowedFd};
 
-    fn send(path: &Path, bytes: &[u8], descriptors: &[RawFd]) -> io::Result<usize> {
+    fn send(path: &Path, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<usize> {
         let mut stream = UnixStream::connect(path)?;
-        let rights = [ControlMessage::ScmRights(descriptors)];
-        let rights = if descriptors.is_empty() { &rights[..0] } else { &rights };
-        sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(bytes)], rights, MsgFlags::empty(), None)?;
+        qemu::fds::send(&stream, bytes, descriptors)?;
         stream.read(&mut [0])
     }
 
@@ -113,9 +93,9 @@ mod tests {
         let file = File::open("/dev/null").unwrap();
         let nic = MacAddress([2, 0, 0, 0, 0, 7]);
         assert_eq!(send(&path, &nic.0, &[]).unwrap(), 0);
-        assert_eq!(send(&path, &[1, 2], &[file.as_raw_fd()]).unwrap(), 0);
+        assert_eq!(send(&path, &[1, 2], &[file.as_fd()]).unwrap(), 0);
         assert!(inbox.take(nic).is_none());
-        assert_eq!(send(&path, &nic.0, &[file.as_raw_fd()]).unwrap(), 1);
+        assert_eq!(send(&path, &nic.0, &[file.as_fd()]).unwrap(), 1);
         assert!(inbox.take(nic).is_some() && inbox.take(nic).is_none());
     }
 }

@@ -49,7 +49,7 @@ impl Process {
         let source = match vm.spec.kernel.clone() {
             Some(kernel) => BootSource::Files { kernel, initrd: vm.spec.initrd.clone(), cmdline },
             None => {
-                let disks = config.disks.iter().map(|(_, disk)| disk.clone()).collect();
+                let disks = config.disks.iter().map(|disk| disk.backend.clone()).collect();
                 BootSource::Disks { disks, cmdline }
             }
         };
@@ -64,7 +64,12 @@ impl Process {
         let failed = |error: io::Error| Refusal::Failed { action, cause: error.to_string() };
         // Duplicate the tap descriptors, so that building the VM can be retried after a failure.
         let taps = self.taps.iter().map(OwnedFd::try_clone).collect::<io::Result<_>>().map_err(failed)?;
-        Ok(self.vm(action)?.engine_config(self.console.clone(), self.frame.events(), taps))
+        Ok(self.vm(action)?.engine_config(
+            self.console.clone(),
+            self.frame.events(),
+            taps,
+            self.keeper.clone(),
+        ))
     }
 
     pub(crate) fn pause(&self, reply: Reply) {
@@ -119,8 +124,8 @@ impl Process {
     }
 }
 
-/// Builds the VM and takes ownership of its volumes in parallel, then lets the vCPUs run. If the kernel is on a disk,
-/// it is read only once this process owns that volume.
+/// Builds the VM and takes ownership of its volumes in parallel, then lets the vCPUs run. A kernel on a disk and the
+/// firmware's state are read only once this process owns the volumes.
 async fn boot(
     volumes: VolumeSet,
     gate: SharedGate<dyn Engine>,
@@ -128,8 +133,9 @@ async fn boot(
     (source, generation): (BootSource, [u8; 16]),
 ) -> Result<Arc<dyn Engine>, StartError> {
     let build = move || {
+        let reads_volumes = config.qemu.is_some() || matches!(source, BootSource::Disks { .. });
         let engine = engine::create(config)?;
-        if matches!(source, BootSource::Disks { .. }) {
+        if reads_volumes {
             return Ok((engine, Some(source)));
         }
         engine.boot(source, generation)?;
@@ -172,7 +178,13 @@ mod tests {
     /// Creates a VM process without disks, and forces it into the `Live` phase without starting a guest.
     fn live() -> Process {
         let views = SandboxPaths::jailed(Path::new("/vms/vm-7-e2"), Some(Path::new("/data/run")));
-        let equipment = StartupResources { views, inbox: TapInbox::default(), taps: Vec::new(), kept: None };
+        let equipment = StartupResources {
+            views,
+            inbox: TapInbox::default(),
+            taps: Vec::new(),
+            kept: None,
+            keeper: None,
+        };
         let mut process = Process::new(ConsoleRing::default(), equipment);
         let config = v1::MachineConfig {
             vm_id: 7,

@@ -17,6 +17,7 @@ use migrate::{SourcePhase, TargetPhase};
 use proto::{MacAddress, v1};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Maximum number of boot notes reported, and maximum size of each in bytes. They quote untrusted content of the
@@ -49,6 +50,9 @@ impl Process {
                 status.agent = agent.map(agent_status);
                 status.memory_bytes = guest.memory.0;
                 status.cards = vm.plugged_nics().iter().map(|mac| mac.0.to_vec()).collect();
+                let name = |path: Option<PathBuf>| Some(path?.file_name()?.to_str()?.to_owned());
+                status.cdroms =
+                    engine.cdroms().into_iter().map(|path| name(path).unwrap_or_default()).collect();
                 let notes = guest.boot_notes.iter().take(BOOT_NOTES_MAX);
                 status.boot_notes = notes.map(|note| visible(note)).collect();
             }

@@ -2,11 +2,13 @@
 
 mod machine_id;
 pub(super) mod nics;
+pub(super) mod pc;
 mod seed;
 pub(super) mod stored_memory;
 
 use crate::confine::SandboxPaths;
 use crate::engine::SeedConfig;
+use crate::engine::qemu::PcConfig;
 use crate::frame::lease::{FENCE_EXIT_MS_MAX, LeaseGuard};
 use crate::request::{Refusal, check};
 use crate::volumes::attachment::Attachment;
@@ -59,6 +61,10 @@ pub struct MachineSpec {
     pub initrd: Option<PathBuf>,
     pub cmdline: String,
     pub disks: Vec<Attachment>,
+    /// The volume with the UEFI variables and the TPM's state.
+    pub firmware_volume: Option<Attachment>,
+    /// Set for a q35 VM.
+    pub pc: Option<PcConfig>,
     pub nics: Vec<NetConfig>,
     /// Seed disk with the guest's initial settings, if any.
     pub seed: Option<SeedConfig>,
@@ -98,6 +104,17 @@ impl MachineSpec {
     /// # Errors
     /// A field is invalid; the error names the first such field.
     pub fn from_message(config: &v1::MachineConfig, views: &SandboxPaths) -> Result<Self, Refusal> {
+        let spec = Self::common(config, views)?;
+        Ok(Self { pc: config.pc.as_ref().map(|pc| pc::from_message(pc, &spec, views)).transpose()?, ..spec })
+    }
+
+    /// Returns the disks and the firmware volume.
+    pub fn volumes(&self) -> Vec<Attachment> {
+        self.disks.iter().chain(&self.firmware_volume).cloned().collect()
+    }
+
+    /// Validates the settings that both engines have.
+    fn common(config: &v1::MachineConfig, views: &SandboxPaths) -> Result<Self, Refusal> {
         check(config.vm_id != 0, "vm_id", || "is missing".to_owned())?;
         check(config.epoch != 0, "epoch", || "is missing".to_owned())?;
         check((1..=VCPUS_MAX).contains(&config.vcpus), "vcpus", || {
@@ -133,8 +150,7 @@ impl MachineSpec {
                 mitigation_words: config.cpu_mitigation_words.clone(),
             },
         )?;
-        let disks: Vec<_> = config.volumes.iter().map(Attachment::from_message).collect::<Result<_, _>>()?;
-        check_distinct(&disks)?;
+        let (disks, firmware_volume) = volumes(config)?;
         let nics: Vec<_> = config.nics.iter().map(nics::from_message).collect::<Result<_, _>>()?;
         let seed = config.seed.as_ref().map(|seed| seed::from_message(seed, &nics)).transpose()?;
         let own = config.seed.as_ref().map_or(&config.identity, |seed| &seed.instance_id);
@@ -163,6 +179,8 @@ impl MachineSpec {
             disks,
             nics,
             seed,
+            firmware_volume,
+            pc: None,
             generation: machine_id::generation(&config.generation),
             stored: config.memory.as_ref().map(StoredMemory::from_message).transpose()?,
             lease,
@@ -183,10 +201,18 @@ fn check_lengths(config: &v1::MachineConfig) -> Result<(), Refusal> {
     })?;
     check(config.nics.len() <= NICS_MAX, "nics", || {
         format!("{} network interfaces exceed the limit of {NICS_MAX}", config.nics.len())
-    })?;
-    check(config.volumes.len() <= DISKS_MAX, "volumes", || {
-        format!("{} disks exceed the limit of {DISKS_MAX}", config.volumes.len())
     })
+}
+
+/// Returns the disks, and the firmware volume if there is one.
+fn volumes(config: &v1::MachineConfig) -> Result<(Vec<Attachment>, Option<Attachment>), Refusal> {
+    let firmware = config.pc.as_ref().map_or(0, |pc| pc.firmware_volume_id);
+    let count = config.volumes.iter().filter(|volume| volume.volume_id != firmware).count();
+    check(count <= DISKS_MAX, "volumes", || format!("{count} disks exceed the limit of {DISKS_MAX}"))?;
+    let mut disks: Vec<_> = config.volumes.iter().map(Attachment::from_message).collect::<Result<_, _>>()?;
+    check_distinct(&disks)?;
+    let firmware = disks.extract_if(.., |disk| disk.volume.0 == firmware).next();
+    Ok((disks, firmware))
 }
 
 /// Makes a guest with memory hot-plug online new memory as movable, so that it can be unplugged again. An explicit

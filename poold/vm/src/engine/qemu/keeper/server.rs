@@ -1,0 +1,141 @@
+//! The keeper process's main loop.
+
+use super::protocol::{self, FIRST_FD, Program, QemuArguments, Reply, Request, TPM_STATE_FILE};
+use crate::confine;
+use crate::frame::clock::{boot_time, until};
+use crate::frame::lease::BootTime;
+use anyhow::{Context as _, bail, ensure};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::prctl;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::Pid;
+use std::fs::File;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// Longest sleep between two checks of the deadline, whose clock also advances while the host is suspended.
+const TICK_MS: u16 = 250;
+
+struct Server {
+    paths: Vec<(Program, PathBuf)>,
+    children: Vec<(Program, Child)>,
+    deadline: BootTime,
+    is_stopped: bool,
+}
+
+/// Enters the sandbox and serves `socket` until the VM process closes it. The programs die with this process.
+pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> anyhow::Result<()> {
+    prctl::set_name(c"poold-keeper")?;
+    // systemd sends SIGTERM to all processes of a scope, but only the VM process can shut the guest down.
+    SigSet::from(Signal::SIGTERM).thread_block()?;
+    let resolve = |path: &PathBuf| path.canonicalize().unwrap_or_else(|_| path.clone());
+    let paths = [(Program::Qemu, &arguments.qemu), (Program::Swtpm, &arguments.swtpm)].into_iter();
+    let paths: Vec<_> =
+        paths.filter_map(|(program, path)| Some((program, resolve(path.as_ref()?)))).collect();
+    let programs: Vec<_> =
+        paths.iter().map(|(_, path)| path.as_path()).filter(|path| path.exists()).collect();
+    confine::emulator::enter(dir, &programs, arguments.qemu_uid)?;
+    protocol::send(socket, &Reply::Ok(()), &[])?;
+    let mut server = Server { paths, children: Vec::new(), deadline: BootTime(u64::MAX), is_stopped: false };
+    loop {
+        server.enforce_deadline()?;
+        let left_ms = u16::try_from(until(boot_time(), server.deadline).as_millis()).unwrap_or(u16::MAX);
+        let timeout_ms = if server.is_stopped { TICK_MS } else { left_ms.min(TICK_MS) };
+        match poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], timeout_ms) {
+            Ok(0) | Err(Errno::EINTR) => continue,
+            ready => ready?,
+        };
+        let Ok((request, fds)) = protocol::receive(socket) else { return Ok(()) };
+        let (reply, file) = match server.handle(request, fds) {
+            Ok(file) => (Reply::Ok(()), file),
+            Err(error) => (Err(format!("{error:#}")), None),
+        };
+        protocol::send(socket, &reply, file.as_ref().map(File::as_fd).as_slice())?;
+    }
+}
+
+impl Server {
+    fn handle(&mut self, request: Request, fds: Vec<OwnedFd>) -> anyhow::Result<Option<File>> {
+        match request {
+            Request::Spawn { program, arguments, timezone } => {
+                self.spawn(program, &arguments, timezone, fds)?
+            }
+            Request::RunUntil { deadline_ns } => {
+                self.deadline = BootTime(deadline_ns);
+                self.enforce_deadline()?;
+                // swtpm exits when QEMU does, so look at QEMU first.
+                for (program, child) in self.children.iter_mut().rev() {
+                    if let Some(status) = child.try_wait()? {
+                        bail!("{} has exited ({status})", program.name());
+                    }
+                }
+            }
+            Request::CreateTpmState => {
+                return File::create_new(TPM_STATE_FILE)
+                    .map(Some)
+                    .context("can't create the TPM's state file");
+            }
+            Request::OpenThreadStat { thread } => {
+                let pid = self.qemu().context("QEMU is not running")?;
+                return File::open(format!("/proc/{pid}/task/{thread}/stat"))
+                    .map(Some)
+                    .context("can't find a vCPU's thread");
+            }
+            Request::Kill => self.children.iter_mut().rev().try_for_each(|(_, child)| child.kill())?,
+        }
+        Ok(None)
+    }
+
+    fn spawn(
+        &mut self,
+        program: Program,
+        arguments: &[String],
+        timezone: Option<String>,
+        mut fds: Vec<OwnedFd>,
+    ) -> anyhow::Result<()> {
+        let name = program.name();
+        ensure!(self.children.iter().all(|(other, _)| *other != program), "{name} was already started");
+        let path = self.paths.iter().find(|(other, _)| *other == program);
+        let (_, path) = path.with_context(|| format!("{name} is not installed on this host"))?;
+        let output = fds.pop().context("the output descriptor is missing")?;
+        let mut command = Command::new(path);
+        command.args(arguments).env_clear().stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        if let Some(zone) = timezone {
+            // The C library would silently use UTC.
+            let is_known = Path::new("/usr/share/zoneinfo").join(&zone).is_file();
+            ensure!(is_known, "this host does not know the time zone {zone}: install the package tzdata");
+            command.env("TZ", zone);
+        }
+        let prepare = move || {
+            for (fd, number) in fds.iter().zip(FIRST_FD..) {
+                // SAFETY: `dup2` takes only integers, and nothing in this process has the new number.
+                Errno::result(unsafe { libc::dup2(fd.as_raw_fd(), number) })?;
+            }
+            SigSet::from(Signal::SIGTERM).thread_block()?;
+            Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
+        };
+        // SAFETY: the closure makes only system calls.
+        let child = unsafe { command.pre_exec(prepare) }.spawn();
+        self.children.push((program, child.with_context(|| format!("can't run {}", path.display()))?));
+        Ok(())
+    }
+
+    /// Returns QEMU's process ID, unless it has exited and the ID may belong to another process.
+    fn qemu(&mut self) -> Option<Pid> {
+        let (_, child) = self.children.iter_mut().find(|(program, _)| *program == Program::Qemu)?;
+        matches!(child.try_wait(), Ok(None)).then(|| Pid::from_raw(child.id().cast_signed()))
+    }
+
+    fn enforce_deadline(&mut self) -> nix::Result<()> {
+        let must_stop = boot_time() >= self.deadline;
+        if std::mem::replace(&mut self.is_stopped, must_stop) != must_stop
+            && let Some(pid) = self.qemu()
+        {
+            kill(pid, if must_stop { Signal::SIGSTOP } else { Signal::SIGCONT })?;
+        }
+        Ok(())
+    }
+}

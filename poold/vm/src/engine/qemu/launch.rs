@@ -1,0 +1,235 @@
+//! Starts QEMU with a connection or a file for each of its devices.
+
+use super::QemuEngine;
+use super::devices::{Backend, Device, Hardware, Layout, Presence};
+use super::error::{QemuError, failed};
+use super::export::{Medium, serve, serve_cd};
+use super::keeper::{InheritedFds, Program, Request};
+use super::nic::NicRelay;
+use super::nvram::VariablesTemplate;
+use super::os::{lock, socket_pair};
+use super::volume::Volume;
+use super::{PcConfig, ports, tpm};
+use crate::volumes::DiskBackend;
+use guest_io::serials::serials;
+use guest_io::tap::Tap;
+use guest_net::NetConfig;
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use proto::pc::{BootDevice, Firmware};
+use qemu::command_line::devices::{Disk, Nic};
+use qemu::command_line::{self, Backends, FirmwareFds, Kernel, NicBackend, Start};
+use qemu::firmware::{FirmwareFile, FirmwareImage, IMAGE_BYTES_MAX};
+use qemu::qmp::commands::{Capabilities, QueryCpus};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time that QEMU gets to start, plus the time for each GiB of huge pages, which it clears first.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const TIME_PER_HUGE_GIB: Duration = Duration::from_secs(1);
+
+/// What an engine holds until it starts QEMU.
+pub(super) struct Resources {
+    pub(super) qmp: OwnedFd,
+    pub(super) serial: OwnedFd,
+    /// The disks and NICs with their positions, in device order.
+    pub(super) disks: Vec<(u8, DiskBackend)>,
+    pub(super) nics: Vec<(u8, NetConfig, Tap)>,
+    pub(super) seed_bytes: Option<u64>,
+}
+
+impl Resources {
+    /// Returns the layout of a guest that boots now.
+    fn layout(&self, config: &PcConfig) -> Layout {
+        let serials = serials(&self.disks.iter().map(|(_, disk)| disk.name.as_str()).collect::<Vec<_>>());
+        let disks = self.disks.iter().zip(&config.disk_models).enumerate().map(
+            |(index, ((position, disk), model))| {
+                let disk = Disk::new(*position, *model, &serials[index], disk.backend.capacity_bytes());
+                Hardware::Disk(Disk {
+                    boot_index: config.machine.boot_index(BootDevice::Disk, index),
+                    ..disk
+                })
+            },
+        );
+        let nics = self.nics.iter().zip(&config.nic_models).enumerate().map(
+            |(index, ((position, nic, _), model))| {
+                let boot_index = config.machine.boot_index(BootDevice::Net, index);
+                Hardware::Nic(Nic {
+                    position: *position,
+                    model: *model,
+                    mac: nic.mac,
+                    mtu: nic.mtu,
+                    boot_index,
+                })
+            },
+        );
+        let devices = disks.chain(nics).map(|hardware| Device::new(hardware, Backend::None)).collect();
+        Layout { devices, seed_bytes: self.seed_bytes }
+    }
+}
+
+impl QemuEngine {
+    /// Starts QEMU, to boot or to load a guest that has the layout `saved`.
+    pub(super) fn launch(&self, saved: Option<Layout>) -> Result<(), QemuError> {
+        let again = || QemuError::Launch { cause: "it was started before".to_owned() };
+        let resources = lock(&self.resources).take().ok_or_else(again)?;
+        let start = if saved.is_some() { Start::Incoming } else { Start::Boot };
+        let mut layout = saved.unwrap_or_else(|| resources.layout(&self.config));
+        if let (Start::Boot, Some(nvram)) = (start, &self.nvram) {
+            self.runtime.block_on(nvram.load())?;
+        }
+        let mut fds = InheritedFds::default();
+        let backends = self.connect(resources, &mut layout, &mut fds)?;
+        *lock(&self.layout) = layout;
+        let machine = &self.config.machine;
+        let arguments = command_line::arguments(machine, &backends, self.keeper.accelerator, start);
+        let events = self.qmp.subscribe();
+        self.keeper.spawn(Program::Qemu, arguments, machine.timezone.clone(), fds)?;
+        if let Err(error) = self.wait_until_ready() {
+            let cause = self.explain(&error);
+            self.kill();
+            return Err(QemuError::Launch { cause });
+        }
+        tracing::info!(version = %self.qmp.version(), "QEMU is ready");
+        self.supervise(events)
+    }
+
+    fn wait_until_ready(&self) -> Result<(), QemuError> {
+        let machine = &self.config.machine;
+        let huge_gib = if machine.pages.is_huge() { (machine.memory.0 >> 30) as u32 } else { 0 };
+        self.qmp.send(&Capabilities {})?.wait(START_TIMEOUT + TIME_PER_HUGE_GIB * huge_gib)?;
+        for cpu in self.qmp.execute(&QueryCpus {})?.iter().take(machine.vcpus as usize) {
+            let stat = self.keeper.open(&Request::OpenThreadStat { thread: cpu.thread_id })?;
+            lock(&self.vcpu_stats).push(stat);
+        }
+        Ok(())
+    }
+
+    /// Starts the host side of every device.
+    fn connect(
+        &self,
+        resources: Resources,
+        layout: &mut Layout,
+        fds: &mut InheritedFds,
+    ) -> Result<Backends, QemuError> {
+        let image = read_firmware(&self.config.firmware_path)?;
+        let cdrom =
+            |path: &Option<_>| path.as_deref().map(|path: &Path| serve_cd(&self.runtime, path)).transpose();
+        let cdroms = self.config.cdroms.iter().map(cdrom).collect::<Result<Vec<_>, _>>()?;
+        let seed =
+            layout.seed_bytes.map(|bytes| serve(&self.runtime, Medium::Seed(self.seed.clone()), bytes));
+        let mut backends = Backends {
+            qmp: fds.add(resources.qmp),
+            serial: fds.add(resources.serial),
+            agent: fds.add(ports::connect_agent(self.agent.clone())?),
+            firmware: self.connect_firmware(&image, fds)?,
+            vga_bios: fds.add(firmware_file(&image, FirmwareFile::VgaBios)?),
+            tpm: self.start_tpm()?.map(|socket| fds.add(socket)),
+            kernel: self.open_kernel(fds).map_err(failed("read the kernel or the initrd"))?,
+            disks: Vec::new(),
+            cdroms: cdroms.into_iter().map(|medium| medium.map(|socket| fds.add(socket))).collect(),
+            seed: seed.transpose()?.map(|socket| fds.add(socket)),
+            nics: Vec::new(),
+        };
+        let (disks, mut nics) = (resources.disks, resources.nics);
+        for Device { hardware, presence, backend } in &mut layout.devices {
+            let is_present = *presence != Presence::Removed;
+            match hardware {
+                Hardware::Disk(disk) => {
+                    let socket = match disks.iter().find(|(at, _)| is_present && *at == disk.position) {
+                        Some((_, found)) => {
+                            let volume = Arc::new(Volume::new(found.backend.clone(), self.io.clone()));
+                            *backend = Backend::Disk(volume.clone(), found.runtime.clone());
+                            serve(&found.runtime, Medium::Disk(volume, self.nvram.clone()), disk.size_bytes)?
+                        }
+                        None => serve(&self.runtime, Medium::Removed, disk.size_bytes)?,
+                    };
+                    backends.disks.push((disk.clone(), fds.add(socket)));
+                }
+                Hardware::Nic(nic) => {
+                    let found = nics.extract_if(.., |(at, ..)| is_present && *at == nic.position).next();
+                    let socket = match found {
+                        Some((_, config, tap)) => {
+                            let (relay, socket) =
+                                NicRelay::start(NetConfig { mtu: nic.mtu, ..config }, tap, self.io.clone())?;
+                            *backend = Backend::Nic(relay);
+                            socket
+                        }
+                        None => socket_pair()?.1,
+                    };
+                    let rom = nic.boot_index.map(|_| firmware_file(&image, FirmwareFile::NicRom(nic.model)));
+                    let rom = rom.transpose()?.map(|file| fds.add(file));
+                    backends.nics.push(NicBackend { nic: nic.clone(), socket: fds.add(socket), rom });
+                }
+            }
+            if matches!(backend, Backend::None) {
+                *presence = Presence::Removed;
+            }
+        }
+        Ok(backends)
+    }
+
+    fn connect_firmware(
+        &self,
+        image: &FirmwareImage,
+        fds: &mut InheritedFds,
+    ) -> Result<FirmwareFds, QemuError> {
+        let (Firmware::Uefi, Some(nvram)) = (self.config.firmware, &self.nvram) else {
+            return Ok(FirmwareFds::Bios(fds.add(firmware_file(image, FirmwareFile::Bios)?)));
+        };
+        let secure_boot = self.config.machine.secure_boot;
+        let (code, variables) = if secure_boot {
+            (FirmwareFile::SecureBootCode, FirmwareFile::SecureBootVariables)
+        } else {
+            (FirmwareFile::UefiCode, FirmwareFile::UefiVariables)
+        };
+        let (code, store) = (fds.add(firmware_file(image, code)?), image.get(variables)?);
+        // An incoming guest replaces the template with its own variables.
+        nvram.prepare_variables(&VariablesTemplate {
+            store,
+            secure_boot,
+            loader: self.config.efi_loader.as_deref(),
+        })?;
+        let variables = fds.add(serve(&self.runtime, Medium::Variables(nvram.clone()), store.len() as u64)?);
+        Ok(FirmwareFds::Uefi { code, variables })
+    }
+
+    fn start_tpm(&self) -> Result<Option<OwnedFd>, QemuError> {
+        let Some(nvram) = self.nvram.clone().filter(|_| self.config.tpm) else { return Ok(None) };
+        let engine = self.shared();
+        tpm::start(&self.keeper, nvram, self.runtime.clone(), Box::new(move |error| engine.crash(&error)))
+            .map(Some)
+    }
+
+    fn open_kernel(&self, fds: &mut InheritedFds) -> io::Result<Option<Kernel>> {
+        let Some(kernel) = &self.config.kernel else { return Ok(None) };
+        let mut copy = |path: &Path| File::open(path).and_then(memory_file).map(|file| fds.add(file));
+        let (image, initrd) = (copy(kernel)?, self.config.initrd.as_deref().map(copy).transpose()?);
+        Ok(Some(Kernel { image, initrd, cmdline: self.config.cmdline.clone() }))
+    }
+}
+
+fn read_firmware(path: &Path) -> Result<FirmwareImage, QemuError> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(IMAGE_BYTES_MAX).read_to_end(&mut bytes));
+    read.map_err(failed("read the firmware image"))?;
+    Ok(FirmwareImage::decode(&bytes)?)
+}
+
+fn firmware_file(image: &FirmwareImage, file: FirmwareFile) -> Result<File, QemuError> {
+    memory_file(&image.get(file)?[..]).map_err(failed("copy a firmware file"))
+}
+
+/// Copies `content` into a file that QEMU can open by `/proc/self/fd`, whatever its user and sandbox.
+fn memory_file(content: impl Read) -> io::Result<File> {
+    let mut file = File::from(memfd_create("boot", MFdFlags::MFD_CLOEXEC)?);
+    // `io::copy` would use system calls that the seccomp filter forbids.
+    let mut content = BufReader::with_capacity(1 << 20, content);
+    while let written @ 1.. = file.write(content.fill_buf()?)? {
+        content.consume(written);
+    }
+    Ok(file)
+}

@@ -1,0 +1,115 @@
+//! Relays between QEMU and swtpm, so that the guest gets a response only when the TPM's new state is durable.
+//!
+//! ```text
+//!  QEMU ⇄ control relay ⇄ swtpm     QEMU passes a socket for TPM commands, which the relay replaces with its own
+//!  QEMU ⇄ command relay ⇄ swtpm ─▶ state file ─▶ firmware volume
+//! ```
+
+use super::error::{QemuError, failed};
+use super::keeper::{InheritedFds, Keeper, Program, Request, TPM_STATE_FILE};
+use super::nvram::NvramStore;
+use super::os::{socket_pair, spawn, spawn_relay};
+use qemu::fds;
+use qemu::nvram::TPM_BYTES_MAX;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Size of the header of a TPM command or response: tag, total size and code.
+const HEADER_BYTES: usize = 10;
+/// Maximum size of a relayed message. The TPM's buffer has 4 KiB.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+struct CommandRelay {
+    state_file: File,
+    nvram: Arc<NvramStore>,
+    runtime: Handle,
+    on_failure: Box<dyn FnOnce(QemuError) + Send>,
+}
+
+/// Starts swtpm with the stored state, and returns QEMU's end of the control socket. `on_failure` is called if a new
+/// state can't be stored; the guest then gets no response.
+pub(super) fn start(
+    keeper: &Keeper,
+    nvram: Arc<NvramStore>,
+    runtime: Handle,
+    on_failure: Box<dyn FnOnce(QemuError) + Send>,
+) -> Result<OwnedFd, QemuError> {
+    let state_file = keeper.open(&Request::CreateTpmState)?;
+    state_file.write_all_at(&nvram.tpm(), 0).map_err(failed("write the TPM's state file"))?;
+    let ((swtpm, for_swtpm), (qemu, for_qemu)) = (socket_pair()?, socket_pair()?);
+    let mut inherited = InheritedFds::default();
+    let control = format!("type=unixio,clientfd={}", inherited.add(for_swtpm));
+    let state = format!("backend-uri=file://{TPM_STATE_FILE}");
+    let arguments = ["socket", "--tpm2", "--ctrl", &control, "--tpmstate", &state];
+    keeper.spawn(Program::Swtpm, arguments.map(String::from).to_vec(), None, inherited)?;
+    let (qemu, swtpm) = (Arc::new(qemu), Arc::new(swtpm));
+    let commands = CommandRelay { state_file, nvram, runtime, on_failure };
+    for (from, to, commands) in [(qemu.clone(), swtpm.clone(), Some(commands)), (swtpm, qemu, None)] {
+        spawn_relay("tpm-control", move || {
+            let ended = relay_control(&from, &to, commands);
+            to.shutdown(Shutdown::Both).and(ended)
+        })?;
+    }
+    Ok(for_qemu)
+}
+
+fn relay_control(from: &UnixStream, to: &UnixStream, mut commands: Option<CommandRelay>) -> io::Result<()> {
+    let mut buffer = vec![0; MESSAGE_BYTES_MAX];
+    loop {
+        let (length, mut passed) = fds::receive(from, &mut buffer)?;
+        let replacement = passed.pop().and_then(|qemu| Some(commands.take()?.start(qemu.into())));
+        let replacement = replacement.transpose().map_err(io::Error::other)?;
+        fds::send(to, &buffer[..length], replacement.as_ref().map(AsFd::as_fd).as_slice())?;
+    }
+}
+
+impl CommandRelay {
+    /// Starts relaying, and returns swtpm's end of the command socket.
+    fn start(self, qemu: UnixStream) -> Result<OwnedFd, QemuError> {
+        let (swtpm, theirs) = socket_pair()?;
+        spawn("tpm-commands", move || {
+            // A broken socket means that a program has exited, which the watchdog reports.
+            while let Ok(response) = execute(&qemu, &swtpm) {
+                if let Err(error) = self.store() {
+                    return (self.on_failure)(error);
+                }
+                if (&qemu).write_all(&response).is_err() {
+                    return;
+                }
+            }
+        })?;
+        Ok(theirs)
+    }
+
+    fn store(&self) -> Result<(), QemuError> {
+        let read = || {
+            let length = self.state_file.metadata()?.len() as usize;
+            if length > TPM_BYTES_MAX {
+                return Err(io::Error::from(io::ErrorKind::FileTooLarge));
+            }
+            let mut state = vec![0; length];
+            self.state_file.read_exact_at(&mut state, 0).map(|()| state)
+        };
+        let state = read().map_err(failed("read the TPM's state file"))?;
+        Ok(self.runtime.block_on(self.nvram.store_tpm(state.into()))?)
+    }
+}
+
+/// Passes the next command to swtpm, and returns the response.
+fn execute(qemu: &UnixStream, mut swtpm: &UnixStream) -> io::Result<Vec<u8>> {
+    // QEMU writes a command at once. Its size field comes from the guest and may be wrong.
+    let mut message = vec![0; MESSAGE_BYTES_MAX];
+    let (length, _) = fds::receive(qemu, &mut message)?;
+    swtpm.write_all(&message[..length])?;
+    swtpm.read_exact(&mut message[..HEADER_BYTES])?;
+    let length = u32::from_be_bytes([message[2], message[3], message[4], message[5]]) as usize;
+    swtpm.read_exact(message.get_mut(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?)?;
+    message.truncate(length);
+    Ok(message)
+}

@@ -1,0 +1,183 @@
+//! Boot, confinement, fencing, and the failure of each process.
+
+use super::support::{PROBE, QEMU_UID, status_field};
+use crate::migration::LONG;
+use crate::support::{FIRMWARE, Host, VOLUME, VmProcess, until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, Uid};
+use proto::v1;
+use qemu::firmware::FirmwareImage;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+/// Waits until a process is in one of `states`, where X means that it is gone.
+async fn wait_process(pid: Pid, states: &[char]) {
+    let state = || status_field(pid, "State").unwrap_or_else(|| "X".to_owned());
+    until("the state of a process", || async { state().starts_with(states).then_some(()) }).await;
+}
+
+fn last_number(console: &str, key: &str) -> u64 {
+    console
+        .lines()
+        .filter_map(|line| line.split_once(key)?.1.split_once(' ')?.0.parse().ok())
+        .next_back()
+        .unwrap()
+}
+
+fn assert_confined(qemu: Pid) {
+    assert_eq!(status_field(qemu, "Seccomp").unwrap(), "2");
+    for fd in std::fs::read_dir(format!("/proc/{qemu}/fd")).unwrap() {
+        let target = std::fs::read_link(fd.unwrap().path()).unwrap().display().to_string();
+        let allowed = ["socket:", "anon_inode:", "/memfd:", "/dev/null"];
+        assert!(allowed.iter().any(|kind| target.starts_with(kind)), "QEMU has {target}");
+    }
+    if Uid::effective().is_root() {
+        assert!(status_field(qemu, "Uid").unwrap().starts_with(&QEMU_UID.to_string()));
+        assert_eq!(status_field(qemu, "CapBnd").unwrap(), "0000000000000000");
+        for kind in ["net", "pid", "mnt"] {
+            let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap();
+            assert_ne!(namespace(qemu), namespace(Pid::this()));
+        }
+        assert!(!std::fs::exists(format!("/proc/{qemu}/root/var")).unwrap());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confined_guest_uses_its_disk_console_and_agent() {
+    let host = Host::new().await;
+    let mut process = host.spawn_q35(1).await;
+    process.boot(host.q35_config_with(1, &format!("{PROBE} agent=1"), |pc| pc.tpm = true), LONG).await;
+    process.wait_output("PROBE disk acked=").await;
+    assert_confined(process.process("qemu"));
+    // At the host's shutdown, systemd signals every process of the VM.
+    for name in ["qemu", "swtpm", "poold-keeper"] {
+        kill(process.process(name), Signal::SIGTERM).unwrap();
+    }
+    let mut client = process.client.clone();
+    let input = v1::MachineTypeRequest { session: "a".to_owned(), offset: 0, data: b"x".to_vec() };
+    client.console_type(input).await.unwrap();
+    process.wait_output("PROBE typed").await;
+
+    until("the agent", || async { process.status().await.agent.filter(|it| it.state == "connected") }).await;
+    let snapshot = |volume_id| v1::DiskSnapshot { volume_id, snapshot_id: volume_id, at: None };
+    let mut request = v1::SnapshotDisksRequest { disks: vec![snapshot(VOLUME.0)], freeze: true };
+    assert!(client.snapshot_disks(request.clone()).await.is_err(), "a snapshot must include the TPM");
+    request.disks.push(snapshot(FIRMWARE.0));
+    let taken = client.snapshot_disks(request).await.unwrap().into_inner();
+    assert!(taken.was_frozen && taken.disks.len() == 2, "{taken:?}");
+
+    assert_eq!(client.pause(v1::MachineChangeRequest {}).await.unwrap().into_inner().state, "paused");
+    let stats = client.stats(v1::MachineStatsRequest {}).await.unwrap().into_inner();
+    assert!(stats.vcpus[0].cpu_us > 0 && stats.memory_resident_bytes > 0, "{stats:?}");
+    client.resume(v1::MachineChangeRequest {}).await.unwrap();
+    process.wait_beats(2).await;
+    assert!(!process.console().await.contains("PROBE ERROR"));
+    client.stop(v1::MachineStopRequest { power_button: true, ..Default::default() }).await.unwrap();
+    assert!(process.wait_exit().await.success());
+    assert!(process.log().contains("exit=Poweroff"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
+    let (host, mut acked) = (Host::new().await, 0);
+    let victims = [
+        ("poold-vm", ""),
+        ("qemu", "QEMU has exited"),
+        ("swtpm", "swtpm has exited"),
+        ("poold-keeper", "keeper"),
+    ];
+    for (epoch, (victim, cause)) in (1..).zip(victims) {
+        let process = host.spawn_q35(epoch).await;
+        process.boot(host.q35_config_with(epoch, PROBE, |pc| pc.tpm = true), LONG).await;
+        let console = process.wait_output("PROBE beat=3").await;
+        assert!(last_number(&console, "disk_counter=") >= acked && !console.contains("ERROR"), "{console}");
+        acked = last_number(&console, "acked=");
+        let programs = ["qemu", "swtpm"].map(|name| process.process(name));
+        kill(process.process(victim), Signal::SIGKILL).unwrap();
+        for pid in programs {
+            wait_process(pid, &['Z', 'X']).await;
+        }
+        if victim != "poold-vm" {
+            let status = process.wait_state("stopped").await;
+            assert!(status.guest_exit == "crash" && status.error.contains(cause), "{status:?}");
+        }
+        host.next_epoch();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keeper_stops_qemu_when_the_lease_of_a_frozen_vm_process_ends() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config(1, PROBE), Duration::from_secs(2)).await;
+    until("the guest's writes", || async {
+        process.extend_lease(Duration::from_secs(2), true).await;
+        (process.beats().await > 0).then_some(())
+    })
+    .await;
+    let (own, qemu) = (process.process("poold-vm"), process.process("qemu"));
+    kill(own, Signal::SIGSTOP).unwrap();
+    wait_process(qemu, &['T']).await;
+    kill(own, Signal::SIGCONT).unwrap();
+    process.wait_state("fenced").await;
+    process.extend_lease(LONG, false).await;
+    assert!(status_field(qemu, "State").unwrap().starts_with('T'));
+    process.extend_lease(LONG, true).await;
+    process.wait_beats(3).await;
+    assert!(!process.console().await.contains("PROBE ERROR"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the timeout of 30 s"]
+async fn a_hung_qemu_counts_as_a_crash() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config(1, PROBE), LONG).await;
+    kill(process.process("qemu"), Signal::SIGSTOP).unwrap();
+    let status = process.wait_state("stopped").await;
+    assert!(status.guest_exit == "crash" && status.error.contains("does not answer"), "{status:?}");
+}
+
+async fn assert_start_fails(process: VmProcess, config: v1::MachineConfig, cause: &str) {
+    let mut client = process.client.clone();
+    let started = async {
+        client.configure(config).await?;
+        client.start(v1::MachineStartRequest {}).await
+    };
+    let error = started.await.unwrap_err();
+    assert!(error.message().contains(cause), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_that_fails_names_the_cause() {
+    let host = Host::new().await;
+    type Change = fn(&mut v1::PcConfig);
+    let changes: [(Change, &str); 6] = [
+        (|pc| pc.machine_type = "pc-q35-99.0".to_owned(), "unsupported machine type"),
+        (|pc| pc.machine_type += ",dumpdtb=x", "is not a q35 type"),
+        (|pc| pc.timezone = "Mars/Olympus".to_owned(), "does not know the time zone"),
+        (|pc| pc.cdrom_paths = vec![pc.firmware_path.clone() + "-absent"], "can't open a CD image"),
+        (|pc| std::fs::write(&pc.firmware_path, "text").unwrap(), "is not a firmware image"),
+        (
+            |pc| std::fs::write(&pc.firmware_path, FirmwareImage::default().encode()).unwrap(),
+            "package seabios",
+        ),
+    ];
+    for (epoch, (change, cause)) in (1..).zip(changes) {
+        assert_start_fails(host.spawn_q35(epoch).await, host.q35_config_with(epoch, PROBE, change), cause)
+            .await;
+        host.next_epoch();
+    }
+    let liar = host.path("fake/qemu");
+    std::fs::create_dir(host.path("fake")).unwrap();
+    std::fs::write(&liar, "#!/bin/bash\necho '{\"id\": 9}' >&100\nexec /bin/sleep 60\n").unwrap();
+    std::fs::set_permissions(&liar, std::fs::Permissions::from_mode(0o755)).unwrap();
+    for (epoch, program, cause) in
+        [(7, liar.to_str().unwrap(), "invalid message"), (8, "/usr/bin/absent", "can't run")]
+    {
+        let (command, directory) = host.q35_command(epoch, program);
+        assert_start_fails(VmProcess::begin(command, &directory).await, host.q35_config(epoch, PROBE), cause)
+            .await;
+        host.next_epoch();
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of the QEMU engine, with the real QEMU under TCG.
+
+mod machine;
+mod support;
