@@ -190,7 +190,11 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
         .add_service(CheckServiceServer::new(check).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
         .add_service(CheckAgentServiceServer::new(CheckAgentApi::new(context.clone())))
         .add_service(UploadEndpoint::new(uploads.clone()))
-        .add_service(UploadServiceServer::new(UploadApi::new(copies.clone(), uploads.clone())));
+        .add_service(UploadServiceServer::new(UploadApi::new(
+            copies.clone(),
+            uploads.clone(),
+            images.clone(),
+        )));
 
     let mut tasks = JoinSet::new();
     tasks.spawn(lease::run_leader(context.clone(), leader_queue));
@@ -213,6 +217,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
         tasks.spawn(copies.clone().watch_damage());
         tasks.spawn(catalogue::keep_updated(copies));
         tasks.spawn(poold_host::facts::watch_ability(context.clone(), supervisor.clone(), ability));
+        tasks.spawn(poold_host::facts::watch_qemu(context.clone()));
         tasks.spawn(images::sync_task(context.clone(), images));
         tasks.spawn(uploads.expire(context.shutdown.clone()));
     }
@@ -232,8 +237,8 @@ fn routes(
     leader: &LeaderHandle,
 ) -> Routes {
     let (supervisor_too, reporter_too) = (supervisor.clone(), reporter.clone());
-    let agent = AgentApi::new(context.host, supervisor_too, images.clone(), facts.clone(), reporter_too);
-    let image = ImageApi::new(context.clone(), images.clone());
+    let agent = AgentApi::new(context.clone(), supervisor_too, images.clone(), facts.clone(), reporter_too);
+    let image = ImageApi::new(context.clone(), images.clone(), supervisor.clone());
     let volumes = VolumeApi::new(context.clone(), supervisor.clone(), agents.clone());
     let volumes = VolumeServiceServer::new(volumes);
     let templates = TemplateServiceServer::new(TemplateApi::new(context.clone(), supervisor.clone()));

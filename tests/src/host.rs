@@ -44,6 +44,15 @@ pub(crate) enum HostLocation {
     External,
 }
 
+/// The way in which QEMU executes the guests of q35 VMs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Accelerator {
+    /// Hardware virtualisation, as in production.
+    Kvm,
+    /// Emulation, which works on every machine.
+    Tcg,
+}
+
 /// File name of the fault injection socket in a daemon's data directory.
 pub const FAULT_SOCKET: &str = "faults.sock";
 
@@ -128,6 +137,7 @@ impl Host {
         let child = Command::new(program)
             .args(self.serve.iter().skip(1))
             .env("no_proxy", "*")
+            .env("POOLD_QEMU", "none")
             .envs(self.environment.iter().chain(environment).cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -160,6 +170,15 @@ impl Host {
             changed.push('\n');
         }
         fs::write(&path, changed).with_context(|| format!("write {}", path.display()))
+    }
+
+    /// Turns QEMU on in the host's `poold.toml`. It takes effect when the daemon restarts.
+    ///
+    /// # Errors
+    /// Fails like [`Host::configure`].
+    pub fn enable_qemu(&self, accelerator: Accelerator) -> Result<()> {
+        self.configure("qemu", "qemu-system-x86_64")?;
+        self.configure("qemu_accelerator", if accelerator == Accelerator::Kvm { "kvm" } else { "tcg" })
     }
 
     /// Kills all of the host's processes and empties its data directory, simulating a reinstall.
@@ -293,7 +312,7 @@ impl Host {
     }
 
     fn all_processes(&self) -> Vec<ProcessId> {
-        let vms = self.vm_processes().into_iter().map(|process| process.process);
+        let vms = self.vm_processes().into_iter().flat_map(|process| process.process.family());
         vms.chain(self.volume_processes()).collect()
     }
 

@@ -54,7 +54,7 @@ pub use disks::DiskKind;
 pub use ethernet::Ethernet;
 pub use fabric::{Network, Traffic};
 pub use guest::memory::GuestMemory;
-pub use host::Host;
+pub use host::{Accelerator, Host};
 pub use output::Output;
 pub use pool::{Injection, MemoryVerification, Pool, PoolBuilder, Timing};
 pub use process::{ProcessId, VmProcess};

@@ -13,7 +13,7 @@ use crate::host::{FAULT_SOCKET, HostLocation};
 use crate::leftovers::{self, RUNS_DIR, Run};
 use crate::output::{self, Output};
 use crate::wait::{wait_for, wait_until};
-use crate::{Binaries, Ethernet, Host};
+use crate::{Accelerator, Binaries, Ethernet, Host};
 
 /// Timeout for one `poolctl` or `poold` command. It exceeds all of the programs' own timeouts.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
@@ -72,6 +72,7 @@ pub struct PoolBuilder {
     disk: Option<(DiskKind, u64)>,
     memory_verification: MemoryVerification,
     injection: Injection,
+    qemu: Option<Accelerator>,
     root: PathBuf,
     binaries: Option<Binaries>,
 }
@@ -154,6 +155,13 @@ impl PoolBuilder {
         self
     }
 
+    /// Lets the hosts run q35 VMs (default: no, so that no daemon spends time on probing QEMU).
+    #[must_use]
+    pub fn qemu(mut self, accelerator: Accelerator) -> Self {
+        self.qemu = Some(accelerator);
+        self
+    }
+
     /// Sets the parent directory of the run (default: `/tmp/pool-tests`). Keep it short, because Unix sockets are
     /// created below it.
     #[must_use]
@@ -190,6 +198,11 @@ impl PoolBuilder {
             pool.prepare_host()?;
         }
         pool.wait_hosts_up()?;
+        if pool.settings.qemu.is_some() && hosts > 0 {
+            wait_for(HOST_UP_DEADLINE, "every host has probed QEMU", || {
+                Ok(pool.items(&["host", "list"])?.iter().all(|host| host["qemu"].is_object()))
+            })?;
+        }
         Ok(pool)
     }
 }
@@ -222,6 +235,7 @@ impl Pool {
             disk: None,
             memory_verification: MemoryVerification::Full,
             injection: Injection::None,
+            qemu: None,
             root: PathBuf::from(RUNS_DIR),
             binaries: None,
         }
@@ -438,6 +452,9 @@ impl Pool {
             self.join(index, &token)?.ok()?;
         }
         let host = &self.hosts[index];
+        if let Some(accelerator) = self.settings.qemu {
+            host.enable_qemu(accelerator)?;
+        }
         host.start_daemon()?;
         if index == 0 {
             wait_for(HOST_UP_DEADLINE, "the first host leads", || {

@@ -15,6 +15,9 @@ use crate::wait::wait_for;
 /// Timeout for a process to exit after SIGKILL. The kernel has to free the guest memory first.
 const DEATH_DEADLINE: Duration = Duration::from_secs(60);
 
+/// The kernel's flag of a process that was forked and has not executed a program since.
+const PF_FORKNOEXEC: u32 = 0x40;
+
 /// Identifies a process by pid and start time, which is safe against pid reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProcessId {
@@ -27,12 +30,18 @@ impl ProcessId {
     /// Returns the process that currently has this pid, or `None` if there is none or it is a zombie.
     #[must_use]
     pub fn of(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command name in parentheses may contain any character, so parse only the fields after it.
-        let fields: Vec<&str> = stat[stat.rfind(')')? + 1..].split_ascii_whitespace().collect();
-        let dead = matches!(*fields.first()?, "Z" | "X");
+        let fields = stat_fields(pid)?;
+        let dead = matches!(fields.first()?.as_str(), "Z" | "X");
         (!dead).then_some(())?;
         Some(Self { pid, start_ticks: fields.get(19)?.parse().ok()? })
+    }
+
+    /// Returns the process, followed by its descendants. Those of a q35 VM are the keeper, QEMU and swtpm.
+    #[must_use]
+    pub fn family(self) -> Vec<Self> {
+        let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid)).unwrap_or_default();
+        let children = listed.split_whitespace().filter_map(|pid| Self::of(pid.parse().ok()?));
+        std::iter::once(self).chain(children.flat_map(Self::family)).collect()
     }
 
     /// Returns whether the process is still running.
@@ -108,10 +117,11 @@ impl VmProcess {
     /// Fails if the process has exited or has no vCPU thread yet.
     pub fn vcpu_time(&self) -> Result<Duration> {
         let mut nanoseconds = None;
-        for task in fs::read_dir(format!("/proc/{}/task", self.process.pid))? {
+        let tasks = |process: ProcessId| fs::read_dir(format!("/proc/{}/task", process.pid));
+        for task in self.process.family().into_iter().flat_map(tasks).flatten() {
             let task = task?.path();
             let Ok(name) = fs::read_to_string(task.join("comm")) else { continue };
-            if name.starts_with("vcpu") {
+            if name.starts_with("vcpu") || name.starts_with("CPU ") {
                 let stat = fs::read_to_string(task.join("schedstat")).unwrap_or_default();
                 let used: u64 =
                     stat.split_ascii_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
@@ -154,6 +164,12 @@ fn guest_resident_bytes(smaps: &str) -> u64 {
 fn kib_field(text: &str, key: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(key))?;
     rest.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
+}
+
+/// Returns the fields of `/proc/PID/stat` after the command name, which may contain any character.
+fn stat_fields(pid: i32) -> Option<Vec<String>> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    Some(stat[stat.rfind(')')? + 1..].split_ascii_whitespace().map(str::to_owned).collect())
 }
 
 fn arguments(pid: i32) -> Vec<String> {
@@ -230,6 +246,8 @@ fn resolve_short_link(path: &Path) -> PathBuf {
 
 fn vm_process(pid: i32) -> Option<VmProcess> {
     let dir = process_dir(pid)?;
+    // The keeper of a q35 VM is a fork of the VM process, and has the same arguments.
+    stat_fields(pid)?.get(6)?.parse::<u32>().ok().filter(|flags| flags & PF_FORKNOEXEC == 0)?;
     let (vm, epoch) = parse_vm_dir(dir.file_name()?.to_str()?).ok()?;
     Some(VmProcess { process: ProcessId::of(pid)?, dir, vm, epoch })
 }

@@ -73,15 +73,17 @@ impl fmt::Display for Obstacle {
                 write!(f, "{kernel} is a kernel for {name}, and VMs have an x86-64 processor")
             }
             Self::Processor { kernel, .. } => {
-                write!(f, "{kernel} is a 32-bit kernel, and only 64-bit kernels are supported")
+                write!(f, "{kernel} is a 32-bit kernel, and the built-in machine boots only 64-bit kernels")
             }
             Self::Encrypted { place, by } => {
                 write!(f, "{place} is encrypted ({by}), and there is no kernel outside of it")
             }
-            Self::Cd => f.write_str(
-                "it is the image of a CD, such as an installer's, and VMs start only installed systems",
-            ),
-            Self::NotLinux { system } => write!(f, "the disk has {system}, and VMs boot Linux only"),
+            Self::Cd => {
+                f.write_str("it is the image of a CD, such as an installer's, not an installed system")
+            }
+            Self::NotLinux { system } => {
+                write!(f, "the disk has {system}, and the built-in machine boots only Linux")
+            }
             Self::OnlyUefi { place } => {
                 write!(
                     f,
@@ -120,13 +122,8 @@ impl Obstacle {
             Self::Encrypted { .. } => {
                 "install the system with a /boot that is not encrypted, or name a kernel with `--kernel`"
             }
-            Self::Cd => {
-                "use an image of an installed system, such as those of `poolctl template catalogue`, or attach this one to a \
-                 VM as a data disk"
-            }
-            Self::NotLinux { .. } => {
-                "run it on another hypervisor; this pool can use it only as a data disk of a VM"
-            }
+            Self::Cd => "import it with `poolctl image import`, and give it to a VM with `--cdrom`",
+            Self::NotLinux { .. } => "run it with `--machine q35`",
             Self::OnlyUefi { .. } => {
                 "install the system's kernel package with GRUB or loader entries in /boot, or name a kernel with `--kernel`"
             }
@@ -187,7 +184,7 @@ fn unusable(error: DiskBootError) -> Verdict {
     Verdict::Refused(Obstacle::Unusable { cause: error.to_string() })
 }
 
-fn open(disk: Arc<dyn Disk>) -> Result<(DiskContents, bool), DiskBootError> {
+pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(DiskContents, bool), DiskBootError> {
     let reader = Rc::new(RefCell::new(DiskReader::new(disk)));
     let systems = DiskContents::of(&reader)?;
     let mut sector = [0; 512];
@@ -259,7 +256,7 @@ fn diagnose_missing_kernel(disk: Arc<dyn Disk>) -> Result<Obstacle, DiskBootErro
 }
 
 /// Returns whether a file system is FAT with an `/EFI` directory of UEFI boot loaders.
-fn is_for_uefi(system: &dyn FileSystem) -> bool {
+pub(crate) fn is_for_uefi(system: &dyn FileSystem) -> bool {
     system.kind() == FatReader::KIND && matches!(system.find("/EFI"), Ok(Some(PathKind::Directory)))
 }
 
@@ -322,13 +319,9 @@ mod tests {
                 "partition 2 is encrypted (LUKS)",
                 "not encrypted",
             ),
-            (vec![fat(), (DATA, starting_with(3, b"NTFS    "))], "Windows", "another hypervisor"),
-            (vec![fat(), (DATA, starting_with(3, b"-FVE-FS-"))], "Windows", "another hypervisor"),
-            (
-                vec![fat(), (DATA, starting_with(65_536 + 1372, b"\x19\x01\x54\x19"))],
-                "BSD",
-                "another hypervisor",
-            ),
+            (vec![fat(), (DATA, starting_with(3, b"NTFS    "))], "Windows", "q35"),
+            (vec![fat(), (DATA, starting_with(3, b"-FVE-FS-"))], "Windows", "q35"),
+            (vec![fat(), (DATA, starting_with(65_536 + 1372, b"\x19\x01\x54\x19"))], "BSD", "q35"),
             (vec![fat(), (DATA, ext4(&Root::new().file("etc/fstab", "")))], "only UEFI", "loader entries"),
             (vec![loader()], "its boot loaders are on partition 1", "loader entries"),
             (

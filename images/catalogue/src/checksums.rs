@@ -9,7 +9,7 @@
 use ring::digest::{Algorithm, SHA256, SHA512};
 
 /// A SHA-256 or SHA-512 checksum of a file.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Checksum(Vec<u8>);
 
 impl Checksum {

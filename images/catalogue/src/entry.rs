@@ -179,7 +179,7 @@ impl Catalogue {
 }
 
 /// Parses a download URL, which must use http or https and contain no credentials.
-fn check(address: &str) -> Result<Url, String> {
+pub(crate) fn check(address: &str) -> Result<Url, String> {
     let url = Url::parse(address).map_err(|error| format!("{address} is not a valid URL: {error}"))?;
     if !matches!(url.scheme(), "http" | "https") || url.host().is_none() {
         return Err(format!("{address} begins with neither https:// nor http://"));

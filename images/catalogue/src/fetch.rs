@@ -26,7 +26,7 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
 
 /// Maximum number of consecutive download attempts without progress.
-const ATTEMPTS_MAX: u32 = 5;
+pub(crate) const ATTEMPTS_MAX: u32 = 5;
 
 /// Maximum number of attempts for a checksum list, key or signature. It is lower than for images, since this first
 /// request is the one that fails without internet access.
@@ -92,10 +92,10 @@ pub type Progress<'a> = &'a mut (dyn FnMut(u64, Option<u64>) + Send);
 /// Downloads and verifies images.
 #[derive(Clone)]
 pub struct Fetcher {
-    http: Http,
+    pub(crate) http: Http,
     prove: Arc<dyn SignatureVerifier>,
     /// Delay before the first retry; it doubles with each further retry.
-    pause: Duration,
+    pub(crate) pause: Duration,
 }
 
 impl Fetcher {

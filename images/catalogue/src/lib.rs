@@ -27,6 +27,7 @@ mod http;
 mod local_image;
 mod proof;
 pub mod proxy;
+mod remote_file;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -37,4 +38,5 @@ pub use fetch::{FetchError, Fetched, Fetcher, IMAGE_BYTES_MAX};
 pub use http::HttpError;
 pub use local_image::{LocalImage, LocalImageError};
 pub use proof::Proof;
+pub use remote_file::{FilePart, RemoteFile, RemoteFileError};
 pub use signature::{SignatureError, SignatureVerifier, SignedText};

@@ -22,6 +22,7 @@ mod advice;
 mod base;
 mod blocks;
 mod bytes;
+mod cd;
 mod compression;
 mod detect;
 mod digest;
@@ -52,7 +53,9 @@ mod tests;
 
 pub use advice::quoted;
 pub use base::{Base, Comparison};
+pub use cd::{CdError, check_cd};
 pub use compression::CompressionFormat;
+pub use detect::HEAD_BYTES;
 pub use error::ImageError;
 pub use folder::{Folder, LocalFolder, open_image};
 pub use names::{conversion_for, format_of};

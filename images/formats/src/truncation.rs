@@ -9,7 +9,7 @@ use crate::{
 use types::ByteCount;
 
 /// Trailing padding of an ISO image, which some writers declare but omit.
-const ISO_PADDING_BYTES: u64 = 150 * 2048;
+pub const ISO_PADDING_BYTES: u64 = 150 * 2048;
 
 /// Checks that a raw disk is at least as long as its partition table or file system declares.
 ///

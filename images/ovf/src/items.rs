@@ -214,3 +214,11 @@ pub fn disks<'i, 'a>(items: &'i [Item<'a>]) -> Vec<&'i Item<'a>> {
     disks.sort_by_key(|(position, _)| *position);
     disks.into_iter().map(|(_, disk)| disk).collect()
 }
+
+/// Returns a vendor setting of the form `<Config key="…" value="…"/>`.
+pub fn setting<'a>(parent: Node<'a, '_>, key: &str) -> Option<&'a str> {
+    let is_it = |node: &Node<'_, '_>| {
+        node.tag_name().name().ends_with("Config") && attribute(*node, "key") == Some(key)
+    };
+    attribute(parent.descendants().find(is_it)?, "value")
+}

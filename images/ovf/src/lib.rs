@@ -20,6 +20,7 @@ mod items;
 mod manifest;
 mod package;
 mod plan;
+mod platform;
 mod properties;
 mod read;
 mod references;
@@ -33,6 +34,7 @@ pub use contents::PackageError;
 pub use excerpts::{Inspection, inspect};
 pub use package::{OpenDisk, Package};
 pub use plan::{Network, Options, Plan, PlanError, PlannedDisk, PlannedGroup, PlannedVm, TakenNames};
+pub use platform::Platform;
 pub use read::parse;
 pub use write::{Hardware, write};
 
@@ -88,8 +90,7 @@ pub struct Machine {
     pub vcpus: u64,
     /// The virtual machine's memory size in bytes.
     pub memory_bytes: u64,
-    /// Whether the machine requires UEFI to boot.
-    pub is_uefi: bool,
+    pub platform: Platform,
     /// The machine's disks: the boot disk first, then ordered by controller and unit.
     pub disks: Vec<Disk>,
     /// The machine's NICs, in order.

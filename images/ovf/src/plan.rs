@@ -1,11 +1,13 @@
 //! Plans the objects that an appliance becomes in a pool: VMs and volumes with valid, free names, networks, and a group for the start order.
 
-use crate::{Appliance, Disk, Machine};
+use crate::{Appliance, Disk, Machine, Platform};
+use proto::v1::{CreateVmRequest, NewDisk, NewVm, PcSpec, VmSpec};
 use std::{collections::BTreeSet, convert::Infallible, path::Path, str::FromStr};
 use types::{
     MacAddress,
     limits::{BLOCK_BYTES, is_valid_name},
     names::disk_name,
+    pc::{DiskModel, GuestOs, NicModel},
     units::name::suggest_valid,
 };
 
@@ -42,6 +44,8 @@ pub struct Options<'a> {
     pub name: Option<&'a str>,
     /// Mappings from the appliance's networks to the pool's.
     pub nets: &'a [Network],
+    /// Whether the VMs get the q35 machine with their original device models.
+    pub keep_models: bool,
 }
 
 /// VM and volume names that already exist in the pool, which an appliance import must not reuse.
@@ -62,6 +66,34 @@ pub struct PlannedVm {
     /// MAC address of each NIC, in order. An empty string lets the pool choose one.
     pub macs: Vec<String>,
     pub disks: Vec<PlannedDisk>,
+    platform: Platform,
+    keep_models: bool,
+}
+
+impl PlannedVm {
+    /// Builds the request that creates this VM on the given new disks.
+    #[must_use]
+    pub fn request(&self, disks: Vec<NewDisk>) -> NewVm {
+        let Self { name, vcpus, memory_bytes, networks: nets, macs, platform, keep_models, disks: _ } =
+            self.clone();
+        // The VM gets a PCI bus, as it had on its original hypervisor.
+        let spec = Some(VmSpec {
+            bus: Some("pci".to_owned()),
+            machine: keep_models.then(|| "q35".to_owned()),
+            ..VmSpec::default()
+        });
+        let origin = PcSpec {
+            os: platform.is_windows.then(|| GuestOs::Windows.to_string()),
+            firmware: platform.firmware.map(|it| it.to_string()),
+            secure_boot: Some(platform.secure_boot),
+            uuid: platform.uuid,
+            disk_model: keep_models.then(|| platform.disk_model.unwrap_or(DiskModel::Sata).to_string()),
+            nic_model: keep_models.then(|| platform.nic_model.unwrap_or(NicModel::E1000e).to_string()),
+            ..PcSpec::default()
+        };
+        let vm = CreateVmRequest { name, vcpus, memory_bytes, nets, macs, spec, ..Default::default() };
+        NewVm { vm: Some(vm), disks, origin: Some(origin) }
+    }
 }
 
 /// A volume that the import will create.
@@ -188,11 +220,8 @@ impl Plan {
         let machines = appliance.in_start_order();
         let names = vm_names(&machines, options.name, &taken.vms)?;
         let mut volumes = taken.volumes.clone();
-        let planned = machines
-            .iter()
-            .zip(names)
-            .map(|(it, name)| planned(it, name, options.nets, &mut volumes))
-            .collect();
+        let planned =
+            machines.iter().zip(names).map(|(it, name)| planned(it, name, options, &mut volumes)).collect();
         if !appliance.is_ordered() {
             return Ok(Self { machines: planned, group: None });
         }
@@ -254,7 +283,13 @@ fn check_networks(appliance: &Appliance, nets: &[Network]) -> Result<(), PlanErr
     if known.is_empty() { Ok(()) } else { Err(PlanError::Unmapped(known)) }
 }
 
-fn planned(machine: &Machine, name: String, nets: &[Network], volumes: &mut BTreeSet<String>) -> PlannedVm {
+fn planned(
+    machine: &Machine,
+    name: String,
+    options: Options<'_>,
+    volumes: &mut BTreeSet<String>,
+) -> PlannedVm {
+    let Options { nets, keep_models, .. } = options;
     // Treat an invalid MAC address as absent.
     let own = |mac: &Option<String>| mac.clone().filter(|mac| mac.parse::<MacAddress>().is_ok());
     let nics =
@@ -276,6 +311,8 @@ fn planned(machine: &Machine, name: String, nets: &[Network], volumes: &mut BTre
         networks,
         macs,
         disks: disks.collect(),
+        platform: machine.platform.clone(),
+        keep_models,
         name,
     }
 }
@@ -290,7 +327,7 @@ mod tests {
             name: name.to_owned(),
             vcpus: 2,
             memory_bytes: 1 << 30,
-            is_uefi: false,
+            platform: crate::Platform::default(),
             disks: vec![
                 Disk { file: Some("a.vmdk".into()), capacity_bytes: None },
                 Disk { file: None, capacity_bytes: Some(7) },
@@ -313,7 +350,11 @@ mod tests {
     ) -> Result<Plan, PlanError> {
         let nets: Vec<Network> = nets.iter().map(|net| net.parse().unwrap()).collect();
         let appliance = Appliance { machines, ..Appliance::default() };
-        Plan::new(&appliance, Options { file: Path::new("my shop.ova"), name, nets: &nets }, taken)
+        Plan::new(
+            &appliance,
+            Options { file: Path::new("my shop.ova"), name, nets: &nets, keep_models: false },
+            taken,
+        )
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! Nutanix.
 
 use crate::{
-    Appliance, DISKS_MAX, Disk, MACHINES_MAX, Machine, Nic, OvfError, Start,
-    items::{self, Item, Kind, attribute, is_named, is_section, is_true, sanitized, text_of},
+    Appliance, DISKS_MAX, Disk, MACHINES_MAX, Machine, Nic, OvfError, Platform, Start,
+    items::{self, Item, Kind, attribute, is_named, is_section, is_true, sanitized, setting, text_of},
     properties::Properties,
     references::References,
     units::{bytes_of, size},
@@ -152,7 +152,7 @@ impl<'a, 'input> Envelope<'a, 'input> {
             // OVF requires neither a vCPU count nor a memory size, so fall back to defaults.
             vcpus: nutanix_vcpus(hardware).or(vcpus).unwrap_or_else(|| assume("processors", "1 vCPU", 1)),
             memory_bytes: memory_bytes.unwrap_or_else(|| assume("memory", "1 GiB", 1 << 30)),
-            is_uefi: is_uefi(system, hardware),
+            platform: Platform::read(system, hardware, &items),
             disks: self.disks(&name, system, &items, &properties)?,
             nics: nics(system, &items),
             others: others.into_iter().map(str::to_owned).collect(),
@@ -227,22 +227,4 @@ fn nutanix_vcpus(hardware: Node<'_, '_>) -> Option<u64> {
     let number = |key| setting(hardware, key)?.parse::<u64>().ok().filter(|number| *number > 0);
     let cores = number("num_sockets")?.checked_mul(number("num_vcpus_per_socket")?)?;
     cores.checked_mul(number("num_threads_per_core").unwrap_or(1))
-}
-
-/// Returns a vendor setting of the form `<Config key="…" value="…"/>`.
-fn setting<'a>(parent: Node<'a, '_>, key: &str) -> Option<&'a str> {
-    let is_it = |node: &Node<'_, '_>| {
-        node.tag_name().name().ends_with("Config") && attribute(*node, "key") == Some(key)
-    };
-    attribute(parent.descendants().find(is_it)?, "value")
-}
-
-/// Returns whether a machine uses UEFI. VMware and Nutanix declare that in a setting, VirtualBox in its own section.
-fn is_uefi(system: Node<'_, '_>, hardware: Node<'_, '_>) -> bool {
-    let is_efi =
-        |value: Option<&str>| value.is_some_and(|value| value.to_ascii_lowercase().starts_with("efi"));
-    let says_virtualbox = |node: Node<'_, '_>| is_named(&node, "Firmware") && is_efi(attribute(node, "type"));
-    is_efi(setting(hardware, "firmware"))
-        || is_true(setting(system, "uefi_boot"))
-        || system.descendants().any(says_virtualbox)
 }

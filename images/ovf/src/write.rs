@@ -1,12 +1,14 @@
 //! Writes an OVF 1.1 descriptor for the `vmx` hardware family. Device fields are in alphabetical order, because some
 //! readers require that.
 //!
-//! Only devices that Debian's cloud kernels have drivers for are used, which excludes AHCI, LSI Logic and E1000. The
+//! A machine with a disk model has all its disks on one controller of that model. Any other machine gets
+//! only devices that Debian's cloud kernels have drivers for, which excludes AHCI, LSI Logic and E1000. Its
 //! first two disks are on IDE, which every hypervisor has. Further disks are on SCSI, because Proxmox would give the
 //! disks of a second IDE controller the same addresses as those of the first.
 
-use crate::Machine;
+use crate::{Machine, Platform};
 use std::fmt::Write as _;
+use types::pc::{DiskModel, Firmware, NicModel};
 
 const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf">
@@ -37,24 +39,48 @@ pub enum Hardware {
 }
 
 impl Hardware {
-    /// Returns the resource type and subtype of the SCSI controller.
-    fn scsi(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Vmware => ("6", "VirtualSCSI"),
-            Self::VirtualBox => ("20", "VirtioSCSI"),
+    /// Returns the resource type and subtype of the SCSI or SATA controller.
+    fn controller(self, model: Option<DiskModel>) -> (&'static str, &'static str) {
+        match (self, model.unwrap_or_default()) {
+            (_, DiskModel::LsiSas) => ("6", "lsilogicsas"),
+            (Self::Vmware, DiskModel::Virtio | DiskModel::Pvscsi) => ("6", "VirtualSCSI"),
+            (Self::Vmware, DiskModel::Sata) => ("20", "vmware.sata.ahci"),
+            (Self::VirtualBox, DiskModel::Virtio) => ("20", "VirtioSCSI"),
+            (Self::VirtualBox, DiskModel::Sata | DiskModel::Pvscsi) => ("20", "AHCI"),
         }
     }
 
-    fn nic(self) -> &'static str {
-        match self {
-            Self::Vmware => "VmxNet3",
-            Self::VirtualBox => "virtio-net",
+    fn nic(self, model: Option<NicModel>) -> &'static str {
+        match (self, model.unwrap_or_default()) {
+            (Self::Vmware, NicModel::Virtio | NicModel::Vmxnet3) => "VmxNet3",
+            (Self::Vmware, NicModel::E1000e) => "E1000E",
+            (Self::VirtualBox, NicModel::Virtio) => "virtio-net",
+            (Self::Vmware, NicModel::E1000) | (Self::VirtualBox, _) => "E1000",
         }
     }
 }
 
-/// Returns the XML for the controllers that `disks` disks need.
-fn controllers(disks: usize, hardware: Hardware) -> String {
+/// Returns the number of disks that may go on the IDE controller.
+fn ide_disks(machine: &Machine) -> usize {
+    if machine.platform.disk_model.is_some() { 0 } else { IDE_DISKS }
+}
+
+/// Returns the XML for VMware's settings of the firmware and the UUID.
+fn settings(platform: &Platform) -> String {
+    let settings = [
+        ("firmware", platform.firmware.map(|it| if it == Firmware::Uefi { "efi" } else { "bios" })),
+        ("bootOptions.efiSecureBootEnabled", platform.secure_boot.then_some("true")),
+        ("uuid", platform.uuid.as_deref()),
+    ];
+    let line = |(key, value): (&str, Option<&str>)| {
+        let value = escaped(value?);
+        Some(format!("      <vmw:Config ovf:required=\"false\" vmw:key=\"{key}\" vmw:value=\"{value}\"/>\n"))
+    };
+    settings.into_iter().filter_map(line).collect()
+}
+
+/// Returns the XML for the controllers that a machine's disks need.
+fn controllers(machine: &Machine, hardware: Hardware) -> String {
     let controller = |name, id: usize, (kind, subtype)| {
         item(&[
             ("Address", "0"),
@@ -65,7 +91,13 @@ fn controllers(disks: usize, hardware: Hardware) -> String {
         ])
     };
     let ide = controller("IDE Controller 0", IDE, ("5", "PIIX4"));
-    if disks > IDE_DISKS { ide + &controller("SCSI Controller 0", SCSI, hardware.scsi()) } else { ide }
+    let model = machine.platform.disk_model;
+    let name = if model == Some(DiskModel::Sata) { "SATA Controller 0" } else { "SCSI Controller 0" };
+    if machine.disks.len() > ide_disks(machine) {
+        ide + &controller(name, SCSI, hardware.controller(model))
+    } else {
+        ide
+    }
 }
 
 /// Splits a size into a capacity and its unit's exponent. Proxmox reads only units of the form `byte * 2^n`.
@@ -119,11 +151,11 @@ pub fn write(machine: &Machine, hardware: Hardware) -> String {
         ("ResourceType", "4"),
         ("VirtualQuantity", &mib),
     ]);
-    items += &controllers(machine.disks.len(), hardware);
+    items += &controllers(machine, hardware);
     for (number, disk) in machine.disks.iter().enumerate() {
         let file = escaped(disk.file.as_deref().unwrap_or_default());
         let (capacity, exponent) = capacity(disk.capacity_bytes.unwrap_or(0));
-        let (parent, unit) = match number.checked_sub(IDE_DISKS) {
+        let (parent, unit) = match number.checked_sub(ide_disks(machine)) {
             None => (IDE, number),
             Some(unit) => (SCSI, unit + usize::from(unit >= SCSI_CONTROLLER_UNIT)),
         };
@@ -150,10 +182,20 @@ pub fn write(machine: &Machine, hardware: Hardware) -> String {
             ("Connection", &nic.network),
             ("ElementName", &format!("Network adapter {}", number + 1)),
             ("InstanceID", &(FIRST_DISK + machine.disks.len() + number).to_string()),
-            ("ResourceSubType", hardware.nic()),
+            ("ResourceSubType", hardware.nic(machine.platform.nic_model)),
             ("ResourceType", "10"),
         ]);
     }
+    items += &settings(&machine.platform);
+    envelope(machine, &files, &disks, &items)
+}
+
+/// Returns the descriptor with the XML of its files, disks and devices.
+fn envelope(machine: &Machine, files: &str, disks: &str, items: &str) -> String {
+    let Platform { is_windows, secure_boot, .. } = machine.platform;
+    let (os_id, os) = if is_windows { (1, "windows9_64Guest") } else { (101, "other3xLinux64Guest") };
+    // Secure Boot came with hardware version 13.
+    let version = if secure_boot { 13 } else { 10 };
     let mut networks: Vec<&str> = machine.nics.iter().map(|nic| nic.network.as_str()).collect();
     networks.sort_unstable();
     networks.dedup();
@@ -169,11 +211,11 @@ pub fn write(machine: &Machine, hardware: Hardware) -> String {
         "{HEAD}  <References>\n{files}  </References>\n  <DiskSection>\n    <Info>Disks</Info>\n{disks}  </DiskSection>\n  \
          <NetworkSection>\n    <Info>Networks</Info>\n{networks}  </NetworkSection>\n  <VirtualSystem ovf:id=\"{name}\">\n    \
          <Info>A virtual machine</Info>\n    <Name>{name}</Name>\n    \
-         <OperatingSystemSection ovf:id=\"101\" vmw:osType=\"other3xLinux64Guest\">\n      <Info>Its system</Info>\n    \
+         <OperatingSystemSection ovf:id=\"{os_id}\" vmw:osType=\"{os}\">\n      <Info>Its system</Info>\n    \
          </OperatingSystemSection>\n    <VirtualHardwareSection>\n      <Info>Its hardware</Info>\n      <System>\n        \
          <vssd:ElementName>Virtual Hardware Family</vssd:ElementName>\n        <vssd:InstanceID>0</vssd:InstanceID>\n        \
          <vssd:VirtualSystemIdentifier>{name}</vssd:VirtualSystemIdentifier>\n        \
-         <vssd:VirtualSystemType>vmx-10</vssd:VirtualSystemType>\n      </System>\n{items}    </VirtualHardwareSection>\n  \
+         <vssd:VirtualSystemType>vmx-{version}</vssd:VirtualSystemType>\n      </System>\n{items}    </VirtualHardwareSection>\n  \
          </VirtualSystem>\n</Envelope>\n"
     )
 }

@@ -22,7 +22,7 @@ use crate::{
             group::{self, GroupCommand},
             ha::HaCommand,
         },
-        template::{TemplateCommand, image::ImageCommand},
+        template::{TemplateCommand, firmware::FirmwareCommand, image::ImageCommand},
         vm::{VmCommand, console::ConsoleCommand},
         volume::{self, VolumeCommand, snapshot::SnapshotCommand},
     },
@@ -111,9 +111,12 @@ pub enum Noun {
     /// Manage snapshots of volumes
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Manage kernel and initrd images
+    /// Manage images: CDs, kernels and initrds
     #[command(subcommand)]
     Image(ImageCommand),
+    /// Manage the firmware of q35 VMs
+    #[command(subcommand)]
+    Firmware(FirmwareCommand),
     /// Manage templates, from which VMs are created
     #[command(subcommand)]
     Template(TemplateCommand),

@@ -3,7 +3,7 @@
 
 use crate::{
     auth::Principal,
-    config::{MemoryProof, values::PortRange},
+    config::{MemoryProof, QemuSettings, values::PortRange},
     consensus::{Consensus, HostClients, ProposeError, ProposeMeta, ReadError, await_store_reports},
     progress::ProgressBook,
     transfer_sessions::TransferSessions,
@@ -54,6 +54,8 @@ pub struct NodeContext {
     pub witness: bool,
     /// The program to run for alerts, with its arguments; empty if there is none.
     pub event_command: Vec<String>,
+    /// The programs for q35 VMs.
+    pub qemu: QemuSettings,
     /// The HTTP proxy for downloads.
     pub proxy: ProxySettings,
     /// The Raft member, through which the pool state is read and changed.

@@ -34,6 +34,9 @@ impl HostConfig {
             evacuation_seconds: None,
             witness: false,
             event_command: Vec::new(),
+            qemu: None,
+            swtpm: None,
+            qemu_accelerator: None,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Reports host facts to the pool, other than those that the replica server announces: the number of logical CPUs, the
 //! CPU features available to guests, huge page memory, the daemon's version and feature level, and any problem that
-//! prevents VMs from running.
+//! prevents VMs from running. Support for q35 VMs is reported separately, since probing QEMU takes time.
 
-use crate::supervisor::{Ability, Gate, Supervisor};
+use crate::supervisor::{Ability, Gate, Supervisor, qemu_ability::QemuAbility};
 use pool_state::{
     Command,
     command::{Govern, HostCommand},
@@ -102,6 +102,29 @@ fn huge_memory_update(known: &Host) -> Option<Command> {
     let memory: ByteCount = vmm::huge_memory().total;
     (known.huge_memory != memory)
         .then_some(Command::Host(HostCommand::SetHostHugeMemory { host: known.id, memory }))
+}
+
+/// Keeps this host's support for q35 VMs up to date in the pool state.
+pub async fn watch_qemu(context: NodeContext) {
+    if !context.caught_up().await {
+        return;
+    }
+    let mut ability = QemuAbility::default();
+    loop {
+        let settings = context.qemu.clone();
+        let checked =
+            tokio::task::spawn_blocking(move || (ability.check(&settings).bounded(), ability)).await;
+        let Ok((qemu, same)) = checked else { return };
+        ability = same;
+        let (host, state) = (context.host, context.consensus.local());
+        if state.has_feature(Feature::Q35) && state.hosts.get(&host).is_some_and(|known| known.qemu != qemu) {
+            context.report(Command::Host(HostCommand::SetHostQemu { host, qemu })).await;
+        }
+        tokio::select! {
+            () = polling::next(POLL_INTERVAL) => {}
+            () = context.shutdown.cancelled() => return,
+        }
+    }
 }
 
 /// Reports to the pool any problem that prevents VMs from running on this host, and allows VM starts when there is

@@ -12,7 +12,7 @@ use crate::confine::{self, ConfineArguments};
 use anyhow::Context as _;
 use catalogue::checksums::Checksum;
 use catalogue::confined::{Inside, Order, write_piece};
-use catalogue::{Fetcher, System};
+use catalogue::{Fetcher, FilePart, RemoteFile, System};
 use images::{LocalFolder, Source, Step, open_image, runs};
 use ovf::{OpenDisk, Package};
 use std::io::Write;
@@ -41,6 +41,7 @@ pub fn run(directory: &Path, confined: &ConfineArguments) -> anyhow::Result<()> 
     let views = confine::enter(directory, confined).context("confine this process")?;
     let made = match inside.order().context("receive the daemon's request")? {
         Order::Fetch(system, known) => fetch(&fetcher, &inside, views.own(), &system, known),
+        Order::Stream(file) => stream(&fetcher, &inside, &file),
         Order::Read(file) => read(&inside, &views.own().join(file)),
         Order::ReadAppliance(file) => read_appliance(&inside, &views.own().join(file)),
     };
@@ -48,6 +49,22 @@ pub fn run(directory: &Path, confined: &ConfineArguments) -> anyhow::Result<()> 
         inside.failed(format!("{error:#}")).context("report the failure to the daemon")?;
     }
     Ok(())
+}
+
+/// Streams a file from a web server to the daemon. The end marker follows only if the file is complete and verified.
+fn stream(fetcher: &Fetcher, inside: &Inside, file: &RemoteFile) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut daemon = std::io::stdout();
+    let mut sink = |part: FilePart<'_>| match part {
+        FilePart::Size(bytes) => inside.opened(bytes),
+        FilePart::Data { offset, data } => {
+            let mut pieces = (offset..).step_by(PIECE_BYTES).zip(data.chunks(PIECE_BYTES));
+            pieces.try_for_each(|(offset, piece)| write_piece(&mut daemon, offset, piece))
+        }
+    };
+    runtime.block_on(file.stream(fetcher, &mut sink)).map_err(|error| anyhow::anyhow!("{error}"))?;
+    write_piece(&mut daemon, 0, &[])?;
+    Ok(daemon.flush()?)
 }
 
 /// Streams the disk of a local image file to the daemon.

@@ -4,4 +4,5 @@
 mod admin;
 mod appliances;
 mod host;
+mod q35_imports;
 mod volume;

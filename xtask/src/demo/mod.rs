@@ -75,7 +75,12 @@ pub fn keep() -> Result<()> {
     }
     let folder = programs()?;
     let _guard = Guard::start()?;
-    let mut pool = Pool::builder().name("demo").hosts(0).binaries(Binaries::in_dir(&folder)?).start()?;
+    let mut pool = Pool::builder()
+        .name("demo")
+        .hosts(0)
+        .qemu(tests::Accelerator::Kvm)
+        .binaries(Binaries::in_dir(&folder)?)
+        .start()?;
     make_pool(&mut pool)?;
     match &without_kvm {
         None => start_vm(&pool)?,

@@ -5,6 +5,7 @@ use crate::checksums::Checksum;
 use crate::dial::{Connection, Dial, DialError, Dialing};
 use crate::entry::System;
 use crate::proof::Proof;
+use crate::remote_file::RemoteFile;
 use crate::signature::{SignatureError, SignatureVerifier, SignedText, VerifyFuture};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,6 +28,8 @@ pub enum Order {
     Read(String),
     /// Read all disks of the appliance file with this name, which is in the sandboxed process's directory.
     ReadAppliance(String),
+    /// Pass on a file from a web server unchanged.
+    Stream(RemoteFile),
 }
 
 fn unexpected(reply: &DaemonReply) -> io::Error {
@@ -69,6 +72,7 @@ impl Inside {
             }
             DaemonReply::Uploaded { file } => Ok(Order::Read(file)),
             DaemonReply::UploadedAppliance { file } => Ok(Order::ReadAppliance(file)),
+            DaemonReply::RemoteFile(file) => Ok(Order::Stream(file)),
             reply => Err(unexpected(&reply)),
         }
     }

@@ -4,6 +4,7 @@ use super::wire::{DaemonReply, ProcessRequest, receive, send};
 use crate::dial::{Connection, Dial, DialError};
 use crate::entry::System;
 use crate::proof::Proof;
+use crate::remote_file::RemoteFile;
 use crate::signature::{Gpgv, SignatureVerifier as _, SignedText};
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -34,6 +35,8 @@ pub enum Work<'a> {
     Read { file: &'a str },
     /// Read an appliance archive in the sandboxed process's directory. The process gets no network connection.
     ReadAppliance { file: &'a str },
+    /// Pass on a file from a web server unchanged.
+    Stream { file: &'a RemoteFile, dial: &'a dyn Dial },
 }
 
 /// Serves the requests of a download process, blocking until the process closes its socket.
@@ -53,6 +56,7 @@ pub fn serve(
                 Work::Fetch { system, known, .. } => {
                     DaemonReply::System(Box::new((*system).clone()), known.map(str::to_owned))
                 }
+                Work::Stream { file, .. } => DaemonReply::RemoteFile((*file).clone()),
                 Work::Read { file } => DaemonReply::Uploaded { file: (*file).to_owned() },
                 Work::ReadAppliance { file } => DaemonReply::UploadedAppliance { file: (*file).to_owned() },
             },
@@ -99,7 +103,7 @@ pub fn serve(
 
 async fn connected(work: &Work<'_>, url: &Url, from: u64) -> Result<(OwnedFd, bool), DialError> {
     let refused = |problem: String| DialError::Outside { problem, may_pass: false };
-    let Work::Fetch { dial, .. } = work else {
+    let (Work::Fetch { dial, .. } | Work::Stream { dial, .. }) = work else {
         return Err(refused("an image that was uploaded needs no connection".to_owned()));
     };
     let Connection { stream, is_requested } = dial.dial(url, from).await?;

@@ -2,6 +2,7 @@
 
 use crate::entry::System;
 use crate::proof::Proof;
+use crate::remote_file::RemoteFile;
 use nix::cmsg_space;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -67,6 +68,8 @@ pub enum DaemonReply {
     UploadedAppliance {
         file: String,
     },
+    /// Tells the download process to pass on a file from a web server unchanged.
+    RemoteFile(RemoteFile),
 }
 
 /// Sends a message, optionally with a file descriptor attached.

@@ -163,5 +163,5 @@ fn nutanix_has_its_topology_in_settings() {
     let settings = [("num_sockets", "2"), ("num_vcpus_per_socket", "4"), ("uefi_boot", "True")];
     let machine =
         machine("", "", &settings.map(|(key, value)| format!("<NtnxConfig key='{key}' value='{value}'/>")));
-    assert_eq!((machine.vcpus, machine.is_uefi), (8, true));
+    assert_eq!((machine.vcpus, machine.platform.firmware == Some(types::pc::Firmware::Uefi)), (8, true));
 }

@@ -56,7 +56,9 @@ fn a_machine_of_vmware_has_its_disks_networks_and_firmware() {
         (machine.nics[0].network.as_str(), machine.nics[0].mac.as_deref()),
         ("VM Network", Some("00:50:56:00:00:01"))
     );
-    assert!(machine.is_uefi && machine.others == ["floppy drive"]);
+    assert!(
+        machine.platform.firmware == Some(types::pc::Firmware::Uefi) && machine.others == ["floppy drive"]
+    );
     assert_eq!(appliance.unused, ["a.nvram"]);
 }
 
@@ -71,7 +73,10 @@ fn a_machine_of_virtualbox_has_items_of_their_own_kinds() {
     let machine = read(&text).unwrap().machines.remove(0);
     assert_eq!(machine.nics[0].mac.as_deref(), Some("08:00:27:00:00:04"));
     assert_eq!(machine.disks[0].file.as_deref(), Some("a.vmdk"));
-    assert_eq!((machine.nics[0].network.as_str(), machine.is_uefi), ("NAT", false));
+    assert_eq!(
+        (machine.nics[0].network.as_str(), machine.platform.firmware == Some(types::pc::Firmware::Uefi)),
+        ("NAT", false)
+    );
 }
 
 #[test]
@@ -138,7 +143,7 @@ fn what_is_written_reads_the_same() {
         name: "a <b> & \"c\"".into(),
         vcpus: 4,
         memory_bytes: 3 << 30,
-        is_uefi: false,
+        platform: crate::Platform::default(),
         disks: vec![disk("one.vmdk", 5 << 20), disk("two.vmdk", 4096), disk("three.vmdk", 1 << 40)],
         nics: vec![nic("lan"), Nic { mac: Some("0a:00:00:00:00:07".into()), ..nic("dmz") }, nic("lan")],
         others: vec![],
@@ -149,7 +154,9 @@ fn what_is_written_reads_the_same() {
     for (hardware, scsi, nic) in drivers {
         let text = write(&machine, hardware);
         let read = parse(&text).unwrap();
-        assert_eq!((read.machines, read.unused), (vec![machine.clone()], vec![]));
+        let platform =
+            crate::Platform { nic_model: read.machines[0].platform.nic_model, ..Default::default() };
+        assert_eq!((read.machines, read.unused), (vec![Machine { platform, ..machine.clone() }], vec![]));
         let document = roxmltree::Document::parse(&text).unwrap();
         let all = |name: &str| -> Vec<&str> {
             document

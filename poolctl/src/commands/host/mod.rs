@@ -366,6 +366,18 @@ async fn forget(session: &mut Session, host: String) -> Result<(), Failure> {
     Ok(())
 }
 
+fn describe_qemu(qemu: &v1::HostQemu) -> String {
+    if !qemu.problem.is_empty() {
+        return qemu.problem.clone();
+    }
+    let tpm = match qemu.libtpms.as_deref() {
+        None => "no TPM (needs swtpm 0.7 or later)".to_owned(),
+        Some("") => "TPM".to_owned(),
+        Some(version) => format!("TPM (libtpms {version})"),
+    };
+    format!("{}, {}, {tpm}", qemu.version, if qemu.spice { "SPICE" } else { "no SPICE" })
+}
+
 impl Object for v1::Host {
     const KIND: &'static str = "Host";
     const COLUMNS: &'static [&'static str] = &["NAME", "STATE", "ROLE", "ADDRESS", "VMS", "PROBLEM"];
@@ -390,6 +402,7 @@ impl Object for v1::Host {
         "WEB FINGERPRINT",
         "JOINED",
         "CERTIFICATE ENDS",
+        "QEMU",
     ];
 
     fn name(&self) -> String {
@@ -431,6 +444,7 @@ impl Object for v1::Host {
             self.web_fingerprint.clone(),
             utc(self.joined_ms),
             utc(self.certificate_ends_ms),
+            self.qemu.as_ref().map(describe_qemu).unwrap_or_default(),
         ]
     }
 }

@@ -1,9 +1,10 @@
-//! The `poolctl image` commands: import, list and delete kernel and initrd images.
+//! The `poolctl image` commands: import, list and delete CDs, kernels and initrds.
 
 use crate::{
     batch,
     cells::{bytes, utc, words},
     client::{Client, call, new_meta},
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
     input::{self, spawn_reader},
     output::Object,
@@ -17,8 +18,8 @@ use proto::{
     ByteCount, ImageId,
     limits::CHUNK_BYTES,
     v1::{
-        self, DeleteImageRequest, Image, ImageChunk, ImageHeader, ListImagesRequest, image_chunk::Part,
-        image_service_client::ImageServiceClient,
+        self, DeleteImageRequest, FetchImageRequest, Image, ImageChunk, ImageHeader, ListImagesRequest,
+        image_chunk::Part, image_service_client::ImageServiceClient,
     },
 };
 use std::{
@@ -29,20 +30,24 @@ use std::{
     time::Duration,
 };
 
-/// Timeout for uploading an image to one host: enough for 64 GiB over a gigabit link.
+/// Timeout for uploading an image to one host, in addition to the time that its size takes at the lowest rate.
 const IMPORT_LIMIT: Duration = Duration::from_secs(600);
+const IMPORT_BYTES_PER_S_MIN: u64 = 256 << 10;
 
 /// `poolctl image …`
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Import a kernel or initrd file as an image
+    /// Import an ISO file, a kernel or an initrd as an image
     Import {
         /// Name of the new image
         #[arg(value_parser = reference::name)]
         name: String,
-        /// File to import, or `-` for standard input
+        /// File to import, `-` for standard input, or a URL that a host downloads
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
+        /// SHA-256 or SHA-512 that the file at the URL must have
+        #[arg(long, value_name = "HEX")]
+        checksum: Option<String>,
     },
     /// List images
     List,
@@ -60,8 +65,16 @@ pub enum ImageCommand {
 /// Fails if the pool rejects the request or the file can't be read.
 pub async fn run(command: ImageCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
-        ImageCommand::Import { name, file } => {
-            let image = import(&session.client, &name, &file).await?;
+        ImageCommand::Import { name, file, checksum } => {
+            let image = match (file.to_str().filter(|text| text.contains("://")), checksum) {
+                (Some(url), checksum) => fetch(session, name, url, checksum.unwrap_or_default()).await?,
+                (None, None) => import(&session.client, &name, &file).await?,
+                (None, Some(_)) => {
+                    let failure =
+                        Failure::new(Exit::Usage, "USAGE", "--checksum", "it applies only to a URL");
+                    return Err(failure.with_remedy("check a local file with sha256sum"));
+                }
+            };
             let sentence = format!("image {} of {} imported", image.name, ByteCount(image.size_bytes));
             session.output.changed(&image, &sentence)
         }
@@ -82,6 +95,23 @@ pub async fn run(command: ImageCommand, session: &mut Session) -> Result<(), Fai
     }
 }
 
+/// Makes a host download an image, and shows its progress.
+async fn fetch(session: &Session, name: String, url: &str, checksum: String) -> Result<Image, Failure> {
+    let object = format!("image {name}");
+    catalogue::RemoteFile::new(url, &checksum)
+        .map_err(|error| Failure::new(Exit::Usage, "USAGE", &object, error.to_string()))?;
+    require_level(session, LEVEL_OF_0_3, "an import from a URL").await?;
+    let request = FetchImageRequest { meta: new_meta(), name, url: url.to_owned(), checksum };
+    let (mut parts, mut bar) = (call!(session.client, ImageServiceClient, fetch, request).await?, None);
+    while let Some(part) = parts.message().await? {
+        if let Some(image) = part.image {
+            return Ok(image);
+        }
+        bar.get_or_insert_with(|| Upload::new(part.image_bytes)).sent(part.fetched_bytes);
+    }
+    Err(Failure::new(Exit::Failed, "CONNECTION_LOST", object, "the connection was lost; repeat the command"))
+}
+
 async fn import(client: &Client, name: &str, path: &Path) -> Result<Image, Failure> {
     let refuse = |error: std::io::Error| {
         Failure::new(Exit::Failed, "BAD_FILE", format!("file {}", path.display()), error.to_string())
@@ -98,10 +128,16 @@ async fn import(client: &Client, name: &str, path: &Path) -> Result<Image, Failu
     if metadata.len() == 0 {
         return Err(refuse(std::io::Error::other("it is empty")));
     }
-    let header = ImageHeader { meta: new_meta(), name: name.to_owned(), size_bytes: metadata.len() };
+    let header = ImageHeader {
+        meta: new_meta(),
+        name: name.to_owned(),
+        size_bytes: metadata.len(),
+        file: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    };
     let upload = Arc::new(Upload::new(metadata.len()));
     let trouble = ReadErrorSlot::default();
-    let opened = client.call_within(IMPORT_LIMIT, |channel| {
+    let limit = IMPORT_LIMIT + Duration::from_secs(metadata.len() / IMPORT_BYTES_PER_S_MIN);
+    let opened = client.call_within(limit, |channel| {
         // Create a new chunk stream for each attempt, so that a retry uploads the file from the start.
         let chunks = chunks(header.clone(), file.try_clone(), (Arc::clone(&upload), Arc::clone(&trouble)));
         async move { ImageServiceClient::new(channel).import(chunks).await }

@@ -1,5 +1,6 @@
 //! The `poolctl template` commands: import, create, update and delete the templates from which VMs are provisioned.
 
+pub(crate) mod firmware;
 pub(crate) mod image;
 mod system;
 
@@ -266,6 +267,7 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
 
 /// Waits until a template is ready, and prints the command that creates a VM from it.
 async fn wait_until_ready(session: &mut Session, task: &Task, name: String) -> Result<(), Failure> {
+    task.notes.iter().for_each(|note| crate::output::warning(&format!("template {name}: {note}")));
     wait::task(&session.client, TaskId(task.id), &format!("template {name}"), "creating the template")
         .await?;
     let template = call!(session.client, TemplateServiceClient, show, TemplateRef { r#ref: name }).await?;

@@ -9,7 +9,7 @@ use super::{
     warn_of_macs,
 };
 use crate::{
-    client::{call, new_meta},
+    client::{ATTEMPT_LIMIT, call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
     output::warning,
@@ -24,6 +24,9 @@ use proto::{
     v1::{self, CreateVmRequest, vm_service_client::VmServiceClient},
 };
 use std::path::Path;
+
+/// Timeout for a creation in which the pool reads the first disk to choose the machine.
+const INSPECTION_LIMIT: std::time::Duration = std::time::Duration::from_secs(45);
 
 /// Arguments of `poolctl vm create`.
 #[derive(Debug, Args)]
@@ -120,9 +123,12 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
 async fn send(request: CreateVmRequest, session: &mut Session) -> Result<(), Failure> {
     let macs = request.macs.clone();
     let newer = request.spec.clone().unwrap_or_default();
-    let made = call!(session.client, VmServiceClient, create, request).await;
+    let limit =
+        if request.kernel.is_empty() && !request.disks.is_empty() { INSPECTION_LIMIT } else { ATTEMPT_LIMIT };
+    let made = call!(session.client, VmServiceClient, create, request, within limit).await;
     let vm = made.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     warn_of_macs(&vm, &macs);
+    vm.notes.iter().for_each(|note| warning(&format!("vm {}: {note}", vm.name)));
     if let Some(reason) = pc::why_q35(&newer, &vm) {
         warning(&reason);
     }

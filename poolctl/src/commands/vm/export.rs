@@ -16,7 +16,8 @@ use crate::{
 };
 use clap::{Args, ValueEnum, ValueHint};
 use images::{ImageError, NewFile, VmdkStream};
-use ovf::{Disk, Hardware, Machine, Nic};
+use ovf::{Disk, Hardware, Machine, Nic, Platform};
+use proto::pc::{DiskModel, GuestOs, NicModel};
 use proto::v1::{
     self, ExportVolumeRequest, ListVmSnapshotsRequest, SnapshotRef, VmRef, VolumeRef,
     snapshot_service_client::SnapshotServiceClient, vm_service_client::VmServiceClient,
@@ -47,7 +48,7 @@ pub struct ExportArguments {
     #[arg(value_hint = ValueHint::FilePath)]
     file: PathBuf,
     /// Include the MAC addresses, which the guest's network configuration may depend on; the two VMs must then not run
-    /// on the same network
+    /// on the same network. A q35 VM also keeps its UUID
     #[arg(long)]
     keep_macs: bool,
     /// Target hypervisor, which determines the disk controller and NIC types
@@ -93,6 +94,7 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     };
     let mut machine = machine(&vm, &disks);
     if keep_macs {
+        machine.platform.uuid = vm.pc.as_ref().and_then(|pc| pc.uuid.clone());
         for (exported, nic) in machine.nics.iter_mut().zip(&vm.nics) {
             exported.mac = Some(nic.mac.clone());
         }
@@ -120,6 +122,11 @@ pub async fn run(arguments: ExportArguments, session: &mut Session) -> Result<()
     if target == Target::Vmware {
         warning(
             "note: the appliance has devices for VMware and Proxmox; for VirtualBox, use --target virtualbox",
+        );
+    }
+    if vm.pc.as_ref().is_some_and(|pc| !pc.firmware_volume.is_empty()) {
+        warning(
+            "warning: the appliance has neither the UEFI variables nor the TPM; BitLocker needs its recovery key unless it was suspended",
         );
     }
     if let Some(text) = mac_warning(&vm, keep_macs) {
@@ -214,11 +221,28 @@ fn machine(vm: &v1::Vm, disks: &[Export]) -> Machine {
         name: vm.name.clone(),
         vcpus: vm.vcpus.into(),
         memory_bytes: vm.memory_bytes,
-        is_uefi: false,
+        platform: vm.pc.as_ref().map(|pc| platform(vm, pc)).unwrap_or_default(),
         disks: disks.iter().enumerate().map(disk).collect(),
         nics: vm.nics.iter().map(|nic| Nic { network: nic.network.clone(), mac: None }).collect(),
         others: Vec::new(),
         start: None,
+    }
+}
+
+/// Describes the hardware of a q35 VM. Other hypervisors lack virtio, so a system other than Linux gets the models for
+/// which it needs no additional drivers.
+fn platform(vm: &v1::Vm, pc: &v1::PcSpec) -> Platform {
+    let os: GuestOs = pc.os().parse().unwrap_or_default();
+    let disk = vm.disks.first().and_then(|name| pc.disk_models.get(name)).or(pc.disk_model.as_ref());
+    let disk = disk.and_then(|name| name.parse().ok()).filter(|model| *model != DiskModel::Virtio);
+    let nic = pc.nic_model().parse().ok().filter(|model| *model != NicModel::Virtio);
+    Platform {
+        firmware: pc.firmware().parse().ok(),
+        secure_boot: pc.secure_boot(),
+        is_windows: os == GuestOs::Windows,
+        uuid: None,
+        disk_model: disk.or((os != GuestOs::Linux).then_some(DiskModel::Sata)),
+        nic_model: nic.or((os != GuestOs::Linux).then_some(NicModel::E1000e)),
     }
 }
 

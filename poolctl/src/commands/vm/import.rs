@@ -9,6 +9,7 @@
 use super::warn_of_macs;
 use crate::{
     client::{call, new_meta},
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     commands::volume::{DiskFile, upload_disks},
     failure::{Exit, Failure},
     input::spawn_reader,
@@ -18,12 +19,12 @@ use crate::{
     session::Session,
 };
 use clap::{Args, ValueHint};
-use ovf::{Network, OpenDisk, Options, Package, PackageError, Plan, PlannedVm, TakenNames};
+use ovf::{Network, OpenDisk, Options, Package, PackageError, Plan, TakenNames};
 use proto::{
     limits::volume_bytes,
     v1::{
-        self, CreateVmRequest, ImportVolumeHeader, ListVmsRequest, ListVolumesRequest, NewDisk, NewVm,
-        NewVms, vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
+        self, ImportVolumeHeader, ListVmsRequest, ListVolumesRequest, NewDisk, NewVms,
+        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
 use std::{
@@ -48,6 +49,9 @@ pub struct ImportArguments {
     /// Number of replicas of the disks [default: the pool's replicas-default]
     #[arg(long, value_parser = reference::whole(1, u32::MAX))]
     replicas: Option<u32>,
+    /// Use the q35 machine with the original disk controller (PVSCSI, LSI SAS) and NIC model (vmxnet3, e1000)
+    #[arg(long)]
+    keep_models: bool,
 }
 
 /// Runs `poolctl vm import`.
@@ -55,10 +59,10 @@ pub struct ImportArguments {
 /// # Errors
 /// Fails if the appliance is damaged or incomplete, or the pool rejects it. Nothing is created in that case.
 pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<(), Failure> {
-    let ImportArguments { file, name, nets, replicas } = arguments;
+    let ImportArguments { file, name, nets, replicas, keep_models } = arguments;
     let path = file.clone();
     let package = Arc::new(read(&file, move || Package::open(&path)).await?);
-    let options = Options { file: &file, name: name.as_deref(), nets: &nets };
+    let options = Options { file: &file, name: name.as_deref(), nets: &nets, keep_models };
     let plan = |taken: &TakenNames| {
         Plan::new(package.appliance(), options, taken).map_err(|error| {
             Failure::new(Exit::Usage, "BAD_FILE", format!("file {}", file.display()), error.to_string())
@@ -67,6 +71,9 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
     };
     // Validate the options before reading the disks or contacting the pool.
     plan(&TakenNames::default())?;
+    if keep_models {
+        require_level(session, LEVEL_OF_0_3, "--keep-models").await?;
+    }
     package.appliance().notes().iter().for_each(|note| warning(note));
     let shared = Arc::clone(&package);
     let mut opened = read(&file, move || open_disks(&shared)).await?.into_iter();
@@ -79,7 +86,7 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
             disks.push(NewDisk { name: disk.name.clone(), size_bytes: volume_bytes(size_bytes) });
             files.push(DiskFile { path, source });
         }
-        vms.push(NewVm { vm: Some(request_of(machine)), disks });
+        vms.push(machine.request(disks));
     }
     let (group, delay_s) =
         plan.group.as_ref().map_or_else(Default::default, |it| (it.name.clone(), it.delay_s));
@@ -94,7 +101,8 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
     for (v1::ImportedVm { vm, boot }, machine) in made.vms.into_iter().zip(machines) {
         let vm = vm.unwrap_or_default();
         warn_of_macs(&vm, &machine.macs);
-        if let Some(boot) = boot.filter(|boot| !boot.boots) {
+        vm.notes.iter().for_each(|note| warning(&format!("vm {}: {note}", vm.name)));
+        if let Some(boot) = boot.filter(|boot| !boot.boots && !boot.needs_q35) {
             // For a VM with several disks, say that only the first was inspected: /boot may be on another disk.
             let alone = if machine.disks.len() > 1 { " from its first disk alone" } else { "" };
             warning(&format!("vm {} can't boot{alone}: {}; {}", vm.name, boot.found, boot.remedy));
@@ -106,21 +114,6 @@ pub async fn run(arguments: ImportArguments, session: &mut Session) -> Result<()
         warning(&format!("to start the VMs in order, run `poolctl group start {}`", group.name));
     }
     Ok(())
-}
-
-/// Builds the creation request for a planned VM, without its disks.
-fn request_of(machine: &PlannedVm) -> CreateVmRequest {
-    let PlannedVm { name, vcpus, memory_bytes, networks, macs, disks: _ } = machine.clone();
-    CreateVmRequest {
-        name,
-        vcpus,
-        memory_bytes,
-        nets: networks,
-        macs,
-        // Give the imported VM a PCI bus, as it had on its original hypervisor.
-        spec: Some(v1::VmSpec { bus: Some("pci".to_owned()), ..v1::VmSpec::default() }),
-        ..Default::default()
-    }
 }
 
 /// Reads the appliance on a separate thread, so that a signal can still end the command.

@@ -111,7 +111,10 @@ pub async fn import(
     let volume = upload(session, header, (path, format), send).await?;
     if let Some(boot) = volume.boot.as_ref().filter(|boot| !boot.boots) {
         let BootInspection { found, remedy, .. } = boot;
-        output::warning(&format!("volume {}: no VM can boot from it: {found}; {remedy}", volume.name));
+        output::warning(&match boot.needs_q35 {
+            true => format!("volume {}: a VM needs the q35 machine to boot from it: {found}", volume.name),
+            false => format!("volume {}: no VM can boot from it: {found}; {remedy}", volume.name),
+        });
     }
     let sentence = format!("volume {} of {} imported", volume.name, ByteCount(volume.size_bytes));
     session.output.changed(&volume, &sentence)?;

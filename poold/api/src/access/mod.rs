@@ -197,7 +197,16 @@ const PUBLIC: &[(&str, Methods)] = &[
         &[("Import", OPERATE), ("ReadAppliance", OPERATE), ("ImportAppliance", OPERATE)],
     ),
     ("pool.v1.SnapshotService", &[("Create", OPERATE), ("List", VIEW), ("Show", VIEW), ("Delete", OPERATE)]),
-    ("pool.v1.ImageService", &[("Import", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
+    (
+        "pool.v1.ImageService",
+        &[
+            ("Import", OPERATE),
+            ("Fetch", OPERATE),
+            ("ImportFirmware", OPERATE),
+            ("List", VIEW),
+            ("Delete", OPERATE),
+        ],
+    ),
     (
         "pool.v1.MigrationService",
         &[
@@ -328,6 +337,7 @@ pub fn permits(access: Access, caller: Caller) -> bool {
 /// client tries another host.
 const DATA_CALLS: &[&str] = &[
     "/pool.v1.CheckService/Run",
+    "/pool.v1.ImageService/Fetch",
     "/pool.v1.ImageService/Import",
     // Creating a template is listed because the serving host reads the VM's disk to inspect it.
     "/pool.v1.TemplateService/Create",

@@ -5,20 +5,21 @@ use crate::diagnostics::Reporter;
 use futures::{Stream, StreamExt as _};
 use pool_state::state::ContentHash;
 use poold_core::auth::require_host;
+use poold_core::context::NodeContext;
 use poold_host::images;
 use poold_host::images::{ImageError, ImageStore, ImageTransferError};
 use poold_host::supervisor::Supervisor;
 use poold_host::supervisor::owner_of;
 use proto::{
-    HostId, MigrationPart, VmId, VolumeId,
+    MigrationPart, VmId, VolumeId,
     v1::{
         AgentConsole, AgentConsoleType, AgentConsoleTyped, AgentCopy, AgentCopyRequest, AgentDiskAnswer,
         AgentDiskRequest, AgentEvacuateRequest, AgentEvacuation, AgentFacts, AgentFactsRequest, AgentFigures,
-        AgentFiguresRequest, AgentGuestChange, AgentHistory, AgentHistoryRequest, AgentImageAck,
-        AgentImageChunk, AgentImageRequest, AgentKeptConsole, AgentMigrationProgress, AgentOpenPort,
-        AgentOpenPortRequest, AgentReachRequest, AgentReached, AgentReport, AgentReportRequest,
-        AgentSnapshotRequest, AgentVmRequest, ChangeGuestResponse, MachineStats, MigrationRecord,
-        VolumePiece, VolumeReadRequest, agent_service_server::AgentService,
+        AgentFiguresRequest, AgentFirmware, AgentFirmwareRequest, AgentGuestChange, AgentHistory,
+        AgentHistoryRequest, AgentImageAck, AgentImageChunk, AgentImageRequest, AgentKeptConsole,
+        AgentMigrationProgress, AgentOpenPort, AgentOpenPortRequest, AgentReachRequest, AgentReached,
+        AgentReport, AgentReportRequest, AgentSnapshotRequest, AgentVmRequest, ChangeGuestResponse,
+        MachineStats, MigrationRecord, VolumePiece, VolumeReadRequest, agent_service_server::AgentService,
     },
 };
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -31,7 +32,7 @@ const RECEIVING_MAX: usize = 4;
 
 /// gRPC service `AgentService`.
 pub struct AgentApi {
-    me: HostId,
+    context: NodeContext,
     supervisor: Supervisor,
     images: ImageStore,
     facts: LocalFacts,
@@ -40,15 +41,22 @@ pub struct AgentApi {
 }
 
 impl AgentApi {
-    /// Creates the agent gRPC service of host `me`.
+    /// Creates the agent gRPC service of this host.
     pub fn new(
-        me: HostId,
+        context: NodeContext,
         supervisor: Supervisor,
         images: ImageStore,
         facts: LocalFacts,
         reporter: Reporter,
     ) -> Self {
-        Self { me, supervisor, images, facts, reporter, receiving: Arc::new(Semaphore::new(RECEIVING_MAX)) }
+        Self {
+            context,
+            supervisor,
+            images,
+            facts,
+            reporter,
+            receiving: Arc::new(Semaphore::new(RECEIVING_MAX)),
+        }
     }
 }
 
@@ -118,7 +126,7 @@ impl AgentService for AgentApi {
         require_host(&request)?;
         // Limit the number of images received at once. Acquiring can't fail, because the semaphore is never closed.
         let _permit = self.receiving.acquire().await.map_err(|error| Status::internal(error.to_string()))?;
-        let size_bytes = images::receive(&self.images, self.me, request.into_inner())
+        let size_bytes = images::receive(&self.images, self.context.host, request.into_inner())
             .await
             .map_err(|error| spread_status(&error))?;
         Ok(Response::new(AgentImageAck { size_bytes }))
@@ -134,6 +142,18 @@ impl AgentService for AgentApi {
         let chunks = images::chunks(&self.images, digest).await.map_err(|error| image_status(&error))?;
         let chunks = chunks.map(|chunk| chunk.map_err(|error| Status::internal(error.to_string())));
         Ok(Response::new(chunks.boxed()))
+    }
+
+    async fn collect_firmware(
+        &self,
+        request: Request<AgentFirmwareRequest>,
+    ) -> Result<Response<AgentFirmware>, Status> {
+        require_host(&request)?;
+        let (data, described) = images::firmware::collect(request.into_inner()).await?;
+        let stored = images::store_and_push(&self.context, &self.images, &data).await;
+        let (digest, holders) = stored.map_err(|error| spread_status(&error))?;
+        let holders = holders.iter().map(|host| host.0).collect();
+        Ok(Response::new(AgentFirmware { blake3: digest.to_string(), holders, ..described }))
     }
 
     async fn read_snapshot(
@@ -191,10 +211,10 @@ impl AgentService for AgentApi {
         request: Request<AgentEvacuateRequest>,
     ) -> Result<Response<Self::EvacuateStream>, Status> {
         let caller = require_host(&request)?;
-        if caller != self.me {
+        if caller != self.context.host {
             return Err(Status::permission_denied(format!(
                 "{caller} can't announce the shutdown of {}",
-                self.me
+                self.context.host
             )));
         }
         let steps = self.facts.evacuate(Duration::from_millis(request.get_ref().move_within_ms));

@@ -20,7 +20,6 @@ use proto::limits::volume_bytes;
 use proto::v1::{
     FetchTemplatePart, FetchTemplateRequest, ImportVolumeHeader, RequestMeta, UpdateTemplateRequest,
 };
-use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -163,12 +162,9 @@ impl FetchJob {
                 drop(client.send(Ok(part)).await);
             }
         };
-        let state = copies.context.consensus.local();
-        let address = |address: &String| Some(address.parse::<SocketAddr>().ok()?.ip());
-        let hosts: Vec<IpAddr> = state.hosts.values().filter_map(|host| address(&host.address)).collect();
         let folder = copies.context.data_dir.join("downloads");
         let downloads = Downloads { launch: copies.supervisor.launch(), folder };
-        let mut download = downloads.begin(&self.system, self.known, hosts, &copies.context.proxy)?;
+        let mut download = downloads.begin(&copies.context, &self.system, self.known)?;
         let size_bytes = loop {
             match download.next().await? {
                 DownloadEvent::Unchanged => return Ok(None),

@@ -1,51 +1,144 @@
-//! The gRPC service `ImageService`: imports, lists and deletes kernel and initrd images.
+//! The gRPC service `ImageService`: imports, lists and deletes kernels, initrds, CDs and firmware.
 
 use crate::agent::{image_status, spread_status};
 use crate::{rpc::pagination, views};
-use pool_state::{Command, Outcome, command::ImageCommand};
-use poold_core::auth::require_user;
-use poold_core::context::NodeContext;
-use poold_host::images;
-use poold_host::images::ImageStore;
+use catalogue::RemoteFile;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use pool_state::{Command, Outcome, command::ImageCommand, state::ContentHash};
+use poold_core::auth::{Principal, require_user};
+use poold_core::{clock::pool_ms, context::NodeContext, status::detailed};
+use poold_host::images::{ImageStore, firmware, push};
+use poold_host::supervisor::Supervisor;
+use poold_host::transfers::{DownloadEvent, Downloads};
 use proto::{
     ByteCount, ImageId,
     v1::{
-        DeleteImageRequest, Image, ImageChunk, ImageHeader, ListImagesRequest, ListImagesResponse,
-        image_chunk::Part, image_service_server::ImageService,
+        DeleteImageRequest, FetchImagePart, FetchImageRequest, Image, ImageChunk, ImageHeader,
+        ImportFirmwareRequest, ImportFirmwareResponse, ListImagesRequest, ListImagesResponse,
+        image_chunk::Part, image_service_server::ImageService, import_volume_part,
     },
 };
-use tonic::{Request, Response, Status, Streaming};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+/// Interval between the progress messages of a download.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// gRPC service `ImageService`.
+#[derive(Clone)]
 pub struct ImageApi {
     context: NodeContext,
     store: ImageStore,
+    supervisor: Supervisor,
 }
 
 impl ImageApi {
-    pub fn new(context: NodeContext, store: ImageStore) -> Self {
-        Self { context, store }
+    pub fn new(context: NodeContext, store: ImageStore, supervisor: Supervisor) -> Self {
+        Self { context, store, supervisor }
+    }
+
+    /// Creates an image from a stream of bytes, and replicates it.
+    pub(super) async fn create(
+        &self,
+        principal: &Principal,
+        header: ImageHeader,
+        data: impl Stream<Item = Result<Vec<u8>, Status>>,
+    ) -> Result<Image, Status> {
+        let Self { context, store, .. } = self;
+        if !proto::limits::is_valid_name(&header.name) {
+            return Err(Status::invalid_argument(format!(
+                "`{}` is not a valid name for an image",
+                header.name
+            )));
+        }
+        let command = |blake3, holders| {
+            let (name, size) = (header.name.clone(), ByteCount(header.size_bytes));
+            Command::Image(ImageCommand::CreateImage { name, blake3, size, holders })
+        };
+        let state = context.read().await?;
+        // Refuse a taken name before gigabytes are sent.
+        if views::answered(&state, header.meta.as_ref()).is_none() {
+            views::found(state.rehearse(command(ContentHash([0; 32]), vec![context.host]), pool_ms()))?;
+        }
+        let digest = receive(store, &header, data).await?;
+        let state = context.read().await?;
+        // Answer a retried request with its original outcome. A second proposal could differ in which hosts hold the
+        // image.
+        if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref()) {
+            return Ok(views::image(&state, views::found(state.image(image))?));
+        }
+        let holders = push(store, &context.clients, &state, context.host, digest).await.map_err(|error| {
+            store.mark_unreferenced(digest);
+            spread_status(&error)
+        })?;
+        let (outcome, state) =
+            context.change(principal, header.meta.clone(), command(digest, holders)).await?;
+        let Outcome::Image(image) = outcome else { return Err(views::unexpected(outcome)) };
+        Ok(views::image(&state, views::found(state.image(image))?))
+    }
+
+    /// Creates an image from a URL, and reports the progress to `client`. Returns the last message.
+    async fn download(
+        &self,
+        principal: &Principal,
+        request: FetchImageRequest,
+        client: &mpsc::Sender<Result<FetchImagePart, Status>>,
+    ) -> Result<FetchImagePart, Status> {
+        let FetchImageRequest { meta, name, url, checksum } = request;
+        let remote =
+            RemoteFile::new(&url, &checksum).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let file = remote.name().to_owned();
+        let downloads =
+            Downloads { launch: self.supervisor.launch(), folder: self.context.data_dir.join("downloads") };
+        let mut download = downloads.stream(&self.context, remote)?;
+        let DownloadEvent::Whole { bytes: size_bytes, .. } = download.next().await? else {
+            return Err(Status::internal("the download process did not report the file's size"));
+        };
+        let progress = |fetched_bytes| FetchImagePart { fetched_bytes, image_bytes: size_bytes, image: None };
+        let mut report_at = Instant::now();
+        let data = ReceiverStream::new(download.parts(1)).map_ok(|part| {
+            let Some(import_volume_part::Part::Piece(piece)) = part.part else { return Vec::new() };
+            // A slow client misses progress messages, and does not slow the download.
+            if Instant::now() >= report_at && client.try_send(Ok(progress(piece.offset))).is_ok() {
+                report_at = Instant::now() + PROGRESS_INTERVAL;
+            }
+            piece.data
+        });
+        let image = self.create(principal, ImageHeader { meta, name, size_bytes, file }, data).await?;
+        Ok(FetchImagePart { image: Some(image), ..progress(size_bytes) })
     }
 }
 
-/// Writes the image data from the request stream to the local image store.
+/// Writes an image to the local image store. A bad CD image is refused after its first bytes.
 async fn receive(
     store: &ImageStore,
     header: &ImageHeader,
-    stream: &mut Streaming<ImageChunk>,
-) -> Result<pool_state::state::ContentHash, Status> {
+    data: impl Stream<Item = Result<Vec<u8>, Status>>,
+) -> Result<ContentHash, Status> {
     let mut writer = store.begin(header.size_bytes).await.map_err(|error| image_status(&error))?;
-    while let Some(chunk) = stream.message().await? {
-        let Some(Part::Data(data)) = chunk.part else {
-            return Err(Status::invalid_argument("only the first message of an import carries a header"));
-        };
-        writer.write(&data).await.map_err(|error| image_status(&error))?;
+    let (mut data, mut head) = (std::pin::pin!(data.fuse()), Vec::new());
+    while head.len() < images::HEAD_BYTES
+        && let Some(chunk) = data.try_next().await?
+    {
+        head.extend(chunk);
+    }
+    images::check_cd(&header.file, &head, header.size_bytes).map_err(|error| {
+        let object = format!("image {}", header.name);
+        detailed(Code::InvalidArgument, "BAD_FILE", &object, error.remedy(), &error.to_string())
+    })?;
+    writer.write(&head).await.map_err(|error| image_status(&error))?;
+    while let Some(chunk) = data.try_next().await? {
+        writer.write(&chunk).await.map_err(|error| image_status(&error))?;
     }
     writer.finish(None).await.map_err(|error| image_status(&error))
 }
 
 #[tonic::async_trait]
 impl ImageService for ImageApi {
+    type FetchStream = ReceiverStream<Result<FetchImagePart, Status>>;
+
     async fn import(&self, request: Request<Streaming<ImageChunk>>) -> Result<Response<Image>, Status> {
         let principal = require_user(&request)?;
         let mut stream = request.into_inner();
@@ -53,29 +146,38 @@ impl ImageService for ImageApi {
         let Some(Part::Header(header)) = first else {
             return Err(Status::invalid_argument("the first message of an import must carry the header"));
         };
-        if !proto::limits::is_valid_name(&header.name) {
-            return Err(Status::invalid_argument(format!(
-                "`{}` is not a valid name for an image",
-                header.name
-            )));
-        }
-        let digest = receive(&self.store, &header, &mut stream).await?;
-        let state = self.context.read().await?;
-        // Answer a retried request with its original outcome. A second proposal could differ in which hosts hold the
-        // image.
-        if let Some(Outcome::Image(image)) = views::answered(&state, header.meta.as_ref()) {
-            return Ok(Response::new(views::image(&state, views::found(state.image(image))?)));
-        }
-        let (me, clients) = (self.context.host, &self.context.clients);
-        let holders = images::push(&self.store, clients, &state, me, digest)
-            .await
-            .map_err(|error| spread_status(&error))?;
-        let size = ByteCount(header.size_bytes);
-        let command =
-            Command::Image(ImageCommand::CreateImage { name: header.name, blake3: digest, size, holders });
-        let (outcome, state) = self.context.change(&principal, header.meta, command).await?;
-        let Outcome::Image(image) = outcome else { return Err(views::unexpected(outcome)) };
-        Ok(Response::new(views::image(&state, views::found(state.image(image))?)))
+        let data = stream.map(|chunk| match chunk?.part {
+            Some(Part::Data(data)) => Ok(data),
+            _ => Err(Status::invalid_argument("only the first message of an import carries a header")),
+        });
+        self.create(&principal, header, data).await.map(Response::new)
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<FetchImageRequest>,
+    ) -> Result<Response<Self::FetchStream>, Status> {
+        let (principal, api) = (require_user(&request)?, self.clone());
+        let (sender, parts) = mpsc::channel(1);
+        tokio::spawn(async move {
+            tokio::select! {
+                last = api.download(&principal, request.into_inner(), &sender) => drop(sender.send(last).await),
+                () = sender.closed() => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(parts)))
+    }
+
+    async fn import_firmware(
+        &self,
+        request: Request<ImportFirmwareRequest>,
+    ) -> Result<Response<ImportFirmwareResponse>, Status> {
+        let principal = require_user(&request)?;
+        let firmware::Imported { image, warnings, unchanged } =
+            firmware::import(&self.context, &principal, request.into_inner()).await?;
+        let state = self.context.consensus.local();
+        let image = Some(views::image(&state, views::found(state.image(image))?));
+        Ok(Response::new(ImportFirmwareResponse { image, warnings, unchanged }))
     }
 
     async fn list(

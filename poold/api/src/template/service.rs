@@ -13,6 +13,7 @@ use poold_core::{
     context::NodeContext,
     convert::{guest, spec},
 };
+use poold_host::images::firmware;
 use poold_host::{
     supervisor::Supervisor,
     transfers::{VolumeTransfers, new_template},
@@ -171,7 +172,7 @@ impl TemplateService for TemplateApi {
     async fn import(&self, request: Request<Streaming<ImportVolumePart>>) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
         let made = self.copies.import_template(&principal, request.into_inner()).await?;
-        Ok(Response::new(views::task_begun(&made.state, made.outcome)?))
+        Ok(Response::new(Task { notes: made.notes, ..views::task_begun(&made.state, made.outcome)? }))
     }
 
     async fn create(&self, request: Request<CreateTemplateRequest>) -> Result<Response<Task>, Status> {
@@ -257,6 +258,9 @@ impl TemplateService for TemplateApi {
             return Ok(Response::new(views::task_begun(&before, outcome)?));
         }
         let command = create_command(&before, request)?;
+        if let Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) = &command {
+            firmware::ensure(&self.context, &principal, &vm.spec).await?;
+        }
         let (outcome, state) = self.context.change(&principal, meta, command).await?;
         Ok(Response::new(views::task_begun(&state, outcome)?))
     }

@@ -1,7 +1,7 @@
 //! Converts hosts in the pool state to messages of the public API.
 
 use crate::web;
-use pool_state::state::{Host, HostState};
+use pool_state::state::{Host, HostState, QemuSupport};
 use pool_state::{PoolState, Reserved};
 use poold_core::consensus::Consensus;
 use poold_host::lease::LeaderHandle;
@@ -77,6 +77,7 @@ impl HostViews {
             since_ms: host.lost_ms.filter(|_| host.state == HostState::Lost).unwrap_or(0),
             web_url: web::url_of(&host.address),
             joined_ms: host.joined_ms,
+            qemu: qemu(&host.qemu),
             ..v1::Host::default()
         }
     }
@@ -88,6 +89,18 @@ impl HostViews {
         let hosts = state.members().map(|host| self.view(state, host, &reserved)).collect();
         v1::ListHostsResponse { revision: state.revision, hosts, ..Default::default() }
     }
+}
+
+fn qemu(support: &QemuSupport) -> Option<v1::HostQemu> {
+    let QemuSupport { version, machine_types, spice, libtpms, problem } = support.clone();
+    let machine_types = machine_types.into_iter().collect();
+    (*support != QemuSupport::default()).then_some(v1::HostQemu {
+        version,
+        machine_types,
+        spice,
+        libtpms,
+        problem,
+    })
 }
 
 /// Returns why a host can't run VMs. Empty if the host can run them, or is a witness that has finished joining.

@@ -95,6 +95,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
     let machine = spec::message(state, vm.running_spec());
     v1::Vm {
         id: vm.id.0,
+        notes: Vec::new(),
         name: vm.name.clone(),
         state: state.vm_state(vm).as_str().to_owned(),
         host: vm.placement.map(|host| state.host_name(host)).unwrap_or_default(),
@@ -380,6 +381,10 @@ fn nbd(state: &PoolState, volume: &Volume, service: &state::VolumeService) -> Op
 
 /// Builds the API message for an image.
 pub fn image(state: &PoolState, image: &Image) -> v1::Image {
+    let kinds = image
+        .firmware
+        .as_ref()
+        .map(|has| [("bios", true), ("uefi", has.uefi), ("secure-boot", has.secure_boot)]);
     v1::Image {
         id: image.id.0,
         name: image.name.clone(),
@@ -387,6 +392,12 @@ pub fn image(state: &PoolState, image: &Image) -> v1::Image {
         size_bytes: image.size.0,
         hosts: image.holders.iter().map(|host| state.host_name(*host)).collect(),
         created_ms: image.created_ms,
+        firmware: kinds
+            .into_iter()
+            .flatten()
+            .filter(|(_, has)| *has)
+            .map(|(kind, _)| kind.to_owned())
+            .collect(),
     }
 }
 
@@ -536,6 +547,7 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
     };
     v1::Task {
         id: task.id.0,
+        notes: Vec::new(),
         kind: task.kind.as_str().to_owned(),
         state: task.state.as_str().to_owned(),
         phase,

@@ -7,6 +7,7 @@ use pool_state::{
     state::TaskState,
 };
 use poold_core::{auth::Principal, context::NodeContext, convert::spec, status::detailed};
+use poold_host::{images::firmware, transfers::VolumeTransfers};
 use proto::{
     ByteCount, TaskId,
     v1::{self, CreateVmRequest},
@@ -27,14 +28,27 @@ pub fn command(vm: CreateVm, disk_size_bytes: u64) -> VmCommand {
 
 /// Creates a VM and returns its description.
 pub async fn create(
-    context: &NodeContext,
+    transfers: &VolumeTransfers,
     principal: &Principal,
-    request: CreateVmRequest,
+    mut request: CreateVmRequest,
 ) -> Result<v1::Vm, Status> {
-    let spec = spec::from_create_request(&*context.read().await?, &request)?;
+    let context = &transfers.context;
+    let state = context.read().await?;
+    let notes = match views::answered(&state, request.meta.as_ref()) {
+        None => transfers.choose_machine(principal, &state, &mut request).await?,
+        // The disk of a retried request is attached by now, so the same command can't be built again.
+        Some(Outcome::Vm(vm))
+            if state.vm(vm).is_ok_and(|vm| vm.name == request.name && vm.spec.pc.is_some()) =>
+        {
+            return Ok(views::vm(&state, views::found(state.vm(vm))?));
+        }
+        Some(_) => Vec::new(),
+    };
+    let spec = spec::from_create_request(&state, &request)?;
+    firmware::ensure(context, principal, &spec).await?;
     let command = command(CreateVm { name: request.name.clone(), spec }, request.disk_size_bytes);
     match context.change(principal, request.meta, command.into()).await? {
-        (Outcome::Vm(vm), state) => Ok(views::vm(&state, views::found(state.vm(vm))?)),
+        (Outcome::Vm(vm), state) => Ok(v1::Vm { notes, ..views::vm(&state, views::found(state.vm(vm))?) }),
         (Outcome::Task(task), _) => {
             let state = provisioned(context, task, &request.name).await?;
             Ok(views::vm(&state, views::found(state.resolve_vm(&request.name))?))

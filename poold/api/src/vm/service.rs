@@ -19,8 +19,9 @@ use poold_core::auth::{Principal, require_user};
 use poold_core::context::NodeContext;
 use poold_core::convert::{guest, pc, spec};
 use poold_core::status::{reason, rejected};
+use poold_host::images::firmware;
 use poold_host::supervisor::Supervisor;
-use poold_host::transfers::{ImportedVms, VolumeTransfers};
+use poold_host::transfers::{self, ImportedVms, VolumeTransfers};
 use proto::{
     VmId,
     pc::DiskModel,
@@ -175,7 +176,7 @@ fn check_force(state: &PoolState, request: &SetVmRequest) -> Result<(), Status> 
 impl VmService for VmApi {
     async fn create(&self, request: Request<CreateVmRequest>) -> Result<Response<Vm>, Status> {
         let principal = require_user(&request)?;
-        Ok(Response::new(create::create(&self.context, &principal, request.into_inner()).await?))
+        Ok(Response::new(create::create(&self.copies, &principal, request.into_inner()).await?))
     }
 
     async fn import(
@@ -184,7 +185,9 @@ impl VmService for VmApi {
     ) -> Result<Response<ImportVmsResponse>, Status> {
         let principal = require_user(&request)?;
         let ImportedVms { vms, state } = self.copies.import_vms(&principal, request.into_inner()).await?;
-        let view = |(vm, boot)| Ok(ImportedVm { vm: Some(view_of(&state, vm)?), boot });
+        let view = |transfers::ImportedVm { vm, boot, notes }| {
+            Ok(ImportedVm { vm: Some(Vm { notes, ..view_of(&state, vm)? }), boot })
+        };
         let vms = vms.into_iter().map(view).collect::<Result<_, Status>>()?;
         Ok(Response::new(ImportVmsResponse { vms }))
     }
@@ -203,6 +206,9 @@ impl VmService for VmApi {
             }
             check_force(&state, &request)?;
             let command = set_command(&state, &request)?;
+            if let Command::Vm(VmCommand::SetVm(set)) = &command {
+                firmware::ensure(&self.context, &principal, &set.to).await?;
+            }
             match self.context.change(&principal, request.meta.clone(), command).await {
                 Ok((Outcome::Vm(vm), state)) => break (vm, state),
                 Ok((outcome, _)) => return Err(views::unexpected(outcome)),

@@ -69,7 +69,8 @@ impl VolumeService for VolumeApi {
         request: Request<Streaming<ImportVolumePart>>,
     ) -> Result<Response<Volume>, Status> {
         let principal = require_user(&request)?;
-        let Imported { outcome, state, boot } = self.copies.import(&principal, request.into_inner()).await?;
+        let Imported { outcome, state, boot, .. } =
+            self.copies.import(&principal, request.into_inner()).await?;
         let mut volume = changed((outcome, state))?;
         volume.get_mut().boot = boot;
         Ok(volume)

@@ -9,7 +9,7 @@ use crate::identity::write_private;
 use crate::logs::read_filter;
 use catalogue::proxy::{Proxy, ProxySettings, hide_credentials};
 use pool_state::features;
-use proto::{HostId, units::text};
+use proto::{HostId, pc::Accelerator, units::text};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -87,6 +87,22 @@ pub struct HostConfig {
     /// The program to run for alerts, with its arguments; empty if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "values::command")]
     pub event_command: Vec<String>,
+    /// The programs for q35 VMs; see [`QemuSettings`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qemu: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swtpm: Option<PathBuf>,
+    /// Name of QEMU's [`Accelerator`]; KVM by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub qemu_accelerator: Option<String>,
+}
+
+/// The programs for q35 VMs. Each is an absolute path or a name in `PATH`, or `None` if it is turned off.
+#[derive(Debug, Clone, Default)]
+pub struct QemuSettings {
+    pub qemu: Option<PathBuf>,
+    pub swtpm: Option<PathBuf>,
+    pub accelerator: Accelerator,
 }
 
 /// Default time for VMs to migrate away from a machine that shuts down; enough for a few dozen VMs on a fast network.
@@ -269,7 +285,35 @@ impl HostConfig {
                 "`evacuation_seconds` must be at most {EVACUATION_S_MAX}: systemd forces a shutdown after 30 minutes"
             ));
         }
-        Ok(())
+        self.check_qemu()
+    }
+
+    fn check_qemu(&self) -> Result<(), String> {
+        for (key, program) in [("qemu", &self.qemu), ("swtpm", &self.swtpm)] {
+            if program.as_ref().is_some_and(|it| it.is_relative() && it.components().count() != 1) {
+                return Err(format!("`{key}` must be an absolute path, a program's name, or \"none\""));
+            }
+        }
+        let accelerator = self.qemu_accelerator.as_deref().map(str::parse::<Accelerator>).transpose();
+        accelerator.map(drop).map_err(|error| format!("`qemu_accelerator`: {error}"))
+    }
+
+    /// Returns the settings for q35 VMs, with their defaults.
+    #[must_use]
+    pub fn qemu_settings(&self) -> QemuSettings {
+        let program = |set: Option<PathBuf>, default: &str| {
+            Some(set.unwrap_or_else(|| default.into())).filter(|it| it != Path::new("none"))
+        };
+        let qemu = self.qemu.clone().or_else(|| std::env::var_os("POOLD_QEMU").map(PathBuf::from));
+        QemuSettings {
+            qemu: program(qemu, "qemu-system-x86_64"),
+            swtpm: program(self.swtpm.clone(), "swtpm"),
+            accelerator: self
+                .qemu_accelerator
+                .as_ref()
+                .and_then(|name| name.parse().ok())
+                .unwrap_or_default(),
+        }
     }
 
     /// Writes `poold.toml`. This is the step that makes a host a member of its pool.
@@ -373,6 +417,9 @@ mod tests {
             evacuation_seconds: Some(60),
             witness: true,
             event_command: vec!["/usr/local/bin/pool-alert".to_owned(), "ops".to_owned()],
+            qemu: Some("/usr/libexec/qemu-kvm".into()),
+            swtpm: Some("none".into()),
+            qemu_accelerator: Some("tcg".to_owned()),
         }
     }
 
@@ -414,7 +461,9 @@ mod tests {
     #[test]
     fn each_mistake_is_named() {
         type Spoil = fn(&mut HostConfig);
-        let cases: [(&str, Spoil); 11] = [
+        let cases: [(&str, Spoil); 13] = [
+            ("`swtpm`", |config| config.swtpm = Some("bin/swtpm".into())),
+            ("choose one of kvm, tcg", |config| config.qemu_accelerator = Some("xen".to_owned())),
             ("event_command", |config| config.event_command[0] = "mail".to_owned()),
             ("pool_id", |config| config.pool_id.clear()),
             ("host_name", |config| config.host_name = "h 3".to_owned()),

@@ -134,6 +134,24 @@ pub const KEYS: &[Key] = &[
         Some("none"),
         "Program that is called when an alert begins and ends, with its arguments; see docs/alerts.md. Set it on every host.",
     ),
+    key(
+        "qemu",
+        "\"/usr/local/bin/qemu-system-x86_64\"",
+        Some("$POOLD_QEMU, or qemu-system-x86_64 in PATH"),
+        "QEMU for q35 VMs, installed below /usr. With `none`, this host runs no q35 VMs.",
+    ),
+    key(
+        "swtpm",
+        "\"/usr/local/bin/swtpm\"",
+        Some("swtpm in PATH"),
+        "TPM emulator for q35 VMs, installed below /usr. With `none`, this host runs no VMs with a TPM.",
+    ),
+    key(
+        "qemu_accelerator",
+        "\"tcg\"",
+        Some("\"kvm\""),
+        "How QEMU executes guests: `kvm`, or `tcg` (slow emulation) for tests. Use the same on every host.",
+    ),
 ];
 
 /// Renders an example file with every key; optional keys are commented out.

@@ -108,6 +108,22 @@ pub async fn push(
     }
 }
 
+/// Stores a small image on this host and pushes it to the others. Returns its digest and its holders.
+///
+/// # Errors
+/// Fails like [`push`], or if this host can't store the image.
+pub async fn store_and_push(
+    context: &NodeContext,
+    store: &ImageStore,
+    data: &[u8],
+) -> Result<(ContentHash, Vec<HostId>), ImageTransferError> {
+    let mut writer = store.begin(data.len() as u64).await?;
+    writer.write(data).await?;
+    let digest = writer.finish(None).await?;
+    let holders = push(store, &context.clients, &context.consensus.local(), context.host, digest).await?;
+    Ok((digest, holders))
+}
+
 async fn push_to(
     store: &ImageStore,
     clients: &HostClients,

@@ -1,9 +1,11 @@
 //! File storage for images, addressed by content hash.
 
 use pool_state::state::ContentHash;
+use proto::ByteCount;
 use std::{
     collections::BTreeSet,
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -18,6 +20,10 @@ pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
 
 /// Free space that an import must leave on the file system, for the Raft log and the logs of VMs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// Number of bytes after which an incoming image is synced. Syncing gigabytes at once would stall the Raft log, which is
+/// on the same disk.
+const SYNC_BYTES: u64 = 32 << 20;
 
 /// Age at which an image file is deleted if this daemon has never seen the pool state refer to it. Longer than any
 /// import takes to commit.
@@ -39,7 +45,10 @@ pub enum ImageError {
     Empty,
     /// The file system has too little free space for the image.
     #[error(
-        "not enough space for an image of {size_bytes} bytes in {directory}: {free_bytes} bytes are free; delete images or add space"
+        "not enough space for an image of {} in {directory}: {} are free, and {} must stay free; delete images or add space",
+        ByteCount(*size_bytes),
+        ByteCount(*free_bytes),
+        ByteCount(FREE_BYTES_MIN)
     )]
     NoSpace {
         /// Directory of the image store.
@@ -147,11 +156,7 @@ impl ImageStore {
         if size_bytes == 0 {
             return Err(ImageError::Empty);
         }
-        let free_bytes = self.free_bytes()?;
-        if free_bytes < size_bytes.saturating_add(FREE_BYTES_MIN) {
-            let directory = self.directory.to_path_buf();
-            return Err(ImageError::NoSpace { directory, size_bytes, free_bytes });
-        }
+        self.check_space(0..size_bytes)?;
         let number = self.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{TEMPORARY}{number}"));
         let file = fs::File::create_new(&path)
@@ -251,6 +256,16 @@ impl ImageStore {
         modified.is_ok_and(|at| SystemTime::now().duration_since(at).is_ok_and(|age| age > GARBAGE_AGE))
     }
 
+    /// Checks that the `missing` bytes at the end of an image fit on the disk.
+    fn check_space(&self, missing: Range<u64>) -> Result<(), ImageError> {
+        let free_bytes = self.free_bytes()?.saturating_add(missing.start);
+        if free_bytes < missing.end.saturating_add(FREE_BYTES_MIN) {
+            let directory = self.directory.to_path_buf();
+            return Err(ImageError::NoSpace { directory, size_bytes: missing.end, free_bytes });
+        }
+        Ok(())
+    }
+
     fn free_bytes(&self) -> Result<u64, ImageError> {
         let path = || self.directory.to_path_buf();
         let statistics = nix::sys::statvfs::statvfs(self.directory.as_path())
@@ -295,7 +310,14 @@ impl ImageWriter {
         }
         self.hasher.update(data);
         let written = self.file.write_all(data).await;
-        written.map_err(|source| self.failed(source))
+        written.map_err(|source| self.failed(source))?;
+        if self.received_bytes % SYNC_BYTES < data.len() as u64 {
+            let synced = self.file.sync_data().await;
+            synced.map_err(|source| self.failed(source))?;
+            // Volumes and other imports use the same disk meanwhile.
+            self.store.check_space(self.received_bytes..self.announced_bytes)?;
+        }
+        Ok(())
     }
 
     /// Syncs the image and renames it to its digest, which marks it as complete.

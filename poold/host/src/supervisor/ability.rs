@@ -31,14 +31,14 @@ const OUTPUT_BYTES_MAX: u64 = 200;
 
 /// File metadata that changes when the file is replaced, written or given other permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+pub(super) struct Stamp {
     file: (u64, u64),
     bytes: u64,
     changed: (i64, i64),
 }
 
 impl Stamp {
-    fn of(path: &Path) -> Option<Self> {
+    pub(super) fn of(path: &Path) -> Option<Self> {
         let it = fs::metadata(path).ok()?;
         Some(Self { file: (it.dev(), it.ino()), bytes: it.len(), changed: (it.ctime(), it.ctime_nsec()) })
     }
@@ -158,7 +158,7 @@ pub fn own_paths() -> Vec<PathBuf> {
 }
 
 /// Returns a program's candidate paths in the directories of `PATH`, whether or not they exist.
-fn in_path(name: &OsStr) -> Vec<PathBuf> {
+pub(super) fn in_path(name: &OsStr) -> Vec<PathBuf> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&folders).filter(|folder| folder.is_absolute());
     folders.map(|folder| folder.join(name)).collect()

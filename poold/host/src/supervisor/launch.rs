@@ -1,6 +1,6 @@
 //! Launch settings of VM processes: program, privileges and inherited descriptors.
 
-use super::{CachedMemory, ProcessKey, Subject};
+use super::{CachedMemory, ProcessKey, Subject, qemu_ability::QemuPrograms};
 use proto::VmId;
 use std::{
     ffi::OsString,
@@ -15,6 +15,9 @@ const UID_FIRST: u32 = 0x7000_0000;
 
 /// Size of the user id range: far more than a host has VMs, so that no two share an id.
 const UID_COUNT: u32 = 1 << 24;
+
+/// Distance from the user id of a VM process to that of its QEMU. Download processes use the range in between.
+const QEMU_UID_OFFSET: u32 = 2 * UID_COUNT;
 
 /// Settings for starting VM processes on this host.
 #[derive(Debug, Clone)]
@@ -55,6 +58,18 @@ impl Launch {
         if self.privilege == Privilege::Root {
             arguments.extend(["--uid".into(), uid_of(vm).to_string().into()]);
         }
+        if let Some(QemuPrograms { qemu, swtpm, accelerator }) = &inherited.qemu {
+            arguments.extend([
+                "--qemu".into(),
+                qemu.into(),
+                "--accelerator".into(),
+                accelerator.as_str().into(),
+            ]);
+            arguments.extend(swtpm.iter().flat_map(|swtpm| ["--swtpm".into(), swtpm.into()]));
+            if self.privilege == Privilege::Root {
+                arguments.extend(["--qemu-uid".into(), (uid_of(vm) + QEMU_UID_OFFSET).to_string().into()]);
+            }
+        }
         let mut inherits = |option: &str, fd: RawFd| arguments.extend([option.into(), fd.to_string().into()]);
         for tap in &inherited.taps {
             inherits("--tap", tap.as_raw_fd());
@@ -67,13 +82,15 @@ impl Launch {
     }
 }
 
-/// The open files that a new VM process inherits from the daemon.
+/// The open files and programs that a new VM process gets from the daemon.
 #[derive(Debug, Default)]
 pub struct Inherited {
     /// A tap for each NIC of the VM.
     pub taps: Vec<OwnedFd>,
     /// The VM's cached memory from an earlier stay on this host.
     pub kept: Option<CachedMemory>,
+    /// The programs of a q35 VM.
+    pub qemu: Option<QemuPrograms>,
 }
 
 impl Inherited {

@@ -10,6 +10,7 @@
 //!
 //! - [`process`]: one operating system process: spawn, lock, pidfd, signals. [`launch`]: its arguments and privileges.
 //! - [`ability`]: checks whether VMs can run on this host at all. [`gate`]: admission control for VM starts.
+//! - [`qemu_ability`]: finds QEMU and swtpm, and checks whether q35 VMs can run.
 //! - [`memory_cache`]: memory of VMs that have migrated away. [`consoles`]: the last console output of guests.
 //! - [`machine`]: client for a process's gRPC service `Machine` on a Unix socket. [`status`]: the status that a process
 //!   reports.
@@ -35,6 +36,7 @@ mod memory_cache;
 mod monitor;
 mod owners;
 mod process;
+pub mod qemu_ability;
 mod scope;
 pub mod status;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Moves a VM process into its own control group (a systemd scope) and resets its OOM score.
+//! Moves a VM process and its descendants into their own control group (a systemd scope) and resets their OOM score.
 //!
 //! ```text
 //!  system.slice ─ poold.service    high CPU weight, last choice of the OOM killer
@@ -38,10 +38,15 @@ pub async fn isolate(key: ProcessKey, pid: i32) {
     }
     let Some((service, group)) = own_service() else { return };
     for attempt in 1..=TRIES {
-        if group_of(&pid.to_string()).as_ref() != Some(&group) {
-            return;
-        }
-        match make_scope(key, pid, &service).await {
+        let mut behind = family(pid);
+        behind.retain(|member| group_of(&member.to_string()).as_ref() == Some(&group));
+        let call = match behind.first() {
+            None => return,
+            Some(first) if *first == pid => start_arguments(key, &behind, &service),
+            // These were forked while systemd was moving their parent.
+            Some(_) => attach_arguments(key, &behind),
+        };
+        match call_systemd(call).await {
             Ok(()) => {}
             Err(error) if attempt == TRIES => {
                 tracing::warn!(
@@ -58,15 +63,26 @@ pub async fn isolate(key: ProcessKey, pid: i32) {
     }
 }
 
-/// Removes the OOM protection that a process has inherited from the daemon.
+/// Returns the children of a process's main thread, which is the one that forks the keeper of QEMU.
+fn children(pid: i32) -> Vec<i32> {
+    let listed = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    listed.split_whitespace().filter_map(|child| child.parse().ok()).collect()
+}
+
+/// Returns a process, followed by its descendants.
+fn family(pid: i32) -> Vec<i32> {
+    std::iter::once(pid).chain(children(pid).into_iter().flat_map(family)).collect()
+}
+
+/// Removes the OOM protection that a process and its descendants have inherited from the daemon.
 fn reset_oom_score(pid: i32) -> io::Result<()> {
     let path = format!("/proc/{pid}/oom_score_adj");
-    let is_spared = |text: &str| text.trim().parse().is_ok_and(|score: i32| score < 0);
-    match fs::read_to_string(&path) {
-        Ok(text) if is_spared(&text) => fs::write(&path, "0"),
-        // Nothing to reset: the process has exited or has no OOM protection.
-        _ => Ok(()),
+    let is_spared = |text: String| text.trim().parse().is_ok_and(|score: i32| score < 0);
+    if fs::read_to_string(&path).is_ok_and(is_spared) {
+        fs::write(&path, "0")?;
     }
+    // List the children only now: a later child inherits the new score.
+    children(pid).into_iter().try_for_each(reset_oom_score)
 }
 
 /// Returns the daemon's systemd service name and control group, if it runs as a service.
@@ -92,26 +108,29 @@ fn group_in(text: &str) -> Option<String> {
     })
 }
 
-/// Returns the `busctl` arguments that create a transient scope for a process.
-fn arguments(key: ProcessKey, pid: i32, service: &str) -> Vec<String> {
+/// Returns a list of processes as a D-Bus array in the notation of `busctl`.
+fn pid_array(pids: &[i32]) -> Vec<String> {
+    std::iter::once(pids.len().to_string()).chain(pids.iter().map(i32::to_string)).collect()
+}
+
+/// Returns the call that adds processes to an existing scope.
+fn attach_arguments(key: ProcessKey, pids: &[i32]) -> Vec<String> {
+    let call = ["AttachProcessesToUnit", "ssau", &format!("poold-{key}.scope"), ""].map(str::to_owned);
+    call.into_iter().chain(pid_array(pids)).collect()
+}
+
+/// Returns the call that creates a transient scope with these processes.
+fn start_arguments(key: ProcessKey, pids: &[i32], service: &str) -> Vec<String> {
     let (scope, description) = (format!("poold-{key}.scope"), format!("Process {key} of poold"));
-    let (pid, stop_timeout_us) = (pid.to_string(), STOP_TIMEOUT_US.to_string());
-    let call = [
-        "--system",
-        "--quiet",
-        "call",
-        "org.freedesktop.systemd1",
-        "/org/freedesktop/systemd1",
-        "org.freedesktop.systemd1.Manager",
-        "StartTransientUnit",
-        "ssa(sv)a(sa(sv))",
-        &scope,
-        "fail",
-    ];
-    let properties: [&[&str]; 6] = [
+    let (pids, stop_timeout_us) = (pid_array(pids), STOP_TIMEOUT_US.to_string());
+    let pids: Vec<&str> = ["PIDs", "au"].into_iter().chain(pids.iter().map(String::as_str)).collect();
+    let call = ["StartTransientUnit", "ssa(sv)a(sa(sv))", &scope, "fail"];
+    let properties: [&[&str]; 7] = [
         &["Description", "s", &description],
         &["Slice", "s", SLICE],
-        &["PIDs", "au", "1", &pid],
+        // systemd attaches further processes only to a delegated unit.
+        &["Delegate", "b", "true"],
+        &pids,
         // Order the process's scope before the daemon's service, so that at shutdown systemd stops the daemon first.
         &["Before", "as", "1", service],
         &["CollectMode", "s", "inactive-or-failed"],
@@ -122,9 +141,10 @@ fn arguments(key: ProcessKey, pid: i32, service: &str) -> Vec<String> {
     words.chain(["0"]).map(ToOwned::to_owned).collect()
 }
 
-async fn make_scope(key: ProcessKey, pid: i32, service: &str) -> io::Result<()> {
+async fn call_systemd(call: Vec<String>) -> io::Result<()> {
     let mut command = Command::new("busctl");
-    command.args(arguments(key, pid, service)).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(["--system", "--quiet", "call", "org.freedesktop.systemd1", "/org/freedesktop/systemd1"]);
+    command.arg("org.freedesktop.systemd1.Manager").args(call).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(ANSWER_TIMEOUT, command.output()).await;
     let output = output.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     if output.status.success() {
@@ -152,14 +172,26 @@ mod tests {
 
     #[test]
     fn systemd_is_asked_for_a_scope_that_stops_after_the_daemon() {
-        let words = arguments(ProcessKey::vm(VmId(17), Epoch(3)), 4711, "poold.service");
-        let text = words[8..].join(" ");
+        let words = start_arguments(ProcessKey::vm(VmId(17), Epoch(3)), &[4711, 4712], "poold.service");
+        let text = words[2..].join(" ");
         assert!(
-            text.starts_with("poold-vm-17-e3.scope fail 6 Description s Process vm-17-e3 of poold Slice s"),
+            text.starts_with("poold-vm-17-e3.scope fail 7 Description s Process vm-17-e3 of poold Slice s"),
             "{text}"
         );
-        assert!(text.contains(" PIDs au 1 4711 Before as 1 poold.service "), "{text}");
+        assert!(text.contains(" PIDs au 2 4711 4712 Before as 1 poold.service "), "{text}");
         assert!(text.ends_with(" 0"), "no auxiliary units");
+    }
+
+    #[test]
+    fn a_family_includes_grandchildren() {
+        use std::io::BufRead as _;
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", "(sh -c 'echo $$; read line'; :); :"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut shell = shell.spawn().unwrap();
+        let grandchild = io::BufReader::new(shell.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let members = family(shell.id().cast_signed());
+        shell.wait().unwrap();
+        assert_eq!((members.len(), members.last()), (3, Some(&grandchild.parse().unwrap())));
     }
 
     #[test]

@@ -7,8 +7,10 @@
 //! ```
 //! A failed import therefore needs no manual cleanup and can simply be repeated.
 
+use crate::images::firmware;
 use crate::transfers::exports::VolumeTransfers;
 use crate::transfers::imports::header_of;
+use crate::transfers::machine_choice::{Choice, flags};
 use futures::Stream;
 use pool_state::{
     Command, Outcome, PoolState,
@@ -29,10 +31,19 @@ use proto::{
 use std::sync::Arc;
 use tonic::{Status, Streaming};
 
+/// A VM that an import has created.
+pub struct ImportedVm {
+    pub vm: VmId,
+    /// The inspection of the first disk.
+    pub boot: Option<BootInspection>,
+    /// Explanations of the machine that the VM got.
+    pub notes: Vec<String>,
+}
+
 /// The result of a VM import.
 pub struct ImportedVms {
-    /// The new VMs in request order, each with the boot inspection of its first disk.
-    pub vms: Vec<(VmId, Option<BootInspection>)>,
+    /// The new VMs in request order.
+    pub vms: Vec<ImportedVm>,
     /// A version of the pool state that already contains the imported VMs.
     pub state: Arc<PoolState>,
 }
@@ -65,6 +76,20 @@ impl VolumeTransfers {
         dry_run(&*self.context.read().await?, named, None).map(drop)
     }
 
+    /// Imports the firmware that the VMs ask for, and then does the dry run.
+    async fn prepare(
+        &self,
+        principal: &Principal,
+        named: &NewVms,
+        replicas: Option<u32>,
+    ) -> Result<Vec<CreateVm>, Status> {
+        let state = self.context.read().await?;
+        for request in named.vms.iter().filter_map(|new| new.vm.as_ref()) {
+            firmware::ensure(&self.context, principal, &spec::from_create_request(&state, request)?).await?;
+        }
+        dry_run(&self.context.consensus.local(), named, replicas)
+    }
+
     /// Imports VMs from a stream of their disks' data. The future must run to completion, so that it can clean up after
     /// a failure.
     ///
@@ -78,7 +103,7 @@ impl VolumeTransfers {
         parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
     ) -> Result<ImportedVms, Status> {
         let replicas = (header.replicas > 0).then_some(header.replicas);
-        let creates = dry_run(&*self.context.read().await?, &named, replicas)?;
+        let creates = self.prepare(principal, &named, replicas).await?;
         let (lent, made) = (Vec::new(), Vec::new());
         let mut import =
             Import { copies: self, principal, meta: header.meta, replicas, pending: lent, created: made };
@@ -99,7 +124,7 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
         draft = next;
         Ok::<Outcome, Status>(outcome)
     };
-    for NewVm { vm, disks } in &named.vms {
+    for NewVm { vm, disks, .. } in &named.vms {
         let request = vm.clone().unwrap_or_default();
         let create =
             CreateVm { name: request.name.clone(), spec: spec::from_create_request(state, &request)? };
@@ -193,15 +218,51 @@ impl Import<'_> {
         }
         // All disk data has arrived, so create the VMs and their group. This is quick and needs nothing more from the
         // client.
-        let mut state = self.copies.context.consensus.local();
-        for (create, vm) in creates.into_iter().zip(&named.vms) {
-            state = self.make(create, vm.disks.len()).await?;
+        let mut vms = Vec::new();
+        for ((mut create, new), boot) in creates.into_iter().zip(&named.vms).zip(boots) {
+            let notes = self.choose_machine(&mut create, new, &boot.clone().unwrap_or_default()).await?;
+            vms.push(ImportedVm { vm: self.make(create, new.disks.len()).await?, boot, notes });
         }
-        let vms: Vec<VmId> = self.created.iter().map(|made| made.vm).collect();
-        if let Some(group) = group_of(&named, vms.clone()) {
-            state = self.change(group).await?.1;
+        if let Some(group) = group_of(&named, vms.iter().map(|made| made.vm).collect()) {
+            self.change(group).await?;
         }
-        Ok(ImportedVms { vms: vms.into_iter().zip(boots).collect(), state })
+        Ok(ImportedVms { vms, state: self.copies.context.consensus.local() })
+    }
+
+    /// Gives a VM the q35 settings that its first disk needs, and returns notes for the user. If the pool can't have
+    /// such a VM, it is imported as it was requested, so that the transfer is not lost.
+    async fn choose_machine(
+        &self,
+        create: &mut CreateVm,
+        new: &NewVm,
+        boot: &BootInspection,
+    ) -> Result<Vec<String>, Status> {
+        let (context, mut request) = (&self.copies.context, new.vm.clone().unwrap_or_default());
+        let named = request.spec.take().unwrap_or_default();
+        let Some(mut choice) = Choice::new(&named, &create.spec, new.origin.as_ref(), boot) else {
+            return Ok(Vec::new());
+        };
+        request.spec = Some(choice.applied_to(named));
+        let state = context.consensus.local();
+        let mut spec = spec::from_create_request(&state, &request)?;
+        let is_taken = |uuid: &mut [u8; 16]| {
+            state.vms.values().any(|vm| vm.spec.pc.as_ref().is_some_and(|pc| pc.uuid == Some(*uuid)))
+        };
+        if spec.pc.as_mut().and_then(|pc| pc.uuid.take_if(is_taken)).is_some() {
+            choice.notes.push("it gets a new UUID, since another VM has the original one".to_owned());
+        }
+        let chosen = CreateVm { name: request.name, spec };
+        let accepted = firmware::ensure(context, self.principal, &chosen.spec).await.and_then(|()| {
+            let command = VmCommand::ImportVm { vm: Box::new(chosen.clone()), disks: Vec::new() };
+            found(context.consensus.local().rehearse(command.into(), pool_ms()))
+        });
+        if let Err(status) = accepted {
+            let remedy =
+                format!("correct that, and run `poolctl vm set {} {}`", create.name, flags(&choice.pc));
+            return Ok(vec![format!("it can't boot yet ({}): {}; {remedy}", boot.found, status.message())]);
+        }
+        *create = chosen;
+        Ok(choice.notes)
     }
 
     /// Creates the volume for one disk of an appliance, and fills it from the upload stream up to the next end marker.
@@ -223,16 +284,16 @@ impl Import<'_> {
     }
 
     /// Creates an imported VM and attaches the first `disks` of the pending imported disks to it.
-    async fn make(&mut self, create: CreateVm, disks: usize) -> Result<Arc<PoolState>, Status> {
+    async fn make(&mut self, create: CreateVm, disks: usize) -> Result<VmId, Status> {
         let own = self.pending.iter().take(disks);
         let own =
             own.map(|disk| ImportedDisk { volume: disk.volume, key: disk.transfer_session.key() }).collect();
         let command = VmCommand::ImportVm { vm: Box::new(create), disks: own };
-        let (outcome, state) = self.change(command.into()).await?;
+        let (outcome, _) = self.change(command.into()).await?;
         let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
         let disks = self.pending.drain(..disks).map(|disk| disk.volume).collect();
         self.created.push(CreatedVm { vm, disks });
-        Ok(state)
+        Ok(vm)
     }
 
     /// Rolls back a failed import.

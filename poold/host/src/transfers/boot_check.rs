@@ -1,15 +1,21 @@
-//! Checks that a disk is bootable before a template is created from it.
+//! Inspects how a disk boots before a VM or a template is created from it.
 
 use super::exports::{VolumeTransfers, broken};
+use super::machine_choice::{Choice, depends_on_disk};
+use crate::images::firmware::hosts_with_qemu;
 use pool_state::{
     PoolState,
     state::{NewTemplate, Vm},
 };
 use poold_core::{
     auth::Principal,
+    convert::spec,
     status::{detailed, found},
 };
-use proto::{VolumeId, v1::BootInspection};
+use proto::{
+    VolumeId,
+    v1::{BootInspection, CreateVmRequest},
+};
 use std::{sync::Arc, time::Duration};
 use tonic::{Code, Status};
 
@@ -17,7 +23,47 @@ use tonic::{Code, Status};
 /// wait for the close anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Time after which a VM is created without the inspection of its disk, such as when no replica answers.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(30);
+
 impl VolumeTransfers {
+    /// Adds the q35 settings that the first disk needs to the request for a new VM. Returns notes for the user.
+    ///
+    /// # Errors
+    /// The request is invalid, or this host is a witness and can't open the disk.
+    pub async fn choose_machine(
+        &self,
+        principal: &Principal,
+        state: &PoolState,
+        request: &mut CreateVmRequest,
+    ) -> Result<Vec<String>, Status> {
+        let (named, spec) =
+            (request.spec.clone().unwrap_or_default(), spec::from_create_request(state, request)?);
+        let is_open = request.disk_size_bytes == 0
+            && depends_on_disk(&named, &spec)
+            && hosts_with_qemu(state).next().is_some();
+        let Some(disk) = spec.disks.first().filter(|_| is_open) else { return Ok(Vec::new()) };
+        if self.context.witness {
+            return Err(Status::unavailable(
+                "a witness can't inspect the disk of a new VM; use another host",
+            ));
+        }
+        let inspected =
+            tokio::time::timeout(CHOICE_TIMEOUT, self.inspect(principal, disk.volume, &spec.cmdline)).await;
+        let boot = match inspected.unwrap_or_else(|_| Err(Status::deadline_exceeded("the read timed out"))) {
+            Ok(boot) => boot,
+            Err(status) => {
+                return Ok(vec![format!(
+                    "its machine was chosen without reading its disk: {}",
+                    status.message()
+                )]);
+            }
+        };
+        let Some(choice) = Choice::new(&named, &spec, None, &boot) else { return Ok(Vec::new()) };
+        request.spec = Some(choice.applied_to(named));
+        Ok(choice.notes)
+    }
+
     /// Checks that a template's VMs will boot from the disk of its source VM. A running VM has proved that already. A
     /// disk that can't be inspected, because it is open elsewhere, is accepted.
     ///
@@ -32,7 +78,9 @@ impl VolumeTransfers {
         let has_booted = vm.placement.is_some() || vm.is_stored();
         // Inspect only single-disk VMs: with several disks, `/boot` may not be on the first.
         let only = vm.spec.volumes().next().filter(|_| vm.spec.disks.len() == 1);
-        let Some(disk) = only.filter(|_| !has_booted && template.spec.kernel.is_none()) else {
+        let Some(disk) =
+            only.filter(|_| !has_booted && template.spec.kernel.is_none() && template.spec.pc.is_none())
+        else {
             return Ok(());
         };
         match self.inspect(principal, disk, &template.spec.cmdline).await {
@@ -72,9 +120,9 @@ impl VolumeTransfers {
     }
 }
 
-/// Checks that a template's VMs can boot from this disk, unless the template has its own kernel.
+/// Checks that a template's VMs can boot from this disk, unless the template has its own kernel or firmware.
 pub(super) fn check_boots(template: &NewTemplate, boot: &BootInspection) -> Result<(), Status> {
-    if boot.boots || template.spec.kernel.is_some() {
+    if boot.boots || template.spec.kernel.is_some() || template.spec.pc.is_some() {
         return Ok(());
     }
     let object = format!("template {}", template.name);
@@ -91,7 +139,12 @@ mod tests {
 
     #[test]
     fn a_disk_that_does_not_boot_is_refused_unless_the_template_has_a_kernel() {
-        let boot = BootInspection { boots: false, found: "it is empty".into(), remedy: "fill it".into() };
+        let boot = BootInspection {
+            boots: false,
+            found: "it is empty".into(),
+            remedy: "fill it".into(),
+            ..Default::default()
+        };
         let template = |kernel| {
             let spec = VmSpec { kernel, ..VmSpec::default() };
             NewTemplate { name: "golden".into(), user: String::new(), spec, source: None }

@@ -9,13 +9,13 @@ use crate::supervisor::{Launch, Privilege};
 use crate::transfers::exports::CHUNK_QUEUE_LEN;
 use crate::transfers::uploads::CompleteUpload;
 use catalogue::confined::{self, Event, Work, read_piece};
-use catalogue::proxy::ProxySettings;
-use catalogue::{Proof, Resolver, System};
+use catalogue::{Proof, RemoteFile, Resolver, System};
+use poold_core::context::NodeContext;
 use poold_core::status::detailed;
 use proto::v1::{ImportVolumePart, VolumeEnd, VolumePiece, import_volume_part::Part};
 use std::fs;
 use std::io::{self, BufReader};
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -36,6 +36,9 @@ const ENDED: &str = "its process exited; see the poold log for the cause";
 /// The phrase that names an uploaded appliance in error messages.
 const APPLIANCE: &str = "the uploaded appliance";
 
+/// The phrase that names a file at a user's URL in error messages.
+const REMOTE_FILE: &str = "the file at the URL";
+
 /// Starts download processes on this host.
 #[derive(Debug, Clone)]
 pub struct Downloads {
@@ -51,7 +54,7 @@ pub struct Download {
     disk: Option<ChildStdout>,
     /// The download process, which is killed when this is dropped.
     _process: Process,
-    /// The download directory to delete once the disk has been imported; `None` for an upload.
+    /// The download directory to delete once the disk has been imported; `None` for an upload or a stream.
     spent: Option<PathBuf>,
     object: String,
 }
@@ -61,6 +64,11 @@ enum Subject {
     Fetched {
         system: Box<System>,
         known: Option<String>,
+        resolver: Resolver,
+    },
+    /// A file at a user's URL.
+    Remote {
+        file: RemoteFile,
         resolver: Resolver,
     },
     /// An uploaded disk image in the download process's directory.
@@ -79,6 +87,7 @@ impl Subject {
             Self::Fetched { system, known, resolver } => {
                 Work::Fetch { system, known: known.as_deref(), dial: resolver }
             }
+            Self::Remote { file, resolver } => Work::Stream { file, dial: resolver },
             Self::Uploaded { file } => Work::Read { file },
             Self::Appliance { file } => Work::ReadAppliance { file },
         }
@@ -108,8 +117,10 @@ impl Drop for Process {
 }
 
 fn failed(object: &str, problem: &str) -> Status {
-    let remedy =
-        "check the URL in the error; `poolctl template fetch` downloads an image on another computer";
+    let remedy = match object {
+        REMOTE_FILE => "check the URL, or download the file yourself and import it",
+        _ => "check the URL in the error; `poolctl template fetch` downloads an image on another computer",
+    };
     detailed(
         Code::FailedPrecondition,
         "IMAGE_NOT_FETCHED",
@@ -128,25 +139,43 @@ fn unreadable(object: &str, problem: &str) -> Status {
 }
 
 impl Downloads {
-    /// Starts downloading a system's image, unless its published checksum is `known`. No connection is made to the
-    /// pool's addresses in `hosts`.
+    /// Starts downloading a system's image, unless its published checksum is `known`.
     ///
     /// # Errors
     /// Fails if the process can't be started or the environment has an invalid proxy.
     pub fn begin(
         &self,
+        context: &NodeContext,
         system: &System,
         known: Option<String>,
-        hosts: Vec<IpAddr>,
-        proxy: &ProxySettings,
     ) -> Result<Download, Status> {
-        let object = format!("the image of {}", system.name);
-        let folder = self.folder.join(folder_of(&system.name));
-        let proxies = proxy.proxies().map_err(|error| failed(&object, &error.to_string()))?;
-        let prepared = fs::create_dir_all(&folder).and_then(|()| Resolver::new(hosts, proxies));
-        let begun = prepared.and_then(|resolver| {
-            self.spawn(&folder, Subject::Fetched { system: Box::new(system.clone()), known, resolver })
-        });
+        let subject = |resolver| Subject::Fetched { system: Box::new(system.clone()), known, resolver };
+        self.download(context, format!("the image of {}", system.name), &folder_of(&system.name), subject)
+    }
+
+    /// Starts streaming a file from a web server. Its bytes arrive in order, as the parts of one disk.
+    ///
+    /// # Errors
+    /// Fails like [`Self::begin`].
+    pub fn stream(&self, context: &NodeContext, file: RemoteFile) -> Result<Download, Status> {
+        // The process stores nothing, so all such processes share one empty directory, which stays.
+        let subject = |resolver| Subject::Remote { file, resolver };
+        Ok(Download { spent: None, ..self.download(context, REMOTE_FILE.to_owned(), ".streams", subject)? })
+    }
+
+    fn download(
+        &self,
+        context: &NodeContext,
+        object: String,
+        folder: &str,
+        subject: impl FnOnce(Resolver) -> Subject,
+    ) -> Result<Download, Status> {
+        let (state, folder) = (context.consensus.local(), self.folder.join(folder));
+        let hosts =
+            state.hosts.values().filter_map(|host| Some(host.address.parse::<SocketAddr>().ok()?.ip()));
+        let proxies = context.proxy.proxies().map_err(|error| failed(&object, &error.to_string()))?;
+        let prepared = fs::create_dir_all(&folder).and_then(|()| Resolver::new(hosts.collect(), proxies));
+        let begun = prepared.and_then(|resolver| self.spawn(&folder, subject(resolver)));
         let (events, mut process) = begun.map_err(|error| failed(&object, &error.to_string()))?;
         let disk = process.0.stdout.take();
         Ok(Download { events, disk, _process: process, spent: Some(folder), object })
@@ -248,7 +277,8 @@ impl Download {
 
     fn failed(&self, problem: &str) -> Status {
         // Report an uploaded file's failure as an unreadable file, not as a failed download.
-        if self.spent.is_some() { failed(&self.object, problem) } else { unreadable(&self.object, problem) }
+        let is_download = self.spent.is_some() || self.object == REMOTE_FILE;
+        if is_download { failed(&self.object, problem) } else { unreadable(&self.object, problem) }
     }
 
     /// Streams the contents of the next `disks` downloaded disks as import messages. A disk is complete only if it ends

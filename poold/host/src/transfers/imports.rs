@@ -3,6 +3,7 @@
 use crate::transfers::boot_check::check_boots;
 use crate::transfers::downloads::Download;
 use crate::transfers::exports::{CHUNK_QUEUE_LEN, VolumeTransfers, end_of, forward_and_write};
+use crate::transfers::machine_choice::Choice;
 use futures::{Stream, StreamExt as _};
 use pool_state::{
     Command, Outcome, PoolState,
@@ -48,8 +49,8 @@ impl VolumeTransfers {
         principal: &Principal,
         mut parts: Streaming<ImportVolumePart>,
     ) -> Result<Imported, Status> {
-        let mut header = header_of(&mut parts).await?;
-        let Some(named) = header.template.take() else {
+        let header = header_of(&mut parts).await?;
+        let Some(named) = header.template.clone() else {
             return Err(Status::invalid_argument("the header names no template"));
         };
         let state = self.context.read().await?;
@@ -94,7 +95,7 @@ impl VolumeTransfers {
         parts: impl Stream<Item = Result<ImportVolumePart, Status>> + Send + Unpin,
         template: Option<NewTemplate>,
     ) -> Result<Imported, Status> {
-        let ImportVolumeHeader { meta, name, size_bytes, replicas, template: _, vms: _ } = header;
+        let ImportVolumeHeader { meta, name, size_bytes, replicas, template: named, vms: _ } = header;
         let transfer_session = self.context.transfer_sessions.begin();
         let name = template
             .as_ref()
@@ -114,33 +115,42 @@ impl VolumeTransfers {
         let filled = self.fill((volume, transfer_session.key()), parts, progress, cmdline).await;
         let mut result = filled.as_ref().map(drop).map_err(Clone::clone);
         if let (Ok(boot), Some(template)) = (&filled, template) {
+            let named = named.map(|named| named.spec.unwrap_or_default());
             match self
-                .begin_template((volume, transfer_session.key()), template, boot.as_ref(), principal)
+                .begin_template((volume, transfer_session.key()), (template, named), boot.clone(), principal)
                 .await
             {
-                Ok((outcome, state)) => return Ok(Imported { outcome, state, boot: boot.clone() }),
+                Ok(imported) => return Ok(imported),
                 Err(refused) => result = Err(refused),
             }
         }
         let ended = self.end_session(&object, (volume, transfer_session), &result).await;
         result?;
-        Ok(Imported { boot: filled?, outcome, state: ended? })
+        Ok(Imported { boot: filled?, outcome, state: ended?, notes: Vec::new() })
     }
 
     /// Ends the volume's import and creates the template in a single Raft entry, so that a failure can't leave the
-    /// volume without its template.
+    /// volume without its template. `named` has the user's settings, unless the image is from the catalogue.
     async fn begin_template(
         &self,
         (volume, key): (VolumeId, TransferKey),
-        template: NewTemplate,
-        boot: Option<&BootInspection>,
+        (mut template, named): (NewTemplate, Option<v1::VmSpec>),
+        boot: Option<BootInspection>,
         principal: &Principal,
-    ) -> Result<(Outcome, Arc<PoolState>), Status> {
-        if let Some(boot) = boot {
+    ) -> Result<Imported, Status> {
+        let mut notes = Vec::new();
+        if let Some(boot) = &boot {
+            if let Some(choice) = named.and_then(|named| Choice::new(&named, &template.spec, None, boot)) {
+                let (present, changes) =
+                    (VmSpec { pc: None, ..template.spec }, choice.applied_to(v1::VmSpec::default()));
+                template.spec = spec::with_changes(&self.context.consensus.local(), present, changes)?;
+                notes = choice.notes;
+            }
             check_boots(&template, boot)?;
         }
         let command = TemplateCommand::ImportTemplate { volume, key, template: Box::new(template) };
-        self.context.change(principal, None, command.into()).await
+        let (outcome, state) = self.context.change(principal, None, command.into()).await?;
+        Ok(Imported { outcome, state, boot, notes })
     }
 
     /// Writes the uploaded image to a volume, then checks that it is bootable with the extra kernel arguments
@@ -222,4 +232,6 @@ pub struct Imported {
     pub state: Arc<PoolState>,
     /// Whether the volume boots, or `None` if the inspection failed.
     pub boot: Option<BootInspection>,
+    /// Explanations of the machine that a template got.
+    pub notes: Vec<String>,
 }

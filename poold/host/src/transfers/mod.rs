@@ -7,9 +7,10 @@ mod damage;
 mod downloads;
 mod exports;
 mod imports;
+mod machine_choice;
 mod uploads;
 
-pub use appliances::ImportedVms;
+pub use appliances::{ImportedVm, ImportedVms};
 pub use downloads::{Download, DownloadEvent, Downloads};
 pub use exports::{PartStream, VolumeTransfers};
 pub use imports::{Imported, new_template};

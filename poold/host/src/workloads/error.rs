@@ -3,7 +3,7 @@
 use crate::{
     images::ImageError,
     network::NetworkError,
-    supervisor::{MachineError, ProcessError, ProcessKey},
+    supervisor::{MachineError, ProcessError, ProcessKey, qemu_ability::NoQemu},
 };
 use pool_state::{Rejection, reconcile::StartFailure};
 use poold_core::{
@@ -22,6 +22,9 @@ pub enum ActionError {
     /// The VM or volume process could not be started.
     #[error(transparent)]
     Process(#[from] ProcessError),
+    /// QEMU was removed after the pool placed a q35 VM here.
+    #[error(transparent)]
+    Qemu(#[from] NoQemu),
     /// The VM or volume process refused a request, failed or did not answer.
     #[error(transparent)]
     Machine(#[from] MachineError),
@@ -109,7 +112,7 @@ impl ActionError {
     /// report to the pool. A process that fails after it has started reports that in its own status.
     pub(super) fn start_failure(&self) -> Option<StartFailure> {
         match self {
-            Self::Process(ProcessError::Spawn { .. } | ProcessError::EndedAtStart { .. }) => {
+            Self::Qemu(_) | Self::Process(ProcessError::Spawn { .. } | ProcessError::EndedAtStart { .. }) => {
                 Some(StartFailure::Spawn)
             }
             Self::Network(NetworkError::NotReady { .. } | NetworkError::NotRoot)

@@ -15,7 +15,7 @@ use crate::{
     network::Networks,
     supervisor::{
         CachedMemory, Inherited, Machine, MachineError, MemoryCache, ProcessKey, StopMode, Subject,
-        Supervisor, kept_budget,
+        Supervisor, kept_budget, qemu_ability::QemuPrograms,
     },
 };
 use pool_state::{
@@ -229,7 +229,9 @@ impl Executor {
             }
             WorkloadKind::Vm(_) | WorkloadKind::Volume(..) => Vec::new(),
         };
-        Ok(self.supervisor.spawn(key, Inherited { taps, kept }).await?)
+        let needs_qemu = matches!(workload.kind, WorkloadKind::Vm(vm) if vm.running_spec().pc.is_some());
+        let qemu = needs_qemu.then(|| QemuPrograms::find(&self.context.qemu)).transpose()?;
+        Ok(self.supervisor.spawn(key, Inherited { taps, kept, qemu }).await?)
     }
 
     /// Gives the process its images and its configuration, unless it is already configured.

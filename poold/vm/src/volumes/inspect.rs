@@ -3,8 +3,9 @@
 
 use crate::confine;
 use crate::request::Content;
-use bootdisk::{Disk, ReadDone, Verdict};
-use proto::v1::BootInspection;
+use bootdisk::{Disk, FirmwareBoot, Obstacle, Processor, ReadDone, Verdict};
+use proto::pc::{DiskModel, Firmware, GuestOs, NicModel};
+use proto::v1::{BootInspection, PcSpec};
 use std::sync::Arc;
 use storage::nbd::Export;
 use tokio::runtime::Handle;
@@ -39,7 +40,8 @@ pub async fn inspect(content: &Content, cmdline: String) -> Result<BootInspectio
     let disk = Arc::new(InspectedVolume { volume: content.0.clone(), runtime: Handle::current() });
     let (sender, answer) = oneshot::channel();
     let look = move || {
-        let verdict = confine::enter_thread().map(|()| bootdisk::inspect(disk, &cmdline));
+        let verdict = confine::enter_thread()
+            .map(|()| describe(&bootdisk::inspect(disk.clone(), &cmdline), bootdisk::firmware_boot(disk)));
         // Ignore a send error, which means that the caller no longer waits for the inspection's result.
         let _ = sender.send(verdict);
     };
@@ -47,12 +49,42 @@ pub async fn inspect(content: &Content, cmdline: String) -> Result<BootInspectio
     let started = std::thread::Builder::new().name("inspect".to_owned()).spawn(look);
     started.map_err(|error| failed(error.to_string()))?;
     let verdict = answer.await.map_err(|_| failed("the inspection thread has exited".to_owned()))?;
-    Ok(match verdict.map_err(|error| failed(error.to_string()))? {
+    verdict.map_err(|error| failed(error.to_string()))
+}
+
+fn describe(verdict: &Verdict, firmware: Option<FirmwareBoot>) -> BootInspection {
+    match verdict {
         Verdict::Boots(found) => {
-            BootInspection { boots: true, found: found.to_string(), remedy: String::new() }
+            let pc = firmware.map(|boot| q35_settings(GuestOs::Linux, boot));
+            BootInspection { boots: true, found: found.to_string(), pc, ..BootInspection::default() }
         }
         Verdict::Refused(obstacle) => {
-            BootInspection { boots: false, found: obstacle.to_string(), remedy: obstacle.remedy().to_owned() }
+            let pc = match obstacle {
+                Obstacle::Processor { processor: Processor::Other(_), .. } => None,
+                Obstacle::NotLinux { system: "Windows" } => {
+                    firmware.map(|boot| q35_settings(GuestOs::Windows, boot))
+                }
+                _ => firmware.map(|boot| q35_settings(GuestOs::Other, boot)),
+            };
+            let (found, remedy) = (obstacle.to_string(), obstacle.remedy().to_owned());
+            BootInspection { boots: false, found, remedy, needs_q35: pc.is_some(), pc }
         }
-    })
+    }
+}
+
+fn q35_settings(os: GuestOs, boot: FirmwareBoot) -> PcSpec {
+    let (firmware, efi_loader) = match boot {
+        FirmwareBoot::Bios => (Firmware::Bios, None),
+        FirmwareBoot::Uefi { loader } => (Firmware::Uefi, loader),
+    };
+    // A system from another hypervisor may lack virtio drivers.
+    let is_foreign = os != GuestOs::Linux;
+    PcSpec {
+        os: Some(os.to_string()),
+        firmware: Some(firmware.to_string()),
+        efi_loader,
+        disk_model: is_foreign.then(|| DiskModel::Sata.to_string()),
+        nic_model: is_foreign.then(|| NicModel::E1000e.to_string()),
+        ..PcSpec::default()
+    }
 }

@@ -191,7 +191,7 @@ fn a_browser_sees_the_pool_live_and_goes_on_when_its_host_dies() -> Result<()> {
 }
 
 #[test]
-fn an_image_that_a_browser_sends_in_pieces_becomes_a_volume() -> Result<()> {
+fn an_image_that_a_browser_sends_in_pieces_becomes_a_volume_or_an_image() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
     let browser = Browser::open(&pool)?;
@@ -225,5 +225,12 @@ fn an_image_that_a_browser_sends_in_pieces_becomes_a_volume() -> Result<()> {
     ensure!(found[..all] == image && found[all..].iter().all(|byte| *byte == 0), "it holds something else");
     wait_for(SOON, "nothing is left of the upload", || {
         Ok(!pool.host(0).data_dir().join("uploads/disk-0001").exists())
-    })
+    })?;
+
+    send(0, all)?;
+    let request = ImportUploadRequest { volume: String::new(), image: "kernel".to_owned(), ..request };
+    let last: ImportUploadPart =
+        browser.call("/pool.v1.UploadService/Import", &request)?.message(&mut Vec::new())?;
+    ensure!(last.image.context("an image")?.blake3 == blake3::hash(&image).to_string());
+    Ok(())
 }

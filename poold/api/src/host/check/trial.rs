@@ -7,7 +7,7 @@
 use super::inspection::InspectionSummary;
 use super::run::{REPORT_IT, Run, is_too_old};
 use super::watch::{self, GuestFailure};
-use crate::agent::{image_status, spread_status};
+use crate::agent::spread_status;
 use pool_state::command::{CreateVm, ImageCommand, MigrationCommand, VmCommand};
 use pool_state::state::{
     HaPolicy, Host, HostMaintenance, Migration, MigrationOptions, MigrationOutcome, MigrationPolicy,
@@ -191,15 +191,8 @@ async fn import_kernel(run: &Run, word: &str, mut data: Vec<u8>) -> Result<Image
 
 async fn import(run: &Run, word: &str, data: &[u8]) -> Result<ImageId, Status> {
     let size = ByteCount(data.len() as u64);
-    let stored = async {
-        let mut writer = run.images.begin(size.0).await?;
-        writer.write(data).await?;
-        writer.finish(None).await
-    };
-    let blake3 = stored.await.map_err(|error| image_status(&error))?;
-    let (context, state) = (&run.context, run.context.consensus.local());
-    let pushed = images::push(&run.images, &context.clients, &state, context.host, blake3).await;
-    let holders = pushed.map_err(|error| spread_status(&error))?;
+    let stored = images::store_and_push(&run.context, &run.images, data).await;
+    let (blake3, holders) = stored.map_err(|error| spread_status(&error))?;
     match change(
         run,
         Command::Image(ImageCommand::CreateImage { name: run.name.object(word), blake3, size, holders }),

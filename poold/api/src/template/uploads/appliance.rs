@@ -9,14 +9,14 @@ use poold_core::{
     auth::Principal,
     status::{detailed, found},
 };
-use poold_host::transfers::{CompleteUpload, Downloads, ImportedVms, VolumeTransfers};
+use poold_host::transfers::{CompleteUpload, Downloads, ImportedVm, ImportedVms, VolumeTransfers};
 use proto::{
     ByteCount,
     limits::volume_bytes,
     v1::{
-        ApplianceOptions, ApplianceSummary, ApplianceVm, CreateVmRequest, FileRange, ImportAppliancePart,
-        ImportApplianceRequest, ImportVolumeHeader, NewDisk, NewVm, NewVms, ReadApplianceRequest,
-        ReadApplianceResponse, VmSpec,
+        ApplianceOptions, ApplianceSummary, ApplianceVm, FileRange, ImportAppliancePart,
+        ImportApplianceRequest, ImportVolumeHeader, NewDisk, NewVms, ReadApplianceRequest,
+        ReadApplianceResponse,
     },
 };
 use std::{path::Path, pin::pin};
@@ -65,6 +65,8 @@ pub async fn read(
         }
     };
     if let Some(options) = options {
+        // A q35 VM would need its firmware image, which only the import itself creates.
+        let options = ApplianceOptions { keep_models: false, ..options };
         let plan = plan(&*copies.context.read().await?, &appliance, &file, options)?;
         let disks = plan.machines.iter().flat_map(|machine| &machine.disks);
         copies.check_vms(&new_vms(&plan, disks.map(|it| it.disk.capacity_bytes.unwrap_or(0)))).await?;
@@ -95,7 +97,7 @@ fn plan(
     file: &str,
     options: ApplianceOptions,
 ) -> Result<Plan, Status> {
-    let ApplianceOptions { name, networks } = options;
+    let ApplianceOptions { name, networks, keep_models } = options;
     let nets: Vec<Network> =
         networks.into_iter().map(|(theirs, ours)| Network { theirs: Some(theirs), ours }).collect();
     let taken = TakenNames {
@@ -106,6 +108,7 @@ fn plan(
         file: Path::new(file),
         name: Some(name.as_str()).filter(|name| !name.is_empty()),
         nets: &nets,
+        keep_models,
     };
     Plan::new(appliance, options, &taken).map_err(|error| {
         refused(file, "choose a name, and a network for each one in the file", &error.to_string())
@@ -115,24 +118,12 @@ fn plan(
 /// Builds the request that creates the VMs of an appliance import plan. `disk_bytes` yields the sizes of all their
 /// disks in order.
 fn new_vms(plan: &Plan, mut disk_bytes: impl Iterator<Item = u64>) -> NewVms {
-    let vms = plan.machines.iter().cloned().map(
-        |PlannedVm { name, vcpus, memory_bytes, networks, macs, disks }| {
-            let spec = Some(VmSpec { bus: Some("pci".to_owned()), ..VmSpec::default() });
-            let vm = CreateVmRequest {
-                name,
-                vcpus,
-                memory_bytes,
-                nets: networks,
-                macs,
-                spec,
-                ..Default::default()
-            };
-            let disks = disks.into_iter().zip(&mut disk_bytes);
-            let disks =
-                disks.map(|(disk, bytes)| NewDisk { name: disk.name, size_bytes: volume_bytes(bytes) });
-            NewVm { vm: Some(vm), disks: disks.collect() }
-        },
-    );
+    let vms = plan.machines.iter().map(|machine| {
+        let disks = machine.disks.iter().zip(&mut disk_bytes);
+        let disks =
+            disks.map(|(disk, bytes)| NewDisk { name: disk.name.clone(), size_bytes: volume_bytes(bytes) });
+        machine.request(disks.collect())
+    });
     let (group, delay_s) = plan.group.clone().map(|group| (group.name, group.delay_s)).unwrap_or_default();
     NewVms { vms: vms.collect(), group, delay_s }
 }
@@ -164,13 +155,16 @@ pub async fn import(
     let (header, named) =
         (ImportVolumeHeader { meta, ..Default::default() }, new_vms(&plan, disk_bytes.into_iter()));
     let ImportedVms { vms, state } = copies.import_all(principal, header, named, parts).await?;
-    for ((vm, boot), PlannedVm { name, macs, disks, .. }) in vms.into_iter().zip(&plan.machines) {
+    for (ImportedVm { vm, boot, notes }, PlannedVm { name, macs, disks, .. }) in
+        vms.into_iter().zip(&plan.machines)
+    {
         let nics = &found(state.vm(vm))?.spec.nics;
         let is_kept = |mac: &str| nics.iter().any(|nic| nic.mac == mac.parse().ok());
         for mac in macs.iter().filter(|mac| !mac.is_empty() && !is_kept(mac)) {
             warnings.push(format!("vm {name} gets a new MAC address, since the pool can't assign it {mac}"));
         }
-        if let Some(boot) = boot.filter(|boot| !boot.boots) {
+        warnings.extend(notes.iter().map(|note| format!("vm {name}: {note}")));
+        if let Some(boot) = boot.filter(|boot| !boot.boots && !boot.needs_q35) {
             let alone = if disks.len() > 1 { " from its first disk alone" } else { "" };
             warnings.push(format!("vm {name} can't boot{alone}: {}; {}", boot.found, boot.remedy));
         }

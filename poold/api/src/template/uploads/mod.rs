@@ -8,6 +8,7 @@
 
 mod appliance;
 
+use super::images::ImageApi;
 use crate::access::UPLOADS;
 use crate::views;
 use futures::Stream;
@@ -16,10 +17,11 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pool_state::Outcome;
 use poold_core::auth::{Principal, require_user};
 use poold_core::status::{detailed, found};
+use poold_host::images::ImageStore;
 use poold_host::transfers::{
     DownloadEvent, Downloads, Imported, PIECE_BYTES_MAX, UploadError, Uploads, VolumeTransfers, new_template,
 };
-use proto::limits::volume_bytes;
+use proto::limits::{CHUNK_BYTES, volume_bytes};
 use proto::v1::{
     self, ImportAppliancePart, ImportApplianceRequest, ImportUploadPart, ImportUploadRequest,
     ImportVolumeHeader, ReadApplianceRequest, ReadApplianceResponse, upload_service_server::UploadService,
@@ -29,6 +31,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
@@ -178,12 +181,14 @@ impl Service<Request<Body>> for UploadEndpoint {
 pub struct UploadApi {
     copies: VolumeTransfers,
     uploads: Uploads,
+    images: ImageApi,
 }
 
 impl UploadApi {
     #[must_use]
-    pub fn new(copies: VolumeTransfers, uploads: Uploads) -> Self {
-        Self { copies, uploads }
+    pub fn new(copies: VolumeTransfers, uploads: Uploads, store: ImageStore) -> Self {
+        let images = ImageApi::new(copies.context.clone(), store, copies.supervisor.clone());
+        Self { copies, uploads, images }
     }
 }
 
@@ -225,16 +230,23 @@ impl UploadService for UploadApi {
     ) -> Result<tonic::Response<ImportStream>, Status> {
         let principal = require_user(&request)?;
         let request = request.into_inner();
-        if request.template.is_some() != request.volume.is_empty() {
+        let targets = [request.template.is_some(), !request.volume.is_empty(), !request.image.is_empty()];
+        if targets.iter().filter(|is_named| **is_named).count() != 1 {
             return Err(Status::invalid_argument(
-                "an upload becomes either a template or a volume: name one",
+                "an upload becomes either a template or a volume or an image: name one",
             ));
         }
         let (sender, parts) = mpsc::channel(QUEUED_PARTS);
-        let (copies, uploads) = (self.copies.clone(), self.uploads.clone());
+        let (copies, uploads, images) = (self.copies.clone(), self.uploads.clone(), self.images.clone());
         tokio::spawn(async move {
+            let work = async {
+                match request.image.is_empty() {
+                    true => import(&copies, &uploads, &principal, request, &sender).await,
+                    false => import_image(&images, uploads, &principal, request).await,
+                }
+            };
             tokio::select! {
-                last = import(&copies, &uploads, &principal, request, &sender) => drop(sender.send(last).await),
+                last = work => drop(sender.send(last).await),
                 // The client disconnected; the upload is kept for the next attempt.
                 () = sender.closed() => {}
             }
@@ -242,6 +254,27 @@ impl UploadService for UploadApi {
         let parts: ImportStream = Box::pin(ReceiverStream::new(parts));
         Ok(tonic::Response::new(parts))
     }
+}
+
+/// Imports an upload unchanged as an image, and returns the final message.
+async fn import_image(
+    images: &ImageApi,
+    uploads: Uploads,
+    principal: &Principal,
+    request: ImportUploadRequest,
+) -> Result<ImportUploadPart, Status> {
+    let ImportUploadRequest { meta, upload: id, image: name, file, .. } = request;
+    let wanted = id.clone();
+    let upload = blocking(&id, move || uploads.lock_complete(&wanted)).await?;
+    let source = tokio::fs::File::open(upload.folder().join(upload.file())).await?;
+    let size_bytes = source.metadata().await?.len();
+    let data = futures::stream::try_unfold(source, |mut source| async move {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        Ok((source.read_buf(&mut chunk).await? > 0).then_some((chunk, source)))
+    });
+    let image = images.create(principal, v1::ImageHeader { meta, name, size_bytes, file }, data).await?;
+    drop(tokio::task::spawn_blocking(move || upload.remove()));
+    Ok(ImportUploadPart { disk_bytes: size_bytes, image: Some(image), ..ImportUploadPart::default() })
 }
 
 /// Imports an upload as a volume or template, and returns the final message that describes the result.
@@ -252,10 +285,10 @@ async fn import(
     request: ImportUploadRequest,
     client: &mpsc::Sender<Result<ImportUploadPart, Status>>,
 ) -> Result<ImportUploadPart, Status> {
-    let ImportUploadRequest { meta, upload: id, template, volume: name, replicas } = request;
+    let ImportUploadRequest { meta, upload: id, template: named, volume: name, replicas, .. } = request;
     let state = copies.context.read().await?;
     // Validate the new template's settings first, so that an invalid request fails before the whole image is read.
-    let template = template.map(|named| new_template(&state, state.new_spec(), named)).transpose()?;
+    let template = named.clone().map(|named| new_template(&state, state.new_spec(), named)).transpose()?;
     if let Some(template) = &template {
         found(state.check_new_template(template))?;
     }
@@ -272,12 +305,13 @@ async fn import(
     // Send the disk size to the client. A send error means that the client has disconnected, which the caller detects.
     drop(client.send(Ok(ImportUploadPart { disk_bytes: size_bytes, ..ImportUploadPart::default() })).await);
     let is_template = template.is_some();
-    let header = ImportVolumeHeader { meta, name, size_bytes, replicas, ..Default::default() };
-    let Imported { outcome, state, boot } =
+    let header =
+        ImportVolumeHeader { meta, name, size_bytes, replicas, template: named.map(Box::new), vms: None };
+    let Imported { outcome, state, boot, notes } =
         copies.import_fetched(principal, (header, template), image).await?;
     let mut part = ImportUploadPart { disk_bytes: size_bytes, ..ImportUploadPart::default() };
     if is_template {
-        part.task = Some(views::task_begun(&state, outcome)?);
+        part.task = Some(v1::Task { notes, ..views::task_begun(&state, outcome)? });
     } else {
         let Outcome::Volume(volume) = outcome else { return Err(views::unexpected(outcome)) };
         part.volume = Some(v1::Volume { boot, ..views::volume(&state, found(state.volume(volume))?) });
