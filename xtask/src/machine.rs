@@ -8,7 +8,7 @@ use nix::unistd::{AccessFlags, Uid, access};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Required tools, as pairs of a program and the Debian packages that provide it.
+/// Required tools, as pairs of a program or file and the Debian packages that provide it.
 const BUILD_TOOLS: [(&str, &str); 1] = [("cc", "gcc libc6-dev")];
 const RUN_TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("nsenter", "util-linux"), ("nft", "nftables"), ("iptables-nft", "iptables")];
@@ -30,6 +30,15 @@ const CLIENT_TOOLS: [(&str, &str); 11] = [
     ("gpg-agent", "gnupg"),
 ];
 
+/// Programs and firmware of q35 VMs, and the tool that builds their test CDs.
+const Q35_TOOLS: [(&str, &str); 6] = [
+    ("qemu-system-x86_64", "qemu-system-x86"),
+    ("/usr/share/seabios/bios-256k.bin", "seabios"),
+    ("/usr/lib/ipxe/qemu/efi-virtio.rom", "ipxe-qemu"),
+    ("/usr/share/OVMF/OVMF_CODE_4M.fd", "ovmf"),
+    ("swtpm", "swtpm"),
+    ("xorriso", "xorriso"),
+];
 /// Tools for the long tests that run Python programs on our output.
 const LONG_TOOLS: [(&str, &str); 1] = [("virtualenv", "virtualenv")];
 
@@ -78,7 +87,8 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// All lists of required tools. Installing a package must not remove any of their programs.
-const ALL_TOOLS: [&[(&str, &str)]; 16] = [
+const ALL_TOOLS: [&[(&str, &str)]; 17] = [
+    &Q35_TOOLS,
     &BUILD_TOOLS,
     &RUN_TOOLS,
     &CLIENT_TOOLS,
@@ -145,8 +155,7 @@ pub fn prepare_test() -> Result<()> {
     if build::is_prebuilt() {
         return Ok(());
     }
-    install(&CLIENT_TOOLS)?;
-    install(&DISK_TOOLS)
+    install(&[&CLIENT_TOOLS[..], &DISK_TOOLS, &Q35_TOOLS, &GRUB_TOOLS].concat())
 }
 
 /// Ensures that the machine can build the programs and run a pool, without requiring KVM.
@@ -262,6 +271,9 @@ fn apt_get(arguments: &[&str]) -> Result<()> {
 }
 
 fn is_installed(program: &str) -> bool {
+    if program.starts_with('/') {
+        return Path::new(program).exists();
+    }
     let mut command = Command::new(program);
     let asked =
         command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();

@@ -51,7 +51,7 @@ pub const PACKAGES: [Package; 2] = [
         debian: "poold/dist/debian",
         // nftables is needed for NAT networks, gpgv verifies distributors' images, and poolctl is the command-line
         // client.
-        recommends: "nftables, gpgv, poolctl",
+        recommends: "nftables, gpgv, poolctl, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7)",
         suggests: "",
         summary: "daemon for a pool of virtual machines",
         description: &[
