@@ -271,6 +271,8 @@ fn vm_and_console() {
         guest: None,
         boot_memory_bytes: 256 << 20,
         own_disks: vec!["data".into()],
+        machine: "builtin".into(),
+        pc: None,
     };
     assert_eq!(vm::state_and_host(&vm), "running on h2");
     let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
@@ -284,7 +286,7 @@ fn vm_and_console() {
             "ha": "restart", "problem": "", "revision": 11, "ha_priority": 100, "home": "h1",
             "nics": [{"network": "lan", "mac": "0a:00:00:00:00:01", "ip": "10.7.0.2", "guest_addresses": []}],
             "cpu_profile": "host", "boot_notes": ["root=LABEL=r is from /etc/fstab"], "created_ms": 6, "power_was_cut": true,
-            "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"],
+            "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"], "machine": "builtin", "pc": null,
             "cluster": "default", "huge_pages": true, "pending": ["vcpus"], "seed": "unread",
             "spec": spec, "guest": null})
     );

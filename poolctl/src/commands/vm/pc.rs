@@ -177,3 +177,35 @@ pub fn hotplugs_disk(vm: &v1::Vm) -> bool {
     };
     has_more(&spec.disks, spec.pc.as_ref(), &vm.disks) || has_more(&vm.disks, vm.pc.as_ref(), &spec.disks)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        settings: PcSettings,
+    }
+
+    fn parse(flags: &str) -> Option<v1::PcSpec> {
+        Line::parse_from(std::iter::once("x").chain(flags.split_whitespace())).settings.message()
+    }
+
+    #[test]
+    fn a_switch_needs_no_value_and_no_flag_gives_no_settings() {
+        let pc = parse("--tpm --secure-boot off").unwrap();
+        assert_eq!((pc.tpm, pc.secure_boot, parse("")), (Some(true), Some(false), None));
+    }
+
+    #[test]
+    fn only_virtio_disks_are_waited_for() {
+        let pc = parse("--disk-model data=virtio --disk-model sata");
+        let adding = |disk: &str| {
+            let spec = v1::VmSpec { disks: vec![disk.into()], pc: pc.clone(), ..Default::default() };
+            v1::Vm { spec: Some(spec), pc: pc.clone(), ..Default::default() }
+        };
+        assert!(hotplugs_disk(&adding("data")) && !hotplugs_disk(&adding("logs")));
+    }
+}

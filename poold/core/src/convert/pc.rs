@@ -191,3 +191,75 @@ fn set<T: FromStr<Err: Display>>(setting: &mut T, text: Option<&str>) -> Result<
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::pc::DiskModel;
+
+    fn changed(mut spec: VmSpec, machine: Option<&str>, edit: fn(&mut v1::PcSpec)) -> Result<VmSpec, Status> {
+        let mut named = v1::PcSpec::default();
+        edit(&mut named);
+        change(&PoolState::default(), &mut spec, machine, &named).map(|()| spec)
+    }
+
+    fn new(edit: fn(&mut v1::PcSpec)) -> Option<Box<PcSpec>> {
+        changed(VmSpec::default(), None, edit).unwrap().pc
+    }
+
+    #[test]
+    fn a_vm_gets_q35_only_if_a_setting_needs_it() {
+        assert_eq!(new(|pc| (pc.os, pc.tpm) = (Some("linux".into()), Some(false))), None);
+        assert_eq!(*new(|pc| pc.os = Some("windows".into())).unwrap(), PcSpec::new(GuestOs::Windows));
+        assert!(changed(VmSpec::default(), Some(BUILTIN), |pc| pc.tpm = Some(true)).is_err());
+    }
+
+    #[test]
+    fn firmware_and_secure_boot_follow_each_other() {
+        assert_eq!(new(|pc| pc.secure_boot = Some(true)).unwrap().firmware, Firmware::Uefi);
+        assert!(
+            !new(|pc| (pc.os, pc.firmware) = (Some("windows".into()), Some("bios".into())))
+                .unwrap()
+                .secure_boot
+        );
+    }
+
+    #[test]
+    fn a_switched_vm_keeps_virtio_and_naming_its_system_changes_no_hardware() {
+        let switched = changed(VmSpec::default(), Some(Q35), |_| {}).unwrap();
+        let pc = changed(switched.clone(), None, |pc| pc.os = Some("windows".into())).unwrap().pc.unwrap();
+        assert_eq!(
+            (pc.os, pc.disk_model, pc.firmware),
+            (GuestOs::Windows, DiskModel::Virtio, Firmware::Bios)
+        );
+        assert_eq!(changed(switched, Some(BUILTIN), |_| {}).unwrap().pc, None);
+    }
+
+    #[test]
+    fn a_message_converts_back_to_its_settings() {
+        let (state, mut spec) = (PoolState::default(), VmSpec::default());
+        let pc = PcSpec {
+            uuid: Some([7; 16]),
+            tpm: true,
+            efi_loader: r"\a.efi".into(),
+            ..PcSpec::new(GuestOs::Other)
+        };
+        change(&state, &mut spec, None, &message(&state, &pc)).unwrap();
+        assert_eq!(spec.pc.as_deref(), Some(&pc));
+    }
+
+    #[test]
+    fn unknown_values_are_refused() {
+        let edits: [fn(&mut v1::PcSpec); 6] = [
+            |pc| pc.disk_model = Some("nvme".into()),
+            |pc| pc.uuid = Some("7".into()),
+            |pc| pc.cdroms = vec!["absent".into()],
+            |pc| pc.timezone = Some("Europe/Atlantis".into()),
+            |pc| pc.timezone = Some("/etc/passwd".into()),
+            |pc| pc.nic_models = [("0a:00:00:00:00:01".into(), "e1000".into())].into(),
+        ];
+        for (number, edit) in edits.into_iter().enumerate() {
+            assert!(changed(VmSpec::default(), None, edit).is_err(), "edit {number}");
+        }
+    }
+}

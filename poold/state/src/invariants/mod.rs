@@ -32,6 +32,9 @@ pub enum Violation {
     /// from its configured settings.
     #[error("{vm} keeps settings of a machine that has none, or the same")]
     SettingsOfNoMachine { vm: VmId },
+    /// A q35 VM has a UUID, its images and, with UEFI or a TPM, its own firmware volume, which is not a disk.
+    #[error("{vm} has incomplete q35 hardware")]
+    IncompletePc { vm: VmId },
     /// A volume and the VM that it is attached to must refer to each other.
     #[error("{volume} and {vm} do not name each other")]
     AttachmentDiffers { vm: VmId, volume: VolumeId },
@@ -176,6 +179,7 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
     if vm.booted.is_some() && (!has_machine || vm.booted.as_deref() == Some(&vm.spec)) {
         return Err(Violation::SettingsOfNoMachine { vm: vm.id });
     }
+    check_pc(state, vm)?;
     for disk in vm.attached() {
         let volume = state.volumes.get(&disk);
         let volume = volume.filter(|volume| volume.attached_to == Some(vm.id));
@@ -192,6 +196,22 @@ fn check_vm(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
         let migration = state.migrations.get(&intent.migration);
         if !migration.is_some_and(|migration| migration.is_running() && migration.vm == vm.id) {
             return Err(Violation::IntentDiffers { migration: intent.migration });
+        }
+    }
+    Ok(())
+}
+
+fn check_pc(state: &PoolState, vm: &Vm) -> Result<(), Violation> {
+    for spec in [&vm.spec, vm.running_spec()] {
+        let Some(pc) = &spec.pc else { continue };
+        let has_images =
+            pc.firmware_image.is_some() && spec.images().all(|image| state.images.contains(&image));
+        let has_volume = match pc.firmware_volume {
+            Some(volume) => vm.firmware_volume == Some(volume) && !spec.disks.contains(&volume.into()),
+            None => !pc.needs_firmware_volume(),
+        };
+        if !(has_images && has_volume && pc.uuid.is_some() && spec.pci.is_some()) {
+            return Err(Violation::IncompletePc { vm: vm.id });
         }
     }
     Ok(())

@@ -180,6 +180,8 @@ impl World {
         let mut to = from.clone();
         if self.rng.percent(50) {
             to.ha = if from.ha == HaPolicy::None { HaPolicy::Restart } else { HaPolicy::None };
+        } else if self.rng.percent(30) {
+            super::q35::switch_machine(&mut to);
         } else {
             to.memory = ByteCount(self.rng.range(1, 4) << 30);
         }

@@ -3,7 +3,7 @@
 use pool_state::{
     PoolState, Timing,
     lease::{HostLease, LeaseTable},
-    reconcile::{ObservedMemory, ObservedMigration, ObservedProcess, VolumesDigest},
+    reconcile::{DevicesDigest, ObservedMemory, ObservedMigration, ObservedProcess, VolumesDigest},
     state::CertificateFingerprint,
 };
 use std::{
@@ -21,6 +21,7 @@ pub struct Process {
     pub state: Option<ProcessState>,
     pub migration: Option<ObservedMigration>,
     pub digest: Option<VolumesDigest>,
+    pub devices: Option<DevicesDigest>,
     /// Time at which the vCPUs are fenced: the lease's end plus the time that a vCPU takes to stop. A lease-exempt VM
     /// is never fenced.
     pub fence_ms: u64,
@@ -41,6 +42,7 @@ impl Process {
             state: state.into(),
             migration: None,
             digest: None,
+            devices: None,
             fence_ms,
             fenced: false,
             operator_paused: false,
@@ -140,6 +142,7 @@ impl Host {
             certificate: Some(CertificateFingerprint([7; 32])),
             migration: process.migration.clone(),
             volumes: process.digest,
+            devices: process.devices,
             stored: process.memory.clone(),
             ..ObservedProcess::new(ProcessKey::vm(vm, epoch), process.seen_state())
         });

@@ -23,6 +23,7 @@ mod disks;
 mod faults;
 mod host;
 mod processes;
+mod q35;
 mod scenarios;
 mod storm;
 mod suspends;

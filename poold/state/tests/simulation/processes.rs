@@ -51,10 +51,13 @@ impl World {
                 self.set_source(host, &state, migration, SourcePhase::Aborted);
             }
             HostAction::ActivateIncoming { migration } => self.activate(host, &state, migration),
-            // These actions are not simulated: no simulated VM has a PCI bus, and starting a VM preempts any work of a
-            // volume process.
-            HostAction::SetDevices { .. }
-            | HostAction::CopySnapshot { .. }
+            HostAction::SetDevices { process, digest } => {
+                if let Some(process) = self.hosts[host].processes.get_mut(&vm_key(process)) {
+                    process.devices = Some(digest);
+                }
+            }
+            // These actions are not simulated, since starting a VM preempts any work of a volume process.
+            HostAction::CopySnapshot { .. }
             | HostAction::Scrub { .. }
             | HostAction::EndScrub { .. }
             | HostAction::SnapshotVm { .. }

@@ -156,6 +156,7 @@ impl World {
             self.hosts.push(Host::new(*id, &self.timing, self.committed.clone()));
         }
         (0..self.size.hosts).for_each(|host| self.announce(host));
+        self.install_qemu(&ids);
         let (blake3, size) = (ContentHash([1; 32]), ByteCount(1));
         self.commit(Command::Image(ImageCommand::CreateImage {
             name: "linux".to_owned(),
@@ -176,7 +177,10 @@ impl World {
         let create = VolumeCommand::CreateVolume { name, size, replicas: None };
         let Some(Outcome::Volume(disk)) = self.commit(create.into()) else { panic!("a volume") };
         let mut spec = VmSpec { vcpus: 1, memory: size, disks: vec![disk.into()], ..VmSpec::default() };
-        spec.kernel = self.committed.images.keys().next().copied();
+        spec.kernel = self.committed.images.keys().next_back().copied();
+        if number % 3 == 2 {
+            super::q35::switch_machine(&mut spec);
+        }
         spec.ha = if number % 4 == 3 { HaPolicy::None } else { HaPolicy::Restart };
         spec.priority = number as u8;
         let vm =

@@ -3,6 +3,7 @@
 
 use crate::{
     Command, Entry, PoolState,
+    apply::vm::tests::pc::{windows, with_qemu},
     command::{
         CreateGroup, CreateVm, GroupCommand, HostCommand, ImportedDisk, IsrChange, LastSequence, MemoryStep,
         MigrationCommand, PoolCommand, RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason,
@@ -24,11 +25,12 @@ use types::{
 };
 
 mod disks;
+mod pc;
 mod settings;
 mod templates;
 
 /// Number of command kinds that the generator produces.
-const KINDS: u8 = 60;
+const KINDS: u8 = 63;
 
 /// Four random numbers from which a test command is built. The first selects the kind of command. The others each
 /// select an existing object, or occasionally one that doesn't exist.
@@ -123,7 +125,8 @@ fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
         28..=46 if kind % KINDS != 34 || a < 100 => of_service(pool, (kind, a, b, c)),
         47..=52 => settings::command(pool, (kind, a, b, c)),
         53..=55 => disks::command(pool, (kind, a, b, c)),
-        56..KINDS => templates::command(pool, (kind, a, b, c)),
+        60..KINDS => pc::command(pool, (kind, a, b, c)),
+        56..=59 => templates::command(pool, (kind, a, b, c)),
         _ if a < 120 => Command::Pool(PoolCommand::SetRecoveryHold),
         _ => Command::Pool(PoolCommand::HaResume),
     }
@@ -404,7 +407,8 @@ proptest! {
     fn whatever_comes_the_invariants_hold_and_replicas_agree(
         rolls in prop::collection::vec(any::<Roll>(), 1..250),
     ) {
-        let mut pool = Pool::new(4);
+        let mut pool = with_qemu(4);
+        windows(&mut pool, "desk");
         for number in 0..3 {
             pool.stopped_vm(&format!("first{number}"), HaPolicy::Restart);
         }

@@ -12,7 +12,7 @@ use crate::{
 };
 use types::{SnapshotId, TaskId, VmId, VolumeId};
 
-fn clone_of(pool: &mut Pool, vm: VmId, name: &str) -> TaskId {
+pub(super) fn clone_of(pool: &mut Pool, vm: VmId, name: &str) -> TaskId {
     let Outcome::Task(task) =
         pool.accept(Command::Vm(VmCommand::CloneVm { vm, name: name.into(), disks: DiskCloning::Linked }))
     else {

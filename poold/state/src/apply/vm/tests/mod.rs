@@ -5,6 +5,7 @@ mod disks;
 mod guest_settings;
 mod hotplug;
 mod lifecycle;
+pub(crate) mod pc;
 mod settings;
 pub(crate) mod snapshots;
 mod supervision;

@@ -22,12 +22,12 @@ fn two_disks(pool: &mut Pool) -> (VmId, [VolumeId; 2]) {
     (vm, disks)
 }
 
-fn running(pool: &mut Pool, vm: VmId) {
+pub(super) fn running(pool: &mut Pool, vm: VmId) {
     pool.start(vm, None);
     pool.runs(vm);
 }
 
-fn stop(pool: &mut Pool, vm: VmId) {
+pub(super) fn stop(pool: &mut Pool, vm: VmId) {
     pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
     let epoch = pool.epoch(vm);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());
@@ -38,7 +38,7 @@ fn begin(pool: &mut Pool, command: VmCommand) -> (VmSnapshotId, TaskId) {
     (VmSnapshotId(task.0), task)
 }
 
-fn take(pool: &mut Pool, vm: VmId, name: &str) -> (VmSnapshotId, TaskId) {
+pub(super) fn take(pool: &mut Pool, vm: VmId, name: &str) -> (VmSnapshotId, TaskId) {
     begin(pool, VmCommand::SnapshotVm { vm, name: name.into(), freeze: true })
 }
 
