@@ -277,7 +277,7 @@ fn vm_and_console() {
     assert_eq!(vm::state_and_host(&vm), "running on h2");
     let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
         "ha": null, "ha_priority": null, "nics": [], "cpu_profile": null, "cpu_level": null, "cluster": null, "huge_pages": null,
-        "hostname": null, "seed": null, "stop_timeout_s": null, "freeze": null, "bus": null,
+        "hostname": null, "seed": null, "stop_timeout_s": null, "freeze": null, "machine": null, "pc": null, "bus": null,
         "memory_max_bytes": null});
     assert_eq!(
         shape(&vm),

@@ -1,6 +1,6 @@
 //! The `poolctl vm create --from` command: provisions a VM from a template, starts it, and prints how to log in.
 
-use super::{address, state_and_host, warn_of_macs};
+use super::{address, pc, state_and_host, warn_of_macs};
 use crate::{
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
@@ -179,7 +179,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let starts = !arguments.no_start;
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
-    let request = arguments.request(name.clone(), template, spec)?;
+    let request = arguments.request(name.clone(), template, spec.clone())?;
     if request.replace_ssh_keys {
         require_level(session, LEVEL_OF_0_3, "--replace-keys").await?;
     }
@@ -189,6 +189,9 @@ pub async fn run(
     wait::task(&session.client, TaskId(task.id), &format!("vm {name}"), &format!("creating {name}")).await?;
     let mut vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name }).await?;
     warn_of_macs(&vm, &macs);
+    if let Some(reason) = pc::why_q35(&spec, &vm) {
+        warning(&reason);
+    }
     if starts && allows_login(&vm) {
         vm = with_address(vm, session).await;
     }

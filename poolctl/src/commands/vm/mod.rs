@@ -247,6 +247,8 @@ pub enum VmCommand {
         detach: bool,
     },
     /// Delete a stopped VM; its disks are kept unless --disks is given
+    ///
+    /// The TPM of a q35 VM is deleted with it, so a kept disk with BitLocker then needs its recovery key.
     Delete(DeleteArguments),
 }
 
@@ -397,9 +399,9 @@ impl Object for v1::Vm {
         "BOOT",
         "GUEST",
         "CREATED",
-        "AT NEXT BOOT",
         "MACHINE",
         "CDROMS",
+        "AT NEXT BOOT",
     ];
 
     fn name(&self) -> String {
@@ -432,9 +434,9 @@ impl Object for v1::Vm {
             self.boot_notes.join("; "),
             self.guest.as_ref().map(guest).unwrap_or_default(),
             utc(self.created_ms),
-            set::pending(self),
             pc::describe(self),
             self.pc.as_ref().map(pc::cdroms).unwrap_or_default(),
+            set::pending(self),
         ]
     }
 }

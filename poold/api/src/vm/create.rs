@@ -1,11 +1,7 @@
 //! Creates a VM without a template.
 
 use crate::views;
-use pool_state::{
-    Outcome, PoolState,
-    command::{CreateVm, VmCommand},
-    state::TaskState,
-};
+use pool_state::{Outcome, PoolState, command::CreateVm, state::TaskState};
 use poold_core::{auth::Principal, context::NodeContext, convert::spec, status::detailed};
 use poold_host::{images::firmware, transfers::VolumeTransfers};
 use proto::{
@@ -17,14 +13,6 @@ use tonic::{Code, Status};
 
 /// Time for the leader to create a VM after its empty disk. It takes one entry, unless the leader changes.
 const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Returns the command that creates a VM, with an empty first disk unless `disk_size_bytes` is 0.
-pub fn command(vm: CreateVm, disk_size_bytes: u64) -> VmCommand {
-    match disk_size_bytes {
-        0 => VmCommand::CreateVm(Box::new(vm)),
-        size => VmCommand::CreateVmWithDisk { vm: Box::new(vm), size: ByteCount(size) },
-    }
-}
 
 /// Creates a VM and returns its description.
 pub async fn create(
@@ -46,7 +34,7 @@ pub async fn create(
     };
     let spec = spec::from_create_request(&state, &request)?;
     firmware::ensure(context, principal, &spec).await?;
-    let command = command(CreateVm { name: request.name.clone(), spec }, request.disk_size_bytes);
+    let command = CreateVm { name: request.name.clone(), spec }.command(ByteCount(request.disk_size_bytes));
     match context.change(principal, request.meta, command.into()).await? {
         (Outcome::Vm(vm), state) => Ok(v1::Vm { notes, ..views::vm(&state, views::found(state.vm(vm))?) }),
         (Outcome::Task(task), _) => {

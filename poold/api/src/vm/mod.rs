@@ -1,7 +1,7 @@
 //! API for VMs, their snapshots and their consoles.
 
 pub mod console;
-pub(crate) mod create;
+mod create;
 pub(crate) mod guest_info;
 pub mod service;
 mod snapshots;

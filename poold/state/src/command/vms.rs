@@ -332,6 +332,17 @@ pub struct CreateVm {
     pub spec: VmSpec,
 }
 
+impl CreateVm {
+    /// Returns the command that creates the VM, with an empty first disk unless `disk_size` is 0.
+    #[must_use]
+    pub fn command(self, disk_size: ByteCount) -> VmCommand {
+        match disk_size {
+            ByteCount(0) => VmCommand::CreateVm(Box::new(self)),
+            size => VmCommand::CreateVmWithDisk { vm: Box::new(self), size },
+        }
+    }
+}
+
 /// Parameters of [`VmCommand::SetVm`], which changes a VM's name and settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetVm {
