@@ -6,7 +6,8 @@
 //! memory, both synchronously. The I/O shells run the engine over QUIC; the tests run the same code in memory, in
 //! virtual time, with faults injected at every message.
 //!
-//! - [`machine`]: the traits that a VM implements on the source and on the target.
+//! - [`machine`]: the traits that a VM implements on the source and on the target. [`stream`]: the alternative for a
+//!   hypervisor that copies its own memory.
 //! - [`source`], [`target`]: the state machines, with their diagrams.
 //! - [`wire`]: the wire format of streams, batches and messages.
 //! - [`encode`], [`apply`], [`held`], `unsent`, [`codec`], [`compression`], [`rate`], [`bitmap`]: the page data path;
@@ -35,6 +36,7 @@ pub mod rate;
 mod shell;
 pub mod source;
 pub mod stats;
+pub mod stream;
 pub mod target;
 pub mod throttle;
 mod unsent;

@@ -21,7 +21,7 @@ pub enum WireVersion {
     V4,
     /// The saved VM state uses named fields, so that different releases can exchange it.
     V5,
-    /// Pages may be compressed with zstd.
+    /// Pages may be compressed with zstd, and a hypervisor's own stream may replace them.
     V6,
 }
 

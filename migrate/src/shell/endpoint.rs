@@ -71,8 +71,17 @@ fn transport() -> Arc<TransportConfig> {
 
 /// Sizes the send window of an established connection for its round-trip time.
 pub(super) fn size_send_window(connection: &Connection) {
+    connection.set_send_window(window_bytes(connection));
+}
+
+/// Shrinks the receive window likewise. A hypervisor counts buffered bytes as delivered, so they add to the downtime.
+pub(super) fn size_receive_window(connection: &Connection) {
+    connection.set_receive_window(VarInt::from_u64(window_bytes(connection)).unwrap_or(VarInt::MAX));
+}
+
+fn window_bytes(connection: &Connection) -> u64 {
     let in_flight = (connection.min_rtt().as_secs_f64() * SEND_WINDOW_BYTES_PER_S) as u64;
-    connection.set_send_window(in_flight.clamp(SEND_WINDOW_BYTES_MIN, WINDOW_BYTES.into()));
+    in_flight.clamp(SEND_WINDOW_BYTES_MIN, WINDOW_BYTES.into())
 }
 
 /// Binds a socket to the first free port in `ports`, or to any port if no range is given.

@@ -9,7 +9,9 @@
 //!                │ events                  ▲ commands              │                        │ events
 //!                └──────▶ Source ──────────┘                       └─────▶ Target ◀─────────┘
 //! ```
+//! The drivers ([`source`], [`target`]) run the commit protocol. A [`copier`] moves the VM, as pages or as a stream.
 
+mod copier;
 mod cpu;
 pub(crate) mod endpoint;
 mod fault_waits;
@@ -19,9 +21,13 @@ pub(crate) mod rehash;
 pub(crate) mod source;
 pub(crate) mod source_handle;
 mod source_link;
+mod source_pages;
+mod source_stream;
 mod source_worker;
 pub(crate) mod target;
 mod target_link;
+mod target_pages;
+mod target_stream;
 mod tls;
 
 use cpu::CpuMeter;
@@ -39,6 +45,9 @@ const QUEUE_EVENTS: usize = 64;
 /// Capacity of the outgoing control message queue. It must hold one message per pre-copy round, one per 4 GiB of memory
 /// for the set of missing pages, and one per faulting thread in post-copy.
 const QUEUE_MESSAGES: usize = 1024;
+
+/// Largest piece in which a hypervisor's stream is relayed: about one socket buffer.
+const RELAY_BYTES: usize = 256 << 10;
 
 /// Time allowed for sending the final packets, so that the peer learns that the link was closed.
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);

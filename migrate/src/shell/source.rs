@@ -1,34 +1,34 @@
 //! Source-side driver: runs the [`Source`] state machine against a real VM and a real link.
 
 use super::{
-    CLOSE_TIMEOUT, LinkEvents, LinkNumber, NO_LINK, QUEUE_BATCHES, QUEUE_EVENTS, SpawnError,
-    cpu::CpuMeter,
+    CLOSE_TIMEOUT, LinkEvents, LinkNumber, NO_LINK, QUEUE_EVENTS, SpawnError,
+    copier::{JobResult, SourceContext, SourceCopier},
     identity::Identity,
     source_handle::{Request, SourceConfig, SourceHandle},
     source_link::{self, Dial, Link},
-    source_worker::{Job, JobResult, Shared, Worker, urgent_batch},
+    source_pages::{PageSender, proof_threads},
+    source_stream::StreamSender,
     spawn_driver,
     tls::agreed,
 };
 use crate::{
-    bitmap::PageBitmap,
     machine::SourceVm,
     moment::Moment,
-    proof::{SourceMemory, hash_bytes_per_s, hash_memory},
+    proof::hash_bytes_per_s,
     source::{
         CancelRefused, CommitRefused, OutcomeConflict, Proof, ReclaimRefused, Source, SourceCommand,
-        SourceEvent, SourcePhase, SourceProgress, SourceSettings,
+        SourceEvent, SourcePhase, SourceProgress, SourceSettings, Transfer,
     },
-    unsent::Unsent,
-    wire::{Kept, STATE_BYTES_MAX, batch::Round, control},
+    stream::StreamSource,
+    wire::{Kept, STATE_BYTES_MAX, control},
 };
 use sockets::Pacing;
 use std::{
-    sync::{Arc, atomic::Ordering, mpsc as std_mpsc},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tokio::sync::{mpsc, oneshot, watch};
-use types::PageIndex;
+use types::MemoryPages;
 
 /// Interval between updates of the migration's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,43 +50,67 @@ impl SourceTask {
         config: SourceConfig,
         vm: Arc<V>,
     ) -> Result<SourceHandle, SpawnError> {
+        let memory = (Transfer::Pages, vm.page_count(), vm.memory_pages());
+        Self::start(identity, config, memory, |config, context| PageSender::spawn(vm, config, context))
+    }
+
+    /// Like [`Self::spawn`], for a hypervisor that writes its own stream. It uses one connection and no memory
+    /// verification, whatever `config` says. The caller must refuse post-copy.
+    ///
+    /// # Errors
+    /// A thread could not be started.
+    pub fn spawn_stream<V: StreamSource>(
+        identity: Identity,
+        config: SourceConfig,
+        vm: Arc<V>,
+    ) -> Result<SourceHandle, SpawnError> {
+        let config = SourceConfig { proof: Proof::Skip, streams: 1, connections: 1, ..config };
+        let memory = (Transfer::Stream, vm.page_count(), vm.memory_pages());
+        Self::start(identity, config, memory, |config, context| {
+            StreamSender::spawn(vm, config.bandwidth_bytes_per_s, context)
+        })
+    }
+
+    fn start<C: SourceCopier>(
+        identity: Identity,
+        config: SourceConfig,
+        (transfer, page_count, memory_pages): (Transfer, u64, MemoryPages),
+        copier: impl FnOnce(&SourceConfig, SourceContext) -> std::io::Result<C>,
+    ) -> Result<SourceHandle, SpawnError> {
         let (requests, requested) = mpsc::channel(QUEUE_REQUESTS);
-        let (work_done, work) = mpsc::channel(QUEUE_EVENTS);
-        let (shared, meter) = (Arc::new(Shared::default()), Arc::new(CpuMeter::default()));
-        let jobs = Worker::spawn(vm.clone(), shared.clone(), meter.clone(), &config, work_done)
-            .map_err(SpawnError::Thread)?;
+        let (results, work) = mpsc::channel(QUEUE_EVENTS);
+        let (sender, events_in) = mpsc::channel(QUEUE_EVENTS);
+        let events = LinkEvents { events: sender, link: NO_LINK };
+        let context = SourceContext { shared: Arc::default(), meter: Arc::default(), events, results };
+        let copier = copier(&config, context.clone()).map_err(SpawnError::Thread)?;
         let settings = SourceSettings {
             migration: config.migration,
             vm: config.vm,
-            page_count: vm.page_count(),
+            page_count,
             streams: config.streams,
             connections: config.connections,
             policy: config.policy,
             downtime_limit: config.downtime_limit,
             proof: config.proof,
             hash_bytes_per_s: hash_bytes_per_s(proof_threads()),
-            memory_pages: vm.memory_pages(),
+            memory_pages,
+            transfer,
         };
         let (source, commands) = Source::start(settings, Moment::default());
         let (published, progress) = watch::channel(source.progress());
-        let (sender, events_in) = mpsc::channel(QUEUE_EVENTS);
-        let events = LinkEvents { events: sender, link: NO_LINK };
+        let meter = context.meter.clone();
         let driver = Driver {
             identity,
             config,
-            vm,
-            shared,
-            meter: meter.clone(),
+            copier,
+            context,
             source,
             origin: Instant::now(),
-            events,
-            jobs,
             published,
             link: None,
             link_number: NO_LINK,
             pacing: Pacing::on(),
             bytes_before: 0,
-            urgent: None,
             state: None,
             answer: Answer::None,
         };
@@ -94,11 +118,6 @@ impl SourceTask {
         spawn_driver("migrate-out", &meter, run)?;
         Ok(SourceHandle { requests, progress })
     }
-}
-
-/// Returns the number of threads that hash memory while the VM is paused.
-fn proof_threads() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Reply channel of the request that is being handled.
@@ -110,29 +129,24 @@ enum Answer {
     Reclaimed(oneshot::Sender<Result<(), ReclaimRefused>>),
 }
 
-struct Driver<V> {
+struct Driver<C> {
     identity: Identity,
     config: SourceConfig,
-    vm: Arc<V>,
-    shared: Arc<Shared>,
-    meter: Arc<CpuMeter>,
+    copier: C,
+    context: SourceContext,
     source: Source,
     origin: Instant,
-    events: LinkEvents<SourceEvent>,
-    jobs: std_mpsc::Sender<Job>,
     published: watch::Sender<SourceProgress>,
     link: Option<Link>,
     link_number: LinkNumber,
     pacing: Pacing,
     /// Bytes sent on this migration's earlier connections to the target.
     bytes_before: u64,
-    /// Queue of post-copy pages that the target has faulted on, which are sent before all others.
-    urgent: Option<std_mpsc::Sender<PageIndex>>,
     state: Option<Vec<u8>>,
     answer: Answer,
 }
 
-impl<V: SourceVm> Driver<V> {
+impl<C: SourceCopier> Driver<C> {
     async fn run(
         mut self,
         commands: Vec<SourceCommand>,
@@ -194,8 +208,8 @@ impl<V: SourceVm> Driver<V> {
         let now = Moment(self.origin.elapsed());
         if let Some(link) = &self.link {
             let link_bytes = self.bytes_before + link.bytes_sent();
-            let pages_remaining = self.shared.pages_remaining.load(Ordering::Relaxed);
-            let cpu = self.meter.total();
+            let pages_remaining = self.context.shared.pages_remaining.load(Ordering::Relaxed);
+            let cpu = self.context.meter.total();
             self.source.handle(now, SourceEvent::Progress { link_bytes, pages_remaining, cpu });
         }
         for command in self.source.handle(now, event) {
@@ -212,7 +226,7 @@ impl<V: SourceVm> Driver<V> {
         let (event, answer) = match request {
             Request::TakeIndex(answer) => {
                 if matches!(self.source.phase(), SourcePhase::Done { .. }) {
-                    self.job(Job::TakeIndex(answer));
+                    self.copier.take_index(answer);
                 }
                 return None;
             }
@@ -253,34 +267,12 @@ impl<V: SourceVm> Driver<V> {
         SourceEvent::Connected(version)
     }
 
-    fn job(&self, job: Job) {
-        // The worker thread outlives this driver, so the send fails only if the worker has panicked. The job is then
-        // lost, and the migration ends at its deadline.
-        if self.jobs.send(job).is_err() {
-            tracing::error!("the migration's memory reader thread has exited");
-        }
-    }
-
     fn execute(&mut self, command: SourceCommand, linked: &mpsc::Sender<Link>) {
         match command {
             SourceCommand::Connect => self.connect(linked.clone()),
             SourceCommand::Send(message) => self.send(control::encode(&message)),
             SourceCommand::OpenBulk { ports, kept } => self.open_bulk(ports, kept),
-            SourceCommand::StartTracking => self.job(Job::StartTracking),
-            SourceCommand::SendRound { round, scope } => self.job(Job::SendRound { round, scope }),
-            SourceCommand::FetchDirty => self.job(Job::FetchDirty),
-            SourceCommand::ListMissing => self.job(Job::ListMissing),
-            SourceCommand::Serve { round, missing } => self.serve(round, &missing),
-            SourceCommand::SendUrgent { page } => self.send_urgent(page),
-            SourceCommand::Throttle(percents) => self.job(Job::Throttle(percents)),
-            SourceCommand::Pause => self.pause(),
-            SourceCommand::SaveState(version) => self.job(Job::SaveState(version)),
             SourceCommand::SendState => self.send_state(),
-            SourceCommand::HashMemory(Proof::Full) => self.hash_memory(),
-            SourceCommand::HashMemory(_) => self.job(Job::Prove),
-            SourceCommand::CancelWork => self.shared.is_cancelled.store(true, Ordering::Relaxed),
-            SourceCommand::Resume => self.resume(),
-            SourceCommand::StopTracking => self.job(Job::StopTracking),
             SourceCommand::CloseLink { why } => {
                 if let Some(link) = &self.link {
                     link.close(&why);
@@ -306,6 +298,7 @@ impl<V: SourceVm> Driver<V> {
                     let _ = answer.send(result);
                 }
             }
+            command => self.copier.execute(command, self.link.as_ref().map(|link| &link.connection)),
         }
     }
 
@@ -329,89 +322,13 @@ impl<V: SourceVm> Driver<V> {
     }
 
     fn of_link(&self) -> LinkEvents<SourceEvent> {
-        LinkEvents { events: self.events.events.clone(), link: self.link_number }
+        LinkEvents { events: self.context.events.events.clone(), link: self.link_number }
     }
 
-    /// Starts serving post-copy pages: all missing pages in the background, and faulted pages on a dedicated stream and
-    /// thread.
-    fn serve(&mut self, round: Round, missing: &PageBitmap) {
+    fn open_bulk(&mut self, ports: Vec<u16>, kept: Kept) {
         let Some(link) = &self.link else { return };
-        let unsent = Arc::new(Unsent::new(missing));
-        self.job(Job::Serve { round, unsent: unsent.clone() });
-        let (queue, batches) = mpsc::channel(QUEUE_BATCHES);
-        let connection = link.connection.clone();
-        tokio::spawn(async move {
-            if let Err(error) = source_link::send_urgent(connection, batches).await {
-                tracing::debug!(%error, "can't send urgent pages; the link reader will report the disconnect");
-            }
-        });
-        let (urgent, wanted) = std_mpsc::channel();
-        let (vm, events, meter) = (self.vm.clone(), self.events.clone(), self.meter.clone());
-        let send = move || {
-            let _counted = meter.count();
-            for page in wanted {
-                if !unsent.take(page) {
-                    continue;
-                }
-                match urgent_batch(&*vm, round, page) {
-                    Ok(batch) => {
-                        if queue.blocking_send(batch).is_err() {
-                            // The connection to the target is down, so stop. The target requests its missing pages
-                            // again after the source reconnects.
-                            break;
-                        }
-                    }
-                    Err(error) => {
-                        let _ = events.blocking_send(SourceEvent::VmFailed { error: error.to_string() });
-                        break;
-                    }
-                }
-            }
-        };
-        match std::thread::Builder::new().name("migrate-urgent".to_owned()).spawn(send) {
-            Ok(_) => self.urgent = Some(urgent),
-            Err(error) => {
-                tracing::warn!(%error, "can't start the thread for urgent pages; all pages are sent in the background")
-            }
-        }
-    }
-
-    fn send_urgent(&self, page: PageIndex) {
-        // If the thread that sends urgent pages is gone, drop the request: the page still arrives with the background
-        // transfer or after a reconnection.
-        if let Some(urgent) = &self.urgent {
-            let _ = urgent.send(page);
-        }
-    }
-
-    /// Opens the bulk streams from a task. Each additional connection gets its own thread, because a connection is
-    /// limited by one core.
-    fn open_bulk(&self, ports: Vec<u16>, kept: Kept) {
-        let Some(link) = &self.link else { return };
-        let (connection, more, events) =
-            (link.connection.clone(), link.extra_connections.clone(), self.of_link());
-        let (jobs, streams, meter) = (self.jobs.clone(), self.config.streams, self.meter.clone());
-        let dials: Vec<_> = ports.into_iter().map(|port| self.dial(port)).collect();
-        let (page_count, version) = (self.vm.page_count(), agreed(&connection));
-        tokio::spawn(async move {
-            let opened = async {
-                if kept == Kept::Image {
-                    let index = source_link::read_index(&connection, page_count).await?;
-                    // Ignore the result: sending a job can't fail in practice, because the worker that receives it
-                    // outlives this driver.
-                    let _ = jobs.send(Job::UseRetainedImage(Box::new(index)));
-                }
-                source_link::open_bulk(connection, dials, streams, (&more, &meter), &events).await
-            };
-            let event = match opened.await {
-                Ok(queues) => {
-                    let _ = jobs.send(Job::Streams(queues, version));
-                    SourceEvent::BulkOpened
-                }
-                Err(error) => SourceEvent::LinkLost { error: error.to_string() },
-            };
-            let _ = events.send(event).await;
-        });
+        let dials = ports.into_iter().map(|port| self.dial(port)).collect();
+        self.copier.open_bulk(link, dials, kept, self.of_link());
     }
 
     fn send(&self, message: Vec<u8>) {
@@ -421,28 +338,6 @@ impl<V: SourceVm> Driver<V> {
         }
     }
 
-    fn pause(&self) {
-        let (vm, events) = (self.vm.clone(), self.events.clone());
-        tokio::spawn(async move {
-            let event = match vm.pause_and_drain().await {
-                Ok(facts) => SourceEvent::Paused(facts),
-                Err(error) => SourceEvent::VmFailed { error: error.to_string() },
-            };
-            let _ = events.send(event).await;
-        });
-    }
-
-    fn resume(&self) {
-        let (vm, events) = (self.vm.clone(), self.events.clone());
-        tokio::task::spawn_blocking(move || {
-            let event = match vm.resume() {
-                Ok(()) => SourceEvent::VmResumed,
-                Err(error) => SourceEvent::ResumeFailed { error: error.to_string() },
-            };
-            let _ = events.blocking_send(event);
-        });
-    }
-
     fn send_state(&mut self) {
         let (Some(link), Some(state)) = (&self.link, self.state.take()) else { return };
         let connection = link.connection.clone();
@@ -450,20 +345,6 @@ impl<V: SourceVm> Driver<V> {
             if let Err(error) = source_link::send_state(connection, state).await {
                 tracing::debug!(%error, "can't send the VM state; the link reader will report the disconnect");
             }
-        });
-    }
-
-    fn hash_memory(&self) {
-        let (vm, events, shared) = (self.vm.clone(), self.events.clone(), self.shared.clone());
-        let meter = self.meter.clone();
-        tokio::task::spawn_blocking(move || {
-            let _counted = meter.count();
-            let event = match hash_memory(&SourceMemory(&*vm), proof_threads(), &shared.is_cancelled) {
-                Ok(Some(proof)) => SourceEvent::MemoryHashed(proof),
-                Ok(None) => return,
-                Err(error) => SourceEvent::VmFailed { error: error.to_string() },
-            };
-            let _ = events.blocking_send(event);
         });
     }
 

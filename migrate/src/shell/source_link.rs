@@ -243,11 +243,20 @@ pub(super) async fn read_index(connection: &Connection, page_count: u64) -> Resu
 pub(super) async fn send_state(connection: Connection, state: Vec<u8>) -> Result<(), DialError> {
     let mut stream = connection.open_uni().await?;
     let _ = stream.set_priority(PRIORITY_STATE);
-    let mut head = vec![StreamKind::State.to_byte()];
-    head.extend_from_slice(&(state.len() as u64).to_le_bytes());
-    stream.write_all(&head).await?;
-    stream.write_chunk(Bytes::from(state)).await?;
+    write_head(&mut stream, StreamKind::State, state).await?;
     // Ignore the result: `finish` fails only if the stream is already closed.
     let _ = stream.finish();
     Ok(())
+}
+
+/// Begins a stream with its kind and length-prefixed `content`.
+pub(super) async fn write_head(
+    stream: &mut SendStream,
+    kind: StreamKind,
+    content: Vec<u8>,
+) -> Result<(), quinn::WriteError> {
+    let mut head = vec![kind.to_byte()];
+    head.extend_from_slice(&(content.len() as u64).to_le_bytes());
+    stream.write_all(&head).await?;
+    stream.write_chunk(Bytes::from(content)).await
 }

@@ -1,6 +1,9 @@
 //! The source's blocking worker thread, which runs all page reads and dirty-log queries in order.
 
-use super::{cpu::CpuMeter, source_handle::SourceConfig};
+use super::{
+    copier::{JobResult, Shared, SourceContext},
+    source_handle::SourceConfig,
+};
 use crate::{
     bitmap::PageBitmap,
     codec::{BatchTiming, Codec, CodecChoice},
@@ -19,11 +22,7 @@ use crate::{
 use bytes::Bytes;
 use std::{
     hash::{BuildHasher, RandomState},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-        mpsc as std_mpsc,
-    },
+    sync::{Arc, atomic::Ordering, mpsc as std_mpsc},
     time::{Duration, Instant},
 };
 use tokio::sync::{mpsc, oneshot};
@@ -63,21 +62,6 @@ pub(super) enum Job {
     StopTracking,
 }
 
-/// Result of a job of the source's worker thread.
-pub(super) enum JobResult {
-    Event(SourceEvent),
-    /// The saved vCPU and device state.
-    State(Vec<u8>),
-}
-
-/// State shared between the driver and the running worker thread.
-#[derive(Debug, Default)]
-pub(super) struct Shared {
-    /// Cancellation flag; sending and hashing pages stop as soon as it is set.
-    pub(super) is_cancelled: AtomicBool,
-    pub(super) pages_remaining: AtomicU64,
-}
-
 pub(super) struct Worker<V> {
     vm: Arc<V>,
     shared: Arc<Shared>,
@@ -94,11 +78,10 @@ impl<V: SourceVm> Worker<V> {
     /// Starts the worker thread, which ends when the job queue is dropped.
     pub(super) fn spawn(
         vm: Arc<V>,
-        shared: Arc<Shared>,
-        meter: Arc<CpuMeter>,
         config: &SourceConfig,
-        out: mpsc::Sender<JobResult>,
+        context: SourceContext,
     ) -> std::io::Result<std_mpsc::Sender<Job>> {
+        let SourceContext { shared, meter, results: out, .. } = context;
         // The job queue can be unbounded, because the source state machine has at most one pre-copy round and a few
         // other jobs outstanding.
         let (queue, jobs) = std_mpsc::channel();

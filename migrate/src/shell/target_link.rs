@@ -101,23 +101,31 @@ async fn handshake(incoming: Incoming) -> Option<Connection> {
 }
 
 /// Spawns the tasks that serve a connection on the migration target. They send link events to `events` and received
-/// page batches to `batches`.
-pub(super) fn serve(connection: Connection, events: LinkEvents<TargetEvent>, batches: Batches) -> Link {
+/// memory to `inlet`.
+pub(super) fn serve(connection: Connection, events: LinkEvents<TargetEvent>, inlet: Inlet) -> Link {
     let (messages, queue) = mpsc::channel(QUEUE_MESSAGES);
     let taken = Arc::new(AtomicU32::new(0));
     tokio::spawn(serve_control(connection.clone(), events.clone(), queue));
     tokio::spawn(serve_streams(
         connection.clone(),
-        Bulk { events: events.clone(), batches, taken: taken.clone() },
+        Bulk { events: events.clone(), inlet, taken: taken.clone() },
     ));
     Link { connection, messages, events, taken }
 }
 
 impl Link {
     /// Returns the handle through which the additional bulk connections deliver their batches and events.
-    pub(super) fn bulk(&self, batches: Batches) -> Bulk {
-        Bulk { events: self.events.clone(), batches, taken: self.taken.clone() }
+    pub(super) fn bulk(&self, inlet: Inlet) -> Bulk {
+        Bulk { events: self.events.clone(), inlet, taken: self.taken.clone() }
     }
+}
+
+/// Destination of the memory that a connection receives.
+#[derive(Clone)]
+pub(super) enum Inlet {
+    Pages(Batches),
+    /// Takes the layout and the one stream of a hypervisor.
+    Stream(mpsc::Sender<(Vec<u8>, RecvStream)>),
 }
 
 /// Queues that carry received batches to the apply thread.
@@ -135,7 +143,7 @@ pub(super) struct Batches {
 #[derive(Clone)]
 pub(super) struct Bulk {
     events: LinkEvents<TargetEvent>,
-    batches: Batches,
+    inlet: Inlet,
     /// Bitmask of the bulk streams that have been opened, by stream index.
     taken: Arc<AtomicU32>,
 }
@@ -226,9 +234,9 @@ async fn serve_control(
 
 async fn serve_streams(connection: Connection, bulk: Bulk) {
     while let Ok(stream) = connection.accept_uni().await {
-        let Bulk { events, batches, taken } = bulk.clone();
+        let Bulk { events, inlet, taken } = bulk.clone();
         tokio::spawn(async move {
-            match serve_stream(stream, &events, batches, &taken).await {
+            match serve_stream(stream, &events, inlet, &taken).await {
                 Ok(()) | Err(StreamError::Link) => {}
                 Err(StreamError::Wire(error)) => {
                     let failure = TargetFailure::Pages { error: error.to_string() };
@@ -261,13 +269,19 @@ impl From<ReadExactError> for StreamError {
 async fn serve_stream(
     mut stream: RecvStream,
     events: &LinkEvents<TargetEvent>,
-    mut batches: Batches,
+    inlet: Inlet,
     taken: &AtomicU32,
 ) -> Result<(), StreamError> {
     let mut kind = [0];
     stream.read_exact(&mut kind).await?;
-    match StreamKind::from_byte(kind[0])? {
-        StreamKind::Bulk => {
+    match (StreamKind::from_byte(kind[0])?, inlet) {
+        (StreamKind::Hypervisor, Inlet::Stream(inlet)) => {
+            let layout = read_head(&mut stream, "machine layout").await?;
+            inlet.try_send((layout, stream)).map_err(|_| WireError::StreamIndex { index: 0 }.into())
+        }
+        (StreamKind::Hypervisor, Inlet::Pages(_))
+        | (StreamKind::Bulk | StreamKind::Urgent, Inlet::Stream(_)) => Err(WireError::OtherEngine.into()),
+        (StreamKind::Bulk, Inlet::Pages(mut batches)) => {
             let mut index = [0];
             stream.read_exact(&mut index).await?;
             let index = index[0];
@@ -287,7 +301,7 @@ async fn serve_stream(
                 }
             }
         }
-        StreamKind::Urgent => {
+        (StreamKind::Urgent, Inlet::Pages(batches)) => {
             let mut reader = StreamReader::new(stream);
             loop {
                 let is_queued = batches.urgent.send(read_batch(&mut reader).await?).await.is_ok();
@@ -296,16 +310,22 @@ async fn serve_stream(
                 }
             }
         }
-        StreamKind::State => {
-            let mut length = [0; 8];
-            stream.read_exact(&mut length).await?;
-            let length = check_length("machine state", u64::from_le_bytes(length), STATE_BYTES_MAX)?;
-            let mut state = vec![0; length];
-            stream.read_exact(&mut state).await?;
+        (StreamKind::State, _) => {
+            let state = read_head(&mut stream, "machine state").await?;
             let _ = events.send(TargetEvent::StateReceived(state)).await;
             Ok(())
         }
     }
+}
+
+/// Reads the length-prefixed content at the start of a stream.
+async fn read_head(stream: &mut RecvStream, what: &'static str) -> Result<Vec<u8>, StreamError> {
+    let mut length = [0; 8];
+    stream.read_exact(&mut length).await?;
+    let length = check_length(what, u64::from_le_bytes(length), STATE_BYTES_MAX)?;
+    let mut content = vec![0; length];
+    stream.read_exact(&mut content).await?;
+    Ok(content)
 }
 
 /// Reads the next batch, after checking its length. An end of stream counts as a lost connection, which the reader of

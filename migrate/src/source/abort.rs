@@ -8,7 +8,7 @@
 //! ```
 
 use super::aborting::{Aborting, Step};
-use super::{AbortCause, Source, SourceCommand, State};
+use super::{AbortCause, Source, SourceCommand, State, Transfer};
 
 impl Source {
     /// Aborts the migration, unless its commit may be in the Raft log or it has already ended.
@@ -34,7 +34,13 @@ impl Source {
     /// Starts aborting the migration. Once the commit is proposed, only the pool's decision to abort may trigger this.
     /// After the commit, only the source's reclaim of the VM may.
     pub(super) fn abort(&mut self, cause: AbortCause) -> Vec<SourceCommand> {
+        let is_stream = self.settings.transfer == Transfer::Stream;
         let (step, mut commands) = match &self.state {
+            State::Pausing { .. } if is_stream => (Step::WaitingForPause, vec![SourceCommand::CancelWork]),
+            // A hypervisor may pause the VM by itself at any time during pre-copy.
+            State::Copying(_) if is_stream => {
+                (Step::Resuming, vec![SourceCommand::CancelWork, SourceCommand::Resume])
+            }
             State::Pausing { .. } => (Step::WaitingForPause, Vec::new()),
             State::Connecting { .. } | State::Greeting { .. } | State::Copying(_) => {
                 let mut commands = vec![SourceCommand::CancelWork];

@@ -6,7 +6,7 @@
 //! ```
 
 use super::ResumedParts;
-use crate::{machine::PausedVm, moment::Moment, stats::DowntimeParts};
+use crate::{machine::PausedVm, moment::Moment, stats::DowntimeParts, stream::FinishedStream};
 use std::time::Duration;
 
 /// Timestamps of the steps of a migration's switchover, from the pause until the target is ready. Steps not yet reached
@@ -16,6 +16,8 @@ pub(super) struct Timeline {
     begun: Moment,
     paused: Moment,
     vcpus_stopped_after: Duration,
+    /// Time before `paused` in which a hypervisor wrote the end of its stream.
+    streamed: Duration,
     saved: Moment,
     pages_in: Option<Moment>,
     state_in: Option<Moment>,
@@ -33,6 +35,7 @@ impl Timeline {
             begun,
             paused: now,
             vcpus_stopped_after,
+            streamed: Duration::ZERO,
             saved: now,
             pages_in: None,
             state_in: None,
@@ -40,12 +43,20 @@ impl Timeline {
         }
     }
 
+    /// Starts the timeline for a stream that was completed at `now`. Its hypervisor may have paused unasked.
+    pub(super) fn streamed(now: Moment, finished: &FinishedStream) -> Self {
+        let timeline = Self::paused(Moment::default(), now, &finished.paused);
+        let streamed = finished.last_pages.min(timeline.begun.0);
+        Self { begun: Moment(timeline.begun.0 - streamed), streamed, ..timeline }
+    }
+
     pub(super) fn saved(&mut self, now: Moment) {
         self.saved = now;
     }
 
-    pub(super) fn since_saved(&self, now: Moment) -> Duration {
-        now.since(self.saved)
+    /// Returns the time spent on the last round up to `now`.
+    pub(super) fn last_round(&self, now: Moment) -> Duration {
+        self.streamed + now.since(self.saved)
     }
 
     pub(super) fn pages_in(&mut self, now: Moment) {
@@ -73,8 +84,8 @@ impl Timeline {
         let ready = self.ready.unwrap_or(transferred);
         let mut parts = DowntimeParts {
             pause: self.vcpus_stopped_after,
-            drain: self.paused.since(self.begun) - self.vcpus_stopped_after,
-            last_pages: pages_in.since(self.saved),
+            drain: self.paused.since(self.begun) - self.vcpus_stopped_after - self.streamed,
+            last_pages: self.last_round(pages_in),
             state: self.saved.since(self.paused) + transferred.since(pages_in),
             proof: ready.since(transferred),
             ..DowntimeParts::default()

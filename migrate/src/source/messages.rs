@@ -20,6 +20,7 @@ impl Source {
             ToSource::Refused(refusal) => {
                 self.abort_unless_proposed(AbortCause::Target { reason: refusal.to_string() })
             }
+            ToSource::Launched => self.on_launched(now),
             ToSource::RoundReceived { round } => self.on_round_received(now, round),
             ToSource::Need { page } => self.on_need(page),
             ToSource::Missing(pages) => self.on_missing(&pages),
@@ -63,7 +64,7 @@ impl Source {
     }
 
     fn on_round_received(&mut self, now: Moment, round: Round) -> Vec<SourceCommand> {
-        let current = Round(self.stats.rounds);
+        let current = self.wire_round();
         match &mut self.state {
             State::Copying(copying) if round == copying.round && copying.received_at.is_none() => {
                 copying.received_at = Some(now);

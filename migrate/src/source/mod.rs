@@ -22,6 +22,8 @@
 //!
 //! - With post-copy, `Committed` lasts until the target has all pages, across as many reconnections as needed.
 //!
+//! Only `Copying` and `Pausing` depend on the [`Transfer`]; the commit protocol from `Saving` on does not.
+//!
 //! The source deliberately does not reconnect before the commit. A link failure before the proposal causes an abort and
 //! a retry.
 
@@ -30,13 +32,14 @@ mod aborting;
 mod downtime;
 mod messages;
 mod post_copy;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod types;
 
 pub use types::{
     AbortCause, CancelRefused, CommitRefused, Outcome, OutcomeConflict, Proof, ReclaimRefused, ResumedParts,
-    SourceCommand, SourceEvent, SourcePhase, SourceProgress, SourceSettings,
+    SourceCommand, SourceEvent, SourcePhase, SourceProgress, SourceSettings, StreamRound, Transfer,
 };
 
 use crate::{
@@ -48,7 +51,7 @@ use crate::{
     proof::MemoryHash,
     stats::{MigrationStats, ROUNDS_KEPT_MAX, RoundStats},
     throttle::VcpuThrottler,
-    wire::{FinalTransfer, ToTarget, WireVersion, batch::Round},
+    wire::{FinalTransfer, Refusal, ToTarget, WireVersion, batch::Round},
 };
 use ::types::PageIndex;
 use aborting::Aborting;
@@ -225,6 +228,8 @@ pub struct Source {
     /// Number of non-zero pages found in the first pre-copy round; full memory verification has to hash them all.
     filled_pages: u64,
     dirtiers: VcpuThrottler,
+    /// Time at which a hypervisor's throttling was last changed.
+    throttled_at: Moment,
     /// The migration forecast from the end of the last pre-copy round, and the time at which it was made.
     forecast: Option<(Moment, Forecast)>,
 }
@@ -248,6 +253,7 @@ impl Source {
             has_link: true,
             filled_pages: 0,
             dirtiers: VcpuThrottler::default(),
+            throttled_at: now,
             forecast: None,
         };
         (source, vec![SourceCommand::Connect])
@@ -310,7 +316,11 @@ impl Source {
             SourceEvent::TrackingStarted => self.begin_round(now, Round(1), RoundScope::Everything),
             SourceEvent::RoundSent(totals) => self.on_round_sent(now, totals),
             SourceEvent::DirtyFetched { pages, vcpus } => self.on_dirty_fetched(now, pages, vcpus),
-            SourceEvent::Paused(facts) => self.on_paused(now, facts),
+            SourceEvent::Paused(facts) => {
+                self.on_paused(facts, |asked, facts| Timeline::paused(asked, now, facts))
+            }
+            SourceEvent::StreamRound(round) => self.on_stream_round(now, round),
+            SourceEvent::StreamFinished(finished) => self.on_stream_finished(now, finished),
             SourceEvent::MissingListed(missing) => self.on_missing_listed(now, missing),
             SourceEvent::StateSaved { bytes } => self.on_state_saved(now, bytes),
             SourceEvent::MemoryHashed(proof) => self.on_memory_hashed(proof),
@@ -352,6 +362,10 @@ impl Source {
 
     fn on_connected(&mut self, version: WireVersion) -> Vec<SourceCommand> {
         let State::Connecting { deadline } = self.state else { return self.on_connected_again() };
+        if self.settings.transfer == Transfer::Stream && version < WireVersion::V6 {
+            let reason = Refusal::Version { version: version.number() }.to_string();
+            return self.abort(AbortCause::Target { reason });
+        }
         self.version = version;
         self.enter(State::Greeting { deadline, is_welcome: false });
         let settings = &self.settings;
@@ -380,7 +394,10 @@ impl Source {
             last_progress: moved,
         }));
         self.stats.rounds = round.0;
-        vec![SourceCommand::SendRound { round, scope }]
+        match self.settings.transfer {
+            Transfer::Pages => vec![SourceCommand::SendRound { round, scope }],
+            Transfer::Stream => vec![self.stream_limits()],
+        }
     }
 
     fn on_round_sent(&mut self, now: Moment, totals: RoundTotals) -> Vec<SourceCommand> {
@@ -393,7 +410,7 @@ impl Source {
             | State::Ready { stop }
             | State::Proposed { stop }
             | State::Committed { stop, .. } => {
-                let took = stop.timeline.since_saved(now);
+                let took = stop.timeline.last_round(now);
                 self.record_round(Round(self.stats.rounds), totals, took, 0);
                 self.stats.pages_remaining = 0;
                 Vec::new()
@@ -421,17 +438,7 @@ impl Source {
         let took = end.since(since);
         self.dirtiers.learn(pages, vcpus);
         self.record_round(round, totals, took, pages);
-        let data_pages = totals.pages.with_content();
-        self.filled_pages = self.filled_pages.max(data_pages);
-        let proof_pages = if self.settings.proof == Proof::Full { self.filled_pages } else { 0 };
-        let facts = RoundMeasurements { data_pages, took, dirty_pages: pages, proof_pages };
-        let decision = self.convergence.after_round(now, facts);
-        self.stats.bytes_per_s = self.convergence.bytes_per_s();
-        self.stats.dirty_bytes_per_s = self.convergence.dirty_bytes_per_s();
-        self.stats.pages_remaining = pages;
-        self.forecast = self.convergence.forecast(now).map(|forecast| (now, forecast));
-        self.estimate(now);
-        match decision {
+        match self.decide(now, totals, took, pages) {
             Decision::Stop { downtime_expected } => self.stop(now, downtime_expected, FinalTransfer::Now),
             Decision::PostCopy { downtime_expected } => {
                 self.stop(now, downtime_expected, FinalTransfer::OnDemand)
@@ -447,6 +454,21 @@ impl Source {
                 self.abort(AbortCause::NotConverging { predicted, limit })
             }
         }
+    }
+
+    /// Passes a round that left `pages` dirty to the convergence controller, and updates the forecast.
+    fn decide(&mut self, now: Moment, totals: RoundTotals, took: Duration, pages: u64) -> Decision {
+        let data_pages = totals.pages.with_content();
+        self.filled_pages = self.filled_pages.max(data_pages);
+        let proof_pages = if self.settings.proof == Proof::Full { self.filled_pages } else { 0 };
+        let facts = RoundMeasurements { data_pages, took, dirty_pages: pages, proof_pages };
+        let decision = self.convergence.after_round(now, facts);
+        self.stats.bytes_per_s = self.convergence.bytes_per_s();
+        self.stats.dirty_bytes_per_s = self.convergence.dirty_bytes_per_s();
+        self.stats.pages_remaining = pages;
+        self.forecast = self.convergence.forecast(now).map(|forecast| (now, forecast));
+        self.estimate(now);
+        decision
     }
 
     fn stop(&mut self, now: Moment, downtime_expected: Duration, rest: FinalTransfer) -> Vec<SourceCommand> {
@@ -506,12 +528,17 @@ impl Source {
         self.stats.per_round.push(RoundStats { round: round.0, bytes, pages, took, dirty_pages_after });
     }
 
-    fn on_paused(&mut self, now: Moment, paused: PausedVm) -> Vec<SourceCommand> {
+    /// Begins the switchover. `timeline` gets the time at which the pause was requested.
+    fn on_paused(
+        &mut self,
+        paused: PausedVm,
+        timeline: impl FnOnce(Moment, &PausedVm) -> Timeline,
+    ) -> Vec<SourceCommand> {
         match &self.state {
             State::Pausing { since, rest } => {
                 let (rest, serving) = (*rest, PostCopyProgress::default());
                 let deadline = since.after(self.downtime_deadline());
-                let timeline = Timeline::paused(*since, now, &paused);
+                let timeline = timeline(*since, &paused);
                 let stop = Switchover {
                     paused,
                     deadline,
@@ -538,7 +565,7 @@ impl Source {
         self.enter(State::Finishing { stop });
         self.stats.rounds = round.0;
         self.stats.state_bytes = bytes;
-        let stopped = ToTarget::Stopped { last_round: round, last_sequences, rest };
+        let stopped = ToTarget::Stopped { last_round: self.wire_round(), last_sequences, rest };
         if rest == FinalTransfer::OnDemand {
             return vec![SourceCommand::Send(stopped), SourceCommand::ListMissing, SourceCommand::SendState];
         }

@@ -23,6 +23,7 @@ fn new() -> Source {
         proof: Proof::Full,
         hash_bytes_per_s: 3_000_000_000,
         memory_pages: MemoryPages::Small,
+        transfer: Transfer::Pages,
     };
     let (source, commands) = Source::start(settings, at(0));
     assert_eq!(commands, [SourceCommand::Connect]);
@@ -367,4 +368,52 @@ fn after_the_commit_there_is_one_way_back_and_from_the_end_none() {
         let commands = source.handle(at(61), event);
         assert!(!commands.contains(&SourceCommand::Resume), "{commands:?}");
     }
+}
+
+fn streaming(policy: Policy) -> Source {
+    let settings =
+        SourceSettings { policy, proof: Proof::Skip, transfer: Transfer::Stream, ..new().settings };
+    Source::start(settings, at(0)).0
+}
+
+/// Runs rounds of one second that never converge, on a hypervisor that takes three rounds to apply a throttle. Returns
+/// the limits of each round and the commands that end pre-copy.
+fn stream_without_converging(policy: Policy) -> (Vec<crate::stream::StreamLimits>, Vec<SourceCommand>) {
+    let mut source = streaming(policy);
+    source.handle(at(0), SourceEvent::Connected(WireVersion::NEWEST));
+    message(&mut source, 0, ToSource::Welcome { ports: Vec::new(), kept: Kept::Nothing });
+    source.handle(at(0), SourceEvent::BulkOpened);
+    let (mut all, mut commands) = (Vec::new(), message(&mut source, 0, ToSource::Launched));
+    while let [SourceCommand::LimitStream(limits)] = commands[..] {
+        all.push(limits);
+        let throttle_percent = all[all.len().saturating_sub(3)].throttle_percent.unwrap_or(0);
+        let round =
+            StreamRound { totals: totals(100), dirty_pages: 100, throttle_percent, has_converged: false };
+        commands = source.handle(at(1000 * all.len() as u64), SourceEvent::StreamRound(round));
+    }
+    (all, commands)
+}
+
+#[test]
+fn a_stream_escalates_by_its_policy_and_waits_for_each_throttle() {
+    let (limits, end) = stream_without_converging(Policy::Default);
+    let throttles: Vec<_> = limits.iter().filter_map(|limits| limits.throttle_percent).collect();
+    assert_eq!(throttles, [0, 0, 60, 60, 60, 80, 80, 80]);
+    assert_eq!(limits[1].downtime, Duration::from_millis(240));
+    assert!(end.contains(&SourceCommand::Resume));
+
+    let (limits, end) = stream_without_converging(Policy::Gentle);
+    let unchanged =
+        crate::stream::StreamLimits { downtime: Duration::from_millis(30), throttle_percent: None };
+    assert_eq!(limits, [unchanged; 600]);
+    assert!(end.contains(&SourceCommand::Resume));
+
+    let (limits, end) = stream_without_converging(Policy::MustFinish);
+    assert_eq!((limits.len(), end), (1, vec![SourceCommand::Pause]));
+}
+
+#[test]
+fn a_stream_is_not_offered_to_an_older_target() {
+    let commands = streaming(Policy::Default).handle(at(1), SourceEvent::Connected(WireVersion::V5));
+    assert!(matches!(commands.last(), Some(SourceCommand::CloseLink { why }) if why.contains("upgrade")));
 }

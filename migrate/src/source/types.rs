@@ -7,6 +7,7 @@ use crate::{
     machine::{PausedVm, VcpuActivity},
     proof::{MemoryProof, Sample},
     stats::MigrationStats,
+    stream::{FinishedStream, StreamLimits},
     wire::{Kept, ToSource, ToTarget, WireVersion, batch::Round},
 };
 use std::{sync::Arc, time::Duration};
@@ -40,6 +41,26 @@ impl Proof {
     }
 }
 
+/// The way in which a migration copies memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transfer {
+    /// This crate reads, encodes and verifies pages: see [`crate::machine`].
+    Pages,
+    /// The hypervisor writes an opaque stream: see [`crate::stream`].
+    Stream,
+}
+
+/// A pre-copy round that the hypervisor has finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamRound {
+    pub totals: RoundTotals,
+    pub dirty_pages: u64,
+    /// Throttling that is in effect.
+    pub throttle_percent: u8,
+    /// Whether the hypervisor has paused the vCPUs.
+    pub has_converged: bool,
+}
+
 /// Settings of the source state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceSettings {
@@ -62,6 +83,7 @@ pub struct SourceSettings {
     pub hash_bytes_per_s: u64,
     /// Page size that backs guest memory, for statistics.
     pub memory_pages: MemoryPages,
+    pub transfer: Transfer,
 }
 
 /// Input event of the source state machine.
@@ -91,6 +113,10 @@ pub enum SourceEvent {
     },
     /// The vCPUs have stopped and the devices are drained.
     Paused(PausedVm),
+    /// The hypervisor has finished a pre-copy round of its stream.
+    StreamRound(StreamRound),
+    /// The hypervisor has completed its stream; with [`Transfer::Stream`], the answer to [`SourceCommand::Pause`].
+    StreamFinished(FinishedStream),
     /// The pages that post-copy still has to send; the answer to [`SourceCommand::ListMissing`].
     MissingListed(PageBitmap),
     /// The vCPU and device state was saved.
@@ -154,7 +180,7 @@ pub enum SourceCommand {
         /// index.
         kept: Kept,
     },
-    /// Start dirty page tracking.
+    /// Start dirty page tracking. With [`Transfer::Stream`], send the layout, which the target answers with `Launched`.
     StartTracking,
     /// Send one round of guest pages. For [`RoundScope::Last`], fetch the dirty bitmap first.
     SendRound {
@@ -181,6 +207,8 @@ pub enum SourceCommand {
     FetchDirty,
     /// Throttle each vCPU by the given percentage; vCPUs without an entry run at full speed.
     Throttle(Vec<u8>),
+    /// Start the hypervisor's stream, or let it continue for another round, within these limits.
+    LimitStream(StreamLimits),
     /// Stop the vCPUs and drain the devices.
     Pause,
     /// Save the vCPU and device state in the format of this wire version.

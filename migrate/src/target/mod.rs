@@ -191,6 +191,7 @@ impl Target {
         match event {
             TargetEvent::Message(message) => self.on_message(message),
             TargetEvent::Listening { ports } => self.on_listening(ports),
+            TargetEvent::Launched => vec![TargetCommand::Send(ToSource::Launched)],
             TargetEvent::RoundApplied { round } => self.on_round_applied(round),
             TargetEvent::StateReceived(bytes) => self.on_state_received(bytes),
             TargetEvent::StateLoaded => self.on_state_loaded(),

@@ -33,6 +33,8 @@ pub enum TargetEvent {
         /// UDP port of each additional connection.
         ports: Vec<u16>,
     },
+    /// The hypervisor waits for its stream.
+    Launched,
     /// Every page of a round has been written to guest memory.
     RoundApplied {
         /// Number of the migration round whose pages have all been applied.

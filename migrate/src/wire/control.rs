@@ -161,6 +161,8 @@ pub enum ToSource {
         /// Time taken to start the vCPUs, in microseconds.
         resume_us: u64,
     },
+    /// The target's hypervisor waits for its stream, so its launch can't add to the downtime. Since version 6.
+    Launched,
 }
 
 /// Reasons why a target refuses a source.

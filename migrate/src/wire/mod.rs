@@ -6,6 +6,7 @@
 //! bulk × n (uni)                         u8 1 │ u8 stream │ batch … batch        batch = u32 length │ frame … frame
 //! state    (uni)                         u8 2 │ u64 length │ bytes
 //! urgent   (uni)                         u8 3 │ batch … batch        faulted post-copy pages
+//! opaque   (uni)                         u8 4 │ u64 length │ layout │ a hypervisor's stream        replaces bulk
 //! index    (uni, opened by the target)   u64 length │ index of the retained image, if the welcome announces one
 //! ```
 //! All numbers are little-endian. Every length is checked against its limit before memory is allocated for it.
@@ -49,6 +50,9 @@ pub const BULK_STREAMS_MAX: u8 = 16;
 /// Maximum number of connections per migration. Each keeps a thread busy on both sides, and four carry 10 GiB/s.
 pub const CONNECTIONS_MAX: u8 = 4;
 
+/// A hypervisor's stream counts as a single round, which the target confirms once it has loaded all of it.
+pub const STREAM_ROUND: batch::Round = batch::Round(1);
+
 /// Kind of a unidirectional stream, encoded in its first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamKind {
@@ -58,6 +62,8 @@ pub enum StreamKind {
     State,
     /// Post-copy pages on which the VM has faulted.
     Urgent,
+    /// Carries a hypervisor's own migration stream. Since version 6.
+    Hypervisor,
 }
 
 impl StreamKind {
@@ -68,6 +74,7 @@ impl StreamKind {
             Self::Bulk => 1,
             Self::State => 2,
             Self::Urgent => 3,
+            Self::Hypervisor => 4,
         }
     }
 
@@ -80,6 +87,7 @@ impl StreamKind {
             1 => Ok(Self::Bulk),
             2 => Ok(Self::State),
             3 => Ok(Self::Urgent),
+            4 => Ok(Self::Hypervisor),
             _ => Err(WireError::StreamKind { byte }),
         }
     }
@@ -126,6 +134,9 @@ pub enum WireError {
     /// memory size.
     #[error("malformed index of the retained memory image")]
     Index,
+    /// One end transfers pages, and the other a hypervisor's stream.
+    #[error("the source and the target run the VM on different engines")]
+    OtherEngine,
     /// A control message can't be decoded.
     #[error("malformed control message")]
     Control,

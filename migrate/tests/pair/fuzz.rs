@@ -281,6 +281,7 @@ fn play_source(rng: &mut Random) -> Source {
         proof: [Proof::Full, Proof::Skip][rng.random_range(0..2)],
         hash_bytes_per_s: [0, 3_000_000_000, u64::MAX][rng.random_range(0..3)],
         memory_pages: types::MemoryPages::Small,
+        transfer: migrate::source::Transfer::Pages,
     };
     let (mut source, commands) = Source::start(settings, Moment::default());
     obey_source(&mut source, commands, rng);

@@ -139,6 +139,7 @@ impl World {
             proof: plan.proof,
             hash_bytes_per_s: 3_000_000_000,
             memory_pages: MemoryPages::Small,
+            transfer: migrate::source::Transfer::Pages,
         };
         let (source, commands) = Source::start(settings, Moment::default());
         let target_settings = TargetSettings {
@@ -433,6 +434,7 @@ impl World {
                     );
                 }
                 SourceCommand::Throttle(percents) => self.source_vm.throttle(&percents).unwrap(),
+                SourceCommand::LimitStream(_) => unreachable!("this pair transfers pages"),
                 SourceCommand::Pause => {
                     let took = self.rng.random_range(step..Duration::from_millis(4));
                     self.later(took, Happening::PauseEnds);

@@ -42,15 +42,7 @@ impl Pair {
     ) -> Self {
         let (source_identity, target_identity) =
             (Identity::generate().unwrap(), Identity::generate().unwrap());
-        let config = TargetConfig {
-            migration: MigrationId(5),
-            vm: VmId(4),
-            listen_ip: LOOPBACK,
-            listen_ports: None,
-            source_fingerprint: source_identity.fingerprint(),
-            rehash,
-            kept,
-        };
+        let config = TargetConfig { rehash, kept, ..target_config(&source_identity) };
         let incoming = TargetTask::listen(target_identity, config, target.clone()).unwrap();
         Self { source, target, source_identity, incoming }
     }
@@ -74,6 +66,18 @@ impl Pair {
         let parts = ResumedParts { activate: Duration::from_micros(10), resume: Duration::from_micros(20) };
         self.incoming.send_resumed(parts).await;
         source_phase(outgoing, SourcePhase::is_final).await
+    }
+}
+
+pub fn target_config(source_identity: &Identity) -> TargetConfig {
+    TargetConfig {
+        migration: MigrationId(5),
+        vm: VmId(4),
+        listen_ip: LOOPBACK,
+        listen_ports: None,
+        source_fingerprint: source_identity.fingerprint(),
+        rehash: Rehash::Incremental,
+        kept: None,
     }
 }
 

@@ -275,6 +275,7 @@ impl World {
             // Ignore throttling and cancellation commands: simulated guests dirty few pages, rounds take no time, and
             // migrations are never cancelled.
             SourceCommand::Throttle(_)
+            | SourceCommand::LimitStream(_)
             | SourceCommand::CancelWork
             | SourceCommand::AnswerCommitProposed(_)
             | SourceCommand::AnswerCancel(_) => return,
@@ -492,6 +493,7 @@ impl World {
             proof: Proof::Sampled,
             hash_bytes_per_s: 3_000_000_000,
             memory_pages: MemoryPages::Small,
+            transfer: migrate::source::Transfer::Pages,
         };
         let machine = self.machines.get_mut(&source);
         let machine = machine.filter(|machine| machine.runs(now_ns) && machine.may_migrate());
