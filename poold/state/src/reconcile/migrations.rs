@@ -55,6 +55,9 @@ impl HostReconciler<'_> {
         match &process.migration {
             // Remove a target process left over from an earlier migration attempt that used the same epochs.
             _ if of_another || (preparing && !process.is_live()) => Some(clear(process)),
+            _ if !process.is_live() && !process.error.is_empty() => {
+                Some(abort(id, format!("the target's process ended: {}", process.error)))
+            }
             _ if !process.is_live() => Some(abort(id, "the target's process ended".to_owned())),
             Some(ObservedMigration::Target { phase: TargetPhase::Failed, error, .. }) => {
                 Some(abort(id, format!("the target failed: {error}")))
