@@ -18,6 +18,7 @@ macro_rules! commands {
         }
     )+};
 }
+pub(super) use commands;
 
 commands! {
     "qmp_capabilities" => Capabilities {} -> Empty;

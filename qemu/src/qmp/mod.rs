@@ -4,6 +4,7 @@
 //! violates the protocol closes the connection.
 
 pub mod commands;
+pub mod migration;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +20,7 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Time that QEMU gets to answer a command.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,6 +52,8 @@ pub struct Event {
     pub name: String,
     #[serde(default)]
     pub data: Value,
+    #[serde(skip, default = "Instant::now")]
+    pub received_at: Instant,
 }
 
 /// A release of QEMU.

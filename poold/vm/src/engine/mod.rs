@@ -6,22 +6,25 @@
 //! ```
 //! An engine emulates the machine. Volumes, the lease, the guest agent client and every decision stay in the VM process.
 //!
-//! [`Engine`] has the operations that every engine supports. Live migration and suspend are capabilities of
-//! [`builtin::BuiltinEngine`] and not part of the trait; a request for one is refused if the VM runs on another engine.
+//! A running guest leaves an engine by migration or [`suspend`] ([`departure`]), and enters another through [`arrival`].
 
+pub mod arrival;
 pub mod builtin;
+pub mod departure;
 mod hotplug;
 pub mod qemu;
+pub mod suspend;
 
 pub use hotplug::Hotplug;
 
-use crate::frame::gate::Vcpus;
+use crate::frame::fence::{SharedGate, lock};
+use crate::frame::gate::{Hold, Vcpus};
 use crate::volumes::DiskBackend;
+use departure::Mobility;
 use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink, SeedState};
 use guest_net::NetConfig;
 use proto::pc::DisplayProtocol;
 use proto::{ByteCount, CpuFeatures, MacAddress, MachineVersion, MemoryPages};
-use std::any::Any;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -35,7 +38,7 @@ use std::time::{Duration, Instant};
 ///
 /// Only the run gate pauses and resumes it, through [`Vcpus`]. Methods that are documented as blocking must not be called
 /// from the process's main task.
-pub trait Engine: Vcpus<Error = EngineError> + Hotplug + Any + Send + Sync {
+pub trait Engine: Vcpus<Error = EngineError> + Hotplug + Mobility + Send + Sync {
     /// Loads the guest's kernel and sets its VM generation ID. Called at most once, before the first resume. Blocks.
     ///
     /// # Errors
@@ -112,6 +115,13 @@ pub struct EngineConfig {
     pub lease_deadline_ns: Arc<AtomicU64>,
     /// Called when the guest exits, on a thread that may block.
     pub on_exit: Box<dyn FnOnce(EngineExit) + Send>,
+}
+
+impl EngineConfig {
+    /// Returns the size of guest memory in pages, including the hot-plug area.
+    pub fn page_count(&self) -> u64 {
+        proto::page::whole_size(self.memory, self.memory_max, self.pages).0 / migrate::PAGE_BYTES as u64
+    }
 }
 
 /// The cloud-init seed of a VM.
@@ -209,6 +219,18 @@ pub fn create(mut config: EngineConfig) -> Result<Arc<dyn Engine>, EngineError> 
         Some(qemu) => Ok(qemu::QemuEngine::new(config, qemu)?),
         None => Ok(builtin::BuiltinEngine::new(config, None)?),
     }
+}
+
+/// Installs an engine whose guest has booted elsewhere in the run gate, paused for `reason`. Blocks.
+fn install_held(
+    gate: &SharedGate<dyn Engine>,
+    engine: Arc<dyn Engine>,
+    reason: Hold,
+) -> Result<(), EngineError> {
+    let mut gate = lock(gate);
+    gate.hold(reason)?;
+    gate.install(engine)?;
+    gate.release(Hold::Boot)
 }
 
 /// Runs a blocking engine operation on the blocking thread pool.

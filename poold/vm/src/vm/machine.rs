@@ -3,7 +3,6 @@
 use super::Event;
 use super::spec::{LeaseNeed, MachineSpec};
 use super::superseded;
-use crate::engine::builtin::BuiltinEngine;
 use crate::engine::qemu::{Keeper, QemuConfig};
 use crate::engine::{Engine, EngineConfig, EngineError, blocking};
 use crate::frame::fence::{Fence, SharedGate, holds_of, lock};
@@ -86,11 +85,6 @@ impl Vm {
         let follow = |port: Arc<PortLink>| GuestAgent::spawn(port, Box::new(runs), Limits::default());
         self.agent = engine.agent_port().map(follow);
         self.engine = Some(engine);
-    }
-
-    /// Returns the VM's engine if it is the built-in one, which supports live migration and suspend.
-    pub(super) fn builtin_engine(&self) -> Option<Arc<BuiltinEngine>> {
-        self.engine.clone().and_then(BuiltinEngine::downcast)
     }
 
     /// Returns the configuration from which another thread builds the VM. The guest's exit is reported to `events`. Must be

@@ -13,19 +13,17 @@ use super::machine::with_gate;
 use super::migration::role::{MigrationRole, failed};
 use super::spec::stored_memory::{StoredMemory, volume_of};
 use super::{Event, Process, Starting};
-use crate::engine::builtin::outgoing::OutgoingVm;
-use crate::engine::builtin::suspend::load::{self, Loading};
-use crate::engine::builtin::suspend::save::Saving;
-use crate::engine::builtin::suspend::{Progress, TransferCounts};
+use crate::engine::arrival;
+use crate::engine::suspend::load::{Loading, Restore};
+use crate::engine::suspend::save::Saving;
+use crate::engine::suspend::{Progress, TransferCounts};
 use crate::frame::Run as _;
 use crate::frame::gate::Hold;
 use crate::request::{Refusal, Reply};
 use crate::volumes::attachment::Attachment;
 use futures::future::BoxFuture;
-use proto::page::whole_size;
 use proto::process::MemoryPhase;
 use proto::{ProcessPhase, Sequence, VolumeId, v1};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// This process's job of saving VM memory to a volume or loading it from one.
@@ -123,12 +121,10 @@ impl Process {
             return Err(self.wrong_state("SaveMemory"));
         }
         let vm = self.vm("SaveMemory")?;
-        let Some(engine) = vm.builtin_engine() else { return Err(self.wrong_state("SaveMemory")) };
+        let Some(engine) = vm.engine.clone() else { return Err(self.wrong_state("SaveMemory")) };
         tracing::info!(volume = %volume.volume, "saving the VM's memory");
         let config = volume.volume_config(&vm.spec.replica_socket);
-        let leaving = self.changes.leaving(vm.volumes.clone());
-        let source = Arc::new(OutgoingVm::new(&engine, vm.gate.clone(), leaving, None));
-        let saving = Saving::begin(source, config);
+        let saving = Saving::begin(engine.saver(self.departure(vm, None)), config);
         self.forward(saving.progress.clone(), || Event::MemoryProgressed);
         self.stored = Some(MemoryVolumeJob::Saving(saving));
         Ok(())
@@ -180,16 +176,12 @@ impl Process {
         let config = memory.volume.volume_config(&vm.spec.replica_socket);
         let generation = vm.spec.generation;
         let (volumes, gate) = (vm.volumes.clone(), vm.gate.clone());
-        // Count the hot-plug area as guest memory too, because part of it may be in use.
-        let size = whole_size(vm.spec.memory, vm.spec.memory_max, vm.spec.pages);
-        let pages = size.0 / migrate::PAGE_BYTES as u64;
-        let (loading, source) = load::begin(config, pages).map_err(|error| failed("Start", &error))?;
+        let restore = Restore { volumes, known: memory.disks, gate, config: engine_config, generation };
+        let (loading, restoring) =
+            arrival::restore(restore, config).map_err(|error| failed("Start", &error))?;
         self.forward(loading.watch(), || Event::MemoryProgressed);
         self.stored = Some(MemoryVolumeJob::Loading(loading));
-        Ok(Box::pin(async move {
-            let engine = load::load((volumes, memory.disks), gate, (engine_config, generation), source).await;
-            engine.map_err(|error| error.to_string())
-        }))
+        Ok(Box::pin(async move { restoring.await.map_err(|error| error.to_string()) }))
     }
 
     pub(super) fn on_memory_progress(&mut self) {

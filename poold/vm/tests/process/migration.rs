@@ -62,10 +62,20 @@ pub async fn prepare(
     target: &VmProcess,
     config: v1::MachineConfig,
 ) -> v1::StartOutgoingRequest {
+    prepare_as(MIGRATION, source, target, config).await
+}
+
+/// Like [`prepare`], with the migration's ID.
+pub async fn prepare_as(
+    migration_id: u64,
+    source: &VmProcess,
+    target: &VmProcess,
+    config: v1::MachineConfig,
+) -> v1::StartOutgoingRequest {
     target.client.clone().configure(config).await.unwrap();
     target.extend_lease(LONG, false).await;
     let request = v1::PrepareIncomingRequest {
-        migration_id: MIGRATION,
+        migration_id,
         source_certificate_sha256: source.status().await.certificate_sha256,
         prove_memory: true,
     };
@@ -74,7 +84,7 @@ pub async fn prepare(
     assert_eq!(endpoint, again, "a daemon that asks again gets the same answer");
     target.wait_state("incoming").await;
     v1::StartOutgoingRequest {
-        migration_id: MIGRATION,
+        migration_id,
         address: endpoint.address,
         target_certificate_sha256: endpoint.certificate_sha256,
         policy: "must-finish".to_owned(),

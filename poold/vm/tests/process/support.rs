@@ -46,7 +46,7 @@ pub fn probe() -> &'static Path {
 const MEMORY_BYTES: u64 = 64 << 20;
 
 fn size_of(volume: VolumeId) -> ByteCount {
-    if volume == MEMORY { ByteCount(MEMORY_BYTES + proto::limits::STORED_STATE_BYTES) } else { DISK }
+    if volume == MEMORY { ByteCount(8 * MEMORY_BYTES) } else { DISK }
 }
 
 /// A volume's ownership and in-sync set, as the mock pool records them.

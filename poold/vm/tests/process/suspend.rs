@@ -17,14 +17,14 @@ async fn running(host: &Host) -> VmProcess {
     process
 }
 
-async fn save(host: &Host, process: &VmProcess) -> v1::StoredMemoryStatus {
+pub async fn save(host: &Host, process: &VmProcess) -> v1::StoredMemoryStatus {
     let request = v1::SaveMemoryRequest { volume: Some(host.attachment_of(MEMORY)) };
     process.client.clone().save_memory(request.clone()).await.unwrap();
     process.client.clone().save_memory(request).await.unwrap();
     wait_phase(process, "saved").await
 }
 
-async fn wait_phase(process: &VmProcess, word: &str) -> v1::StoredMemoryStatus {
+pub async fn wait_phase(process: &VmProcess, word: &str) -> v1::StoredMemoryStatus {
     until(word, || async {
         let status = process.status().await;
         let memory = status.memory.clone().unwrap_or_default();

@@ -3,7 +3,7 @@
 //! With post-copy, the VM runs before all pages have arrived: see [`vmm::demand`].
 
 use super::BuiltinEngine;
-use crate::engine::{Engine, EngineConfig, EngineError};
+use crate::engine::{Engine, EngineConfig, EngineError, install_held};
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
 use bytes::Bytes;
@@ -38,12 +38,7 @@ impl IncomingVm {
         let machine = engine.machine.clone();
         let engine: Arc<dyn Engine> = engine;
         log_writes(&machine);
-        {
-            let mut gate = lock(&gate);
-            gate.hold(Hold::Incoming)?;
-            gate.install(engine.clone())?;
-            gate.release(Hold::Boot)?;
-        }
+        install_held(&gate, engine.clone(), Hold::Incoming)?;
         let prefaulter = RwLock::new(MemoryPrefaulter::of(machine.memory().clone()));
         Ok((engine, Self { machine, gate, prefaulter, demand: Mutex::new(None) }))
     }

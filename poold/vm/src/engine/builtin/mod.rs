@@ -19,7 +19,6 @@ use crate::frame::gate::Vcpus;
 use guest_io::PortLink;
 use guest_net::LinkState;
 use proto::ByteCount;
-use std::any::Any;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, mpsc};
@@ -56,12 +55,6 @@ impl BuiltinEngine {
             exits: watch_exit(config.on_exit)?,
         })?;
         Ok(Arc::new(Self { machine: Arc::new(machine) }))
-    }
-
-    /// Downcasts `engine` to the built-in engine, which has additional capabilities. Returns `None` for other engines.
-    pub fn downcast(engine: Arc<dyn Engine>) -> Option<Arc<Self>> {
-        let engine: Arc<dyn Any + Send + Sync> = engine;
-        engine.downcast().ok()
     }
 }
 

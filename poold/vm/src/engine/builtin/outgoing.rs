@@ -3,61 +3,38 @@
 use super::BuiltinEngine;
 use super::throttle::Throttle;
 use crate::engine::Engine;
+use crate::engine::departure::{Departure, Mobility, drain_devices};
+use crate::engine::suspend::save::Saver;
 use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::Hold;
-use crate::volumes::VolumeSet;
 use migrate::bitmap::WORD_PAGES;
 use migrate::wire::WireVersion;
-use migrate::{PageBitmap, PausedVm, SourceVm, TrackedSince, VcpuActivity, VmError};
-use proto::{CpuFeatures, MemoryPages, MigrationId, PageIndex};
+use migrate::{
+    Identity, PageBitmap, PausedVm, SourceConfig, SourceHandle, SourceTask, SourceVm, SpawnError,
+    TrackedSince, VcpuActivity, VmError,
+};
+use proto::{CpuFeatures, MemoryPages, PageIndex};
 use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::runtime::Handle;
-use tokio::sync::Mutex;
 use vmm::{Machine, StateVersion};
-
-/// Time that devices get to finish in-flight I/O. If a volume stalls for longer, the migration aborts and the guest
-/// resumes, which avoids a long downtime.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout for flushing the VM's volumes before the migration pauses it. The pages dirtied during this wait add less
-/// downtime than flushing a slow disk during the pause would.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The source VM as seen by one migration attempt.
 pub struct OutgoingVm {
     machine: Arc<Machine>,
-    gate: SharedGate<dyn Engine>,
-    volumes: VolumeSet,
-    /// Lock that is held while the VM's devices are being hot-plugged.
-    bus: Arc<Mutex<()>>,
+    departure: Departure,
     throttle: Throttle<Machine>,
-    /// The migration that brought the VM to this host. `None` once an outgoing migration has been attempted, since any
-    /// attempt clears dirty bits and stops dirty logging.
-    arrived_by: Option<MigrationId>,
-    /// Runtime handle for calls from threads outside of the async runtime.
-    runtime: Handle,
     /// Set once the VM has been resumed after an abort, so that a pause still in progress does not stop it again.
     is_over: Arc<AtomicBool>,
 }
 
 impl OutgoingVm {
-    /// Creates the source-side handle of a VM for one outgoing migration. `bus` is the lock of the VM's device bus.
-    /// `arrived_by` is the migration that brought the VM here, unless an outgoing one was attempted since. Must be
-    /// called within the async runtime.
-    pub fn new(
-        engine: &BuiltinEngine,
-        gate: SharedGate<dyn Engine>,
-        (volumes, bus): (VolumeSet, Arc<Mutex<()>>),
-        arrived_by: Option<MigrationId>,
-    ) -> Self {
+    fn new(engine: &BuiltinEngine, departure: Departure) -> Self {
         let machine = engine.machine.clone();
         let throttle = Throttle::new(machine.clone());
-        let (runtime, is_over) = (Handle::current(), Arc::default());
-        Self { machine, gate, volumes, bus, throttle, arrived_by, runtime, is_over }
+        Self { machine, departure, throttle, is_over: Arc::default() }
     }
 
     /// Stops the vCPUs and drains the devices. Returns how long the vCPUs took to stop and when they stopped.
@@ -75,23 +52,39 @@ impl OutgoingVm {
             gate.hold(Hold::Outgoing).map_err(|error| VmError::new("stop its vCPUs", error))?;
         }
         let stopped = Instant::now();
-        if !machine.drain(stopped + DRAIN_TIMEOUT) {
-            let cause = format!("requests are still in flight after {DRAIN_TIMEOUT:?}");
-            return Err(VmError::new("drain its disks", cause));
-        }
+        drain_devices(|deadline| machine.drain(deadline))?;
         Ok((stopped - begun, stopped))
     }
 }
 
-impl BuiltinEngine {
-    /// Returns the CPU features that the guest saw at boot and that a migration target with `features` lacks.
-    pub fn missing_cpu_features(&self, features: &CpuFeatures) -> Vec<String> {
+impl Mobility for BuiltinEngine {
+    fn migrate(
+        self: Arc<Self>,
+        departure: Departure,
+        identity: Identity,
+        config: SourceConfig,
+    ) -> Result<SourceHandle, SpawnError> {
+        SourceTask::spawn(identity, config, Arc::new(OutgoingVm::new(&self, departure)))
+    }
+
+    fn saver(self: Arc<Self>, departure: Departure) -> Arc<dyn Saver> {
+        Arc::new(OutgoingVm::new(&self, departure))
+    }
+
+    fn missing_cpu_features(&self, features: &CpuFeatures) -> Vec<String> {
         self.machine.missing_cpu_features(features)
     }
 
-    /// Returns the guest memory file if the host may retain it after a migration. Huge pages are not retained: they can't
-    /// be reclaimed for other uses, and the pool has already reassigned them.
-    pub fn retainable_memory(&self) -> Option<&File> {
+    fn post_copy_obstacle(&self) -> Option<&'static str> {
+        self.machine
+            .memory()
+            .pages()
+            .is_huge()
+            .then_some("post-copy is not supported for memory in huge pages")
+    }
+
+    /// Huge pages are not retained: they can't be reclaimed for other uses, and the pool has already reassigned them.
+    fn retainable_memory(&self) -> Option<&File> {
         let memory = self.machine.memory();
         (!memory.pages().is_huge()).then(|| memory.file())
     }
@@ -115,7 +108,7 @@ impl SourceVm for OutgoingVm {
     }
 
     fn start_dirty_tracking(&self) -> Result<TrackedSince, VmError> {
-        let since = match self.arrived_by.filter(|_| self.machine.logs_dirty_pages()) {
+        let since = match self.departure.arrived_by.filter(|_| self.machine.logs_dirty_pages()) {
             Some(migration) => TrackedSince::Arrival(migration),
             None => {
                 self.machine
@@ -156,23 +149,13 @@ impl SourceVm for OutgoingVm {
     }
 
     async fn pause_and_drain(&self) -> Result<PausedVm, VmError> {
-        // Flush the volumes while the guest still runs, so that draining them during the downtime has little left to
-        // do.
-        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, self.volumes.flush()).await;
-        if let Ok(Err(error)) = flushed {
-            tracing::debug!(%error, "can't flush a volume before the pause");
-        }
-        // Wait for hot-unplugs in progress, because the migration's target does not know the disks being removed.
-        let bus = tokio::time::timeout(DRAIN_TIMEOUT, self.bus.lock()).await;
-        let _bus = bus.map_err(|_| VmError::new("stop", "its devices are being changed"))?;
-        let (machine, gate, is_over) = (self.machine.clone(), self.gate.clone(), self.is_over.clone());
+        self.departure.flush().await;
+        let _bus = self.departure.lock_bus().await?;
+        let (machine, gate, is_over) =
+            (self.machine.clone(), self.departure.gate.clone(), self.is_over.clone());
         let stopping = tokio::task::spawn_blocking(move || Self::stop(&machine, &gate, &is_over));
         let (pause, stopped) = stopping.await.map_err(|error| VmError::new("stop", error))??;
-        let draining = tokio::time::timeout(DRAIN_TIMEOUT, self.volumes.drain());
-        let last_sequences = draining
-            .await
-            .map_err(|error| VmError::new("drain its volumes", error))?
-            .map_err(|error| VmError::new("drain its volumes", error))?;
+        let last_sequences = self.departure.drain_volumes().await?;
         Ok(PausedVm { last_sequences, pause, drain: stopped.elapsed() })
     }
 
@@ -189,14 +172,16 @@ impl SourceVm for OutgoingVm {
         {
             // Set `is_over` under the run gate's lock, so that a concurrent pause has either finished or will see the
             // flag.
-            let _gate = lock(&self.gate);
+            let _gate = lock(&self.departure.gate);
             self.is_over.store(true, Ordering::SeqCst);
         }
-        self.runtime.block_on(self.volumes.resume());
+        self.departure.resume_volumes();
         // Clear the migrating flag before the devices restart, so that they notify the guest of requests that were
         // refused during the migration.
         self.machine.set_migrating(false);
         self.machine.undrain();
-        lock(&self.gate).release(Hold::Outgoing).map_err(|error| VmError::new("resume its vCPUs", error))
+        lock(&self.departure.gate)
+            .release(Hold::Outgoing)
+            .map_err(|error| VmError::new("resume its vCPUs", error))
     }
 }

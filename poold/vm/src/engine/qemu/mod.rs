@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  QEMU ─┬─ QMP ────────── run, watchdog, hotplug, screen
+//!        ├─ stream ─────── migration, suspend
 //!        ├─ NBD ────────── export ─┬─ volume ─▶ block store
 //!        │                         └─ nvram ──▶ firmware volume
 //!        ├─ TPM commands ─ tpm ─▶ swtpm, nvram
@@ -16,6 +17,7 @@ mod export;
 mod hotplug;
 mod keeper;
 mod launch;
+pub(super) mod migration;
 mod nic;
 mod nvram;
 mod os;
@@ -23,6 +25,7 @@ mod ports;
 mod run;
 mod saved;
 mod screen;
+pub(super) mod suspend;
 mod tpm;
 mod usage;
 mod volume;
@@ -105,6 +108,7 @@ pub struct QemuEngine {
     changing: Mutex<()>,
     last_unplug_request: Mutex<Instant>,
     plugged_memory: AtomicU64,
+    page_count: u64,
     nvram: Option<Arc<NvramStore>>,
     seed: Arc<SeedDisk>,
     serial: Arc<Serial>,
@@ -120,6 +124,7 @@ impl QemuEngine {
     /// # Errors
     /// A socket, a thread or a tap can't be set up.
     pub fn new(config: EngineConfig, qemu: QemuConfig) -> Result<Arc<Self>, QemuError> {
+        let page_count = config.page_count();
         let io = Arc::new(IoControl::default());
         io.gate.set_lease_deadline(config.lease_deadline_ns.clone());
         let (qmp, qmp_for_qemu) = socket_pair()?;
@@ -156,6 +161,7 @@ impl QemuEngine {
             changing: Mutex::default(),
             last_unplug_request: Mutex::new(Instant::now()),
             plugged_memory: AtomicU64::new(0),
+            page_count,
             seed: Arc::new(SeedDisk::new(seed.unwrap_or_else(|| SeedState::new(0, 0, [])))),
             serial,
             agent: PortLink::new(),

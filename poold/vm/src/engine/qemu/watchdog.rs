@@ -34,7 +34,7 @@ impl QemuEngine {
         })
     }
 
-    fn handle_event(&self, Event { name, data }: &Event) {
+    fn handle_event(&self, Event { name, data, .. }: &Event) {
         match name.as_str() {
             "SHUTDOWN" if data["reason"] == "guest-shutdown" => self.end(EngineExit::Poweroff),
             "SHUTDOWN" if data["reason"] == "guest-reset" => self.end(EngineExit::Reboot),

@@ -8,7 +8,7 @@
 //! Nothing is copied, because the file is the guest memory itself. The page hashes are of the same kind that memory
 //! verification uses.
 
-use crate::engine::builtin::BuiltinEngine;
+use crate::engine::Engine;
 use migrate::SourceHandle;
 use migrate::index::{self, RetainedPages};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -81,7 +81,7 @@ pub type ExportedIndex = Arc<OnceLock<File>>;
 /// which the daemon keeps for a return migration.
 pub async fn keep(
     handle: SourceHandle,
-    engine: Arc<BuiltinEngine>,
+    engine: Arc<dyn Engine>,
     given: ExportedIndex,
 ) -> io::Result<v1::KeepMemoryResponse> {
     let Some(memory) = engine.retainable_memory() else { return Ok(v1::KeepMemoryResponse::default()) };

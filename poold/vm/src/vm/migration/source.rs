@@ -1,7 +1,7 @@
 //! The VM process as the source of a live migration.
 
 use super::role::{MigrationRole, Outgoing, failed};
-use crate::engine::builtin::outgoing::OutgoingVm;
+use crate::engine::departure::Departure;
 use crate::frame::Run as _;
 use crate::frame::gate::Hold;
 use crate::request::{Refusal, Reply, check};
@@ -11,11 +11,10 @@ use crate::vm::{Event, Process};
 use crate::volumes::attachment::fingerprint;
 use migrate::{
     CommitRefused, DOWNTIME_LIMIT_DEFAULT, Outcome, Policy, Proof, SourceConfig, SourceHandle, SourcePhase,
-    SourceTask, wire::CONNECTIONS_MAX,
+    wire::CONNECTIONS_MAX,
 };
 use proto::{MigrationId, ProcessPhase, v1};
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -36,7 +35,7 @@ impl Process {
             return Err(self.wrong_state("StartOutgoing"));
         }
         let vm = self.vm("StartOutgoing")?;
-        let Some(engine) = vm.builtin_engine() else { return Err(self.wrong_state("StartOutgoing")) };
+        let Some(engine) = vm.engine.clone() else { return Err(self.wrong_state("StartOutgoing")) };
         let mut config = source_config(request, vm.spec.vm)?;
         if let Some(target) = &request.target_cpu {
             let target = features("target_cpu", target)?;
@@ -45,8 +44,9 @@ impl Process {
                 format!("lacks CPU features that the guest booted with: {}", lacking.join(", "))
             })?;
         }
-        let is_on_demand = config.policy == Policy::PostCopy && vm.spec.pages.is_huge();
-        check(!is_on_demand, "policy", || "post-copy is not supported for memory in huge pages".to_owned())?;
+        if let Some(obstacle) = engine.post_copy_obstacle() {
+            check(config.policy != Policy::PostCopy, "policy", || obstacle.to_owned())?;
+        }
         if request.connections == 0 {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             config = config.with_connections(connections_for(cores, vm.spec.vcpus as usize));
@@ -56,9 +56,7 @@ impl Process {
             Some(MigrationRole::Incoming(incoming)) => Some(incoming.migration),
             Some(MigrationRole::Outgoing(_)) | None => None,
         };
-        let leaving = self.changes.leaving(vm.volumes.clone());
-        let source = Arc::new(OutgoingVm::new(&engine, vm.gate.clone(), leaving, arrived_by));
-        let handle = SourceTask::spawn(vm.identity.clone(), config, source);
+        let handle = engine.migrate(self.departure(vm, arrived_by), vm.identity.clone(), config);
         let handle = handle.map_err(|error| failed("StartOutgoing", &error))?;
         tracing::info!(%migration, target = %request.address, verifies_all = request.prove_all_memory, "a migration begins");
         let progress = handle.progress();
@@ -72,6 +70,17 @@ impl Process {
             taking_back: None,
         }));
         Ok(())
+    }
+
+    pub(in crate::vm) fn departure(&self, vm: &Vm, arrived_by: Option<MigrationId>) -> Departure {
+        let (volumes, bus) = self.changes.leaving(vm.volumes.clone());
+        Departure {
+            gate: vm.gate.clone(),
+            volumes,
+            bus,
+            arrived_by,
+            runtime: tokio::runtime::Handle::current(),
+        }
     }
 
     pub(crate) fn commit_proposed(&self, migration: u64, reply: Reply) {
@@ -115,7 +124,7 @@ impl Process {
         migration: u64,
         reply: oneshot::Sender<Result<v1::KeepMemoryResponse, Refusal>>,
     ) {
-        let engine = self.vm.as_ref().and_then(Vm::builtin_engine);
+        let engine = self.vm.as_ref().and_then(|vm| vm.engine.clone());
         let Some((handle, engine)) = self.outgoing(migration).zip(engine) else {
             // Ignore send errors: a caller that has disconnected repeats its request.
             let _ = reply.send(Err(Refusal::UnknownMigration { migration }));

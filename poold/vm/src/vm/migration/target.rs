@@ -9,8 +9,7 @@
 //! Invariant: no volume is accessed and no vCPU runs before the committed outcome.
 
 use super::role::{Incoming, MigrationRole, Stage, failed};
-use crate::engine::Engine;
-use crate::engine::builtin::incoming::IncomingVm;
+use crate::engine::{Engine, arrival};
 use crate::frame::Run as _;
 use crate::frame::fence::SharedGate;
 use crate::frame::gate::{Hold, RunGate};
@@ -20,7 +19,7 @@ use crate::vm::machine::{attachments, with_gate};
 use crate::vm::{Event, Process};
 use crate::volumes::attachment::fingerprint;
 use crate::volumes::{LastSequences, VolumeSet};
-use migrate::{Outcome, Rehash, ResumedParts, TargetConfig, TargetHandle, TargetPhase, TargetTask};
+use migrate::{Outcome, Rehash, ResumedParts, TargetConfig, TargetHandle, TargetPhase};
 use proto::{Epoch, MigrationId, ProcessPhase, Sabotage, v1};
 use std::sync::Arc;
 use std::time::Instant;
@@ -88,8 +87,7 @@ impl Process {
         let source = fingerprint("source_certificate_sha256", &request.source_certificate_sha256)?;
         let engine_config = self.engine_config("PrepareIncoming")?;
         let vm = self.vm("PrepareIncoming")?;
-        let size = proto::page::whole_size(vm.spec.memory, vm.spec.memory_max, vm.spec.pages);
-        let page_count = size.0 / migrate::PAGE_BYTES as u64;
+        let page_count = engine_config.page_count();
         let config = TargetConfig {
             migration: MigrationId(request.migration_id),
             vm: vm.spec.vm,
@@ -103,10 +101,9 @@ impl Process {
         let kept = self.kept.take();
         Ok(move || {
             let (memory, kept) = kept.and_then(|kept| kept.open(page_count)).unzip();
-            let built = IncomingVm::build(engine_config, memory, gate);
-            let (engine, target) = built.map_err(|error| failed("PrepareIncoming", &error))?;
-            let handle = TargetTask::listen(identity, TargetConfig { kept, ..config }, Arc::new(target));
-            let handle = handle.map_err(|error| failed("PrepareIncoming", &error))?;
+            let listening =
+                arrival::listen(engine_config, memory, gate, identity, TargetConfig { kept, ..config });
+            let (engine, handle) = listening.map_err(|error| failed("PrepareIncoming", &error))?;
             Ok(PreparedTarget { engine, handle })
         })
     }
@@ -198,6 +195,10 @@ impl Process {
 
     fn begin_arrival(&mut self, request: &v1::MigrationOutcomeRequest) -> Result<(), Refusal> {
         let not_ready = self.wrong_state("MigrationOutcome(committed)");
+        // If the hypervisor has died, leave the volumes untouched, so that the source can take the VM back.
+        if self.frame.phase() != ProcessPhase::Incoming {
+            return Err(not_ready);
+        }
         let (Some(MigrationRole::Incoming(incoming)), Some(vm)) = (&self.part, &mut self.vm) else {
             return Err(not_ready);
         };

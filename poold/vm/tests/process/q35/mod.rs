@@ -1,4 +1,6 @@
 //! Tests of the QEMU engine, with the real QEMU under TCG.
 
 mod machine;
+mod migration;
 mod support;
+mod suspend;

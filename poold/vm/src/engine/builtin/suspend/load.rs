@@ -1,7 +1,7 @@
 //! Restores a suspended VM from its memory volume and loads its pages on demand.
 //!
 //! ```text
-//!  begin ─▶ open the volume and read the saved VM state ────▶ serve ─▶ on a fault: that page and its neighbours first
+//!  start ─▶ open the volume and read the saved VM state ────▶ serve ─▶ on a fault: that page and its neighbours first
 //!                                                              │   otherwise: all other pages, starting at the last fault
 //!                                                              └──▶ all pages loaded: close the volume
 //! ```
@@ -11,25 +11,23 @@
 //! Demand paging is impossible with huge pages or without userfaultfd. In those cases all memory is read before the
 //! guest resumes.
 
-use super::{Progress, TransferCounts};
 use crate::engine::builtin::BuiltinEngine;
-use crate::engine::{Engine, EngineConfig, EngineError, blocking};
-use crate::frame::fence::{SharedGate, lock};
+use crate::engine::suspend::TransferCounts;
+use crate::engine::suspend::load::{LoadError, Loading, Restore, Restoring, Stage, check_disks};
+use crate::engine::{Engine, EngineError, blocking, install_held};
 use crate::frame::gate::Hold;
-use crate::volumes::{DiskError, LastSequences, VolumeSet};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use migrate::PAGE_BYTES;
-use proto::process::MemoryPhase;
-use proto::{PageIndex, Sequence, VolumeId};
+use proto::PageIndex;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use storage::View;
-use storage::owner::{ActivateError, ActivationStart, VolumeConfig, VolumeError, VolumeHandle};
+use storage::owner::{ActivationStart, VolumeConfig, VolumeError, VolumeHandle};
 use tokio::sync::{mpsc, oneshot, watch};
 use vmm::state::stored;
 use vmm::{DemandPaging, Memory, MemoryError, StateError};
@@ -46,103 +44,15 @@ const CHUNKS_IN_FLIGHT: usize = 8;
 /// Number of pages read around a faulted page. Reading 64 KiB takes little longer than reading 4 KiB.
 const AROUND_PAGES: u64 = 16;
 
-/// Reasons why a suspended VM can't be restored.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    /// One of the VM's disks could not be activated.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The memory volume can't be opened.
-    #[error("the VM's memory volume can't be opened: {0}")]
-    Activate(#[from] ActivateError),
-    /// The volume with the VM's saved memory can't be read.
-    #[error("the VM's memory can't be read: {0}")]
-    Read(#[from] VolumeError),
-    /// The volume holds no valid saved state, or that of a different VM.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The VMM could not build the VM or load the state.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// The saved memory pages can't be installed in guest memory.
-    #[error(transparent)]
-    Memory(#[from] MemoryError),
-    /// A disk has been written since the VM was suspended.
-    #[error(
-        "{volume} has changed since the VM was suspended (write {found} is its last, and was {known}): the saved memory is \
-         no longer valid; boot the VM with `poolctl vm resume VM --discard-memory`"
-    )]
-    DiskChanged { volume: VolumeId, known: Sequence, found: Sequence },
-    /// The VM has a different number of disks than when it was suspended.
-    #[error("the VM was suspended with {known} disks, and has {found}")]
-    OtherDisks { known: usize, found: usize },
-    /// Loading the VM's saved memory from its volume has failed and can't be retried.
-    #[error("{0}")]
-    Lost(String),
-    /// The loader thread has ended unexpectedly.
-    #[error("the memory loader thread has exited")]
-    Gone,
+impl From<StateError> for LoadError {
+    fn from(error: StateError) -> Self {
+        Self::State(Box::new(error))
+    }
 }
 
-/// Progress of the thread that loads a suspended VM's memory.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stage {
-    Reading,
-    /// All guest pages are loaded. Also used if the VM failed to start, so that no pages are needed; that failure is
-    /// reported separately.
-    Done,
-    Lost(String),
-}
-
-/// Progress of restoring a VM from its saved memory, as seen by the VM process's main task.
-pub struct Loading {
-    pub volume: VolumeId,
-    pub counts: Arc<TransferCounts>,
-    handle: Arc<OnceLock<VolumeHandle>>,
-    stage: watch::Receiver<Stage>,
-    is_loaded: AtomicBool,
-    is_used: AtomicBool,
-}
-
-impl Loading {
-    /// Returns the memory volume once it is open.
-    pub fn handle(&self) -> Option<VolumeHandle> {
-        self.handle.get().cloned()
-    }
-
-    pub fn watch(&self) -> watch::Receiver<Stage> {
-        self.stage.clone()
-    }
-
-    /// Records that a suspended VM's memory has been restored, so that the pool may mark the saved copy as used.
-    pub fn note_loaded(&self) {
-        self.is_loaded.store(true, Ordering::SeqCst);
-    }
-
-    /// Records that the guest has resumed from its saved memory.
-    pub fn note_used(&self) {
-        self.is_used.store(true, Ordering::SeqCst);
-    }
-
-    pub fn is_used(&self) -> bool {
-        self.is_used.load(Ordering::SeqCst)
-    }
-
-    /// Returns whether loading has ended, successfully or not.
-    pub fn is_over(&self) -> bool {
-        *self.stage.borrow() != Stage::Reading
-    }
-
-    pub fn progress(&self) -> Progress {
-        if !self.is_loaded.load(Ordering::SeqCst) {
-            return Progress::of(MemoryPhase::Loading);
-        }
-        match (&*self.stage.borrow(), self.is_used()) {
-            (Stage::Lost(error), _) => Progress::with_error(MemoryPhase::Lost, error.clone()),
-            (Stage::Reading | Stage::Done, false) => Progress::of(MemoryPhase::Loaded),
-            (Stage::Reading, true) => Progress::of(MemoryPhase::Filling),
-            (Stage::Done, true) => Progress::of(MemoryPhase::Complete),
-        }
+impl From<MemoryError> for LoadError {
+    fn from(error: MemoryError) -> Self {
+        EngineError::Hypervisor(Box::new(error)).into()
     }
 }
 
@@ -150,7 +60,7 @@ impl Loading {
 type SavedStateResult = Result<Vec<u8>, LoadError>;
 
 /// Channels between the task that starts the VM and the thread that loads its saved memory.
-pub struct LoaderChannels {
+struct LoaderChannels {
     state: oneshot::Receiver<SavedStateResult>,
     memory: oneshot::Sender<Arc<Memory>>,
     /// Signals that the loader is ready to serve page faults.
@@ -162,15 +72,15 @@ pub struct LoaderChannels {
 ///
 /// # Errors
 /// The thread can't be started.
-pub fn begin(config: VolumeConfig, pages: u64) -> io::Result<(Loading, LoaderChannels)> {
-    let (publish, stage) = watch::channel(Stage::Reading);
+pub fn restore(vm: Restore, config: VolumeConfig) -> io::Result<(Loading, Restoring)> {
+    let pages = vm.config.page_count();
+    let (loading, publish) = Loading::new(config.volume);
     let (read, state) = oneshot::channel();
     let (memory, wanted) = oneshot::channel();
     let (serving, serves) = oneshot::channel();
-    let (handle, counts) = (Arc::<OnceLock<VolumeHandle>>::default(), Arc::<TransferCounts>::default());
+    let (handle, counts) = (loading.handle.clone(), loading.counts.clone());
     counts.left.store(pages * PAGE, Ordering::Relaxed);
-    let volume = config.volume;
-    let thread = MemoryLoader { config, pages, handle: handle.clone(), counts: counts.clone() };
+    let thread = MemoryLoader { config, pages, handle, counts };
     let work = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = match runtime {
@@ -184,23 +94,14 @@ pub fn begin(config: VolumeConfig, pages: u64) -> io::Result<(Loading, LoaderCha
         publish.send_replace(end);
     };
     std::thread::Builder::new().name("memory".to_owned()).spawn(work)?;
-    let loading = Loading {
-        volume,
-        counts,
-        handle,
-        stage: stage.clone(),
-        is_loaded: AtomicBool::new(false),
-        is_used: AtomicBool::new(false),
-    };
-    Ok((loading, LoaderChannels { state, memory, serves, stage }))
+    let stage = loading.watch();
+    Ok((loading, Box::pin(load(vm, LoaderChannels { state, memory, serves, stage }))))
 }
 
 /// Builds a suspended VM's machine while its disks are being activated, and restores its saved state. The VM stays
 /// paused.
-pub async fn load(
-    (volumes, known): (VolumeSet, LastSequences),
-    gate: SharedGate<dyn Engine>,
-    (config, generation): (EngineConfig, [u8; 16]),
+async fn load(
+    Restore { volumes, known, gate, config, generation }: Restore,
     source: LoaderChannels,
 ) -> Result<Arc<dyn Engine>, LoadError> {
     let LoaderChannels { state, memory, serves, stage } = source;
@@ -222,10 +123,7 @@ pub async fn load(
         if ours.machine.renew_generation(generation)? {
             tracing::info!("notified the guest of a new VM generation ID");
         }
-        let mut gate = lock(&gate);
-        gate.hold(Hold::Stored)?;
-        gate.install(ours)?;
-        gate.release(Hold::Boot)
+        install_held(&gate, ours, Hold::Stored)
     };
     unless_lost(stage, blocking("restore the VM state", install)).await??;
     tracing::info!("restored the state of the suspended VM");
@@ -250,22 +148,6 @@ async fn unless_lost<T>(
         done = work => Ok(done),
         error = cause => Err(error),
     }
-}
-
-/// Checks that the disks are exactly as they were at the suspend, because the guest's memory caches their content.
-fn check_disks(known: &LastSequences, found: &LastSequences) -> Result<(), LoadError> {
-    if known.len() != found.len() {
-        return Err(LoadError::OtherDisks { known: known.len(), found: found.len() });
-    }
-    for &(volume, found) in found {
-        let Some(&(_, known)) = known.iter().find(|(disk, _)| *disk == volume) else {
-            return Err(LoadError::DiskChanged { volume, known: Sequence(0), found });
-        };
-        if known != found {
-            return Err(LoadError::DiskChanged { volume, known, found });
-        }
-    }
-    Ok(())
 }
 
 struct MemoryLoader {
@@ -490,23 +372,5 @@ mod tests {
         publish.send_replace(Stage::Done);
         drop(publish);
         assert!(unless_lost(stage, tokio::task::yield_now()).await.is_ok());
-    }
-
-    #[test]
-    fn memory_never_meets_disks_that_have_changed() {
-        let disks = |last: &[(u64, u64)]| {
-            last.iter().map(|(volume, last)| (VolumeId(*volume), Sequence(*last))).collect::<Vec<_>>()
-        };
-        let known = disks(&[(3, 44), (4, 7)]);
-        assert!(check_disks(&known, &disks(&[(4, 7), (3, 44)])).is_ok());
-        for (found, expected) in [
-            (disks(&[(3, 45), (4, 7)]), "write 45 is its last, and was 44"),
-            (disks(&[(3, 43), (4, 7)]), "write 43 is its last"),
-            (disks(&[(3, 44), (5, 7)]), "has changed"),
-            (disks(&[(3, 44)]), "with 2 disks, and has 1"),
-        ] {
-            let error = check_disks(&known, &found).unwrap_err().to_string();
-            assert!(error.contains(expected), "{error}");
-        }
     }
 }

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex};
 /// Time that the keeper gets to answer.
 const REPLY_TIMEOUT: TimeVal = TimeVal::new(30, 0);
 /// Number of output lines that an error message quotes.
-const QUOTED_LINES: usize = 3;
+const QUOTED_LINES: usize = 5;
 /// Limits on the logged output of each program, since a guest can provoke any amount.
 const LOGGED_LINES_MAX: usize = 1000;
 const LINE_BYTES_MAX: u64 = 1024;

@@ -1,0 +1,244 @@
+//! The QEMU that writes a stream.
+
+use super::monitor::{Monitor, StreamError, TICK, call, query};
+use crate::engine::departure::{Departure, Mobility, drain_devices};
+use crate::engine::qemu::QemuEngine;
+use crate::engine::suspend::save::Saver;
+use crate::engine::{Engine as _, EngineError};
+use crate::frame::fence::lock;
+use crate::frame::gate::{Hold, Vcpus as _};
+use migrate::stream::{FinishedStream, StreamLimits, StreamProgress, StreamSource};
+use migrate::{Identity, PAGE_BYTES, PausedVm, SourceConfig, SourceHandle, SourceTask, SpawnError, VmError};
+use proto::{CpuFeatures, MemoryPages};
+use qemu::qmp::commands::QueryStatus;
+use qemu::qmp::migration::{
+    Cancel, Capability, Continue, Migrate, Migration, Phase, QueryMigration, SetLimits, SetThrottle,
+};
+use qemu::qmp::{Command, REPLY_TIMEOUT};
+use std::fs::File;
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// QEMU's run state while a migration has stopped the vCPUs. It refuses `cont`.
+const FINISHING: &str = "finish-migrate";
+
+/// QEMU's run state afterwards. It refuses `migrate`, and only `cont` leaves it.
+const FINISHED: &str = "postmigrate";
+
+impl Mobility for QemuEngine {
+    fn migrate(
+        self: Arc<Self>,
+        departure: Departure,
+        identity: Identity,
+        config: SourceConfig,
+    ) -> Result<SourceHandle, SpawnError> {
+        SourceTask::spawn_stream(identity, config, OutgoingStream::new(self, departure))
+    }
+
+    fn saver(self: Arc<Self>, departure: Departure) -> Arc<dyn Saver> {
+        OutgoingStream::new(self, departure)
+    }
+
+    fn missing_cpu_features(&self, features: &CpuFeatures) -> Vec<String> {
+        self.config.machine.cpu.missing_in(features)
+    }
+
+    fn post_copy_obstacle(&self) -> Option<&'static str> {
+        Some("post-copy is not supported on q35, where QEMU copies the memory; use must-finish")
+    }
+
+    fn retainable_memory(&self) -> Option<&File> {
+        None
+    }
+}
+
+/// The source of one migration or save.
+pub struct OutgoingStream {
+    engine: Arc<QemuEngine>,
+    departure: Departure,
+    layout: OnceLock<Vec<u8>>,
+    monitor: OnceLock<Monitor>,
+    is_interrupted: AtomicBool,
+}
+
+impl OutgoingStream {
+    fn new(engine: Arc<QemuEngine>, departure: Departure) -> Arc<Self> {
+        let (layout, monitor, is_interrupted) = Default::default();
+        Arc::new(Self { engine, departure, layout, monitor, is_interrupted })
+    }
+
+    /// Returns the machine type and QEMU's version.
+    pub fn versions(&self) -> (String, String) {
+        (self.engine.config.machine.machine_type.clone(), self.engine.qmp.version().to_string())
+    }
+
+    fn monitor(&self) -> &Monitor {
+        self.monitor.get().expect("the stream was started")
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.is_interrupted.load(Ordering::SeqCst)
+    }
+
+    fn call<C: Command>(&self, command: &C) -> Result<C::Reply, VmError> {
+        call(&self.engine.qmp, command, &|| self.is_interrupted()).map_err(|error| self.failed(error))
+    }
+
+    fn wait_for(&self, phase: Phase) -> Result<Migration, VmError> {
+        self.monitor()
+            .wait_for(&self.engine.qmp, phase, &|| self.is_interrupted())
+            .map_err(|error| self.failed(error))
+    }
+
+    fn failed(&self, error: StreamError) -> VmError {
+        let is_unexplained =
+            matches!(error, StreamError::Failed { .. }) || self.engine.qmp.closed().is_some();
+        let cause = if is_unexplained && !self.is_interrupted() {
+            self.engine.explain(&error)
+        } else {
+            error.to_string()
+        };
+        VmError::new("send its state", cause)
+    }
+
+    /// Ends QEMU's migration at any step, and returns the run state in which that leaves it.
+    fn cancel(&self) -> Result<String, StreamError> {
+        let (qmp, never) = (&self.engine.qmp, &|| false);
+        call(qmp, &Cancel {}, never)?;
+        for _ in 0..REPLY_TIMEOUT.as_millis() / TICK.as_millis() {
+            let phase = call(qmp, &QueryMigration {}, never)?.status;
+            let state = call(qmp, &QueryStatus {}, never)?.status;
+            if !matches!(phase, Phase::InProgress | Phase::PreSwitchover) && state != FINISHING {
+                return Ok(state);
+            }
+            std::thread::sleep(TICK);
+        }
+        Err(StreamError::GivenUp)
+    }
+
+    /// Hands the vCPUs back to the run gate. QEMU stops them by itself at the switchover, and restarts them if that is
+    /// cancelled, so its `state` may differ from what the gate assumes.
+    fn release(&self, state: &str) -> Result<(), EngineError> {
+        let mut gate = lock(&self.departure.gate);
+        if !gate.holds().is_empty() {
+            self.engine.pause()?;
+        } else if state == FINISHED {
+            gate.hold(Hold::Outgoing)?;
+        }
+        gate.release(Hold::Outgoing)
+    }
+}
+
+impl StreamSource for OutgoingStream {
+    fn page_count(&self) -> u64 {
+        self.engine.page_count
+    }
+
+    fn memory_pages(&self) -> MemoryPages {
+        self.engine.config.machine.pages
+    }
+
+    fn layout(&self) -> Result<Vec<u8>, VmError> {
+        if self.call(&QueryStatus {})?.status == FINISHED {
+            let cause = "QEMU sends the state of a paused VM only once; resume the VM and try again";
+            return Err(VmError::new("send its state", cause));
+        }
+        let _bus = self.departure.runtime.block_on(self.departure.lock_bus())?;
+        Ok(self.layout.get_or_init(|| self.engine.save_layout()).clone())
+    }
+
+    fn start(&self, limits: StreamLimits) -> Result<UnixStream, VmError> {
+        self.departure.runtime.block_on(self.departure.flush());
+        let capabilities = vec![
+            Capability { capability: "pause-before-switchover", state: true },
+            Capability { capability: "auto-converge", state: limits.throttle_percent.is_some() },
+        ];
+        let (monitor, uri) =
+            Monitor::open(&self.engine.qmp, capabilities).map_err(|error| self.failed(error))?;
+        let socket = self.monitor.get_or_init(|| monitor).socket.try_clone();
+        self.set_limits(limits)?;
+        self.call(&Migrate { uri })?;
+        socket.map_err(|error| self.failed(error.into()))
+    }
+
+    fn progress(&self, timeout: Duration) -> Result<StreamProgress, VmError> {
+        self.monitor().wait_event(timeout);
+        let migration = query(&self.engine.qmp, &|| self.is_interrupted());
+        migration.map(|migration| progress(&migration)).map_err(|error| self.failed(error))
+    }
+
+    fn set_limits(&self, limits: StreamLimits) -> Result<(), VmError> {
+        self.call(&SetLimits::downtime(limits.downtime))?;
+        self.call(&SetThrottle::to(limits.throttle_percent.unwrap_or(0))).map(drop)
+    }
+
+    fn finish(&self) -> Result<FinishedStream, VmError> {
+        // Without a downtime limit, QEMU switches over at its next estimate. The guest runs until then.
+        self.call(&SetLimits::downtime(Duration::MAX))?;
+        self.wait_for(Phase::PreSwitchover)?;
+        let stopped = self.monitor().wait_event(Duration::ZERO);
+        let was_running = {
+            let mut gate = lock(&self.departure.gate);
+            let was_running = gate.holds().is_empty();
+            gate.hold(Hold::Outgoing).map_err(|error| VmError::new("stop its vCPUs", error))?;
+            was_running
+        };
+        let pause = stopped.filter(|_| was_running).map_or(Duration::ZERO, |stopped| stopped.elapsed());
+        let held = Instant::now();
+        // QEMU can't answer the watchdog while it writes the rest. The caller has its own deadline.
+        let excuse = self.engine.io.busy.enter();
+        self.call(&Continue { state: Phase::PreSwitchover })?;
+        let (progress, last_pages) = (progress(&self.wait_for(Phase::Completed)?), held.elapsed());
+        drop(excuse);
+        if self.layout.get() != Some(&self.engine.save_layout()) {
+            return Err(VmError::new("send its state", "its devices changed meanwhile; try again"));
+        }
+        drain_devices(|deadline| self.engine.drain(deadline))?;
+        let last_sequences = self.departure.runtime.block_on(self.departure.drain_volumes())?;
+        let paused = PausedVm { last_sequences, pause, drain: held.elapsed() - last_pages };
+        Ok(FinishedStream { paused, last_pages, progress })
+    }
+
+    fn save_state(&self) -> Vec<u8> {
+        self.engine.save_host_state()
+    }
+
+    fn interrupt(&self) {
+        self.is_interrupted.store(true, Ordering::SeqCst);
+        // QEMU may be blocked on the socket, with the lock that every command needs.
+        if let Some(monitor) = self.monitor.get() {
+            let _ = monitor.socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    fn resume(&self) -> Result<(), VmError> {
+        if self.monitor.get().is_none() {
+            return Ok(());
+        }
+        self.interrupt();
+        self.departure.resume_volumes();
+        self.engine.undrain();
+        let cancelled = self.cancel().map_err(|error| VmError::new("end its migration", error));
+        let resumed = cancelled.and_then(|state| match state.as_str() {
+            "shutdown" => Ok(()),
+            state => self.release(state).map_err(|error| VmError::new("resume its vCPUs", error)),
+        });
+        // The engine reports the end of the guest or of QEMU, and knows whether it is a crash.
+        if self.engine.qmp.closed().is_some() { Ok(()) } else { resumed }
+    }
+}
+
+fn progress(Migration { status, ram, cpu_throttle_percentage, .. }: &Migration) -> StreamProgress {
+    StreamProgress {
+        rounds: ram.dirty_sync_count.saturating_sub(1),
+        bytes: ram.transferred,
+        data_pages: ram.normal,
+        zero_pages: ram.duplicate,
+        pages_remaining: ram.remaining / PAGE_BYTES as u64,
+        throttle_percent: *cpu_throttle_percentage,
+        has_converged: *status == Phase::PreSwitchover,
+    }
+}
