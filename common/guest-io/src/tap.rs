@@ -29,6 +29,31 @@ const OFFLOADS: [(u32, libc::c_ulong); 4] = [
     (VIRTIO_NET_F_GUEST_ECN, 8),
 ];
 
+/// Returns the argument of an ioctl on the interface `name`.
+#[must_use]
+pub fn interface_request(name: &str) -> libc::ifreq {
+    // SAFETY: all zeros are a valid `ifreq`.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    request.ifr_name.iter_mut().zip(name.bytes()).for_each(|(to, byte)| *to = byte.cast_signed());
+    request
+}
+
+/// Creates a tap whose frames have a virtio header. It exists until its last descriptor is closed.
+///
+/// # Errors
+/// `/dev/net/tun` can't be opened, or the kernel refuses the tap.
+pub fn create(name: &str) -> io::Result<OwnedFd> {
+    let no_device = |error: io::Error| {
+        io::Error::new(error.kind(), format!("/dev/net/tun: {error}; load the module (`modprobe tun`)"))
+    };
+    let tun = File::options().read(true).write(true).open("/dev/net/tun").map_err(no_device)?;
+    let mut request = interface_request(name);
+    request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as libc::c_short;
+    // SAFETY: the descriptor is open, and the ioctl takes an `ifreq`.
+    Errno::result(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+    Ok(tun.into())
+}
+
 /// An open tap device.
 pub struct Tap {
     file: File,

@@ -171,22 +171,23 @@ impl Nic {
         format!("net{}", self.position)
     }
 
-    /// Returns a backend that exchanges length-prefixed frames over the stream socket `fd`.
+    /// Returns the backend for the tap `fd`.
     #[must_use]
     pub fn netdev(&self, fd: &str) -> Value {
-        json!({ "type": "socket", "id": self.netdev_id(), "fd": fd })
+        json!({ "type": "tap", "id": self.netdev_id(), "fd": fd })
     }
 
     /// Returns the device's options. `rom` is the path of the boot ROM, or empty.
     #[must_use]
     pub fn device(&self, rom: &str) -> Value {
-        let (driver, mtu) = match self.model {
-            NicModel::Virtio => ("virtio-net-pci", self.mtu),
-            model => (model.as_str(), None),
+        // A packet socket can't describe UDP fragmentation offload.
+        let (driver, mtu, ufo) = match self.model {
+            NicModel::Virtio => ("virtio-net-pci", self.mtu, Some(false)),
+            model => (model.as_str(), None, None),
         };
         let options = json!({
             "id": self.id(), "netdev": self.netdev_id(), "mac": self.mac.to_string(), "romfile": rom,
-            "host_mtu": mtu, "bootindex": self.boot_index,
+            "host_mtu": mtu, "host_ufo": ufo, "bootindex": self.boot_index,
         });
         with(on_bridge(driver, FIRST_NIC_SLOT + self.position), options)
     }

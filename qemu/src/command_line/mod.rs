@@ -76,7 +76,7 @@ pub struct Kernel {
 #[derive(Debug, Clone)]
 pub struct NicBackend {
     pub nic: Nic,
-    pub socket: RawFd,
+    pub tap: RawFd,
     pub rom: Option<RawFd>,
 }
 
@@ -129,8 +129,8 @@ pub fn arguments(
     line.ports(backends);
     line.screen(machine, backends);
     line.storage(machine, backends);
-    for NicBackend { nic, socket, rom } in &backends.nics {
-        line.add("-netdev", nic.netdev(&socket.to_string()));
+    for NicBackend { nic, tap, rom } in &backends.nics {
+        line.add("-netdev", nic.netdev(&tap.to_string()));
         line.add("-device", nic.device(&rom.map(path).unwrap_or_default()));
     }
     line.0

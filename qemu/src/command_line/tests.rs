@@ -15,7 +15,7 @@ fn disk(position: u8, model: DiskModel) -> (Disk, RawFd) {
 
 fn nic(model: NicModel, rom: Option<RawFd>) -> NicBackend {
     let (mac, mtu) = (MacAddress([2, 0, 0, 0, 0, 1]), 9000.try_into().ok());
-    NicBackend { nic: Nic { position: 0, model, mac, mtu, boot_index: rom.map(|_| 300) }, socket: 12, rom }
+    NicBackend { nic: Nic { position: 0, model, mac, mtu, boot_index: rom.map(|_| 300) }, tap: 12, rom }
 }
 
 fn windows() -> (Machine, Backends) {

@@ -13,7 +13,6 @@
 use super::jail::{NOTHING, change_root, drop_privileges, failed, leave_namespaces, refused};
 use super::{ConfineError, landlock, limits};
 use nix::mount::{MsFlags, mount};
-use nix::sched::CloneFlags;
 use nix::sys::stat::{Mode, SFlag, mknod, umask};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
@@ -23,7 +22,8 @@ const SYSTEM: [&str; 7] =
     ["/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/alternatives", "/etc/crypto-policies"];
 const DEVICES: [&str; 3] = ["/dev/kvm", "/dev/null", "/dev/urandom"];
 
-/// Sandboxes this process, with a working directory below `dir`. With `uid`, it must be process 1 of a PID namespace.
+/// Sandboxes this process, with a working directory below `dir`. With `uid`, it must already have its own PID and
+/// network namespaces.
 ///
 /// # Errors
 /// A step failed; the process must exit.
@@ -38,7 +38,7 @@ pub fn enter(dir: &Path, programs: &[&Path], uid: Option<u32>) -> Result<(), Con
     let mut work = dir.join("emulator");
     fs::DirBuilder::new().mode(0o700).create(&work).map_err(failed("create QEMU's directory"))?;
     if let Some(uid) = uid {
-        leave_namespaces(CloneFlags::CLONE_NEWNET)?;
+        leave_namespaces()?;
         build_root(&work, &readable, uid).map_err(failed("build QEMU's root directory"))?;
         change_root(&work).map_err(refused("change the root directory"))?;
         drop_privileges(uid)?;

@@ -38,7 +38,7 @@ pub(super) fn refused(action: &'static str) -> impl FnOnce(Errno) -> ConfineErro
 /// Makes `dir` the root directory and switches to `uid` as user and group.
 pub(super) fn enter(dir: &Path, replica_dir: Option<&Path>, uid: u32) -> Result<(), ConfineError> {
     hand_over(dir, uid).map_err(failed("change the owner of the process directory"))?;
-    leave_namespaces(CloneFlags::empty())?;
+    leave_namespaces()?;
     bind(dir, dir, MsFlags::empty())?;
     if let Some(replicas) = replica_dir {
         bind(replicas, &dir.join(REPLICA_DIR), MsFlags::MS_RDONLY)?;
@@ -47,10 +47,10 @@ pub(super) fn enter(dir: &Path, replica_dir: Option<&Path>, uid: u32) -> Result<
     drop_privileges(uid)
 }
 
-/// Gives this process its own mounts, IPC and host name, and the namespaces in `more`.
-pub(super) fn leave_namespaces(more: CloneFlags) -> Result<(), ConfineError> {
+/// Gives this process its own mounts, IPC and host name.
+pub(super) fn leave_namespaces() -> Result<(), ConfineError> {
     let spaces = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
-    unshare(spaces | more).map_err(refused("create new namespaces"))?;
+    unshare(spaces).map_err(refused("create new namespaces"))?;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(NOTHING, "/", NOTHING, private, NOTHING).map_err(refused("make the mounts private"))
 }

@@ -22,7 +22,7 @@
 //! is never), `crash=1` (crash instead of powering off).
 //!
 //! Devices: `disk=1` (0 leaves the disk alone), `net=1` (use the NIC), `peer=10.7.0.2` (send datagrams to this
-//! address), `agent=1` (act as a guest agent, or a faulty one; see `agent.rs`).
+//! address), `agent=1` (act as a guest agent, or a faulty one; see `agent.rs`), `tpm=1` (count in the TPM).
 //!
 //! Benchmark: `load=1` replaces all of the above with random disk reads (`load=2`: writes), 32 in flight, and prints
 //! `PROBE io done=1000 errors=0`.
@@ -44,6 +44,7 @@ mod serial;
 mod sleep;
 mod start;
 mod tcp;
+mod tpm;
 mod virtio;
 
 use core::arch::global_asm;
@@ -129,6 +130,9 @@ extern "C" fn guest_main(start_info: u64) -> ! {
         }
         if let Some(agent) = agent.as_mut() {
             agent.turn();
+        }
+        if params.tpm {
+            tpm::turn();
         }
         beat += 1;
         let acked = journal.as_ref().map_or(0, disk::Journal::counter);

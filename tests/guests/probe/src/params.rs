@@ -24,6 +24,8 @@ pub struct Params {
     pub disk: bool,
     /// Whether to run the network workload.
     pub net: bool,
+    /// Whether to increment a counter in the TPM.
+    pub tpm: bool,
     /// IPv4 address of the peer to send datagrams to; all zeros means no peer.
     pub peer: [u8; 4],
     /// Number of main loop iterations before the guest powers off; 0 means never.
@@ -51,6 +53,7 @@ impl Params {
             busy: false,
             disk: false,
             net: false,
+            tpm: false,
             peer: [0; 4],
             turns: 0,
             crash: false,
@@ -77,6 +80,7 @@ impl Params {
                 b"busy" => params.busy = value != 0,
                 b"disk" => params.disk = value != 0,
                 b"net" => params.net = value != 0,
+                b"tpm" => params.tpm = value != 0,
                 b"turns" => params.turns = value,
                 b"crash" => params.crash = value != 0,
                 b"load" => params.load = value,

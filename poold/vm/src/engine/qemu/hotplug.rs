@@ -4,6 +4,7 @@ use super::QemuEngine;
 use super::devices::{Backend, Device, Hardware, Presence};
 use super::error::{QemuError, failed};
 use super::export::{Medium, serve, serve_cd};
+use super::keeper::Request;
 use super::nic::NicRelay;
 use super::os::lock;
 use super::volume::Volume;
@@ -64,9 +65,10 @@ impl Hotplug for QemuEngine {
     ) -> Result<(), EngineError> {
         let nic = Nic { position, model, mac: config.mac, mtu: config.mtu, boot_index: None };
         let tap = Tap::new(tap).map_err(failed("attach a tap"))?;
-        let (relay, socket) = NicRelay::start(config, tap, self.io.clone())?;
+        let [link, private_tap] = self.keeper.open(&Request::OpenLink { position })?;
+        let relay = NicRelay::start(config, tap, link, self.io.clone())?;
         Ok(self.plug(Device::new(Hardware::Nic(nic.clone()), Backend::Nic(relay)), || {
-            self.qmp.send_fd(&nic.netdev_id(), socket.as_fd())?;
+            self.qmp.send_fd(&nic.netdev_id(), private_tap.as_fd())?;
             self.run(&NetdevAdd { options: nic.netdev(&nic.netdev_id()) })
         })?)
     }

@@ -7,7 +7,7 @@ use super::export::{Medium, serve, serve_cd};
 use super::keeper::{InheritedFds, Program, Request};
 use super::nic::NicRelay;
 use super::nvram::VariablesTemplate;
-use super::os::{lock, socket_pair};
+use super::os::lock;
 use super::volume::Volume;
 use super::{PcConfig, ports, tpm};
 use crate::volumes::DiskBackend;
@@ -102,7 +102,7 @@ impl QemuEngine {
         let huge_gib = if machine.pages.is_huge() { (machine.memory.0 >> 30) as u32 } else { 0 };
         self.qmp.send(&Capabilities {})?.wait(START_TIMEOUT + TIME_PER_HUGE_GIB * huge_gib)?;
         for cpu in self.qmp.execute(&QueryCpus {})?.iter().take(machine.vcpus as usize) {
-            let stat = self.keeper.open(&Request::OpenThreadStat { thread: cpu.thread_id })?;
+            let [stat] = self.keeper.open(&Request::OpenThreadStat { thread: cpu.thread_id })?;
             lock(&self.vcpu_stats).push(stat);
         }
         Ok(())
@@ -151,18 +151,15 @@ impl QemuEngine {
                 }
                 Hardware::Nic(nic) => {
                     let found = nics.extract_if(.., |(at, ..)| is_present && *at == nic.position).next();
-                    let socket = match found {
-                        Some((_, config, tap)) => {
-                            let (relay, socket) =
-                                NicRelay::start(NetConfig { mtu: nic.mtu, ..config }, tap, self.io.clone())?;
-                            *backend = Backend::Nic(relay);
-                            socket
-                        }
-                        None => socket_pair()?.1,
-                    };
+                    let [link, private_tap] =
+                        self.keeper.open(&Request::OpenLink { position: nic.position })?;
+                    if let Some((_, config, tap)) = found {
+                        let config = NetConfig { mtu: nic.mtu, ..config };
+                        *backend = Backend::Nic(NicRelay::start(config, tap, link, self.io.clone())?);
+                    }
                     let rom = nic.boot_index.map(|_| firmware_file(&image, FirmwareFile::NicRom(nic.model)));
                     let rom = rom.transpose()?.map(|file| fds.add(file));
-                    backends.nics.push(NicBackend { nic: nic.clone(), socket: fds.add(socket), rom });
+                    backends.nics.push(NicBackend { nic: nic.clone(), tap: fds.add(private_tap), rom });
                 }
             }
             if matches!(backend, Backend::None) {

@@ -9,7 +9,7 @@
 //!        ├─ frames ─────── nic ─▶ tap
 //!        └─ bytes ──────── ports: serial console, guest agent
 //! ```
-//! Each connection is a socket pair. [`launch`] creates them, and the [`keeper`] starts the programs.
+//! Each connection is a socket pair or a private tap. [`launch`] creates them, and the [`keeper`] starts the programs.
 
 mod devices;
 mod error;

@@ -1,59 +1,61 @@
-//! Relays a NIC's frames between QEMU and the tap, through the functions of [`guest_net`].
+//! Relays a NIC's frames between QEMU's private link and the VM's tap, through the functions of [`guest_net`].
 //!
-//! On QEMU's socket each frame has its length in front, as 32 bits, big-endian. There is no virtio header, so the tap's
-//! offloads stay off. Frames are dropped while the I/O gate is closed.
+//! Frames keep their virtio header, so they are segmented and checksummed only where the receiver needs it. They are
+//! dropped while the I/O gate is closed, or when a queue is full.
 
 use super::error::{QemuError, failed};
-use super::os::{lock, nonblocking_pair, read_some, spawn_relay, wait, write_some};
+use super::os::{lock, spawn_relay, wait};
 use super::volume::IoControl;
 use guest_io::tap::{HEADER_BYTES, Received, Tap};
 use guest_net::guard::{self, Verdict};
 use guest_net::snooping::{self, LearnedAddresses};
 use guest_net::{LinkState, NetConfig, dhcp, frame};
 use nix::poll::PollFlags;
-use std::io;
+use std::fs::File;
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::net::{IpAddr, Shutdown};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
 /// Maximum size of a frame, as in QEMU.
 const FRAME_BYTES_MAX: usize = 68 << 10;
-/// Size of the buffer for each direction.
-const BUFFER_BYTES: usize = 2 * FRAME_BYTES_MAX;
-/// Maximum number of frames read from the tap before the other direction is served.
-const BURST: usize = 64;
-/// Minimum size of an Ethernet frame. Drivers of physical NICs drop shorter ones.
-const FRAME_BYTES_MIN: usize = 60;
+/// Size of a packet socket's virtio header, which lacks the last field of the tap's.
+const LINK_HEADER_BYTES: usize = 10;
 
 /// The host side of a NIC.
 pub(super) struct NicRelay {
     config: NetConfig,
     tap: Tap,
-    socket: UnixStream,
+    /// The packet socket on QEMU's private tap.
+    link: File,
+    /// The threads end when this pair is shut down.
+    stop: (UnixStream, UnixStream),
     io: Arc<IoControl>,
     learned: Mutex<LearnedAddresses>,
 }
 
 impl NicRelay {
-    /// Starts relaying, and also returns QEMU's end of the connection.
+    /// Starts a thread for each direction.
     pub(super) fn start(
         config: NetConfig,
         tap: Tap,
+        link: File,
         io: Arc<IoControl>,
-    ) -> Result<(Arc<Self>, OwnedFd), QemuError> {
-        tap.set_offloads(0).map_err(failed("configure a tap"))?;
-        let (socket, theirs) = nonblocking_pair()?;
-        let nic = Arc::new(Self { config, tap, socket, io, learned: Mutex::default() });
-        let worker = nic.clone();
-        spawn_relay("nic", move || worker.run())?;
-        Ok((nic, theirs))
+    ) -> Result<Arc<Self>, QemuError> {
+        tap.set_offloads(u64::MAX).map_err(failed("configure a tap"))?;
+        let stop = UnixStream::pair().map_err(failed("create a socket pair"))?;
+        let nic = Arc::new(Self { config, tap, link, stop, io, learned: Mutex::default() });
+        let (transmitter, receiver) = (nic.clone(), nic.clone());
+        spawn_relay("nic-tx", move || transmitter.transmit_frames())?;
+        spawn_relay("nic-rx", move || receiver.receive_frames())?;
+        Ok(nic)
     }
 
-    /// Ends the relay's thread, so that the tap is closed with the last reference.
+    /// Ends the relay's threads, so that the tap is closed with the last reference.
     pub(super) fn stop(&self) {
         // This fails only if the socket is already closed.
-        let _ = self.socket.shutdown(Shutdown::Both);
+        let _ = self.stop.1.shutdown(Shutdown::Both);
     }
 
     pub(super) fn set_link(&self, state: LinkState) {
@@ -66,7 +68,7 @@ impl NicRelay {
     pub(super) fn announce(&self) {
         frame::announcements(self.config.mac, self.config.identity().ip)
             .iter()
-            .for_each(|frame| self.send(frame));
+            .for_each(|frame| self.send(&with_header(frame)));
     }
 
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
@@ -77,79 +79,74 @@ impl NicRelay {
         addresses.into_iter().for_each(|address| lock(&self.learned).note(address));
     }
 
-    fn send(&self, frame: &[u8]) {
-        if self.io.gate.is_open()
-            && let Err(error) = self.tap.send(&[&[0; HEADER_BYTES], frame].concat())
-        {
-            tracing::debug!(%error, "dropped a frame from the guest");
-        }
-    }
-
-    fn run(&self) -> io::Result<()> {
-        let (mut from_guest, mut filled) = (vec![0; BUFFER_BYTES], 0);
-        let (mut to_guest, mut from_tap) = (Vec::new(), vec![0; FRAME_BYTES_MAX]);
-        let mut has_tap = true;
+    fn transmit_frames(&self) -> io::Result<()> {
+        let mut packet = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
         loop {
-            let events =
-                if to_guest.is_empty() { PollFlags::POLLIN } else { PollFlags::POLLIN | PollFlags::POLLOUT };
-            wait(&self.socket, events, (has_tap && to_guest.is_empty()).then(|| self.tap.as_fd()))?;
-            filled += read_some(&self.socket, &mut from_guest[filled..])?;
-            let mut rest = &from_guest[..filled];
-            while let Some(frame) = take_frame(&mut rest)? {
-                self.transmit(frame, &mut to_guest);
-            }
-            let used = filled - rest.len();
-            from_guest.copy_within(used..filled, 0);
-            filled -= used;
-            for _ in 0..BURST {
-                if !has_tap || to_guest.len() >= BUFFER_BYTES {
-                    break;
+            wait(&self.stop.0, PollFlags::empty(), Some(self.link.as_fd()))?;
+            let (header, frame) = packet.split_at_mut(HEADER_BYTES);
+            match (&self.link)
+                .read_vectored(&mut [&mut header[..LINK_HEADER_BYTES], frame].map(IoSliceMut::new))
+            {
+                Ok(length) => {
+                    self.transmit(&packet[..HEADER_BYTES + length.saturating_sub(LINK_HEADER_BYTES)])
                 }
-                match self.tap.receive(&mut from_tap) {
-                    Received::Frame(length) => self.deliver(&from_tap[HEADER_BYTES..length], &mut to_guest),
-                    Received::Nothing => break,
-                    Received::Gone => has_tap = false,
-                }
+                // A frame with an offload that the header can't express is dropped with EINVAL.
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::InvalidInput) => {}
+                Err(error) => return Err(error),
             }
-            write_some(&self.socket, &mut to_guest)?;
         }
     }
 
-    fn transmit(&self, frame: &[u8], to_guest: &mut Vec<u8>) {
-        let NetConfig { mac, addressing, mtu, .. } = &self.config;
+    fn receive_frames(&self) -> io::Result<()> {
+        let mut packet = vec![0; HEADER_BYTES + FRAME_BYTES_MAX];
+        loop {
+            wait(&self.stop.0, PollFlags::empty(), Some(self.tap.as_fd()))?;
+            match self.tap.receive(&mut packet) {
+                Received::Frame(length) => self.deliver(&packet[..length.min(packet.len())]),
+                Received::Nothing => {}
+                Received::Gone => return Ok(()),
+            }
+        }
+    }
+
+    fn transmit(&self, packet: &[u8]) {
+        let (NetConfig { mac, addressing, mtu, .. }, frame) = (&self.config, &packet[HEADER_BYTES..]);
         match guard::judge(frame, self.config.identity()) {
             Verdict::Pass => {
-                self.send(frame);
+                self.send(packet);
                 self.learn(snooping::of_sent(frame));
             }
             Verdict::Dhcp => {
                 if let Some(reply) = addressing.as_ref().and_then(|it| dhcp::answer(frame, *mac, it, *mtu)) {
-                    self.deliver(&reply, to_guest);
+                    self.deliver(&with_header(&reply));
                 }
             }
             Verdict::Drop(reason) => tracing::debug!(reason, "the guard dropped a guest's frame"),
         }
     }
 
-    fn deliver(&self, frame: &[u8], to_guest: &mut Vec<u8>) {
-        if to_guest.len() < BUFFER_BYTES && self.io.gate.is_open() && self.config.accepts(frame) {
+    fn send(&self, packet: &[u8]) {
+        if self.io.gate.is_open()
+            && let Err(error) = self.tap.send(packet)
+        {
+            tracing::debug!(%error, "dropped a frame from the guest");
+        }
+    }
+
+    fn deliver(&self, packet: &[u8]) {
+        let (header, frame) = packet.split_at(HEADER_BYTES);
+        if self.io.gate.is_open() && self.config.accepts(frame) {
             self.learn(snooping::of_received(frame, self.config.mac));
-            let length = frame.len().max(FRAME_BYTES_MIN);
-            to_guest.extend_from_slice(&(length as u32).to_be_bytes());
-            to_guest.extend_from_slice(frame);
-            to_guest.resize(to_guest.len() + length - frame.len(), 0);
+            if let Err(error) =
+                (&self.link).write_vectored(&[&header[..LINK_HEADER_BYTES], frame].map(IoSlice::new))
+            {
+                tracing::debug!(%error, "dropped a frame for the guest");
+            }
         }
     }
 }
 
-/// Removes the first frame from `bytes`, if it is complete.
-fn take_frame<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
-    let Some((length, rest)) = bytes.split_first_chunk() else { return Ok(None) };
-    let length = u32::from_be_bytes(*length) as usize;
-    if length > FRAME_BYTES_MAX {
-        return Err(io::Error::other("QEMU sent an oversized frame"));
-    }
-    let Some((frame, rest)) = rest.split_at_checked(length) else { return Ok(None) };
-    *bytes = rest;
-    Ok(Some(frame))
+/// Prefixes a virtio header without offloads.
+fn with_header(frame: &[u8]) -> Vec<u8> {
+    [&[0; HEADER_BYTES], frame].concat()
 }

@@ -40,7 +40,7 @@ pub(super) fn start(
     runtime: Handle,
     on_failure: Box<dyn FnOnce(QemuError) + Send>,
 ) -> Result<OwnedFd, QemuError> {
-    let state_file = keeper.open(&Request::CreateTpmState)?;
+    let [state_file] = keeper.open(&Request::CreateTpmState)?;
     state_file.write_all_at(&nvram.tpm(), 0).map_err(failed("write the TPM's state file"))?;
     let ((swtpm, for_swtpm), (qemu, for_qemu)) = (socket_pair()?, socket_pair()?);
     let mut inherited = InheritedFds::default();

@@ -54,8 +54,7 @@ async fn a_confined_guest_uses_its_disk_console_and_agent() {
         kill(process.process(name), Signal::SIGTERM).unwrap();
     }
     let mut client = process.client.clone();
-    let input = v1::MachineTypeRequest { session: "a".to_owned(), offset: 0, data: b"x".to_vec() };
-    client.console_type(input).await.unwrap();
+    process.type_in("x").await;
     process.wait_output("PROBE typed").await;
 
     until("the agent", || async { process.status().await.agent.filter(|it| it.state == "connected") }).await;
@@ -79,7 +78,7 @@ async fn a_confined_guest_uses_its_disk_console_and_agent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
-    let (host, mut acked) = (Host::new().await, 0);
+    let (host, mut acked, mut counted) = (Host::new().await, 0, 0);
     let victims = [
         ("poold-vm", ""),
         ("qemu", "QEMU has exited"),
@@ -88,10 +87,16 @@ async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
     ];
     for (epoch, (victim, cause)) in (1..).zip(victims) {
         let process = host.spawn_q35(epoch).await;
-        process.boot(host.q35_config_with(epoch, PROBE, |pc| pc.tpm = true), LONG).await;
+        process.boot(host.q35_config_with(epoch, &format!("{PROBE} tpm=1"), |pc| pc.tpm = true), LONG).await;
         let console = process.wait_output("PROBE beat=3").await;
         assert!(last_number(&console, "disk_counter=") >= acked && !console.contains("ERROR"), "{console}");
-        acked = last_number(&console, "acked=");
+        let (first_turn, _) = console.split_once("PROBE beat=1").unwrap();
+        assert!(
+            last_number(first_turn, "tpm counter=") > counted && first_turn.contains("code=0"),
+            "{console}"
+        );
+        (acked, counted) = (last_number(&console, "acked="), last_number(&console, "tpm counter="));
+        assert!(acked > 0);
         let programs = ["qemu", "swtpm"].map(|name| process.process(name));
         kill(process.process(victim), Signal::SIGKILL).unwrap();
         for pid in programs {

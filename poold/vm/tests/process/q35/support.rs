@@ -95,6 +95,15 @@ impl VmProcess {
         }
     }
 
+    pub async fn type_in(&self, text: &str) {
+        let session = text.len().to_string();
+        let input = v1::MachineTypeRequest { session, offset: 0, data: text.into() };
+        assert_eq!(
+            self.client.clone().console_type(input).await.unwrap().into_inner().next_offset,
+            text.len() as u64
+        );
+    }
+
     /// Waits for `text` on the serial console, and returns all output.
     pub async fn wait_output(&self, text: &str) -> String {
         until(text, || async {

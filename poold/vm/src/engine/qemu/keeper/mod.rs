@@ -7,15 +7,15 @@
 //! Invariants: QEMU is stopped at the lease's deadline even if the VM process hangs. The keeper exits when the VM process
 //! does, and its children die with it.
 
+mod links;
 mod protocol;
 mod server;
 
 pub use protocol::QemuArguments;
 pub(super) use protocol::{Program, Request, TPM_STATE_FILE};
 
-use super::error::{QemuError, failed};
+use super::error::QemuError;
 use super::os::{lock, socket_pair, spawn_relay};
-use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
 use nix::sys::time::TimeVal;
@@ -117,10 +117,11 @@ impl Keeper {
         self.exchange(request, &[]).map(drop)
     }
 
-    /// Makes a request whose reply is a file.
-    pub(super) fn open(&self, request: &Request) -> Result<File, QemuError> {
-        let file = self.exchange(request, &[])?.pop().map(File::from);
-        file.ok_or(Errno::EBADF).map_err(failed("receive a file from the keeper"))
+    /// Makes a request whose reply has files.
+    pub(super) fn open<const COUNT: usize>(&self, request: &Request) -> Result<[File; COUNT], QemuError> {
+        let fds: [OwnedFd; COUNT] =
+            self.exchange(request, &[])?.try_into().map_err(|_| QemuError::KeeperGone)?;
+        Ok(fds.map(File::from))
     }
 
     /// Returns the last lines that the programs have printed.

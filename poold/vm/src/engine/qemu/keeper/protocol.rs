@@ -58,6 +58,8 @@ pub enum Request {
     CreateTpmState,
     /// Returns a descriptor of the `stat` file of one of QEMU's threads.
     OpenThreadStat { thread: u32 },
+    /// Returns the packet socket and the private tap for a NIC.
+    OpenLink { position: u8 },
     /// Kills the programs.
     Kill,
 }

@@ -1,16 +1,19 @@
 //! The keeper process's main loop.
 
+use super::links;
 use super::protocol::{self, FIRST_FD, Program, QemuArguments, Reply, Request, TPM_STATE_FILE};
 use crate::confine;
 use crate::frame::clock::{boot_time, until};
 use crate::frame::lease::BootTime;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
+use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +25,8 @@ const TICK_MS: u16 = 250;
 struct Server {
     paths: Vec<(Program, PathBuf)>,
     children: Vec<(Program, Child)>,
+    /// A failure matters only to a VM with a NIC.
+    links: io::Result<Vec<[OwnedFd; 2]>>,
     deadline: BootTime,
     is_stopped: bool,
 }
@@ -37,9 +42,15 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
         paths.filter_map(|(program, path)| Some((program, resolve(path.as_ref()?)))).collect();
     let programs: Vec<_> =
         paths.iter().map(|(_, path)| path.as_path()).filter(|path| path.exists()).collect();
+    let mut links = Err(io::Error::other("poold must run as root"));
+    if arguments.qemu_uid.is_some() {
+        unshare(CloneFlags::CLONE_NEWNET).context("can't create a network namespace")?;
+        links = links::create_all();
+    }
     confine::emulator::enter(dir, &programs, arguments.qemu_uid)?;
     protocol::send(socket, &Reply::Ok(()), &[])?;
-    let mut server = Server { paths, children: Vec::new(), deadline: BootTime(u64::MAX), is_stopped: false };
+    let mut server =
+        Server { paths, children: Vec::new(), links, deadline: BootTime(u64::MAX), is_stopped: false };
     loop {
         server.enforce_deadline()?;
         let left_ms = u16::try_from(until(boot_time(), server.deadline).as_millis()).unwrap_or(u16::MAX);
@@ -48,17 +59,18 @@ pub(super) fn run(socket: &OwnedFd, dir: &Path, arguments: &QemuArguments) -> an
             Ok(0) | Err(Errno::EINTR) => continue,
             ready => ready?,
         };
-        let Ok((request, fds)) = protocol::receive(socket) else { return Ok(()) };
-        let (reply, file) = match server.handle(request, fds) {
-            Ok(file) => (Reply::Ok(()), file),
-            Err(error) => (Err(format!("{error:#}")), None),
-        };
-        protocol::send(socket, &reply, file.as_ref().map(File::as_fd).as_slice())?;
+        let Ok((request, fds)) = protocol::receive(socket) else { return Ok(server.kill()?) };
+        match server.handle(request, fds) {
+            Ok(fds) => {
+                protocol::send(socket, &Reply::Ok(()), &fds.iter().map(AsFd::as_fd).collect::<Vec<_>>())?
+            }
+            Err(error) => protocol::send(socket, &Reply::Err(format!("{error:#}")), &[])?,
+        }
     }
 }
 
 impl Server {
-    fn handle(&mut self, request: Request, fds: Vec<OwnedFd>) -> anyhow::Result<Option<File>> {
+    fn handle(&mut self, request: Request, fds: Vec<OwnedFd>) -> anyhow::Result<Vec<OwnedFd>> {
         match request {
             Request::Spawn { program, arguments, timezone } => {
                 self.spawn(program, &arguments, timezone, fds)?
@@ -75,18 +87,28 @@ impl Server {
             }
             Request::CreateTpmState => {
                 return File::create_new(TPM_STATE_FILE)
-                    .map(Some)
+                    .map(|file| vec![file.into()])
                     .context("can't create the TPM's state file");
             }
             Request::OpenThreadStat { thread } => {
                 let pid = self.qemu().context("QEMU is not running")?;
                 return File::open(format!("/proc/{pid}/task/{thread}/stat"))
-                    .map(Some)
+                    .map(|file| vec![file.into()])
                     .context("can't find a vCPU's thread");
             }
-            Request::Kill => self.children.iter_mut().rev().try_for_each(|(_, child)| child.kill())?,
+            Request::OpenLink { position } => {
+                let links =
+                    self.links.as_ref().map_err(|error| anyhow!("can't create a tap for QEMU: {error}"))?;
+                let [socket, tap] = links.get(usize::from(position)).context("there is no such NIC")?;
+                return Ok(vec![socket.try_clone()?, tap.try_clone()?]);
+            }
+            Request::Kill => self.kill()?,
         }
-        Ok(None)
+        Ok(Vec::new())
+    }
+
+    fn kill(&mut self) -> io::Result<()> {
+        self.children.iter_mut().rev().try_for_each(|(_, child)| child.kill())
     }
 
     fn spawn(
