@@ -25,6 +25,7 @@ commands! {
     "getfd" => GetFd { fdname: String } -> Empty;
     "stop" => Stop {} -> Empty;
     "cont" => Cont {} -> Empty;
+    "quit" => Quit {} -> Empty;
     "system_powerdown" => PressPowerButton {} -> Empty;
     "query-status" => QueryStatus {} -> Status;
     "query-cpus-fast" => QueryCpus {} -> Vec<Cpu>;

@@ -101,7 +101,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
         2 => agent::Agent::open(agent::Manners::Hangs),
         _ => agent::Agent::open(agent::Manners::Babbles),
     };
-    let mut beat = 0_u64;
+    let (mut beat, mut tpm_counter) = (0_u64, 0);
     loop {
         walker.turn(PAGES_PER_TURN, params.rate, &mut errors);
         let is_frozen = agent.as_ref().is_some_and(agent::Agent::is_frozen);
@@ -132,7 +132,7 @@ extern "C" fn guest_main(start_info: u64) -> ! {
             agent.turn();
         }
         if params.tpm {
-            tpm::turn();
+            tpm::turn(&mut tpm_counter, &mut errors);
         }
         beat += 1;
         let acked = journal.as_ref().map_or(0, disk::Journal::counter);

@@ -47,11 +47,17 @@ fn command(code: u8, parts: &[&[u8]]) -> [u8; 24] {
     }
 }
 
-/// Creates the counter unless it exists, increments it, and prints it.
-pub fn turn() {
+/// Creates the counter unless it exists, increments it, and prints it. `last` is its previous value, or 0.
+pub fn turn(last: &mut u64, errors: &mut u64) {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
     command(NV_DEFINE_SPACE, &[OWNER, PASSWORD, &[0, 0, 0, 14], INDEX, COUNTER]);
     command(NV_INCREMENT, &[OWNER, INDEX, PASSWORD]);
     let response = command(NV_READ, &[OWNER, INDEX, PASSWORD, &[0, 8, 0, 0]]);
-    say!("PROBE tpm counter=", number(&response[16..]), " code=", number(&response[6..10]));
+    let counter = number(&response[16..]);
+    if *last != 0 && counter != *last + 1 {
+        *errors += 1;
+        say!("PROBE ERROR tpm expected=", *last + 1);
+    }
+    *last = counter;
+    say!("PROBE tpm counter=", counter, " code=", number(&response[6..10]));
 }

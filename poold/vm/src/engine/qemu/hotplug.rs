@@ -98,7 +98,7 @@ impl Hotplug for QemuEngine {
         let mut last = lock(&self.last_unplug_request);
         if last.elapsed() >= UNPLUG_INTERVAL {
             *last = Instant::now();
-            for device in lock(&self.layout).devices.iter().filter(|it| it.presence == Presence::Leaving) {
+            for device in lock(&self.layout).devices.iter().filter(|it| it.presence != Presence::Wanted) {
                 self.run_in_background(&DeviceDel { id: device.hardware.id() });
             }
         }
@@ -170,6 +170,7 @@ impl QemuEngine {
     ) -> Result<(), QemuError> {
         let _changing = lock(&self.changing);
         if lock(&self.layout).at(device.hardware.position()).is_some() {
+            device.disconnect();
             return Err(QemuError::SlotTaken);
         }
         let added = connect().and_then(|()| self.add_device(&mut device.hardware));

@@ -99,6 +99,8 @@ pub struct QemuEngine {
     runtime: Handle,
     lease_deadline_ns: Arc<AtomicU64>,
     run_state: Mutex<RunState>,
+    /// Held while a deadline is sent to the keeper, so that an older one never overtakes a newer one.
+    updating_keeper: Mutex<()>,
     io: Arc<IoControl>,
     /// `None` once QEMU was started.
     resources: Mutex<Option<Resources>>,
@@ -154,6 +156,7 @@ impl QemuEngine {
             runtime: Handle::current(),
             lease_deadline_ns: config.lease_deadline_ns,
             run_state: Mutex::default(),
+            updating_keeper: Mutex::default(),
             nvram: qemu.firmware_volume.map(|backend| NvramStore::new(Volume::new(backend, io.clone()))),
             io,
             resources: Mutex::new(Some(resources)),

@@ -73,7 +73,9 @@ impl Vcpus for QemuEngine {
     }
 
     fn resume(&self) -> Result<(), EngineError> {
-        lock(&self.run_state).has_run = true;
+        let mut state = lock(&self.run_state);
+        (state.has_run, state.is_frozen) = (true, false);
+        drop(state);
         self.update_keeper()?;
         let mut state = lock(&self.run_state);
         state.is_resumed = true;
@@ -103,9 +105,8 @@ impl Vcpus for QemuEngine {
 impl QemuEngine {
     /// Tells the keeper how long QEMU may run. Fails if one of the processes has exited.
     pub(super) fn update_keeper(&self) -> Result<(), QemuError> {
-        // The lock is held during the call, so that an older deadline never overtakes a newer one.
-        let state = lock(&self.run_state);
-        let deadline_ns = match *state {
+        let _in_order = lock(&self.updating_keeper);
+        let deadline_ns = match *lock(&self.run_state) {
             RunState { is_frozen: true, .. } => 0,
             RunState { has_run: true, .. } => self.lease_deadline_ns.load(Ordering::SeqCst),
             _ => u64::MAX,

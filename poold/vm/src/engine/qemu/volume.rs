@@ -77,7 +77,7 @@ impl Volume {
         Self { backend, io, stalled: Counter::default(), is_detached: AtomicBool::new(false) }
     }
 
-    /// Makes all further requests fail.
+    /// Makes all further reads and writes fail.
     pub(super) fn detach(&self) {
         self.is_detached.store(true, Ordering::SeqCst);
         self.io.retry.notify_waiters();
@@ -146,7 +146,14 @@ impl Volume {
         Ok(())
     }
 
+    /// A detached volume is flushed when it is closed. Its flush reports no error, or QEMU would refuse to migrate.
     pub(super) async fn flush(&self) -> Result<(), ExportError> {
+        if self.is_detached.load(Ordering::SeqCst) {
+            let (done, result) = oneshot::channel();
+            self.backend.flush(Box::new(move |result| drop(done.send(result))));
+            drop(result.await);
+            return Ok(());
+        }
         self.call(|disk, done| disk.flush(done)).await
     }
 }

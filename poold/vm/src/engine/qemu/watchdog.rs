@@ -7,7 +7,7 @@ use super::os::{lock, spawn};
 use crate::engine::{Engine as _, EngineExit};
 use crate::frame::stop::QUIESCE_TIMEOUT;
 use qemu::command_line::AGENT_PORT_ID;
-use qemu::qmp::commands::QueryStatus;
+use qemu::qmp::commands::{QueryStatus, Quit};
 use qemu::qmp::{Event, QmpError, REPLY_TIMEOUT};
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -92,8 +92,10 @@ impl QemuEngine {
     /// Kills QEMU and swtpm without reporting an exit of the guest.
     pub(super) fn kill(&self) {
         *lock(&self.on_exit) = None;
-        // If the keeper has exited, its children have died with it.
-        let _ = self.keeper.call(&Request::Kill);
+        if self.keeper.call(&Request::Kill).is_err() {
+            // The keeper hangs, or it has exited and QEMU has died with it.
+            let _ = self.qmp.send(&Quit {});
+        }
     }
 
     /// Reports the first exit, after the guest's last output and variables are safe.

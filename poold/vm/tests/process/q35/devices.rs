@@ -1,5 +1,6 @@
 //! Changes to the devices of a running guest, and the path of its frames.
 
+use super::migration::Guest;
 use super::support::PROBE;
 use crate::migration::LONG;
 use crate::support::{Host, VmProcess, until};
@@ -100,4 +101,21 @@ async fn a_hot_plugged_nic_gets_its_address_and_exchanges_frames() {
         open.all(|target| !target.ends_with("tun")).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guest_migrates_after_a_disk_with_unflushed_writes_was_removed_by_force() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config(1, "load=2"), LONG).await;
+    process.wait_output("PROBE io done=").await;
+    set(&process, &v1::SetDevicesRequest::default()).await.unwrap();
+    let configure = |host: &Host, epoch| v1::MachineConfig {
+        volumes: Vec::new(),
+        pci: Some(v1::PciPlaces::default()),
+        ..host.q35_config_with(epoch, "", |pc| pc.disk_models.clear())
+    };
+    let mut guest = Guest { host, process, epoch: 1, configure };
+    guest.migrate(|_| {}).await;
+    assert_eq!(guest.process.status().await.state, "running");
 }

@@ -133,7 +133,7 @@ async fn the_keeper_stops_qemu_when_the_lease_of_a_frozen_vm_process_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for the timeout of 30 s"]
+#[ignore = "waits for the timeout of 30 s: `cargo xtask test --long`"]
 async fn a_hung_qemu_counts_as_a_crash() {
     let host = Host::new().await;
     let process = host.spawn_q35(1).await;

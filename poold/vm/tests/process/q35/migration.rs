@@ -17,12 +17,15 @@ pub struct Guest {
     pub process: VmProcess,
     /// Epoch of the newest process, and ID of the migration to it.
     pub epoch: u64,
+    /// Returns the configuration of the process of an epoch.
+    pub configure: fn(&Host, u64) -> v1::MachineConfig,
 }
 
 impl Guest {
     pub async fn boot(cmdline: &str, lease: Duration) -> Self {
         let host = Host::new().await;
-        let guest = Self { process: host.spawn_q35(1).await, host, epoch: 1 };
+        let configure = |host: &Host, epoch| host.q35_config_with(epoch, PROBE, |pc| pc.tpm = true);
+        let guest = Self { process: host.spawn_q35(1).await, host, epoch: 1, configure };
         guest.process.boot(v1::MachineConfig { cmdline: cmdline.to_owned(), ..guest.config() }, lease).await;
         until("a pass over memory", || async {
             guest.process.extend_lease(lease, true).await;
@@ -33,7 +36,7 @@ impl Guest {
     }
 
     pub fn config(&self) -> v1::MachineConfig {
-        self.host.q35_config_with(self.epoch, PROBE, |pc| pc.tpm = true)
+        (self.configure)(&self.host, self.epoch)
     }
 
     pub async fn next_process(&mut self) -> VmProcess {
@@ -149,7 +152,7 @@ fn signal_qemu(process: &VmProcess, signal: Signal) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_migrates_there_and_back_with_each_policy_but_post_copy() {
-    let mut guest = Guest::boot(PROBE, LONG).await;
+    let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
     for policy in ["default", "gentle", "must-finish"] {
         let record = guest.migrate(|it| (it.policy, it.downtime_ms) = (policy.to_owned(), 2000)).await;
         guest.assert_intact().await;

@@ -45,7 +45,7 @@ impl Guest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_suspended_guest_resumes_and_continues_after_a_memory_snapshot() {
-    let mut guest = Guest::boot(PROBE, LONG).await;
+    let mut guest = Guest::boot(&format!("{PROBE} tpm=1"), LONG).await;
     let saved = save(&guest.host, &guest.process).await;
     assert!(saved.disks.len() == 2 && saved.done_bytes > 4 << 20, "{saved:?}");
     let said = guest.process.console().await;
