@@ -124,7 +124,7 @@ pub fn arguments(
         line.add("-incoming", "defer");
     }
     line.board(machine, accelerator);
-    line.memory(machine);
+    line.memory(machine, accelerator);
     line.firmware(machine, backends);
     line.ports(backends);
     line.screen(machine, backends);
@@ -180,9 +180,14 @@ impl Line {
         self.add("-device", "virtio-rng-pci,bus=pcie.0,addr=0x5");
     }
 
-    fn memory(&mut self, machine: &Machine) {
+    fn memory(&mut self, machine: &Machine, accelerator: Accelerator) {
         // QEMU rounds the size up to 8 KiB, and requires a backend of the rounded size.
-        let (size, more) = (machine.memory.0.next_multiple_of(8 << 10), machine.hotplug_memory.0);
+        let (mut size, more) = (machine.memory.0.next_multiple_of(8 << 10), machine.hotplug_memory.0);
+        // Under TCG, QEMU 7.2 loses writes during a migration: its fast path for multiples of 256 KiB clears dirty bits
+        // without resetting the TLB. Any other size takes the correct path.
+        if accelerator == Accelerator::Tcg && !machine.pages.is_huge() && size.is_multiple_of(256 << 10) {
+            size += 8 << 10;
+        }
         self.add("-m", format!("size={size}B,maxmem={}B", size + more));
         self.add("-machine", "memory-backend=pc.ram");
         if machine.pages.is_huge() {
