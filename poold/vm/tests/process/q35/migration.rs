@@ -1,6 +1,6 @@
 //! Live migration of a q35 VM, with faults at each step.
 
-use super::support::PROBE;
+use super::support::{PROBE, status_field};
 use crate::migration::{LONG, prepare_as, wait_phase};
 use crate::support::{Host, VmProcess, until};
 use futures::future::join_all;
@@ -13,8 +13,8 @@ const SLOW_BYTES_PER_S: u64 = 64 << 10;
 
 /// A probe guest with a TPM, and the process that runs it.
 pub struct Guest {
-    pub host: Host,
     pub process: VmProcess,
+    pub host: Host,
     /// Epoch of the newest process, and ID of the migration to it.
     pub epoch: u64,
     /// Returns the configuration of the process of an epoch.
@@ -287,11 +287,11 @@ async fn an_abort_does_not_resume_a_guest_whose_lease_has_expired() {
         let mut guest = Guest::boot(PROBE, Duration::from_secs(5)).await;
         let _target = guest.reach(step).await;
         guest.process.wait_state("fenced").await;
-        let beats = guest.process.beats().await;
         guest.abort().await;
-        // A running guest would print many heartbeats in this time.
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        assert_eq!(guest.process.beats().await, beats, "{step:?}");
+        let qemu = guest.process.process("qemu");
+        until("a frozen QEMU", || async { status_field(qemu, "State").filter(|it| it.starts_with('T')) })
+            .await;
+        assert_eq!(guest.process.status().await.state, "fenced", "{step:?}");
         guest.process.extend_lease(LONG, true).await;
         guest.abort_cause().await;
         guest.assert_intact().await;
