@@ -2,6 +2,7 @@
 //! three replicas.
 
 use super::comparison::ComparisonRow;
+use super::guest::Machine;
 use super::report::quantile;
 use super::storage::fio::{self, Pattern, Target};
 use ::tests::vms::PROBE_IMAGE;
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const VOLUME: &str = "load";
 const HOST: &str = "h1";
-const BYTES: u64 = 256 << 20;
+pub const BYTES: u64 = 256 << 20;
 
 /// Duration of a job's measurement, excluding the warm-up.
 const MEASURE: Duration = Duration::from_secs(6);
@@ -24,14 +25,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The I/O workload of a benchmark run.
 #[derive(Debug, Clone, Copy)]
-enum Job {
+pub enum Job {
     Write,
     Read,
 }
 
 impl Job {
     /// Returns the kernel command-line parameter that makes the probe guest run this benchmark job.
-    fn parameter(self) -> &'static str {
+    pub fn parameter(self) -> &'static str {
         match self {
             Self::Write => "load=2",
             Self::Read => "load=1",
@@ -46,16 +47,14 @@ impl Job {
     }
 }
 
-/// Runs the disk benchmark and returns its table rows. The volume is filled first, so that every request hits an
-/// allocated block.
+/// Runs the disk benchmark and returns its table rows.
 pub fn lines(pool: &Pool) -> Result<Vec<ComparisonRow>> {
-    pool.create_volume(VOLUME, &BYTES.to_string(), 3)?;
-    through_nbd(pool, |target| fio::fill(target, BYTES))?;
+    create_filled_volume(pool)?;
     let mut lines = Vec::new();
     for job in [Job::Write, Job::Read] {
         let (mut guest, mut nbd) = (Vec::new(), Vec::new());
         for _ in 0..RUNS {
-            guest.push(from_guest(pool, job)?);
+            guest.push(from_guest(pool, job, Machine::Builtin)?);
             let found = through_nbd(pool, |target| fio::run(target, job.pattern(), BYTES, MEASURE))?;
             nbd.push(found.iops);
             println!("{job:?}: guest {:.0}/s, NBD {:.0}/s", guest[guest.len() - 1], nbd[nbd.len() - 1]);
@@ -71,24 +70,36 @@ pub fn lines(pool: &Pool) -> Result<Vec<ComparisonRow>> {
     Ok(lines)
 }
 
+/// Creates the volume and fills it, so that every request hits an allocated block.
+pub fn create_filled_volume(pool: &Pool) -> Result<()> {
+    pool.create_volume(VOLUME, &BYTES.to_string(), 3)?;
+    through_nbd(pool, |target| fio::fill(target, BYTES))?;
+    Ok(())
+}
+
 /// Runs the job in the probe guest and returns its IOPS.
-fn from_guest(pool: &Pool, job: Job) -> Result<f64> {
+pub fn from_guest(pool: &Pool, job: Job, machine: Machine) -> Result<f64> {
     let name = "loader";
     let create = ["vm", "create", name, "--vcpus", "1", "--memory", "64MiB", "--disk", VOLUME];
     let boots = ["--kernel", PROBE_IMAGE, "--cmdline", job.parameter(), "--ha", "none"];
-    pool.json(&[&create[..], &boots[..]].concat())?;
+    pool.json(&[&create[..], &boots[..], machine.create_options()].concat())?;
     pool.start_vm(name, Some(HOST))?;
-    let done = || -> Result<Option<u64>> { Ok(requests(&pool.console(name)?)) };
+    let iops = guest_iops(|| pool.console(name))?;
+    pool.json(&["vm", "stop", name, "--force"])?;
+    pool.json(&["vm", "delete", name])?;
+    Ok(iops)
+}
+
+/// Measures the IOPS of a running probe guest from its console output.
+pub fn guest_iops(console: impl Fn() -> Result<String>) -> Result<f64> {
+    let done = || -> Result<Option<u64>> { Ok(requests(&console()?)) };
     wait_until(PATIENCE, "the guest starts its disk load", || Ok(done()?.filter(|done| *done > 0)))?;
     std::thread::sleep(WARM_UP);
     let (from, began) = (done()?.context("the guest reported no I/O count")?, Instant::now());
     std::thread::sleep(MEASURE);
     let (to, took) = (done()?.context("the guest reported no I/O count")?, began.elapsed());
-    let errors =
-        pool.console(name)?.lines().any(|line| line.starts_with("PROBE io") && !line.contains("errors=0"));
+    let errors = console()?.lines().any(|line| line.starts_with("PROBE io") && !line.contains("errors=0"));
     ensure!(!errors, "the guest's disk has failed");
-    pool.json(&["vm", "stop", name, "--force"])?;
-    pool.json(&["vm", "delete", name])?;
     Ok((to - from) as f64 / took.as_secs_f64())
 }
 

@@ -1,6 +1,6 @@
 //! The guest of the migration benchmark, used with both our VMM and qemu, and the metrics taken from it.
 
-use ::tests::{GuestMemory, wait_until};
+use ::tests::{Accelerator, GuestMemory, Pool, wait_until};
 use anyhow::Result;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,8 +14,32 @@ const SPEED_TIME: Duration = Duration::from_secs(1);
 /// Upper bound for the memory that a migration allocates on a target without cached pages.
 pub const TARGET_MEMORY_BYTES: usize = 1536 << 20;
 
+/// The machine on which the pool runs a benchmark guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Machine {
+    Builtin,
+    Q35(Accelerator),
+}
+
+impl Machine {
+    /// Returns the options of `poolctl vm create` that select this machine.
+    pub fn create_options(self) -> &'static [&'static str] {
+        match self {
+            Self::Builtin => &[],
+            Self::Q35(_) => &["--machine", "q35", "--firmware", "bios", "--disk-model", "virtio"],
+        }
+    }
+}
+
+/// Returns the PID of the process that holds a VM's memory: its QEMU, or else the VM process.
+pub fn hypervisor_pid(pool: &Pool, vm: &str) -> Result<i32> {
+    let process = pool.vm_process(vm)?.process;
+    Ok(process.family().last().map_or(process.pid, |last| last.pid))
+}
+
 /// Boot configuration and memory size of the benchmark guest.
 pub struct GuestSpec<'a> {
+    pub machine: Machine,
     pub kernel: &'a Path,
     pub initrd: &'a Path,
     pub cmdline: &'a str,

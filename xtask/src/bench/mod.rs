@@ -10,6 +10,7 @@ mod guest;
 mod life;
 mod memory;
 mod migrate;
+mod q35;
 mod qemu;
 mod report;
 mod storage;
@@ -33,6 +34,8 @@ pub enum Bench {
     Life(life::Options),
     /// Live migration, compared with Debian's qemu running the same guest
     Migrate(migrate::Options),
+    /// Start, disk reads and live migration of a q35 VM, compared with plain qemu
+    Q35(q35::Options),
     /// The block store through NBD, compared with the bare disk and nbdkit
     Storage(storage::Options),
     /// Boot time, disk I/O and memory overhead of a VM, compared with qemu's microvm and NBD
@@ -49,6 +52,7 @@ impl Bench {
             Self::Control(options) => control::run(options, environment),
             Self::Life(options) => life::run(options, environment),
             Self::Migrate(options) => migrate::run(options, environment),
+            Self::Q35(options) => q35::run(options, environment),
             Self::Storage(options) => storage::run(options, environment),
             Self::Vmm(options) => vmm::run(options, environment),
         }

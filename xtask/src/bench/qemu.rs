@@ -1,10 +1,10 @@
 //! Runs and measures live migrations with Debian's qemu, driven over QMP, between the network namespaces of two hosts.
 
-use super::guest::{GuestSpec, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
+use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::memory::FreeMemory;
 use crate::lab::processors::newer_qemu;
 use ::tests::fabric::in_namespace;
-use ::tests::{Pool, Running, wait_until};
+use ::tests::{Accelerator, Pool, Running, wait_until};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use std::fs;
@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const BANDWIDTH_BYTES_PER_S: u64 = 100 << 30;
 
 /// qemu's downtime limit, left at its default value.
-const DOWNTIME_LIMIT_MS: u64 = 300;
+pub const DOWNTIME_LIMIT_MS: u64 = 300;
 
 /// Number of multifd channels; equal to the core count of the project's benchmark machines.
 const CHANNELS: u64 = 2;
@@ -66,6 +66,30 @@ impl Mode {
     }
 }
 
+/// Returns the arguments of the plain qemu that is compared with `machine`.
+pub fn machine_arguments(machine: Machine) -> Vec<&'static str> {
+    let accelerator = if machine == Machine::Q35(Accelerator::Tcg) { "tcg" } else { "kvm" };
+    // Use qemu's default CPU model: `host` needs registers that a nested KVM may lack.
+    let mut arguments = vec!["-accel", accelerator, "-smp", "1", "-nodefaults"];
+    if machine == Machine::Builtin {
+        arguments.push("-nographic");
+        return arguments;
+    }
+    arguments.extend(["-machine", "q35,smm=off,hpet=off,vmport=off", "-display", "none"]);
+    let devices = [
+        "VGA,addr=0x1",
+        "pcie-pci-bridge,id=bridge,addr=0x2",
+        "qemu-xhci",
+        "usb-tablet",
+        "vmgenid",
+        "virtio-balloon-pci,bus=pcie.0",
+        "virtio-rng-pci,bus=pcie.0",
+        "virtio-serial-pci,max_ports=4,bus=bridge,addr=0x1a",
+    ];
+    arguments.extend(devices.into_iter().flat_map(|device| ["-device", device]));
+    arguments
+}
+
 /// A qemu process and its QMP connection.
 struct Qemu {
     child: Running,
@@ -78,8 +102,7 @@ impl Qemu {
         let (socket, console) = (dir.join(format!("{name}.qmp")), dir.join(format!("{name}.console")));
         let mut command = in_namespace(&pool.namespaces(host)?.0, &mode.program()?);
         command.args(["-L", "/usr/share/seabios", "-L", "/usr/share/qemu"]);
-        // Use qemu's default CPU model: `host` needs registers that a nested KVM may lack.
-        command.args(["-accel", "kvm", "-smp", "1", "-nodefaults", "-nographic"]);
+        command.args(machine_arguments(guest.machine));
         // Name the threads, so that vCPU threads can be identified.
         command.args(["-name", "bench,debug-threads=on"]);
         command.arg("-m").arg(guest.memory_mib.to_string());

@@ -170,6 +170,7 @@ impl GuestFiles {
 
     fn guest(&self, cmdline: &'static str, working_set: u64) -> GuestSpec<'_> {
         GuestSpec {
+            machine: super::guest::Machine::Builtin,
             kernel: &self.kernel,
             initrd: &self.initrd,
             cmdline,

@@ -1,7 +1,8 @@
 //! A poold pool that runs the guest of the migration benchmark.
 
 use crate::bench::Environment;
-use crate::bench::guest::{GuestSpec, MigrationMetrics, WalkProgress};
+use crate::bench::guest::{GuestSpec, Machine, MigrationMetrics, WalkProgress, hypervisor_pid};
+use crate::bench::qemu::DOWNTIME_LIMIT_MS;
 use ::tests::vms::PROBE_IMAGE;
 use ::tests::{MemoryVerification, Pool};
 use anyhow::{Context, Result, ensure};
@@ -17,6 +18,7 @@ const VM: &str = "web";
 /// A pool that hosts the benchmark guest.
 pub struct Testbed {
     pub pool: Pool,
+    machine: Machine,
     hosts: usize,
     at: usize,
     working_set_pages: u64,
@@ -32,15 +34,18 @@ impl Testbed {
 
     /// Starts a pool, imports the guest's kernel and initrd and creates its disk, but does not boot the guest.
     pub fn prepare(environment: &Environment, guest: &GuestSpec<'_>, hosts: usize) -> Result<Self> {
-        let pool =
-            environment.pool()?.hosts(hosts).memory_verification(MemoryVerification::Default).start()?;
+        let mut builder = environment.pool()?.hosts(hosts).memory_verification(MemoryVerification::Default);
+        if let Machine::Q35(accelerator) = guest.machine {
+            builder = builder.qemu(accelerator);
+        }
+        let pool = builder.start()?;
         let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("the path is not valid UTF-8");
         pool.json(&["image", "import", PROBE_IMAGE, &path(guest.kernel)?])?;
         pool.json(&["image", "import", "content", &path(guest.initrd)?])?;
         // As in the qemu benchmark, the guest does no disk I/O. It still gets a volume, so that the measured downtime
         // includes a volume handover.
         pool.create_volume("data", "64MiB", u32::try_from(hosts.min(3))?)?;
-        Ok(Self { pool, hosts, at: 0, working_set_pages: guest.working_set_pages })
+        Ok(Self { pool, machine: guest.machine, hosts, at: 0, working_set_pages: guest.working_set_pages })
     }
 
     /// Boots the guest on the first host as a new VM, so that no host has cached pages, and waits until it has written
@@ -49,7 +54,7 @@ impl Testbed {
         let memory = format!("{}MiB", guest.memory_mib);
         let create = ["vm", "create", VM, "--vcpus", "1", "--memory", &memory, "--disk", "data"];
         let boots = ["--kernel", PROBE_IMAGE, "--initrd", "content", "--cmdline", guest.cmdline];
-        self.pool.json(&[&create[..], &boots[..]].concat())?;
+        self.pool.json(&[&create[..], &boots[..], guest.machine.create_options()].concat())?;
         self.pool.json(&["vm", "start", VM, "--host", "h1"])?;
         (self.at, self.working_set_pages) = (0, guest.working_set_pages);
         WalkProgress::wait(self.pid()?, 2 * guest.working_set_pages)
@@ -63,9 +68,9 @@ impl Testbed {
         Ok(())
     }
 
-    /// Returns the PID of the guest's VM process.
+    /// Returns the PID of the process that holds the guest's memory.
     pub fn pid(&self) -> Result<i32> {
-        Ok(self.pool.vm_process(VM)?.process.pid)
+        hypervisor_pid(&self.pool, VM)
     }
 
     /// Migrates the guest to the host with index `to` and returns the migration record.
@@ -87,9 +92,15 @@ impl Testbed {
     pub fn measure(&mut self, to: usize, speed: f64) -> Result<MigrationMetrics> {
         WalkProgress::wait(self.pid()?, PAGES_BETWEEN.min(self.working_set_pages))?;
         let before = WalkProgress::of(self.pid()?)?;
-        let record = self.migrate(to, &[])?;
+        let record = match self.machine {
+            Machine::Builtin => self.migrate(to, &[])?,
+            Machine::Q35(_) => self.migrate(to, &["--downtime", &format!("{DOWNTIME_LIMIT_MS}ms")])?,
+        };
         let after = WalkProgress::of(self.pid()?)?;
-        ensure!(record["memory_proved"] == true, "memory was not verified: {record}");
+        ensure!(
+            record["memory_proved"] == (self.machine == Machine::Builtin),
+            "memory was not verified: {record}"
+        );
         let total_ms = number(&record, "total_ms")?;
         let figures = MigrationMetrics {
             total_ms,
