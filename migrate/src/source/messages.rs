@@ -1,9 +1,8 @@
 //! The source's handlers for messages from the target, requests from the daemon, and timeouts.
 
 use super::{
-    AbortCause, CONNECT_TIMEOUT, CancelRefused, CommitRefused, Outcome, OutcomeConflict, Proof,
-    RESUMED_TIMEOUT, ReclaimRefused, ResumedParts, STALL_TIMEOUT, Source, SourceCommand, Stage, State,
-    Switchover,
+    AbortCause, CancelRefused, CommitRefused, Outcome, OutcomeConflict, Proof, RESUMED_TIMEOUT,
+    ReclaimRefused, ResumedParts, STALL_TIMEOUT, Source, SourceCommand, Stage, State, Switchover,
 };
 use crate::{
     moment::Moment,
@@ -238,7 +237,7 @@ impl Source {
         }
         match &self.state {
             State::Connecting { .. } | State::Greeting { .. } => {
-                self.abort(AbortCause::ConnectTimeout { waited: CONNECT_TIMEOUT })
+                self.abort(AbortCause::ConnectTimeout { waited: self.settings.greeting_timeout() })
             }
             State::Copying(_) => self.abort(AbortCause::Stalled { waited: STALL_TIMEOUT }),
             State::Pausing { .. } | State::Saving { .. } | State::Finishing { .. } | State::Ready { .. } => {

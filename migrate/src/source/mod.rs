@@ -240,7 +240,7 @@ impl Source {
     pub fn start(settings: SourceSettings, now: Moment) -> (Self, Vec<SourceCommand>) {
         let convergence =
             Convergence::new(settings.policy, settings.downtime_limit, settings.hash_bytes_per_s, now);
-        let state = State::Connecting { deadline: now.after(CONNECT_TIMEOUT) };
+        let state = State::Connecting { deadline: now.after(settings.greeting_timeout()) };
         let (connections, memory_pages) = (settings.connections, settings.memory_pages);
         let source = Self {
             settings,

@@ -1,6 +1,9 @@
 //! Pre-copy on a source whose hypervisor writes the stream: it runs the rounds, and the policy sets its limits.
 
-use super::{AbortCause, Source, SourceCommand, State, StreamRound, Transfer, downtime::Timeline};
+use super::{
+    AbortCause, CONNECT_TIMEOUT, Source, SourceCommand, SourceSettings, State, StreamRound, Transfer,
+    downtime::Timeline,
+};
 use crate::{
     converge::{Decision, Policy},
     encode::RoundScope,
@@ -13,6 +16,25 @@ use std::time::Duration;
 /// Time that the hypervisor gets to apply a throttle before the policy escalates again. QEMU takes two rounds, and at
 /// least two seconds.
 const THROTTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time that the target gets to launch its hypervisor, apart from clearing huge pages.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Lowest expected rate at which a hypervisor clears huge pages, in 4 KiB pages: 1 GiB/s.
+const CLEARED_PAGES_PER_S: u64 = 1 << 18;
+
+impl SourceSettings {
+    /// Returns the time within which the target must be ready for the first round.
+    pub(super) fn greeting_timeout(&self) -> Duration {
+        let cleared = if self.memory_pages.is_huge() { self.page_count } else { 0 };
+        match self.transfer {
+            Transfer::Pages => CONNECT_TIMEOUT,
+            Transfer::Stream => {
+                CONNECT_TIMEOUT + LAUNCH_TIMEOUT + Duration::from_secs(cleared / CLEARED_PAGES_PER_S)
+            }
+        }
+    }
+}
 
 impl Source {
     pub(super) fn on_launched(&mut self, now: Moment) -> Vec<SourceCommand> {
