@@ -27,6 +27,14 @@ const FLAGS: [&str; types::cpu::CPU_WORDS] = [
     "7:kvm-pv-unhalt 9:kvm-pv-tlb-flush 11:kvm-pv-ipi 12:kvm-poll-control 13:kvm-pv-sched-yield 14:kvm-asyncpf-int",
 ];
 
+/// The flags that `qemu64` has with KVM although a host may lack them, by word.
+const DEFAULT_FLAGS: [(usize, &str); 4] = [
+    (0, "0:pni 13:cx16 21:x2apic"),
+    (1, "2:de 7:mce 11:sep 12:mtrr 14:mca 16:pat 17:pse36"),
+    (9, "0:lahf-lm"),
+    (12, "1:kvm-nopiodelay 4:kvm-asyncpf 5:kvm-steal-time 6:kvm-pv-eoi"),
+];
+
 /// The flags of the register `ARCH_CAPABILITIES`.
 const ARCH_CAPABILITIES: &str =
     "0:rdctl-no 1:ibrs-all 3:skip-l1dfl-vmentry 4:ssb-no 5:mds-no 6:pschange-mc-no 8:taa-no";
@@ -54,7 +62,10 @@ pub(super) fn model(features: &CpuFeatures) -> String {
         flags.push("arch-capabilities");
         flags.extend(names(ARCH_CAPABILITIES, features.later.arch_capabilities));
     }
-    flags.iter().fold("qemu64".to_owned(), |model, flag| format!("{model},{flag}=on"))
+    let lacking =
+        DEFAULT_FLAGS.into_iter().flat_map(|(at, flags)| names(flags, (!features.words[at]).into()));
+    let base = lacking.fold("qemu64".to_owned(), |model, flag| format!("{model},{flag}=off"));
+    flags.iter().fold(base, |model, flag| format!("{model},{flag}=on"))
 }
 
 /// Returns the value of `-cpu`.
