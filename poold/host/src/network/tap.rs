@@ -4,30 +4,13 @@
 //! take links down when a lease expires, since fencing must work without it; the VM process turns its tap's carrier off
 //! itself.
 
-use super::link_name::{NAME_BYTES, base36, interface_name};
+use super::link_name::{base36, interface_name};
 use crate::supervisor::{ProcessKey, Subject};
-use nix::errno::Errno;
-use std::{
-    fs::File,
-    io,
-    os::fd::{AsRawFd as _, OwnedFd},
-};
-
-/// `_IOW('T', 202, int)` from linux/if_tun.h, and the flags for a tap whose frames have only a virtio header.
-const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
-const IFF_TAP: u16 = 0x0002;
-const IFF_NO_PI: u16 = 0x1000;
-const IFF_VNET_HDR: u16 = 0x4000;
-
-/// Size of `struct ifreq`, which begins with the interface name.
-const REQUEST_BYTES: usize = 40;
+use std::{io, os::fd::OwnedFd};
 
 /// Failure to create a tap.
 #[derive(Debug, thiserror::Error)]
 pub enum TapError {
-    /// `/dev/net/tun` is missing or inaccessible.
-    #[error("/dev/net/tun: {0}; load the module (`modprobe tun`)")]
-    Device(io::Error),
     /// The kernel has refused to create the tap.
     #[error("tap {name} can't be created: {source}")]
     Refused { name: String, source: io::Error },
@@ -51,21 +34,13 @@ pub fn name(key: ProcessKey, nic: usize) -> Result<String, TapError> {
 /// # Errors
 /// Fails if `/dev/net/tun` can't be opened or the kernel refuses the tap.
 pub fn open(name: &str) -> Result<OwnedFd, TapError> {
-    let tun = File::options().read(true).write(true).open("/dev/net/tun").map_err(TapError::Device)?;
-    let mut request = [0_u8; REQUEST_BYTES];
-    request[..name.len()].copy_from_slice(name.as_bytes());
-    let flags = IFF_TAP | IFF_NO_PI | IFF_VNET_HDR;
-    request[NAME_BYTES..NAME_BYTES + 2].copy_from_slice(&flags.to_ne_bytes());
-    // SAFETY: the descriptor is open, and the buffer has the size of the kernel's `struct ifreq`.
-    let made = unsafe { libc::ioctl(tun.as_raw_fd(), TUNSETIFF, request.as_mut_ptr()) };
-    let refused = |errno: Errno| TapError::Refused { name: name.to_owned(), source: errno.into() };
-    Errno::result(made).map_err(refused)?;
-    Ok(tun.into())
+    guest_io::tap::create(name).map_err(|source| TapError::Refused { name: name.to_owned(), source })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network::link_name::NAME_BYTES;
     use proto::{Epoch, VmId};
 
     #[test]
