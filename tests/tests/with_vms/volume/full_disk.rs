@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 use tests::vms::{PROBE_LIGHT, VmSpec};
 use tests::wait::{PATIENCE, wait_for};
-use tests::{DiskKind, Pool, in_turn, pool::Timing};
+use tests::{Accelerator, DiskKind, Pool, in_turn, pool::Timing};
 
 /// Size of each host's disk, slightly more than the free space that a host needs to join.
 const DISK_BYTES: u64 = 1200 << 20;
@@ -108,14 +108,29 @@ fn answered(pool: &Pool, vm: &str) -> Result<(u64, u64)> {
 fn a_guest_without_space_is_paused_and_sees_no_error() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).disk(DiskKind::Memory, DISK_BYTES).start()?;
+    check_pause_without_space(&pool, None)
+}
+
+#[test]
+#[ignore = "repeats a test for the second engine: `cargo xtask test --long`"]
+fn a_q35_guest_without_space_is_paused_and_sees_no_error() -> Result<()> {
+    let _turn = in_turn();
+    let builder = Pool::builder().hosts(1).timing(Timing::Fast).qemu(Accelerator::Tcg);
+    check_pause_without_space(&builder.disk(DiskKind::Memory, DISK_BYTES).start()?, Some("q35"))
+}
+
+fn check_pause_without_space(pool: &Pool, machine: Option<&str>) -> Result<()> {
     pool.import_probe()?;
     pool.create_volume("web-disk", "512MiB", 1)?;
     let spec =
         VmSpec { name: "web", memory: "64MiB", disks: &["web-disk"], cmdline: "load=2", ha: "restart" };
     pool.create_vm(&spec)?;
+    if let Some(machine) = machine {
+        pool.json(&["vm", "set", "web", "--machine", machine])?;
+    }
     pool.start_vm("web", None)?;
     let patience = Duration::from_secs(240);
-    wait_for(patience, "the guest writes", || Ok(answered(&pool, "web")?.0 > 0))?;
+    wait_for(patience, "the guest writes", || Ok(answered(pool, "web")?.0 > 0))?;
     // Fill the host's disk so that no new log segment fits. Writes fail only once the current segment is full, which
     // takes an emulated guest a while.
     let ballast = fill(pool.host(0).data_dir(), 48 << 20)?;
@@ -136,13 +151,13 @@ fn a_guest_without_space_is_paused_and_sees_no_error() -> Result<()> {
     let import = ["volume", "import", "late", &file.to_string_lossy(), "--replicas", "1"];
     let output = pool.poolctl(&import)?;
     assert!(output.code != 0 && output.stderr.contains("space"), "{output:?}");
-    let (before, errors) = answered(&pool, "web")?;
+    let (before, errors) = answered(pool, "web")?;
     assert_eq!(errors, 0);
     fs::remove_file(ballast)?;
     has_space(true)?;
-    wait_for(patience, "the guest writes on", || Ok(answered(&pool, "web")?.0 > before + 1000))?;
-    assert_eq!(answered(&pool, "web")?.1, 0, "it has not seen a thing");
+    wait_for(patience, "the guest writes on", || Ok(answered(pool, "web")?.0 > before + 1000))?;
+    assert_eq!(answered(pool, "web")?.1, 0, "it has not seen a thing");
     // The console log is still available after the VM has stopped.
     pool.json(&["vm", "stop", "web", "--force"])?;
-    wait_for(patience, "its last words are kept", || Ok(answered(&pool, "web")?.0 > before))
+    wait_for(patience, "its last words are kept", || Ok(answered(pool, "web")?.0 > before))
 }
