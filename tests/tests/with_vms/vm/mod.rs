@@ -7,6 +7,7 @@ mod guest_disks;
 mod guest_settings;
 mod huge_pages;
 mod many_disks;
+mod q35;
 mod restarts;
 mod settings;
 mod suspend;
