@@ -136,7 +136,8 @@ fn drive(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms
 fn inject(config: &Config, target: &Target, pool: &Pool, recorder: &Recorder, vms: &[String]) {
     let end = Instant::now() + config.duration;
     let lost_ms = u64::try_from(config.lost().as_millis()).unwrap_or(u64::MAX);
-    let scale = Scale { hosts: pool.hosts().len(), vms: vms.len(), lost_ms, disk: DiskKind::Volatile };
+    let scale =
+        Scale { hosts: pool.hosts().len(), vms: vms.len(), q35_vms: 0, lost_ms, disk: DiskKind::Volatile };
     for (number, step) in Plan::new(config.seed, scale).enumerate() {
         pause(Duration::from_millis(step.gap_ms));
         if Instant::now() >= end {

@@ -13,7 +13,7 @@ use proto::process::MEMORY_DIFFERS;
 use tests::disks::has_volatile_disks;
 use tests::pool::Timing;
 use tests::vms::vm_number;
-use tests::{DiskKind, Injection, Network, Pool, VmSpec};
+use tests::{Accelerator, DiskKind, Injection, Network, Pool, VmSpec};
 
 use crate::collector::Collector;
 use crate::fault::Fault;
@@ -69,6 +69,8 @@ pub struct Config {
     pub spares: usize,
     /// Number of VMs under load.
     pub vms: usize,
+    /// Number of these VMs that run on the q35 machine, with a TPM and an emulated CPU.
+    pub q35_vms: usize,
     /// High-availability policy of the VMs: `restart` or `none`.
     pub ha: String,
     /// Timing profile of the pool.
@@ -127,7 +129,8 @@ pub fn run_watched(config: &Config, drive: impl FnOnce(&Pool, &Recorder) -> Resu
     let recorder = Recorder::new(&config.dir)?;
     let lost_ms = u64::try_from(config.lost().as_millis()).unwrap_or(u64::MAX);
     recorder.add(Seen::Started { seed: config.seed, hosts: config.hosts, lost_ms });
-    let pool = Pool::builder()
+    let builder = if config.q35_vms > 0 { Pool::builder().qemu(Accelerator::Tcg) } else { Pool::builder() };
+    let pool = builder
         .name("chaos")
         .hosts(config.hosts)
         .spares(config.spares)
@@ -218,7 +221,7 @@ fn disturb(
 pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[String]) -> Result<()> {
     pool.import_probe()?;
     let replicas = u32::try_from(config.hosts.min(3))?;
-    for vm in vms {
+    for (position, vm) in vms.iter().enumerate() {
         let disk = format!("{vm}-disk");
         pool.create_volume(&disk, GUEST_DISK, replicas)?;
         pool.create_vm(&VmSpec {
@@ -228,6 +231,9 @@ pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[Strin
             cmdline: GUEST_CMDLINE,
             ha: &config.ha,
         })?;
+        if position < config.q35_vms {
+            pool.json(&["vm", "set", vm, "--machine", "q35", "--tpm"])?;
+        }
         pool.start_vm(vm, None)?;
         let id = vm_number(&pool.vm(vm)?);
         recorder.add(Seen::Watched { vm: id.context("a VM has a number")?, name: vm.clone() });
@@ -249,7 +255,13 @@ impl Faults<'_> {
     fn inject(self) {
         let end = Instant::now() + self.config.duration;
         let lost_ms = u64::try_from(self.config.lost().as_millis()).unwrap_or(u64::MAX);
-        let scale = Scale { hosts: self.config.hosts, vms: self.vms.len(), lost_ms, disk: disk_kind() };
+        let scale = Scale {
+            hosts: self.config.hosts,
+            vms: self.vms.len(),
+            q35_vms: self.config.q35_vms,
+            lost_ms,
+            disk: disk_kind(),
+        };
         let plan = self.config.course.steps(self.config.seed, scale);
         let (_pace, ticks) = mpsc::channel();
         let mut number = 0;

@@ -59,7 +59,18 @@ pub fn run(scenario: &Scenario, dir: PathBuf) -> Result<Report> {
     let timing = scenario.timing.timing();
     let (spares, ha) = (scenario.spares, scenario.ha.clone());
     let (duration, course) = (Duration::ZERO, FaultMix::Machines);
-    let config = Config { seed: 0, duration, course, hosts, spares, vms: 1, ha, timing, dir };
+    let config = Config {
+        seed: 0,
+        duration,
+        course,
+        hosts,
+        spares,
+        vms: 1,
+        q35_vms: scenario.q35.into(),
+        ha,
+        timing,
+        dir,
+    };
     let vms = [VM.to_owned()];
     campaign::run_watched(&config, |pool, recorder| {
         let people = scenario.has_mistakes().then(|| People::new(pool, recorder, &vms)).transpose()?;

@@ -1,6 +1,6 @@
 //! Observes all VM instances independently of the daemons, through `/proc` and each VM process's socket.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -81,6 +81,9 @@ impl Collector<'_> {
     }
 }
 
+/// Time within which the child processes of a q35 VM must end after its VM process.
+const CHILDREN_END_WITHIN: Duration = Duration::from_secs(5);
+
 /// Follows the console and status of one VM instance until its process exits.
 #[derive(Debug)]
 struct Tail<'a> {
@@ -98,7 +101,9 @@ impl Tail<'_> {
         let mut machine = None;
         let mut console = Console::default();
         let mut last = HashMap::new();
+        let mut family = BTreeSet::new();
         while self.process.process.alive() && !self.collector.stop.load(Ordering::Relaxed) {
+            family.extend(self.process.process.family());
             if log.is_none() {
                 log = File::open(self.process.dir.join("log")).ok();
             }
@@ -113,6 +118,13 @@ impl Tail<'_> {
             ticks.recv_timeout(SCAN_EVERY).ok();
         }
         self.keep_log(log);
+        if !self.process.process.alive() {
+            // An orphaned QEMU could run the guest, and the scan of VM processes would not see it.
+            for orphan in family.into_iter().filter(|child| child.wait_gone(CHILDREN_END_WITHIN).is_err()) {
+                let name = format!("pid {} of {}", orphan.pid, self.process.dir.display());
+                self.collector.recorder.add(Seen::Leftover { kind: "orphaned process".to_owned(), name });
+            }
+        }
     }
 
     fn keep_log(&self, log: Option<File>) {

@@ -39,6 +39,27 @@ pub enum Kept {
     Snapshot,
 }
 
+/// A process that a q35 VM has in addition to its VM process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Child {
+    Keeper,
+    Qemu,
+    Swtpm,
+}
+
+impl Child {
+    /// Returns the start of the process's name in `/proc`.
+    #[must_use]
+    pub fn process_name(self) -> &'static str {
+        match self {
+            Self::Keeper => "poold-keeper",
+            Self::Qemu => "qemu",
+            Self::Swtpm => "swtpm",
+        }
+    }
+}
+
 /// A fault to inject into a pool. `away_ms` is its duration in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -64,6 +85,10 @@ pub enum Fault {
     CutAllPower { order: u64, away_ms: u64 },
     /// Suspends only a VM's process with SIGSTOP for `away_ms`.
     StopVm { vm: usize, away_ms: u64 },
+    /// Kills one child process of a q35 VM with SIGKILL.
+    KillChild { vm: usize, child: Child },
+    /// Suspends one child process of a q35 VM with SIGSTOP for `away_ms`.
+    StopChild { vm: usize, child: Child, away_ms: u64 },
     /// Partitions the pool in two: the hosts whose index bit is set in `side`, and the rest.
     CutHalves { side: u64, away_ms: u64 },
     /// Drops all packets from the host to the host `to`; the reverse direction works.
@@ -116,6 +141,12 @@ impl Fault {
             Self::CutPower { .. } => "cut power",
             Self::CutAllPower { .. } => "cut all power",
             Self::StopVm { .. } => "stop vm process",
+            Self::KillChild { child: Child::Keeper, .. } => "kill keeper",
+            Self::KillChild { child: Child::Qemu, .. } => "kill qemu",
+            Self::KillChild { child: Child::Swtpm, .. } => "kill swtpm",
+            Self::StopChild { child: Child::Keeper, .. } => "stop keeper",
+            Self::StopChild { child: Child::Qemu, .. } => "stop qemu",
+            Self::StopChild { child: Child::Swtpm, .. } => "stop swtpm",
             Self::CutHalves { .. } => "cut halves",
             Self::CutOneWay { .. } => "cut one way",
             Self::CutPair { .. } => "cut pair",
@@ -144,7 +175,7 @@ impl Fault {
     #[must_use]
     pub fn away_ms(self) -> u64 {
         match self {
-            Self::KillVm { .. } | Self::FlipBits { .. } | Self::Mistake { .. } => 0,
+            Self::KillVm { .. } | Self::KillChild { .. } | Self::FlipBits { .. } | Self::Mistake { .. } => 0,
             Self::KillDaemon { away_ms, .. }
             | Self::KillHost { away_ms, .. }
             | Self::StopHost { away_ms, .. }
@@ -154,6 +185,7 @@ impl Fault {
             | Self::CutPower { away_ms, .. }
             | Self::CutAllPower { away_ms, .. }
             | Self::StopVm { away_ms, .. }
+            | Self::StopChild { away_ms, .. }
             | Self::CutHalves { away_ms, .. }
             | Self::CutOneWay { away_ms, .. }
             | Self::CutPair { away_ms, .. }

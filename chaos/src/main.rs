@@ -55,6 +55,9 @@ struct Arguments {
     /// Number of VMs under load.
     #[arg(long, default_value_t = 2)]
     vms: usize,
+    /// Number of these VMs that run on the q35 machine.
+    #[arg(long, default_value_t = 0)]
+    q35_vms: usize,
     /// Timing profile of the pool.
     #[arg(long, value_enum, default_value_t = Profile::Fast)]
     timing: Profile,
@@ -124,6 +127,9 @@ enum Command {
     Scenario {
         /// Scenario names, or `all` for the whole directory; without a name, lists them
         names: Vec<String>,
+        /// Runs the VM on the q35 machine
+        #[arg(long)]
+        q35: bool,
     },
 }
 
@@ -177,7 +183,7 @@ fn main() -> Result<ExitCode> {
             let report = html_report::write(&dir, &observation::read_timeline(&dir)?)?;
             return print_report(&report, &dir);
         }
-        Some(Command::Scenario { names }) => return scenarios(&names),
+        Some(Command::Scenario { names, q35 }) => return scenarios(&names, |scenario| scenario.q35 |= q35),
         Some(Command::Attach(arguments)) => return attach_to(arguments),
         Some(Command::People { mistakes, times, seed, dir }) => {
             return make_mistakes(&mistakes, times, seed.unwrap_or_else(rand::random), dir);
@@ -234,6 +240,7 @@ fn config_of(seed: u64, duration: Duration, dir: PathBuf, arguments: &Arguments)
         hosts: arguments.hosts,
         spares: if arguments.people { people::SPARES } else { 0 },
         vms: arguments.vms,
+        q35_vms: arguments.q35_vms.min(arguments.vms),
         ha: "restart".to_owned(),
         timing: arguments.timing.timing(),
         dir,
@@ -255,6 +262,7 @@ fn make_mistakes(names: &[String], times: u64, seed: u64, dir: Option<PathBuf>) 
         hosts: 3,
         spares: people::SPARES,
         vms: 1,
+        q35_vms: 0,
         ha: "restart".to_owned(),
         timing: Profile::Fast.timing(),
         dir,
@@ -299,6 +307,7 @@ fn attach_to(arguments: AttachArguments) -> Result<ExitCode> {
         hosts: 0,
         spares: 0,
         vms: arguments.vms,
+        q35_vms: 0,
         ha: "restart".to_owned(),
         timing: arguments.timing.timing(),
         dir,
@@ -306,14 +315,15 @@ fn attach_to(arguments: AttachArguments) -> Result<ExitCode> {
     print_report(&attach::run(&config, &target)?, &config.dir)
 }
 
-/// Runs scenarios in sequence and returns the exit code of the worst verdict.
-fn scenarios(names: &[String]) -> Result<ExitCode> {
+/// Runs scenarios in sequence, each changed by `adjust`, and returns the exit code of the worst verdict.
+fn scenarios(names: &[String], adjust: impl Fn(&mut Scenario)) -> Result<ExitCode> {
     let mut out = std::io::stdout();
-    let all = scenario::load_all(&tests::binaries::workspace_dir().join("chaos/scenarios"))?;
+    let mut all = scenario::load_all(&tests::binaries::workspace_dir().join("chaos/scenarios"))?;
     // List the operator-mistake scenarios separately: the argument `all` omits them, since the `people` command runs
     // them.
-    let of_people: BTreeMap<String, Scenario> =
+    let mut of_people: BTreeMap<String, Scenario> =
         Mistake::ALL.map(|mistake| (mistake.name().to_owned(), Scenario::of(mistake))).into();
+    all.values_mut().chain(of_people.values_mut()).for_each(adjust);
     if names.is_empty() {
         for (name, scenario) in all.iter().chain(&of_people) {
             writeln!(out, "{name:<28} {}", scenario.says)?;

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tests::process::Signal;
 use tests::wait::wait_for;
-use tests::{Host, Pool, VmProcess};
+use tests::{Host, Pool, ProcessId};
 
 use crate::disk_faults;
-use crate::fault::{DiskPart, Fault, Kept, Victim};
+use crate::fault::{Child, DiskPart, Fault, Kept, Victim};
 use crate::observation::{Recorder, Seen};
 use crate::pressure::{self, Squeezed};
 
@@ -53,7 +53,7 @@ enum Undo {
     StartDaemons(Vec<usize>),
     Continue(usize),
     ContinueDaemon(usize),
-    ContinueVm(VmProcess),
+    ContinueVm(ProcessId),
     Heal,
     EmptyDisk {
         host: usize,
@@ -79,6 +79,11 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
         Fault::KillVm { vm } | Fault::StopVm { vm, .. } => {
             let process = pool.vm_process(&vms[vm])?;
             announce(&format!("vm {} (pid {}, epoch {})", vms[vm], process.process.pid, process.epoch));
+            strike_vm(process.process, fault)?
+        }
+        Fault::KillChild { vm, child } | Fault::StopChild { vm, child, .. } => {
+            let process = find_child(pool, &vms[vm], child)?;
+            announce(&format!("vm {} (pid {})", vms[vm], process.pid));
             strike_vm(process, fault)?
         }
         Fault::Mistake { mistake, .. } => bail!("{}: people make their mistakes themselves", mistake.name()),
@@ -126,12 +131,25 @@ pub fn strike(pool: &Pool, vms: &[String], fault: Fault, announce: impl FnOnce(&
     Ok(ActiveFault { away_ms: fault.away_ms(), undo })
 }
 
-fn strike_vm(process: VmProcess, fault: Fault) -> Result<Undo> {
-    if matches!(fault, Fault::StopVm { .. }) {
-        process.process.signal(Signal::SIGSTOP)?;
+fn find_child(pool: &Pool, vm: &str, child: Child) -> Result<ProcessId> {
+    let name = child.process_name();
+    let has_name = |it: &ProcessId| {
+        std::fs::read_to_string(format!("/proc/{}/comm", it.pid)).is_ok_and(|own| own.starts_with(name))
+    };
+    pool.vm_process(vm)?
+        .process
+        .family()
+        .into_iter()
+        .find(has_name)
+        .with_context(|| format!("vm {vm} has no {name}"))
+}
+
+fn strike_vm(process: ProcessId, fault: Fault) -> Result<Undo> {
+    if matches!(fault, Fault::StopVm { .. } | Fault::StopChild { .. }) {
+        process.signal(Signal::SIGSTOP)?;
         return Ok(Undo::ContinueVm(process));
     }
-    process.process.kill9()?;
+    process.kill9()?;
     Ok(Undo::Nothing)
 }
 
@@ -234,6 +252,8 @@ fn strike_host(pool: &Pool, host: &Host, fault: Fault) -> Result<Undo> {
         | Fault::RepeatCalls { .. } => inject_in_daemon(host, fault)?,
         Fault::KillVm { .. }
         | Fault::StopVm { .. }
+        | Fault::KillChild { .. }
+        | Fault::StopChild { .. }
         | Fault::ColdBoot { .. }
         | Fault::CutAllPower { .. }
         | Fault::Mistake { .. }
@@ -315,7 +335,7 @@ pub fn undo(pool: &Pool, recorder: &Recorder, struck: &ActiveFault) -> Result<()
         Undo::ContinueDaemon(index) => {
             pool.host(*index).daemon().map_or(Ok(()), |daemon| daemon.signal(Signal::SIGCONT))
         }
-        Undo::ContinueVm(process) => process.process.signal(Signal::SIGCONT),
+        Undo::ContinueVm(process) => process.signal(Signal::SIGCONT),
         Undo::Heal => pool.heal(),
         Undo::EmptyDisk { host, ballast } => {
             std::fs::remove_file(ballast).with_context(|| format!("remove {}", ballast.display()))?;

@@ -6,11 +6,14 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-pub use crate::fault::{DiskPart, Fault, Kept, Victim};
+pub use crate::fault::{Child, DiskPart, Fault, Kept, Victim};
 use crate::mistake::Mistake;
 
 /// Probability that two faults are injected at the same time.
 const TWO_AT_ONCE: f64 = 0.2;
+
+/// Percentage of faults that hit a child process of a q35 VM, if the pool has one.
+const CHILD_FAULTS_PERCENT: u32 = 20;
 
 /// Percentage of faults that are operator mistakes in a mixed campaign.
 const MISTAKES_PERCENT: u32 = 25;
@@ -73,6 +76,8 @@ pub struct Scale {
     pub hosts: usize,
     /// Number of VMs in the pool.
     pub vms: usize,
+    /// Number of VMs, counted from the first, that run on the q35 machine.
+    pub q35_vms: usize,
     /// The pool's host-down timeout; fault durations are drawn around it.
     pub lost_ms: u64,
     /// The kind of the hosts' disks. Power cuts are planned only for disks that can lose unsynced writes.
@@ -138,7 +143,20 @@ impl Plan {
         self.random.random_range(0..self.scale.vms)
     }
 
+    fn fault_of_child(&mut self) -> Fault {
+        let vm = self.random.random_range(0..self.scale.q35_vms);
+        let child = [Child::Qemu, Child::Qemu, Child::Keeper, Child::Swtpm][self.random.random_range(0..4)];
+        if self.random.random_bool(0.5) {
+            Fault::KillChild { vm, child }
+        } else {
+            Fault::StopChild { vm, child, away_ms: self.away_ms() }
+        }
+    }
+
     fn fault(&mut self) -> Fault {
+        if self.scale.q35_vms > 0 && self.random.random_ratio(CHILD_FAULTS_PERCENT, 100) {
+            return self.fault_of_child();
+        }
         let (victim, away_ms) = (self.victim(), self.away_ms());
         let fault = match self.random.random_range(0..40) {
             0..3 => Fault::KillDaemon { victim, away_ms },
@@ -237,7 +255,7 @@ mod tests {
     use super::*;
     use std::collections::{BTreeMap, BTreeSet};
 
-    const SCALE: Scale = Scale { hosts: 3, vms: 2, lost_ms: 3000, disk: DiskKind::Volatile };
+    const SCALE: Scale = Scale { hosts: 3, vms: 2, q35_vms: 0, lost_ms: 3000, disk: DiskKind::Volatile };
 
     #[test]
     fn a_seed_has_one_plan_and_another_seed_another() {
@@ -260,6 +278,16 @@ mod tests {
         let mixed = kinds(&FaultMix::Mixed, 5_000);
         assert_eq!(mixed.len(), 29 + Mistake::ALL.len(), "{mixed:?}");
         assert_eq!(kinds(&FaultMix::Machines, 5_000).len(), 29);
+    }
+
+    #[test]
+    fn each_child_process_of_a_q35_vm_is_killed_and_stopped() {
+        let faults =
+            Plan::new(1, Scale { q35_vms: 1, ..SCALE }).take(1000).filter_map(|step| match step.fault {
+                Fault::KillChild { vm, .. } | Fault::StopChild { vm, .. } => Some((vm, step.fault.kind())),
+                _ => None,
+            });
+        assert_eq!(faults.collect::<BTreeSet<_>>().iter().map(|(vm, _)| *vm).collect::<Vec<_>>(), [0; 6]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub fn squeeze(host: &Host, mebibytes: u64) -> Result<Squeezed> {
     let group = Path::new(root).join(format!("pool-chaos-{}-{}", std::process::id(), host.name()));
     let squeezed = Squeezed { group, home };
     fs::create_dir(&squeezed.group).with_context(|| format!("create {}", squeezed.group.display()))?;
-    let vms = host.vm_processes().into_iter().map(|process| process.process);
+    let vms = host.vm_processes().into_iter().flat_map(|process| process.process.family());
     let pids = vms.chain(host.volume_processes()).chain([daemon]);
     let moved = fs::write(squeezed.group.join(limit), (mebibytes << 20).to_string())
         .map_err(anyhow::Error::from)

@@ -37,6 +37,9 @@ pub struct Scenario {
     /// Number of VMs. Only the simulation has the capacity for more than one.
     #[serde(default = "one")]
     pub vms: usize,
+    /// Whether the VM runs on the q35 machine.
+    #[serde(default)]
+    pub q35: bool,
     /// Number of spare machines that may join.
     #[serde(default)]
     pub spares: usize,
@@ -64,6 +67,7 @@ impl Scenario {
             says: mistake.says().to_owned(),
             hosts: three(),
             vms: one(),
+            q35: false,
             spares: SPARES,
             ha: restart(),
             timing: Profile::Fast,

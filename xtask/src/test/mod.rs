@@ -92,6 +92,11 @@ static STEPS: &[Step] = &[
     Step::new("long-chaos", "faults and operator mistakes mixed", || chaos(&["--people", "--minutes", "10"]))
         .needs(PROGRAMS)
         .long(),
+    Step::new("long-chaos-q35", "a campaign with VMs of both machines", || {
+        chaos(&["--q35-vms", "1", "--minutes", "10"])
+    })
+    .needs(PROGRAMS)
+    .long(),
     Step::new("long-lab", "all usual lab scenarios", || lab::run::<&str>(&[], Profile::Release)).long(),
 ];
 
