@@ -232,7 +232,8 @@ pub fn start_vms(config: &Config, pool: &Pool, recorder: &Recorder, vms: &[Strin
             ha: &config.ha,
         })?;
         if position < config.q35_vms {
-            pool.json(&["vm", "set", vm, "--machine", "q35", "--tpm"])?;
+            let cmdline = format!("{GUEST_CMDLINE} tpm=1");
+            pool.json(&["vm", "set", vm, "--machine", "q35", "--tpm", "--cmdline", &cmdline])?;
         }
         pool.start_vm(vm, None)?;
         let id = vm_number(&pool.vm(vm)?);

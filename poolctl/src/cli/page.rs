@@ -80,7 +80,9 @@ fn arguments(page: &mut String, arguments: &[&Arg]) {
         if !defaults.is_empty() && arg.get_action().takes_values() {
             let _ = write!(meaning, " [default: {}]", defaults.join(" "));
         }
-        for value in arg.get_possible_values().iter().filter(|_| arg.get_action().takes_values()) {
+        // A placeholder such as `on|off` already names the values.
+        let lists_values = arg.get_action().takes_values() && !name.contains('|');
+        for value in arg.get_possible_values().iter().filter(|_| lists_values) {
             let _ = write!(meaning, "<br>`{}`", value.get_name());
             if let Some(help) = value.get_help() {
                 let _ = write!(meaning, ": {help}");

@@ -1,6 +1,6 @@
 //! Tests of q35 VMs in a pool. QEMU emulates the CPU, so that they take the same time on every machine.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tests::vms::{BOOT_DEADLINE, PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for};
@@ -30,9 +30,10 @@ fn pool_with_cds(hosts: usize) -> Result<Pool> {
 /// Starts the probe guest as the VM `web` on h1, with a TPM and a CD.
 fn start_web(pool: &Pool) -> Result<()> {
     pool.import_probe()?;
+    let cmdline = format!("{PROBE_LIGHT} tpm=1");
     let create = "vm create web --vcpus 1 --memory 64MiB --disk-size 16MiB --tpm --cdrom setup";
     pool.json(
-        &create.split(' ').chain(["--kernel", PROBE_IMAGE, "--cmdline", PROBE_LIGHT]).collect::<Vec<_>>(),
+        &create.split(' ').chain(["--kernel", PROBE_IMAGE, "--cmdline", &cmdline]).collect::<Vec<_>>(),
     )?;
     pool.start_vm("web", Some("h1"))?;
     writes(pool, "web").map(drop)
@@ -48,6 +49,14 @@ fn writes(pool: &Pool, vm: &str) -> Result<Summary> {
     let now = process.probe()?;
     assert!(now.errors.is_empty(), "{now:?}");
     Ok(now)
+}
+
+/// Returns the first and the last value of the guest's TPM counter on the console of a VM's current process.
+fn tpm_counters(pool: &Pool, vm: &str) -> Result<(u64, u64)> {
+    let console = tests::machine::Machine::connect(&pool.vm_process(vm)?.dir)?.console(0)?.data;
+    let console = String::from_utf8_lossy(&console);
+    let counter = |line: &str| line.strip_prefix("PROBE tpm counter=")?.split_once(' ')?.0.parse().ok();
+    console.lines().find_map(counter).zip(console.lines().rev().find_map(counter)).context("no TPM counter")
 }
 
 #[test]
@@ -75,7 +84,7 @@ fn an_installation_gets_its_hardware_from_one_command() -> Result<()> {
     );
     assert_refused(&pool, "vm set web --cdrom setup", "--machine q35")?;
     assert_refused(&pool, "volume delete desk-firmware", "UEFI variables")?;
-    run(&pool, "vm delete desk bsd web --disks")?;
+    pool.poolctl(&["vm", "delete", "desk", "bsd", "web", "--disks"])?.ok()?;
     assert!(pool.items(&["volume", "list"])?.is_empty());
     Ok(())
 }
@@ -95,9 +104,11 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
     let before = writes(&pool, "web")?;
     assert_eq!((pool.vm_host("web")?.as_str(), pool.probe("web")?.boots), ("h2", 1));
     run(&pool, "vm set web --disk-model virtio")?;
+    let (_, tpm_before) = tpm_counters(&pool, "web")?;
     run(&pool, "vm snapshot web early")?;
     writes(&pool, "web")?;
     let later = writes(&pool, "web")?;
+    let (_, tpm_later) = tpm_counters(&pool, "web")?;
     run(&pool, "vm stop web --force")?;
     run(&pool, "vm revert web@early")?;
     let twin = run(&pool, "vm clone web@early twin")?;
@@ -106,6 +117,8 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
     for vm in ["web", "twin"] {
         pool.start_vm(vm, None)?;
         let booted = writes(&pool, vm)?;
+        let (tpm, _) = tpm_counters(&pool, vm)?;
+        assert!(tpm_before < tpm && tpm <= tpm_later, "TPM of {vm}: {tpm_before} {tpm} {tpm_later}");
         assert!(
             (before.acked..later.acked).contains(&booted.disk_counter),
             "{before:?} {booted:?} {later:?}"
@@ -139,14 +152,16 @@ fn a_vm_is_resumed_and_recovered_only_on_hosts_with_qemu() -> Result<()> {
     run(&pool, "vm resume web --to h3")?;
     let last = writes(&pool, "web")?;
     assert_eq!(last.disk_counter, 0, "the guest has not booted again");
+    let (_, tpm) = tpm_counters(&pool, "web")?;
     pool.host_named("h3")?.kill9_host()?;
     pool.wait_probe("web", BOOT_DEADLINE, "boots elsewhere", |now| {
         now.disk_counter >= last.acked && now.beat > 0
     })?;
     assert_eq!(pool.vm_host("web")?, "h1");
+    assert!(tpm_counters(&pool, "web")?.0 > tpm, "the TPM has lost an acknowledged increment");
     // On the built-in machine, the same disk boots without QEMU.
     run(&pool, "vm stop web --force")?;
-    run(&pool, "vm set web --machine builtin")?;
+    pool.json(&["vm", "set", "web", "--machine", "builtin", "--cmdline", PROBE_LIGHT])?;
     pool.start_vm("web", Some("h2"))?;
     assert!(writes(&pool, "web")?.disk_counter >= last.acked);
     Ok(())
