@@ -15,6 +15,9 @@ use crate::wait::wait_for;
 /// Timeout for a process to exit after SIGKILL. The kernel has to free the guest memory first.
 const DEATH_DEADLINE: Duration = Duration::from_secs(60);
 
+/// The kernel's flag of a thread that is exiting.
+const PF_EXITING: u32 = 0x4;
+
 /// The kernel's flag of a process that was forked and has not executed a program since.
 const PF_FORKNOEXEC: u32 = 0x40;
 
@@ -123,6 +126,11 @@ impl VmProcess {
             let Ok(name) = fs::read_to_string(task.join("comm")) else { continue };
             if name.starts_with("vcpu") || name.starts_with("CPU ") {
                 let stat = fs::read_to_string(task.join("schedstat")).unwrap_or_default();
+                // The last thread of a killed process frees its memory, which takes CPU time but runs no guest code.
+                let flags = task.file_name().and_then(|id| kernel_flags(id.to_str()?.parse().ok()?));
+                if flags.is_none_or(|flags| flags & PF_EXITING != 0) {
+                    continue;
+                }
                 let used: u64 =
                     stat.split_ascii_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
                 *nanoseconds.get_or_insert(0) += used;
@@ -170,6 +178,11 @@ fn kib_field(text: &str, key: &str) -> Option<u64> {
 fn stat_fields(pid: i32) -> Option<Vec<String>> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     Some(stat[stat.rfind(')')? + 1..].split_ascii_whitespace().map(str::to_owned).collect())
+}
+
+/// Returns the kernel's flags of a process or thread.
+fn kernel_flags(id: i32) -> Option<u32> {
+    stat_fields(id)?.get(6)?.parse().ok()
 }
 
 fn arguments(pid: i32) -> Vec<String> {
@@ -247,7 +260,7 @@ fn resolve_short_link(path: &Path) -> PathBuf {
 fn vm_process(pid: i32) -> Option<VmProcess> {
     let dir = process_dir(pid)?;
     // The keeper of a q35 VM is a fork of the VM process, and has the same arguments.
-    stat_fields(pid)?.get(6)?.parse::<u32>().ok().filter(|flags| flags & PF_FORKNOEXEC == 0)?;
+    kernel_flags(pid).filter(|flags| flags & PF_FORKNOEXEC == 0)?;
     let (vm, epoch) = parse_vm_dir(dir.file_name()?.to_str()?).ok()?;
     Some(VmProcess { process: ProcessId::of(pid)?, dir, vm, epoch })
 }
