@@ -31,9 +31,9 @@ impl RunName {
         let mut parts = name.strip_prefix(PREFIX)?.split('.');
         let coordinator = HostId(parts.next()?.parse().ok()?);
         let run = Self { coordinator, number: u32::from_str_radix(parts.next()?, 16).ok()? };
-        let word = parts
-            .next()
-            .filter(|word| ["vm", "kernel", "initrd", "small-vm", "small-kernel"].contains(word))?;
+        let word = parts.next().filter(|word| {
+            ["vm", "kernel", "initrd", "small-vm", "small-kernel", "q35-vm", "q35-kernel"].contains(word)
+        })?;
         (run.object(word) == name).then_some(run)
     }
 }

@@ -309,3 +309,18 @@ fn nothing_is_left_after_a_killed_client_daemon_or_host() -> Result<()> {
     wait_for(PATIENCE, "a dead checked host leaves nothing", || is_clean(&pool))?;
     Report::of(&pool, &["h3"])?.has(("host", ""), "failed", "it is lost")
 }
+
+#[test]
+fn qemu_is_tried_too() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(2).qemu(tests::Accelerator::Tcg).start()?;
+    let report = Report::of(&pool, &["h2", "--within", "150s"])?;
+    for subject in ["h2 to h1", "h1 to h2"] {
+        report.has(("q35-migration", subject), "passed", "the guest resumed")?;
+    }
+    ensure!(
+        pool.items(&["image", "list"])? == pool.items(&["firmware", "list"])?,
+        "the check has left an image"
+    );
+    wait_for(PATIENCE, "the TPM's volume is deleted", || Ok(pool.items(&["volume", "list"])?.is_empty()))
+}

@@ -14,11 +14,13 @@ use pool_state::state::{
     StopMode, VmSpec,
 };
 use pool_state::{Command, Outcome};
+use poold_core::convert::spec::with_changes;
 use poold_core::status::unexpected;
 use poold_host::check::{Grade, Topic, guest};
 use poold_host::images;
 use prost::Message as _;
-use proto::v1::{CheckFinding, ErrorDetail, KernelFile, ReadKernelRequest};
+use proto::pc::Firmware;
+use proto::v1::{self, CheckFinding, ErrorDetail, KernelFile, PcSpec, ReadKernelRequest};
 use proto::{ByteCount, ImageId, MigrationId, VmId};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
@@ -36,6 +38,9 @@ const BOOT_SHARE: f64 = 0.4;
 const SMALL_BOOT_SHARE: f64 = 0.2;
 const MIGRATION_SHARE: f64 = 0.3;
 const RESERVE_SHARE: f64 = 0.1;
+
+/// Name of the findings about the migrations of the q35 VM.
+const Q35_MIGRATION: &str = "q35-migration";
 
 const MORE_TIME: &str = "give the check more time with --within";
 
@@ -62,9 +67,45 @@ pub async fn run(run: &Run, kernel: Kernel, summary: &InspectionSummary) {
         Some(vm) => Some(vm),
         None => boot_small(run).await,
     };
-    let skip = |cause: &str, remedy: &str| {
-        run.report(Topic::new("migration").finding(Grade::Skipped, cause, remedy))
+    migrate_to_peers(run, vm, "migration", summary).await;
+    if let Some(vm) = vm {
+        stop(run, vm).await;
+    }
+    if let Some(vm) = boot_q35(run).await {
+        migrate_to_peers(run, Some(vm), Q35_MIGRATION, summary).await;
+    }
+}
+
+/// Boots the small guest in QEMU, with a TPM if the host has swtpm. Returns the VM if the guest runs.
+async fn boot_q35(run: &Run) -> Option<VmId> {
+    let qemu = &run.host.qemu;
+    if qemu.version.is_empty() {
+        // QEMU is optional. A host on which it is turned off gets no finding.
+        if !qemu.problem.is_empty() {
+            run.report(Topic::new("q35-boot").of_sentence(Grade::Warning, &qemu.problem, "reinstall QEMU"));
+        }
+        return None;
+    }
+    let spec = async {
+        let kernel = import_kernel(run, "q35-kernel", guest::small_kernel()).await?;
+        let pc = PcSpec {
+            firmware: Some(Firmware::Bios.to_string()),
+            tpm: Some(qemu.libtpms.is_some()),
+            ..PcSpec::default()
+        };
+        let named = v1::VmSpec { machine: Some("q35".to_owned()), pc: Some(pc), ..v1::VmSpec::default() };
+        let spec = with_changes(&run.context.consensus.local(), spec(run, kernel), named)?;
+        images::firmware::ensure(&run.context, &run.principal, &spec).await?;
+        Ok(spec)
     };
+    let topic = Topic::of("q35-boot", format!("QEMU {}", qemu.version));
+    boot(run, &topic, ("q35-vm", SMALL_BOOT_SHARE), spec, REPORT_IT).await
+}
+
+/// Migrates a test VM to each other host and back, and reports the findings under the name `check`.
+async fn migrate_to_peers(run: &Run, vm: Option<VmId>, check: &'static str, summary: &InspectionSummary) {
+    let skip =
+        |cause: &str, remedy: &str| run.report(Topic::new(check).finding(Grade::Skipped, cause, remedy));
     let peers: Vec<&Host> = run.peers.iter().filter(|peer| !peer.is_witness()).collect();
     let Some(vm) = vm else { return skip("no guest is running", "see the boot findings") };
     if peers.is_empty() {
@@ -74,7 +115,7 @@ pub async fn run(run: &Run, kernel: Kernel, summary: &InspectionSummary) {
         );
     }
     for peer in peers {
-        let topic = Topic::of("migration", format!("{} to {}", run.host.name, peer.name));
+        let topic = Topic::of(check, format!("{} to {}", run.host.name, peer.name));
         let is_home =
             run.context.consensus.local().vms.get(&vm).is_some_and(|vm| vm.placement == Some(run.host.id));
         if !is_home {
@@ -89,8 +130,8 @@ pub async fn run(run: &Run, kernel: Kernel, summary: &InspectionSummary) {
                 "a path between these hosts is broken",
                 "repair it first",
             ));
-        } else if migrate(run, vm, (&run.host, peer), summary).await {
-            migrate(run, vm, (peer, &run.host), summary).await;
+        } else if migrate(run, vm, check, (&run.host, peer), summary).await {
+            migrate(run, vm, check, (peer, &run.host), summary).await;
         }
     }
 }
@@ -264,17 +305,27 @@ async fn boot(
     }
 }
 
-/// Stops a VM whose guest has failed, so that it takes no CPU time from later tests. The cleanup retries if this fails.
+/// Stops a VM that is no longer needed, so that it takes no CPU time from later tests. The cleanup retries if this fails.
 async fn stop(run: &Run, vm: VmId) {
     let stop = run.context.report(Command::Vm(VmCommand::StopVm { vm, mode: StopMode::Force }));
     let _ = timeout(run.time_left(), stop).await;
 }
 
 /// Migrates the test VM. Returns whether its guest runs on the target.
-async fn migrate(run: &Run, vm: VmId, (from, to): (&Host, &Host), summary: &InspectionSummary) -> bool {
-    let topic = Topic::of("migration", format!("{} to {}", from.name, to.name));
+async fn migrate(
+    run: &Run,
+    vm: VmId,
+    check: &'static str,
+    (from, to): (&Host, &Host),
+    summary: &InspectionSummary,
+) -> bool {
+    let topic = Topic::of(check, format!("{} to {}", from.name, to.name));
     let finding = match try_migration(run, vm, to, &topic).await {
         Ok(migration) => match watch::alive(run, vm, to.id, run.within.mul_f64(RESERVE_SHARE)).await {
+            // QEMU has no memory verification, but the guest checks its own pages.
+            Ok(()) if check == Q35_MIGRATION => {
+                topic.passed("the guest resumed, and found its memory intact")
+            }
             Ok(()) => migrated(&topic, &migration, summary),
             Err(silence) => {
                 stop(run, vm).await;
