@@ -99,6 +99,7 @@ fn host_and_token() {
         joined_ms: 6,
         certificate_ends_ms: 8,
         volatile_disks: vec!["h2".into()],
+        qemu: None,
     };
     assert_eq!(
         shape(&VersionView::from(host.clone())),
@@ -114,7 +115,7 @@ fn host_and_token() {
             "disks": ["h2", "h2:/mnt/ssd2"], "storage_address": "10.1.0.2:7443", "migration_address": "10.2.0.2",
             "migration_ports": "50000-50099", "witness": true, "since_ms": 0, "cpu_permille": 125,
             "memory_used_bytes": 2048, "web_url": "https://10.0.0.2:7443", "web_fingerprint": "ab12",
-            "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"]})
+            "joined_ms": 6, "certificate_ends_ms": 8, "volatile_disks": ["h2"], "qemu": null})
     );
     let disk = v1::Disk {
         id: 45,
@@ -219,6 +220,7 @@ fn volume_and_image() {
             "created_ms": 7})
     );
     let image = v1::Image {
+        firmware: Vec::new(),
         id: 4,
         name: "probe".into(),
         blake3: "cd".into(),
@@ -236,6 +238,7 @@ fn volume_and_image() {
 #[test]
 fn vm_and_console() {
     let vm = v1::Vm {
+        notes: vec!["only for standard error".into()],
         id: 17,
         name: "a".into(),
         state: "running".into(),
@@ -414,6 +417,7 @@ fn plan_task_and_event() {
             "memory_bytes": 4096, "predicted_ms": 10.0, "predicted_blackout_ms": 1.5, "predicted_bytes": 2048})
     );
     let task = v1::Task {
+        notes: vec!["only for standard error".into()],
         id: 20,
         kind: "vm.start".into(),
         state: "done".into(),
