@@ -275,7 +275,10 @@ impl Process {
         // the VM's saved memory refers to its disks.
         let is_moving = self.is_leaving() || self.is_stored();
         let Some(vm) = self.vm.as_mut().filter(|vm| vm.engine.is_some()) else { return };
-        vm.forget_released_nics(&self.changes.pending.coming);
+        // A q35 engine lists no device until QEMU has started, which on a migration's target takes a while.
+        if self.frame.phase() == ProcessPhase::Live {
+            vm.forget_released_nics(&self.changes.pending.coming);
+        }
         let here = vm.disks_with_slots();
         let is_here = |volume: &VolumeId| here.iter().any(|(disk, _)| disk == volume);
         self.changes.going.retain(is_here);
