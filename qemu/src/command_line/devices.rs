@@ -17,6 +17,9 @@ use types::pc::{DiskModel, NicModel};
 const FIRST_DISK_SLOT: u8 = 0x01;
 const FIRST_NIC_SLOT: u8 = 0x11;
 const AHCI_PORTS: u8 = 6;
+
+/// A locally assigned (NAA 3) name with QEMU's prefix. Linux ignores a SAS disk that has no address.
+const FIRST_SAS_ADDRESS: u64 = 0x3525_4001_0000_0000;
 /// Length of a serial number in virtio and ATA.
 const SERIAL_BYTES_MAX: usize = 20;
 
@@ -133,7 +136,10 @@ impl Disk {
                 json!({ "driver": "scsi-hd", "bus": "pvscsi.0", "scsi-id": at, "rotation_rate": 1 })
             }
             DiskModel::LsiSas => {
-                json!({ "driver": "scsi-hd", "bus": "sas.0", "scsi-id": at % 8, "lun": at / 8, "rotation_rate": 1 })
+                json!({
+                    "driver": "scsi-hd", "bus": "sas.0", "scsi-id": at % 8, "lun": at / 8, "rotation_rate": 1,
+                    "wwn": FIRST_SAS_ADDRESS + u64::from(at),
+                })
             }
         };
         // Without a geometry QEMU reads the partition table, which a migration target can't do yet.
