@@ -17,6 +17,7 @@
 //! The harness deliberately has no mocks, no async code and no client library: the command line is the interface under
 //! test.
 
+pub mod artefact_cache;
 pub mod binaries;
 pub mod clock;
 pub mod console;
@@ -43,6 +44,7 @@ pub mod preload;
 pub mod process;
 pub mod proxy;
 pub mod running;
+pub mod systems;
 pub mod turn;
 pub mod vms;
 pub mod wait;

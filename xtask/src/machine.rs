@@ -42,6 +42,9 @@ const Q35_TOOLS: [(&str, &str); 6] = [
 /// Tools for the long tests that run Python programs on our output.
 const LONG_TOOLS: [(&str, &str); 1] = [("virtualenv", "virtualenv")];
 
+/// Tools for the recipes in `tests/systems`.
+const SYSTEMS_TOOLS: [(&str, &str); 2] = [("mcopy", "mtools"), ("dpkg-scanpackages", "dpkg-dev")];
+
 /// Tools that create the file systems and LVM volumes from which the boot disk tests read a kernel.
 const DISK_TOOLS: [(&str, &str); 5] = [
     ("debugfs", "e2fsprogs"),
@@ -87,12 +90,13 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// All lists of required tools. Installing a package must not remove any of their programs.
-const ALL_TOOLS: [&[(&str, &str)]; 17] = [
+const ALL_TOOLS: [&[(&str, &str)]; 18] = [
     &Q35_TOOLS,
     &BUILD_TOOLS,
     &RUN_TOOLS,
     &CLIENT_TOOLS,
     &LONG_TOOLS,
+    &SYSTEMS_TOOLS,
     &DISK_TOOLS,
     &BENCH_TOOLS,
     &BENCH_STORAGE_TOOLS,
@@ -215,6 +219,11 @@ pub fn prepare_logins() -> Result<()> {
 /// Ensures that the additional tools for the long tests are installed.
 pub fn prepare_long_tests() -> Result<()> {
     install(&LONG_TOOLS)
+}
+
+/// Ensures that the tools needed to build the guest systems for q35 are installed.
+pub fn prepare_systems() -> Result<()> {
+    install(&SYSTEMS_TOOLS)
 }
 
 fn install(tools: &[(&str, &str)]) -> Result<()> {

@@ -1,9 +1,9 @@
 //! Host failures under a stock guest: a host that only holds replicas of its disks, and the host that runs the VM.
 
-use crate::guest::{Guest, Login, PATIENCE};
 use crate::loads;
 use anyhow::{Context as _, Result, ensure};
 use std::time::{Duration, Instant};
+use tests::guest::serial::{Guest, Login, PATIENCE};
 use tests::{Host, Pool, wait::wait_for};
 
 /// Timeout from a host's failure until its guest has booted elsewhere. It covers failure detection and an emulated

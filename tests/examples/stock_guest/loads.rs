@@ -1,8 +1,8 @@
 //! Workloads that run in a guest during live migrations, and checks that they are not disturbed.
 
-use crate::guest::{Guest, PATIENCE};
 use anyhow::{Context as _, Result, ensure};
 use std::time::Instant;
+use tests::guest::serial::{Guest, PATIENCE};
 
 /// Names and scripts of the workloads. Each writes its iteration count to `/run/NAME` and its errors to `/run/wrong`.
 /// All sleep between iterations, because on one emulated CPU a busy guest would starve the migration's memory copy.

@@ -12,7 +12,6 @@
 #![expect(clippy::print_stdout, reason = "a program that talks to a person")]
 
 mod booted;
-mod guest;
 mod host_failures;
 mod life;
 mod loads;
@@ -21,11 +20,11 @@ mod network;
 mod system;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use guest::{Guest, Login};
 use migrations::MigrationStats;
 use network::Stream;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use tests::guest::serial::{Guest, Login};
 use tests::{Network, Pool, output};
 
 /// Timeouts for disk imports on an emulated CPU. The small import writes 18 MiB of non-zero data to three replicas, the

@@ -1,10 +1,10 @@
 //! Network checks for two guests on a shared bridge and on a VLAN: DHCP addresses, offloads, a TCP stream that survives
 //! live migrations, and anti-spoofing.
 
-use crate::guest::{Guest, PATIENCE};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use std::process::Command;
+use tests::guest::serial::{Guest, PATIENCE};
 use tests::{Pool, wait_until};
 
 /// The networks of each VM's NICs, in NIC order.

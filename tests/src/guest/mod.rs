@@ -1,7 +1,8 @@
-//! Access to guests: the probe's memory and console output, and SSH logins.
+//! Access to guests: the probe's memory and console output, and logins by serial console or SSH.
 
 pub mod memory;
 pub mod noise;
 pub mod probe;
 pub mod resumes;
+pub mod serial;
 pub mod ssh;

@@ -6,6 +6,7 @@ mod host;
 mod migration;
 mod network;
 mod placement;
+mod q35_systems;
 mod template;
 mod vm;
 mod volume;

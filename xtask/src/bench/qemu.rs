@@ -2,8 +2,8 @@
 
 use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::memory::FreeMemory;
-use crate::lab::processors::newer_qemu;
 use ::tests::fabric::in_namespace;
+use ::tests::systems::newer_qemu;
 use ::tests::{Accelerator, Pool, Running, wait_until};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};

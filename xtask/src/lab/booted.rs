@@ -5,7 +5,6 @@
 //!  the cloud image ──copy──▶ a lab machine that persists writes to it: `first-boot` ──▶ cached as `booted`
 //! ```
 
-use super::artefact_cache::CacheEntry;
 use super::cloud::Cloud;
 use super::qemu::{self, Ending, LabMachine};
 use super::scenarios;
@@ -13,6 +12,7 @@ use crate::build;
 use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use tests::artefact_cache::CacheEntry;
 
 /// Name of the lab scenario that boots the cloud image for the first time, and name of the lab disk with that image.
 const FIRST_BOOT: &str = "first-boot";

@@ -5,13 +5,13 @@
 //!  mmdebstrap ──▶ root ──▶ ext4, the image ──copy──▶ xfs, the same system on XFS, built on demand
 //! ```
 
-use super::artefact_cache::CacheEntry;
 use super::{disk, grub};
 use crate::{build, machine};
 use anyhow::{Context as _, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use tests::artefact_cache::CacheEntry;
 use tests::debian::bootstrap;
 
 const RELEASE: &str = "bookworm";

@@ -1,7 +1,6 @@
 //! Builds a Debian disk image like one that an operator would import: a root file system with its own kernel, initrd
 //! and boot menu.
 
-use super::artefact_cache::CacheEntry;
 use super::disk;
 use super::kernel::only_entry;
 use crate::{build, machine};
@@ -9,6 +8,7 @@ use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use tests::artefact_cache::CacheEntry;
 use tests::debian::bootstrap;
 
 const RELEASE: &str = "bookworm";

@@ -19,7 +19,6 @@
 //! the results, and its logs are kept: the cause of the occasional crashes is unknown, and a silent retry could hide a
 //! bug in poold.
 
-mod artefact_cache;
 mod booted;
 mod cloud;
 mod cpio;

@@ -34,6 +34,9 @@ const CAMPAIGN: [&str; 4] = ["--seed", "20261125", "--minutes", "3"];
 /// The end-to-end test binaries, which run real daemons.
 const END_TO_END: [&str; 2] = [lab::WITHOUT_KVM, "with_vms"];
 
+/// Filter for the end-to-end tests that run third-party systems on q35.
+const SYSTEMS: &str = "q35_systems::";
+
 /// Names of the build steps that other test steps depend on.
 const PROGRAMS: &[&str] = &["build"];
 /// The steps that build all test executables.
@@ -78,6 +81,10 @@ static STEPS: &[Step] = &[
         .needs(PROGRAMS)
         .long(),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).long(),
+    Step::new("long-q35", "Debian, its installer and memtest86+ on q35", long_q35)
+        .needs(PROGRAMS)
+        .only_with_kvm()
+        .long(),
     Step::new("long-packages", "the packages in a clean Debian", || package::at_length(&programs()))
         .needs(PROGRAMS)
         .long(),
@@ -117,12 +124,12 @@ fn chaos(arguments: &[&str]) -> Result<()> {
 fn end_to_end() -> Result<()> {
     all_files_are_built(&workspace_dir().join("tests/tests"))?;
     if has_kvm() {
-        return suites::end_to_end(&END_TO_END);
+        return suites::end_to_end(&END_TO_END, &[]);
     }
     println!(
         "not run without KVM: the end-to-end tests with VMs, which take hours in the lab (`cargo xtask lab tests`)"
     );
-    suites::end_to_end(&[lab::WITHOUT_KVM])
+    suites::end_to_end(&[lab::WITHOUT_KVM], &[])
 }
 
 /// Checks that every file and directory of the end-to-end tests is declared as a module. The compiler silently ignores
@@ -156,7 +163,12 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 /// Runs the long tests, except those that have steps of their own.
 fn long_tests() -> Result<()> {
     machine::prepare_long_tests()?;
-    suites::ignored("sim", lab::processors::TEST)
+    suites::ignored("sim", &[lab::processors::TEST, SYSTEMS])
+}
+
+fn long_q35() -> Result<()> {
+    machine::prepare_systems()?;
+    suites::end_to_end(&END_TO_END, &["--ignored", SYSTEMS])
 }
 
 /// Runs the long simulations. Their search for failures has a time limit, so they are built optimised, including

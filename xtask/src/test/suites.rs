@@ -133,14 +133,14 @@ fn built(list: &str) -> Result<Vec<Suite>> {
     serde_json::from_slice(&text).with_context(|| format!("read {}", path.display()))
 }
 
-/// Runs these end-to-end test executables, one after the other.
-pub fn end_to_end(names: &[&str]) -> Result<()> {
+/// Runs these end-to-end test executables with the given arguments, one after the other.
+pub fn end_to_end(names: &[&str], arguments: &[&str]) -> Result<()> {
     let suites = built(END_TO_END_LIST)?;
     let mut failed = Vec::new();
     for name in names {
         let suite = suites.iter().find(|suite| suite.is_one_of(&[name]));
         let mut command = suite.with_context(|| format!("{name} is not built"))?.command();
-        command.args(["--quiet", "--test-threads", END_TO_END_THREADS]);
+        command.args(["--quiet", "--test-threads", END_TO_END_THREADS]).args(arguments);
         if !command.status().with_context(|| format!("start {name}"))?.success() {
             failed.push(*name);
         }
@@ -176,10 +176,12 @@ pub fn unit(end_to_end: &[&str], has_kvm: bool) -> Result<()> {
     together::run(vec![unit, integration], show)
 }
 
-/// Runs the tests that are marked as ignored, except those of one package and those that match `except_test`.
-pub fn ignored(except_package: &str, except_test: &str) -> Result<()> {
+/// Runs the tests that are marked as ignored, except those of one package and those that match `except_tests`.
+pub fn ignored(except_package: &str, except_tests: &[&str]) -> Result<()> {
+    let arguments: Vec<_> =
+        except_tests.iter().flat_map(|test| ["--skip", test]).chain(["--ignored"]).collect();
     let suites = built(FULL_LIST)?.into_iter().filter(|suite| suite.package != except_package);
-    together::run(vec![suites.map(|suite| suite.job(&["--ignored", "--skip", except_test])).collect()], show)
+    together::run(vec![suites.map(|suite| suite.job(&arguments)).collect()], show)
 }
 
 /// Runs the examples in doc comments, with the libraries that [`build_programs`] has built.

@@ -1,11 +1,11 @@
 //! Drives a guest through its serial console, as an operator would. One console session spans live migrations without
 //! being reopened.
 
+use crate::{Follower, Pool, Running, wait_until};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::io::Write as _;
 use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
-use tests::{Follower, Pool, Running, wait_until};
 
 /// Timeout for a boot or shutdown of systemd, under two layers of emulation and next to three daemons.
 pub const BOOT_PATIENCE: Duration = Duration::from_secs(1200);

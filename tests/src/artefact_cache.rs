@@ -1,11 +1,11 @@
-//! Cache for lab artefacts that take minutes to build. An entry stays valid as long as its recipe is unchanged.
+//! Cache for test artefacts that take minutes to build. An entry stays valid as long as its recipe is unchanged.
 
 use anyhow::{Context as _, Result};
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::path::{Path, PathBuf};
 
-/// A directory in the lab's cache, identified by its kind and the hash of its recipe.
+/// A directory in a cache, identified by its kind and the hash of its recipe.
 pub struct CacheEntry {
     kind: &'static str,
     recipe: u64,

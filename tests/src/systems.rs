@@ -1,0 +1,36 @@
+//! Builds guest systems and programs from Debian's packages, with the recipes in `tests/systems`.
+
+use crate::artefact_cache::CacheEntry;
+use crate::binaries::{target_root, workspace_dir};
+use crate::output;
+use anyhow::{Context as _, Result};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+/// Timeout for a recipe, which downloads up to 250 MB.
+const RECIPE_DEADLINE: Duration = Duration::from_secs(1800);
+
+/// Returns the directory with the results of the recipe `name`, which runs unless they are in `target/systems`.
+///
+/// # Errors
+/// Fails if the recipe fails; the error includes its output.
+pub fn build(name: &'static str) -> Result<PathBuf> {
+    let scripts = ["apt", name].map(|name| workspace_dir().join(format!("tests/systems/{name}.sh")));
+    let recipe = scripts.iter().map(fs::read_to_string).collect::<Result<String, _>>();
+    let recipe = recipe.with_context(|| format!("read {scripts:?}"))?;
+    CacheEntry::of(name, &recipe).make(&target_root().join("systems"), |folder| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", r#". "$1"; . "$2""#, name]).args(&scripts).current_dir(folder);
+        output::run(&mut bash, RECIPE_DEADLINE)?.ok().map(drop)
+    })
+}
+
+/// Returns the path of the QEMU from Debian's backports.
+///
+/// # Errors
+/// Fails like [`build`].
+pub fn newer_qemu() -> Result<PathBuf> {
+    Ok(build("qemu")?.join("usr/bin/qemu-system-x86_64"))
+}

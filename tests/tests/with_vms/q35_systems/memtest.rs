@@ -1,0 +1,67 @@
+//! memtest86+ checks the guest's memory while the VM migrates, also between versions of QEMU.
+
+use super::support::{VM, import, migrate, poolctl, start_pool};
+use anyhow::{Context as _, Result, ensure};
+use std::fs;
+use tests::wait::{PATIENCE, wait_for};
+use tests::{Follower, alone, systems};
+
+/// The host with the newer QEMU.
+const NEWER: &str = "h3";
+const TARGETS: [&str; 10] = ["h2", "h1", NEWER, "h2", "h1", "h2", NEWER, "h1", "h2", "h1"];
+
+/// The cursor movement that precedes the percentage of the current test.
+const PROGRESS: &str = "\x1b[3;35H";
+
+/// Returns the word after each occurrence of a label. memtest86+ redraws its status every few seconds.
+fn values<'a>(screens: &'a str, label: &str) -> Vec<&'a str> {
+    screens.split(label).skip(1).filter_map(|rest| Some(rest.trim_start().split_once(' ')?.0)).collect()
+}
+
+/// Waits until memtest86+ has made progress, and checks that it has never counted an error.
+fn check_progress(console: &Follower) -> Result<()> {
+    let seen = values(&console.text(), PROGRESS).len();
+    let waited = wait_for(PATIENCE, "memtest86+ makes progress", || {
+        let screens = console.text();
+        let mut percentages = values(&screens, PROGRESS).split_off(seen);
+        percentages.dedup();
+        Ok(percentages.len() >= 3)
+    });
+    let screens = console.text();
+    waited.with_context(|| format!("{screens:?}"))?;
+    let errors = values(&screens, "Errors:");
+    ensure!(!errors.is_empty() && errors.iter().all(|count| *count == "0"), "error counts: {errors:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "ten migrations of a busy emulated guest: `cargo xtask test --long`"]
+fn memtest_finds_no_error_during_ten_migrations_between_two_qemu_versions() -> Result<()> {
+    let _turn = alone();
+    let (cd, qemu) = (systems::build("memtest")?.join("memtest.iso"), systems::newer_qemu()?);
+    let pool = start_pool()?;
+    pool.host_named(NEWER)?.configure("qemu", qemu.to_string_lossy())?;
+    pool.host_named(NEWER)?.restart_daemon()?;
+    wait_for(PATIENCE, "the host reports QEMU 10", || {
+        let host = pool.json(&["host", "show", NEWER])?;
+        ensure!(host["qemu"]["version"].as_str().is_some_and(|it| it.starts_with("10.")), "{host}");
+        Ok(host["state"] == "up")
+    })?;
+    import(&pool, "image", "memtest", &cd)?;
+    poolctl(&pool, "vm create guest --cdrom memtest --vcpus 1 --memory 64MiB --net lan --disk-size 16MiB")?;
+    pool.start_vm(VM, Some("h1"))?;
+    let console = Follower::open(&pool, VM)?;
+    check_progress(&console)?;
+    for target in TARGETS {
+        migrate(&pool, target)?;
+        let processes = pool.vm_process(VM)?.process.family();
+        let mut programs = processes.iter().filter_map(|process| process.arguments().into_iter().next());
+        let newer = fs::canonicalize(&qemu)?;
+        assert_eq!(programs.any(|program| newer == program), target == NEWER);
+        check_progress(&console).with_context(|| format!("after the migration to {target}"))?;
+    }
+    let screens = console.text();
+    let times = values(&screens, "Time:");
+    assert!(times.len() > TARGETS.len() && times.is_sorted(), "memtest86+ has restarted: {times:?}");
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! Third-party systems on q35 VMs, in pools of three hosts. The CPU is emulated, so each test takes minutes.
+
+mod debian;
+mod devices;
+mod installer;
+mod memtest;
+mod secure_boot;
+mod support;
