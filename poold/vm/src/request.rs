@@ -74,6 +74,8 @@ pub enum VmRequest {
     Resume(Reply),
     /// Sends input to the serial console. The reply holds the offset of the first byte not yet accepted.
     Type(v1::MachineTypeRequest, Answer<v1::MachineTypeResponse>),
+    /// Connects a viewer to the VM's screen.
+    Screen(v1::MachineScreenRequest, Answer<std::os::unix::net::UnixStream>),
     /// Requests the VM's statistics. The gRPC service adds the process status to the reply.
     Stats(Answer<v1::MachineStats>),
     /// Prepares this process as the target of a migration.
@@ -118,6 +120,7 @@ impl VmRequest {
             | Self::UseMemory(reply)
             | Self::TakeBack(_, reply) => drop(reply.send(Err(refusal))),
             Self::Type(_, answer) => drop(answer.send(Err(refusal))),
+            Self::Screen(_, answer) => drop(answer.send(Err(refusal))),
             Self::Stats(answer) => drop(answer.send(Err(refusal))),
             Self::PrepareIncoming(_, answer) => drop(answer.send(Err(refusal))),
             Self::KeepMemory(_, answer) => drop(answer.send(Err(refusal))),

@@ -30,6 +30,7 @@ commands! {
     "query-status" => QueryStatus {} -> Status;
     "query-cpus-fast" => QueryCpus {} -> Vec<Cpu>;
     "add_client" => AddClient { protocol: &'static str, fdname: String, skipauth: bool } -> Empty;
+    "set_password" => SetPassword { protocol: &'static str, password: String } -> Empty;
     "qom-set" => QomSet { path: &'static str, property: &'static str, value: u64 } -> Empty;
     "device_add" => DeviceAdd { #[serde(flatten)] options: Value } -> Empty;
     "device_del" => DeviceDel { id: String } -> Empty;

@@ -1,14 +1,14 @@
-//! Serial consoles and statistics of the VM processes on this host.
+//! Serial consoles, screens and statistics of the VM processes on this host.
 
-use super::ConsoleStream;
+use super::{ConsoleStream, ScreenStream};
 use poold_host::supervisor::{Machine, MachineError, ProcessView, SavedConsole, Supervisor};
 use poold_host::time_series::{Traffic, traffic_of};
 use proto::{
     ProcessState, VmId,
     limits::CONSOLE_RING_BYTES,
     v1::{
-        AgentConsole, AgentConsoleType, AgentKeptConsole, ChangeGuestRequest, MachineStats,
-        MachineTypeRequest, NicStats,
+        AgentConsole, AgentConsoleType, AgentKeptConsole, AgentScreen, AgentScreenInput, ChangeGuestRequest,
+        MachineStats, MachineTypeRequest, NicStats, ScreenInputResponse,
     },
 };
 use std::time::Duration;
@@ -105,6 +105,36 @@ pub async fn type_in(supervisor: &Supervisor, request: AgentConsoleType) -> Resu
     let typed = machine.console_type(MachineTypeRequest { session, offset, data }).await;
     // Report a retryable error: a VM that is starting or migrating will accept input shortly, here or on another host.
     typed.map_err(|error| Status::unavailable(error.to_string()))
+}
+
+/// Connects a viewer to the VM's screen.
+///
+/// # Errors
+/// The VM does not run on this host now, or its screen has too many connections.
+pub async fn screen(supervisor: &Supervisor, open: AgentScreen) -> Result<ScreenStream, Status> {
+    let machine =
+        machine_of(supervisor, VmId(open.vm_id)).map_err(|status| Status::unavailable(status.message()))?;
+    match machine.screen(open.request.unwrap_or_default()).await {
+        Ok(output) => Ok(Box::pin(output)),
+        Err(MachineError::Refused { cause, .. }) => Err(Status::resource_exhausted(cause)),
+        Err(error) => Err(Status::unavailable(error.to_string())),
+    }
+}
+
+/// Sends a viewer's input to the VM's screen.
+///
+/// # Errors
+/// The session is not open on this host, or the VM's process does not answer.
+pub async fn screen_input(
+    supervisor: &Supervisor,
+    input: AgentScreenInput,
+) -> Result<ScreenInputResponse, Status> {
+    let sent =
+        machine_of(supervisor, VmId(input.vm_id))?.screen_input(input.request.unwrap_or_default()).await;
+    sent.map_err(|error| match error {
+        MachineError::Refused { cause, .. } => Status::not_found(cause),
+        error => Status::unavailable(error.to_string()),
+    })
 }
 
 /// Returns the VM's cumulative statistics, including its NIC traffic.

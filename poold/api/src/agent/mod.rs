@@ -22,8 +22,9 @@ use proto::{
         AgentConsole, AgentConsoleType, AgentCopy, AgentCopyRequest, AgentDiskRequest, AgentFacts,
         AgentFactsRequest, AgentFigures, AgentFiguresRequest, AgentGuestChange, AgentHistory,
         AgentHistoryRequest, AgentKeptConsole, AgentOpenPortRequest, AgentReachRequest, AgentReached,
-        AgentReport, AgentReportRequest, AgentVmRequest, ChangeGuestRequest, HostReport, MachineStats,
-        MigrationRecord, agent_service_client::AgentServiceClient,
+        AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput, AgentVmRequest, ChangeGuestRequest,
+        HostReport, MachineStats, MigrationRecord, ScreenInputResponse, ScreenOutput,
+        agent_service_client::AgentServiceClient,
     },
 };
 use std::{
@@ -48,6 +49,9 @@ const GUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A stream of live console output.
 pub type ConsoleStream = Pin<Box<dyn Stream<Item = Result<AgentConsole, Status>> + Send>>;
+
+/// The output of one connection to a VM's screen.
+pub type ScreenStream = Pin<Box<dyn Stream<Item = Result<ScreenOutput, Status>> + Send>>;
 
 /// Client for the `AgentService` of every host in the pool.
 #[derive(Clone)]
@@ -111,6 +115,33 @@ impl Agents {
         }
         let mut client = self.client(host)?;
         Ok(answer(host, client.console_type(request)).await?.next_offset)
+    }
+
+    /// Connects a viewer to the screen of the VM's process on `host`.
+    ///
+    /// # Errors
+    /// The VM does not run on that host now, its screen has too many connections, or the host does not answer.
+    pub async fn screen(&self, host: HostId, open: AgentScreen) -> Result<ScreenStream, Status> {
+        if host == self.me {
+            return console::screen(&self.supervisor, open).await;
+        }
+        let mut client = self.clients.transfer(host).map_err(unavailable)?;
+        Ok(answer(host, client.screen(open)).await?.boxed())
+    }
+
+    /// Sends a viewer's input to the screen of the VM's process on `host`.
+    ///
+    /// # Errors
+    /// The session is not open on that host, or the host does not answer.
+    pub async fn screen_input(
+        &self,
+        host: HostId,
+        input: AgentScreenInput,
+    ) -> Result<ScreenInputResponse, Status> {
+        if host == self.me {
+            return console::screen_input(&self.supervisor, input).await;
+        }
+        answer(host, self.client(host)?.screen_input(input)).await
     }
 
     /// Returns the cumulative statistics of the VM's process on `host`.

@@ -1,6 +1,6 @@
 //! Server side of `AgentService`, which answers queries from other hosts.
 
-use super::{ConsoleStream, LocalFacts, console};
+use super::{ConsoleStream, LocalFacts, ScreenStream, console};
 use crate::diagnostics::Reporter;
 use futures::{Stream, StreamExt as _};
 use pool_state::state::ContentHash;
@@ -18,8 +18,9 @@ use proto::{
         AgentFiguresRequest, AgentFirmware, AgentFirmwareRequest, AgentGuestChange, AgentHistory,
         AgentHistoryRequest, AgentImageAck, AgentImageChunk, AgentImageRequest, AgentKeptConsole,
         AgentMigrationProgress, AgentOpenPort, AgentOpenPortRequest, AgentReachRequest, AgentReached,
-        AgentReport, AgentReportRequest, AgentSnapshotRequest, AgentVmRequest, ChangeGuestResponse,
-        MachineStats, MigrationRecord, VolumePiece, VolumeReadRequest, agent_service_server::AgentService,
+        AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput, AgentSnapshotRequest, AgentVmRequest,
+        ChangeGuestResponse, MachineStats, MigrationRecord, ScreenInputResponse, VolumePiece,
+        VolumeReadRequest, agent_service_server::AgentService,
     },
 };
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -76,6 +77,7 @@ pub fn migration_progress(supervisor: &Supervisor, vm: VmId) -> Result<Migration
 #[tonic::async_trait]
 impl AgentService for AgentApi {
     type ConsoleFollowStream = ConsoleStream;
+    type ScreenStream = ScreenStream;
     type EvacuateStream = Pin<Box<dyn Stream<Item = Result<AgentEvacuation, Status>> + Send>>;
     type ReadSnapshotStream = Pin<Box<dyn Stream<Item = Result<VolumePiece, Status>> + Send>>;
     type FetchImageStream = Pin<Box<dyn Stream<Item = Result<AgentImageChunk, Status>> + Send>>;
@@ -99,6 +101,19 @@ impl AgentService for AgentApi {
     ) -> Result<Response<ConsoleStream>, Status> {
         let vm = vm_of(&request)?;
         Ok(Response::new(console::follow(&self.supervisor, vm).await?))
+    }
+
+    async fn screen(&self, request: Request<AgentScreen>) -> Result<Response<ScreenStream>, Status> {
+        require_host(&request)?;
+        console::screen(&self.supervisor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn screen_input(
+        &self,
+        request: Request<AgentScreenInput>,
+    ) -> Result<Response<ScreenInputResponse>, Status> {
+        require_host(&request)?;
+        console::screen_input(&self.supervisor, request.into_inner()).await.map(Response::new)
     }
 
     async fn console_type(

@@ -1,6 +1,7 @@
-//! The gRPC service `ConsoleService`: forwards serial console requests to the agent of the VM's host.
+//! The gRPC service `ConsoleService`: forwards serial console and screen requests to the agent of the VM's host.
 
-use crate::agent::Agents;
+use super::screen::{self, Viewers};
+use crate::agent::{Agents, ScreenStream};
 use crate::views;
 use futures::{Stream, StreamExt as _, future::join_all};
 use pool_state::PoolState;
@@ -10,8 +11,9 @@ use poold_core::status::rejected;
 use proto::{
     HostId, VmId,
     v1::{
-        AgentConsoleType, ConsoleLogResponse, ConsoleTypeRequest, ConsoleTypeResponse, VmRef,
-        console_service_server::ConsoleService,
+        AgentConsoleType, AgentScreen, AgentScreenInput, ConsoleLogResponse, ConsoleTypeRequest,
+        ConsoleTypeResponse, MachineScreenRequest, ScreenInputRequest, ScreenInputResponse, ScreenRequest,
+        VmRef, console_service_server::ConsoleService,
     },
 };
 use std::{
@@ -37,15 +39,19 @@ const SESSION_BYTES_MAX: usize = 64;
 /// Maximum console input per request in bytes, about a pasted page.
 const TYPED_BYTES_MAX: usize = 4 << 10;
 
+/// Maximum screen input per request in bytes. SPICE also carries the clipboard and USB devices.
+const SCREEN_INPUT_BYTES_MAX: usize = 64 << 10;
+
 /// gRPC service `ConsoleService`.
 pub struct ConsoleApi {
     context: NodeContext,
     agents: Agents,
+    viewers: Viewers,
 }
 
 impl ConsoleApi {
     pub fn new(context: NodeContext, agents: Agents) -> Self {
-        Self { context, agents }
+        Self { context, agents, viewers: Viewers::default() }
     }
 
     /// Sends a request to a VM's process, retrying on the VM's current host. During a migration the process is briefly
@@ -76,6 +82,15 @@ impl ConsoleApi {
         let newest = found.max_by_key(|kept| kept.epoch)?;
         Some(ConsoleLogResponse { data: newest.data, offset: newest.offset })
     }
+}
+
+fn check_input(session: &str, data: &[u8], bytes_max: usize) -> Result<(), Status> {
+    if session.is_empty() || session.len() > SESSION_BYTES_MAX || data.len() > bytes_max {
+        return Err(Status::invalid_argument(format!(
+            "the session ID must have 1 to {SESSION_BYTES_MAX} bytes, and the input at most {bytes_max} bytes"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns whether a failed call to a VM's process may succeed when retried.
@@ -118,6 +133,7 @@ async fn follow(
 
 #[tonic::async_trait]
 impl ConsoleService for ConsoleApi {
+    type ScreenStream = ScreenStream;
     type FollowStream = Pin<Box<dyn Stream<Item = Result<ConsoleLogResponse, Status>> + Send>>;
 
     async fn log(&self, request: Request<VmRef>) -> Result<Response<ConsoleLogResponse>, Status> {
@@ -158,16 +174,42 @@ impl ConsoleService for ConsoleApi {
     ) -> Result<Response<ConsoleTypeResponse>, Status> {
         require_user(&request)?;
         let ConsoleTypeRequest { r#ref, session, offset, data } = request.into_inner();
-        if session.is_empty() || session.len() > SESSION_BYTES_MAX || data.len() > TYPED_BYTES_MAX {
-            return Err(Status::invalid_argument(format!(
-                "the session ID must have 1 to {SESSION_BYTES_MAX} bytes, and the input at most {TYPED_BYTES_MAX} bytes"
-            )));
-        }
+        check_input(&session, &data, TYPED_BYTES_MAX)?;
         let state = self.context.consensus.local();
         let vm = views::found(state.resolve_vm(&r#ref))?.id;
         let request = AgentConsoleType { vm_id: vm.0, session, offset, data };
         let next_offset =
             self.ask_process(vm, |host| self.agents.console_type(host, request.clone())).await?;
         Ok(Response::new(ConsoleTypeResponse { next_offset }))
+    }
+
+    async fn screen(&self, request: Request<ScreenRequest>) -> Result<Response<ScreenStream>, Status> {
+        let principal = require_user(&request)?;
+        let state = self.context.fresh().await;
+        let vm = views::found(state.resolve_vm(&request.get_ref().r#ref))?;
+        screen::check(request.get_ref(), vm)?;
+        let ScreenRequest { protocol, viewer, password, .. } = request.into_inner();
+        let session = uuid::Uuid::new_v4().to_string();
+        let request =
+            MachineScreenRequest { session: screen::scoped(&principal, &session), protocol, password };
+        let open = &AgentScreen { vm_id: vm.id.0, request: Some(request) };
+        let connect = |host| async move { Ok((host, self.agents.screen(host, open.clone()).await?)) };
+        let (host, output) = self.ask_process(vm.id, connect).await?;
+        let audited = self.viewers.audit(&self.context, &principal, vm.id, &viewer).await?;
+        Ok(Response::new(screen::relay(&self.context, (vm.id, host), session, output, audited)))
+    }
+
+    async fn screen_input(
+        &self,
+        request: Request<ScreenInputRequest>,
+    ) -> Result<Response<ScreenInputResponse>, Status> {
+        let principal = require_user(&request)?;
+        let mut request = request.into_inner();
+        check_input(&request.session, &request.data, SCREEN_INPUT_BYTES_MAX)?;
+        request.session = screen::scoped(&principal, &request.session);
+        let state = self.context.consensus.local();
+        let vm = views::found(state.resolve_vm(&request.r#ref))?.id;
+        let input = AgentScreenInput { vm_id: vm.0, request: Some(request) };
+        self.agents.screen_input(console_host(&state, vm)?, input).await.map(Response::new)
     }
 }

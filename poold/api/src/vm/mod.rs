@@ -3,6 +3,7 @@
 pub mod console;
 mod create;
 pub(crate) mod guest_info;
+mod screen;
 pub mod service;
 mod snapshots;
 mod start_check;

@@ -51,9 +51,10 @@ fn connect_sources(state: &PoolState) -> String {
 }
 
 /// Returns the Content Security Policy. Inline styles are allowed because the terminal emulator generates its own.
+/// The screen decodes JPEG rectangles and cursors as `data:` images.
 fn policy(state: &PoolState) -> String {
     format!(
-        "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self'; font-src 'self'; \
+        "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; font-src 'self'; \
          manifest-src 'self'; connect-src 'self'{}; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
         connect_sources(state)
     )

@@ -101,7 +101,7 @@ impl Machine {
         Self { key, socket, client }
     }
 
-    /// Returns a client with its own connection, for one volume transfer.
+    /// Returns a client with its own connection, for one volume transfer or screen session.
     fn transfer(&self) -> MachineClient<Channel> {
         connect(self.socket.clone())
     }
@@ -347,6 +347,24 @@ impl Machine {
         let mut client = self.client.clone();
         let typed = self.call("ConsoleType", STATUS_TIMEOUT, client.console_type(request)).await?;
         Ok(typed.next_offset)
+    }
+
+    /// Connects a viewer to the VM's screen and streams the output.
+    pub async fn screen(
+        &self,
+        request: v1::MachineScreenRequest,
+    ) -> Result<Streaming<v1::ScreenOutput>, MachineError> {
+        let mut client = self.transfer();
+        self.call("Screen", CHANGE_TIMEOUT, client.screen(request)).await
+    }
+
+    /// Sends a viewer's input to the VM's screen.
+    pub async fn screen_input(
+        &self,
+        request: v1::ScreenInputRequest,
+    ) -> Result<v1::ScreenInputResponse, MachineError> {
+        let mut client = self.client.clone();
+        self.call("ScreenInput", CHANGE_TIMEOUT, client.screen_input(request)).await
     }
 
     async fn call<T>(

@@ -253,6 +253,8 @@ pub enum VmCommand {
     StartVmForViewer { vm: VmId, host: Option<HostId> },
     /// Inserts and ejects the CDs of a running VM, if that was not possible when its settings changed.
     ChangeVmMedia { vm: VmId, epoch: Epoch },
+    /// Records in the audit log that a viewer has connected to a VM's screen. Returns `Outcome::Vm`.
+    OpenVmScreen { vm: VmId },
     /// Deletes a stopped VM and the disks that were created with it. Returns `Outcome::Vm`.
     DeleteVmWithDisks { vm: VmId },
 }

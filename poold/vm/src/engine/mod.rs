@@ -60,11 +60,11 @@ pub trait Engine: Vcpus<Error = EngineError> + Hotplug + Mobility + Send + Sync 
     /// Writes to the serial console and returns the number of bytes accepted. Output goes to [`EngineConfig::console`].
     fn serial_input(&self, bytes: &[u8]) -> usize;
 
-    /// Opens a viewer's connection to the screen. Blocks.
+    /// Opens a viewer's connection to the screen. A SPICE viewer must present the password. Blocks.
     ///
     /// # Errors
     /// The machine has no screen, or none with this protocol.
-    fn open_screen(&self, _protocol: DisplayProtocol) -> Result<UnixStream, EngineError> {
+    fn open_screen(&self, _protocol: DisplayProtocol, _password: &str) -> Result<UnixStream, EngineError> {
         Err(EngineError::Hypervisor("the built-in machine has no screen".into()))
     }
 

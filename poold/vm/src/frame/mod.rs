@@ -22,6 +22,7 @@ pub mod gate;
 pub mod io_gate;
 pub mod lease;
 pub mod run;
+mod screens;
 pub mod service;
 pub mod state;
 pub mod stop;

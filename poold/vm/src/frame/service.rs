@@ -3,6 +3,7 @@
 //!
 //! Status and console reads never wait for the main task, so that the daemon can inspect a busy VM.
 
+use super::screens::{ScreenStream, Screens};
 use crate::request::{Answer, GuestShutdownTimeout, Refusal, Request, VmRequest};
 use crate::volumes::export_range::OnDamage;
 use crate::volumes::scrub::Scrubs;
@@ -29,6 +30,7 @@ pub struct MachineService {
     status: watch::Receiver<v1::MachineStatus>,
     console: ConsoleRing,
     scrubs: Scrubs,
+    screens: Screens,
 }
 
 impl MachineService {
@@ -38,7 +40,7 @@ impl MachineService {
         status: watch::Receiver<v1::MachineStatus>,
         console: ConsoleRing,
     ) -> Self {
-        Self { requests, status, console, scrubs: Scrubs::default() }
+        Self { requests, status, console, scrubs: Scrubs::default(), screens: Screens::default() }
     }
 
     async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<Response<T>, Status> {
@@ -67,6 +69,7 @@ type StatusStream = Pin<Box<dyn Stream<Item = Result<v1::MachineStatus, Status>>
 impl machine_server::Machine for MachineService {
     type WatchMigrationStream = StatusStream;
     type VolumeReadStream = PieceStream;
+    type ScreenStream = ScreenStream;
 
     async fn configure(
         &self,
@@ -311,6 +314,27 @@ impl machine_server::Machine for MachineService {
         request: tonic::Request<v1::MachineTypeRequest>,
     ) -> Result<Response<v1::MachineTypeResponse>, Status> {
         self.ask_vm(|reply| VmRequest::Type(request.into_inner(), reply)).await
+    }
+
+    async fn screen(
+        &self,
+        request: tonic::Request<v1::MachineScreenRequest>,
+    ) -> Result<Response<ScreenStream>, Status> {
+        let session = request.get_ref().session.clone();
+        let connect = async {
+            let opened = self.ask_vm(|reply| VmRequest::Screen(request.into_inner(), reply)).await;
+            // The caller retries: a VM that is starting, migrating or rebooting has a screen again shortly.
+            opened.map(Response::into_inner).map_err(|status| Status::unavailable(status.message()))
+        };
+        self.screens.open(session, connect).await.map(Response::new)
+    }
+
+    async fn screen_input(
+        &self,
+        request: tonic::Request<v1::ScreenInputRequest>,
+    ) -> Result<Response<v1::ScreenInputResponse>, Status> {
+        let next_offset = self.screens.input(request.get_ref()).await?;
+        Ok(Response::new(v1::ScreenInputResponse { next_offset }))
     }
 
     async fn change_guest(

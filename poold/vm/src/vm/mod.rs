@@ -18,6 +18,7 @@ mod guest;
 mod lifecycle;
 mod machine;
 pub mod migration;
+mod screen;
 mod spec;
 mod superseded;
 mod suspend;
@@ -291,6 +292,7 @@ impl Workload for Process {
             VmRequest::Resume(reply) => self.resume(reply),
             // Ignore errors when sending a reply: a caller that has disconnected will repeat its request.
             VmRequest::Type(request, answer) => drop(answer.send(self.type_in(&request))),
+            VmRequest::Screen(request, answer) => self.open_screen(request, answer),
             VmRequest::Stats(answer) => drop(answer.send(self.stats())),
             VmRequest::PrepareIncoming(request, answer) => self.prepare_incoming(&request, answer),
             VmRequest::StartOutgoing(request, reply) => {

@@ -56,7 +56,7 @@ impl Change<'_> {
             VmCommand::VmNicReleased { vm, epoch, mac } => self.vm_nic_released(*vm, *epoch, *mac),
             VmCommand::VmMemory { vm, epoch, memory } => self.vm_memory(*vm, *epoch, *memory),
             VmCommand::ForceUnplugVmDevices { vm } => self.pull_vm_devices(*vm),
-            VmCommand::ChangeVmLogin { vm } => self.change_vm_login(*vm),
+            VmCommand::ChangeVmLogin { vm } | VmCommand::OpenVmScreen { vm } => self.note_guest_access(*vm),
             VmCommand::ImportVm { vm, disks } => self.import_vm(vm, disks),
             VmCommand::CloneVmWithSeed { source, name, disks, seed } => {
                 self.clone_vm_with_seed(*source, name, *disks, seed)
@@ -73,6 +73,7 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         VmCommand::SetVm(_) => Feature::VmSettings,
         VmCommand::CreateVmWithDisk { .. }
         | VmCommand::StartVmForViewer { .. }
+        | VmCommand::OpenVmScreen { .. }
         | VmCommand::ChangeVmMedia { .. } => Feature::Q35,
         VmCommand::VmShortOfSpace { .. } => Feature::GuestTroubles,
         VmCommand::VmSeedRead { .. } => Feature::ReadSeeds,
@@ -130,6 +131,7 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
         VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),
+        VmCommand::OpenVmScreen { vm: id } => ("vm.screen", vm(state, *id)),
         VmCommand::DeleteVm { vm: id } => ("vm.delete", vm(state, *id)),
         VmCommand::DeleteVmWithDisks { vm: id } => ("vm.delete-with-disks", vm(state, *id)),
         VmCommand::StartVm { vm: id, .. }

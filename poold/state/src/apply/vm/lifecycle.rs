@@ -237,8 +237,8 @@ impl Change<'_> {
         Ok(Outcome::Task(task))
     }
 
-    /// Records a change of a guest's login for the audit log. The guest agent makes the actual change.
-    pub(crate) fn change_vm_login(&self, id: VmId) -> Applied {
+    /// Accepts an entry that only the audit log needs: a change of a guest's login, or a viewer of its screen.
+    pub(crate) fn note_guest_access(&self, id: VmId) -> Applied {
         let vm = self.state.vm(id)?;
         match vm.placement {
             Some(_) => Ok(Outcome::Vm(id)),

@@ -209,8 +209,8 @@ impl Engine for QemuEngine {
         self.serial.input(bytes)
     }
 
-    fn open_screen(&self, protocol: DisplayProtocol) -> Result<UnixStream, EngineError> {
-        Ok(self.connect_viewer(protocol)?)
+    fn open_screen(&self, protocol: DisplayProtocol, password: &str) -> Result<UnixStream, EngineError> {
+        Ok(self.connect_viewer(protocol, password)?)
     }
 
     fn agent_port(&self) -> Option<Arc<PortLink>> {
