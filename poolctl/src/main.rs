@@ -34,6 +34,7 @@ mod freshness;
 mod idempotent;
 mod input;
 mod interrupt;
+mod loopback;
 mod manual;
 mod names;
 mod output;

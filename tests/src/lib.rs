@@ -17,6 +17,8 @@
 //! The harness deliberately has no mocks, no async code and no client library: the command line is the interface under
 //! test.
 
+#[cfg(feature = "machine")]
+pub mod api;
 pub mod artefact_cache;
 pub mod binaries;
 pub mod clock;
@@ -28,6 +30,7 @@ pub mod disks;
 mod ethernet;
 pub mod examples;
 pub mod fabric;
+pub mod grub;
 pub mod guest;
 pub mod host;
 pub mod huge_pages;

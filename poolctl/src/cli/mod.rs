@@ -126,7 +126,7 @@ pub enum Noun {
     /// Show, plan and cancel live migrations
     #[command(subcommand)]
     Migration(MigrationCommand),
-    /// Access the serial consoles of VMs
+    /// Access the serial consoles and screens of VMs
     #[command(subcommand)]
     Console(ConsoleCommand),
     /// Open the web console in a browser on this machine, without a password

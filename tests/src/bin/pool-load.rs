@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tests::api::connect;
+use tonic::transport::Channel;
 
 /// Memory size of each VM created by `storm`. It is small so that small hosts suffice; the VMs are never started.
 const VM_MEMORY_BYTES: u64 = 16 << 20;
@@ -34,35 +35,6 @@ async fn main() -> Result<()> {
     };
     println!("{result}");
     Ok(())
-}
-
-/// Opens a gRPC channel to every host; the leader's channel comes first.
-async fn connect(config: &str) -> Result<Vec<Channel>> {
-    let config: toml::Table = std::fs::read_to_string(config)?.parse()?;
-    let text = |key: &str| {
-        let value = config.get(key).and_then(toml::Value::as_str);
-        value.with_context(|| format!("the configuration has no {key}"))
-    };
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(text("ca_pem")?))
-        .identity(Identity::from_pem(text("cert_pem")?, text("key_pem")?))
-        .domain_name("poold.pool");
-    let open = async |address: &str| -> Result<Channel> {
-        let endpoint = Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.clone())?;
-        Ok(endpoint.tcp_nodelay(true).connect().await?)
-    };
-    let addresses = config.get("addresses").and_then(toml::Value::as_array);
-    let first =
-        addresses.and_then(|all| all.first()?.as_str()).context("the configuration has no address")?;
-    let answer =
-        HostServiceClient::new(open(first).await?).list(ListHostsRequest::default()).await?.into_inner();
-    let mut hosts = answer.hosts;
-    hosts.sort_by_key(|host| host.role != "leader");
-    let mut channels = Vec::new();
-    for host in hosts {
-        channels.push(open(&host.address).await?);
-    }
-    Ok(channels)
 }
 
 fn meta() -> Option<RequestMeta> {

@@ -16,7 +16,8 @@
 
 use crate::{
     client::{Client, call},
-    failure::{Exit, Failure},
+    failure::Failure,
+    loopback,
     output::hint,
     session::Session,
 };
@@ -32,8 +33,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use proto::v1::{WhoAmIRequest, user_service_client::UserServiceClient};
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
 use tonic::codegen::Bytes;
@@ -43,9 +42,6 @@ const CONNECTIONS_MAX: usize = 64;
 
 /// Maximum request body size: one upload chunk plus its framing.
 const REQUEST_BYTES_MAX: usize = (16 << 20) + 1024;
-
-/// Pause after a failed `accept`.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Hop-by-hop headers, which the proxy must not forward.
 const HOP_BY_HOP_HEADERS: [HeaderName; 6] = [
@@ -80,12 +76,7 @@ pub struct WebArguments {
 /// Fails if the port can't be bound or the pool is unreachable.
 pub async fn run(arguments: WebArguments, session: &mut Session) -> Result<(), Failure> {
     let user = call!(session.client, UserServiceClient, who_am_i, WhoAmIRequest {}).await?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0)));
-    let listener = TcpListener::bind(address).await.map_err(|error| {
-        Failure::new(Exit::Blocked, "PORT_TAKEN", format!("port {}", address.port()), error.to_string())
-            .with_remedy("choose another port with --port, or omit the option")
-    })?;
-    let port = listener.local_addr().map_err(|error| Failure::local("loopback", error))?.port();
+    let (listener, port) = loopback::listen(arguments.port).await?;
     let door = ProxyAuth::new(port);
     session.output.raw(format!("{}\n", door.address()).as_bytes())?;
     hint(&format!(
@@ -101,10 +92,9 @@ async fn serve(listener: TcpListener, door: &ProxyAuth, client: &Client) {
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => connections.push(converse(stream, door, client)),
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
-            },
+            stream = loopback::accept(&listener), if connections.len() < CONNECTIONS_MAX => {
+                connections.push(converse(stream, door, client));
+            }
             Some(()) = connections.next() => {}
         }
     }

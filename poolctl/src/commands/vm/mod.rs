@@ -67,6 +67,9 @@ pub enum VmCommand {
         /// Print the task and return without waiting
         #[arg(long = "async")]
         detach: bool,
+        /// Then open the VM's screen, for which its boot waits, or the serial console of a VM without a screen
+        #[arg(long, conflicts_with = "detach")]
+        console: bool,
     },
     /// Shut down a VM and wait until it is off
     ///
@@ -260,7 +263,8 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
     match command {
         VmCommand::Create(arguments) => create::run(*arguments, session).await,
         VmCommand::Set(arguments) => set::run(*arguments, session).await,
-        VmCommand::Start { vms, host, detach } => {
+        VmCommand::Start { vms, host, console: true, .. } => power::start_attached(vms, host, session).await,
+        VmCommand::Start { vms, host, detach, .. } => {
             power::start(vms, host, (StartOrder::Ignore, Wait::unless(detach)), session).await
         }
         VmCommand::Stop { vms, force, detach } => {

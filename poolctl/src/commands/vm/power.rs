@@ -1,11 +1,11 @@
 //! The `poolctl vm start`, `stop`, `reboot`, `pause` and `resume` commands, for one or more VMs. They are idempotent: a
 //! VM that is already in the requested state is not an error.
 
-use super::{end_of_task, state_and_host};
+use super::{console, end_of_task, state_and_host};
 use crate::{
     batch,
     client::{call, new_meta},
-    failure::Failure,
+    failure::{Exit, Failure},
     idempotent::{self, RequestOutcome},
     session::Session,
 };
@@ -23,6 +23,8 @@ pub enum Wait {
     End,
     /// Print the started task and return without waiting for it.
     Task,
+    /// Like `End`, for a start whose boot then waits for a viewer of the screen.
+    ThenView,
 }
 
 impl Wait {
@@ -92,7 +94,7 @@ pub async fn start(
             vm: vm.clone(),
             host: host.clone(),
             in_turn,
-            wait_for_viewer: false,
+            wait_for_viewer: wait == Wait::ThenView,
         };
         let answer = call!(session.client, VmServiceClient, start, request).await;
         let runs = |vm: &Vm| matches!(vm.state.as_str(), "running" | "starting" | "migrating");
@@ -102,12 +104,8 @@ pub async fn start(
             let wanted = call!(session.client, HostServiceClient, show, HostRef { r#ref: host }).await?.name;
             if wanted != vm.host {
                 let cause = format!("it already runs on host {}", vm.host);
-                let failure = Failure::new(
-                    crate::failure::Exit::Blocked,
-                    "VM_ALREADY_PLACED",
-                    format!("vm {}", vm.name),
-                    cause,
-                );
+                let failure =
+                    Failure::new(Exit::Blocked, "VM_ALREADY_PLACED", format!("vm {}", vm.name), cause);
                 return Err(failure.with_remedy(format!("poolctl vm migrate {} --to {wanted}", vm.name)));
             }
         }
@@ -116,6 +114,22 @@ pub async fn start(
     };
     batch::together(session, vms, begin, async |session, done| end(session, done, "starting", wait).await)
         .await
+}
+
+/// Starts one VM and attaches to its screen or serial console.
+///
+/// # Errors
+/// Fails if several VMs are given, the start fails, or the console can't be opened.
+pub async fn start_attached(
+    vms: Vec<String>,
+    host: Option<String>,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let Ok([vm]) = <[String; 1]>::try_from(vms) else {
+        return Err(Failure::new(Exit::Usage, "USAGE", "--console", "it needs exactly one VM"));
+    };
+    start(vec![vm.clone()], host, (StartOrder::Ignore, Wait::ThenView), session).await?;
+    console::attach(vm, session).await
 }
 
 /// Part of `--timeout` that is reserved for flushing volumes and reporting after the guest has shut down.

@@ -9,5 +9,6 @@ mod huge_pages;
 mod many_disks;
 mod q35;
 mod restarts;
+mod screen;
 mod settings;
 mod suspend;

@@ -1,7 +1,8 @@
-//! The `poolctl console` commands: show a VM's serial log and attach to its serial console.
+//! The `poolctl console` commands: show a VM's serial log, and attach to its serial console or its screen.
 
 mod escape;
 mod keyboard;
+mod screen;
 
 use crate::{
     client::{Client, call},
@@ -45,6 +46,8 @@ pub enum ConsoleCommand {
         #[arg(long, value_name = "LETTER")]
         escape: Option<Escape>,
     },
+    #[command(flatten)]
+    Screen(screen::ScreenCommand),
 }
 
 /// Runs a `poolctl console` subcommand.
@@ -55,11 +58,24 @@ pub async fn run(command: ConsoleCommand, session: &mut Session) -> Result<(), F
     match command {
         ConsoleCommand::Log { vm, follow: false, previous } => show_log(vm, previous, session).await,
         ConsoleCommand::Log { vm, follow: true, .. } => follow_log(vm, session, Cursor::default()).await,
+        ConsoleCommand::Screen(command) => screen::run(command, session).await,
         ConsoleCommand::Serial { vm, escape } => {
             // Resolve a name prefix once, so that all input goes to the same VM even if others are created meanwhile.
             let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm }).await?.name;
             serial(vm, escape.unwrap_or_default(), session).await
         }
+    }
+}
+
+/// Attaches to a VM that has just started: to its screen if it has one, else to its serial console.
+///
+/// # Errors
+/// Fails if the pool is unreachable or rejects the request.
+pub async fn attach(vm: String, session: &mut Session) -> Result<(), Failure> {
+    let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm }).await?;
+    match vm.pc {
+        Some(pc) => screen::view(&vm.name, &pc, session).await,
+        None => serial(vm.name, Escape::default(), session).await,
     }
 }
 
