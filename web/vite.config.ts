@@ -11,7 +11,7 @@ export default defineConfig(({ mode }) => ({
     emptyOutDir: true,
     target: BROWSERS,
     cssTarget: BROWSERS,
-    // The policy for content permits no `data:` addresses.
+    // The policy for content permits `data:` addresses only for images.
     assetsInlineLimit: 0,
     modulePreload: { polyfill: false },
     reportCompressedSize: true,

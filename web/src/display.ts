@@ -141,6 +141,13 @@ const SETTINGS: Record<string, string> = {
   cpu_profile: "CPU profile",
   cpu_level: "CPU level",
   hostname: "guest hostname",
+  cdroms: "CD drives",
+  boot: "boot order",
+  os: "operating system",
+  secure_boot: "Secure Boot",
+  tpm: "TPM",
+  nic_model: "NIC model",
+  nic_models: "NIC models",
   memory_max_bytes: "maximum memory",
 };
 

@@ -1,6 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { access } from "./actions/access.ts";
 import { failures, hosts } from "./actions/hosts.ts";
+import { q35 } from "./actions/q35.ts";
 import { storage } from "./actions/storage.ts";
 import { vms } from "./actions/vms.ts";
 import { IS_LONG } from "./browser.ts";
@@ -26,6 +27,7 @@ describe.runIf(CONTROL)("against real daemons", () => {
   hosts();
   storage();
   vms();
+  q35();
   access();
   failures();
 

@@ -99,7 +99,7 @@ test("a template is created from a VM, another is updated, and a kernel is delet
   await page.getByRole("button", { name: "Disable weekly updates" }).click();
   await page.getByRole("button", { name: "Enable weekly updates" }).waitFor();
 
-  const kernels = page.getByRole("list", { name: "Kernel images" });
+  const kernels = page.getByRole("list", { name: "Images" });
   await kernels.getByText("14 MiB on 2 hosts").waitFor();
   await kernels.getByRole("button", { name: "Delete" }).click();
   await dialog.getByText("poolctl image delete vmlinux-6.12").waitFor({ state: "attached" });

@@ -40,6 +40,7 @@ for (const [path, exports] of Object.entries(MODULES)) {
 
 /** Calls that need a browser; `pool.spec.ts` makes them. */
 export const BROWSER_CALLS = [
+  "ConsoleService/ScreenInput",
   "ConsoleService/Type",
   "SessionService/Continue",
   "SessionService/End",

@@ -74,6 +74,7 @@ export const PAGES: readonly View[] = [
   },
   { name: "vm-gone", path: "/vms/nobody", there: "text=There is no VM", isExtra: true },
   { name: "new-vm", path: "/vms/new", there: "h2:text-is('Placement')", picture: "text=of memory are free" },
+  { name: "install", path: "/vms/new?iso", there: "text=Import ISO", isExtra: true },
   { name: "host", path: "/hosts/h1", there: "text=replicas", picture: "svg.history" },
   { name: "host-lost", path: "/hosts/h4", there: "text=the host is not responding", isExtra: true },
   {

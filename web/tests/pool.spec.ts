@@ -6,6 +6,7 @@ import { accessibilityViolations, CALLS, launch } from "./browser.ts";
 import { BROWSER_CALLS } from "./coverage.ts";
 import { Newcomer } from "./newcomer.ts";
 import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, type Server } from "./pool.ts";
+import { installsFromIso } from "./screen.ts";
 
 let browser: Browser;
 let page: Page;
@@ -147,6 +148,8 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
   });
 
   test("imports an appliance completely or not at all", () => importsAnAppliance(page));
+
+  test("installs from an ISO, and keeps the screen during a migration", () => installsFromIso(page), 120_000);
 
   test("creates a user whose configuration file works with poolctl", async () => {
     await goTo(page, "/settings");

@@ -34,5 +34,6 @@ test("each page stays within its size budget", () => {
   expect(kilobytes([...first, ...styles])).toBeLessThan(230);
   const more = (page: string) => [...withImports(codeOf(page))].filter(file => !first.has(file));
   expect(kilobytes(more("Console"))).toBeLessThan(90);
+  expect(kilobytes(more("Screen"))).toBeLessThan(75);
   expect(kilobytes(more("History"))).toBeLessThan(25);
 });

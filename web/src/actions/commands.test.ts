@@ -46,6 +46,8 @@ import * as creation from "./vm/create.ts";
 import * as devices from "./vm/devices.ts";
 import * as exporting from "./vm/export.ts";
 import * as guest from "./vm/guest.ts";
+import * as install from "./vm/install.ts";
+import * as pc from "./vm/pc.ts";
 import * as settings from "./vm/settings.ts";
 import * as snapshot from "./vm/snapshot.ts";
 import * as vm from "./vm/vm.ts";
@@ -102,7 +104,7 @@ test("all commands are on the page that poolctl parses", async () => {
     host.drain(false),
     host.drain(true),
   ];
-  const draft: settings.Draft = {
+  const draft: Partial<settings.Draft> = {
     name: "web-2",
     vcpus: "4",
     memory: "1.5 GiB",
@@ -262,6 +264,19 @@ test("all commands are on the page that poolctl parses", async () => {
     disk.replace.alternative?.by.command(ssd) ?? [],
     vm.remove.alternative?.by.command(web) ?? [],
     volume.raiseReplicas.command([data]),
+    install.commandOf({
+      ...install.FIRST,
+      name: "desk",
+      iso: "win11",
+      drivers: "virtio-win",
+      os: "windows",
+      tpm: "on",
+    }),
+    settings.commandOf("web", { machine: "q35", firmware: "uefi", secureBoot: "off", boot: "cdrom,disk" }),
+    settings.commandOf("web", { display: "spice", diskModel: "sata", nicModel: "e1000", timezone: "" }),
+    pc.startWithScreen.command(web),
+    pc.insertCd.command(web, "win11"),
+    pc.ejectCd.command({ vm: web, image: "win11" }),
   ];
   const lines = commands.map(words => `poolctl ${quoted(words)}`).join("\n");
   const page = `# Commands that the web console shows\n\n\`poolctl\` parses them in its own tests.\n\n\`\`\`sh\n${lines}\n\`\`\`\n`;

@@ -13,7 +13,7 @@ export interface Typed {
   data: Uint8Array<ArrayBuffer>;
 }
 
-/** Sends input to a serial console in order and exactly once, even across connection failures. */
+/** Sends input to a serial console or a screen in order and exactly once, even across connection failures. */
 export class Keyboard {
   readonly #send: (typed: Typed) => Promise<bigint>;
   readonly #isLost: (error: unknown) => boolean;
@@ -73,4 +73,4 @@ export class Keyboard {
   }
 }
 
-const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
+export const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));

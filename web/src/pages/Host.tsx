@@ -155,6 +155,7 @@ function Summary({ host }: { host: HostRow }) {
         ["Address", host.address],
         ["Cluster", host.cluster !== "default" && <Text>{host.cluster}</Text>],
         ["Version", host.version],
+        ["QEMU", host.qemu && <Text>{host.qemu.problem || host.qemu.version}</Text>],
         ["ID", `host-${host.id}`],
       ]}
     />

@@ -14,7 +14,6 @@ import {
 import { client } from "../api/client.ts";
 import { type Fault, faultOf, sentence } from "../api/errors.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
-import { type CreateVmPlan, type PlanBlocker, VmService } from "../api/gen/pool/v1/pool_pb.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { SYSTEMS } from "../api/gen/systems.ts";
 import { RequestId } from "../api/request.ts";
@@ -26,27 +25,13 @@ import { Command } from "../ui/Command.tsx";
 import { Check, Choice, Select, TextField } from "../ui/Form.tsx";
 import { bytes, parseBytes } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
-import { Bar, Glyph } from "../ui/State.tsx";
+import { Bar } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
+import { Install } from "./newVm/Install.tsx";
+import { brief, FIELD_OF, Placement, usePlan } from "./newVm/Placement.tsx";
 
 const KEYS = "ssh-keys";
-/** Debounce delay before the placement plan is requested. */
-const DEBOUNCE_MS = 300;
-
-/** Maps reason codes to the form field that they concern. */
-const FIELD_OF: Record<string, keyof Draft> = {
-  VM_EXISTS: "name",
-  NAME_TAKEN: "name",
-  BAD_NAME: "name",
-  TEMPLATE_NOT_FOUND: "template",
-  NETWORK_NOT_FOUND: "network",
-  BAD_SSH_KEY: "sshKeys",
-};
-
-/** Shortens NO_HOST_FITS, whose message repeats the per-host reasons that the page already lists. */
-const brief = ({ message, detail }: PlanBlocker): string =>
-  detail?.reason === "NO_HOST_FITS" ? "No host can run this VM." : message;
 
 export default function NewVm() {
   useTitle("Create VM");
@@ -57,12 +42,29 @@ export default function NewVm() {
     const fault = templates.fault ?? networks.fault;
     return fault ? <FaultText fault={fault} /> : <Loading />;
   }
+  const names = networks.value.networks.map(network => network.name);
+  const isIso = search.has("iso");
   return (
-    <Form
-      templates={templates.value.templates}
-      networks={networks.value.networks.map(network => network.name)}
-      wanted={search.get("from") ?? ""}
-    />
+    <>
+      <div className="head">
+        <div>
+          <h1>Create VM</h1>
+        </div>
+      </div>
+      <nav className="tabs" aria-label="Source of the VM">
+        <Link to="/vms/new" aria-current={isIso ? undefined : "page"}>
+          From a template
+        </Link>
+        <Link to="/vms/new?iso" aria-current={isIso ? "page" : undefined}>
+          Install from an ISO
+        </Link>
+      </nav>
+      {isIso ? (
+        <Install networks={names} />
+      ) : (
+        <Form templates={templates.value.templates} networks={names} wanted={search.get("from") ?? ""} />
+      )}
+    </>
   );
 }
 
@@ -81,7 +83,16 @@ function Form({ templates, networks, wanted }: Properties) {
   }));
   const work = useCreation();
   const template = templates.find(each => each.name === draft.template);
-  const plan = usePlan(draft, Boolean(template));
+  const plan = usePlan(draft, now =>
+    template && Object.keys(fieldErrorsOf(now)).length === 0
+      ? {
+          name: now.name,
+          template: now.template,
+          spec: specOf(now),
+          diskSizeBytes: parseBytes(now.disk) ?? 0n,
+        }
+      : undefined,
+  );
   const fieldErrors = fieldErrorsOf(draft);
   const blockers = plan?.blockers ?? [];
   useUnsaved(Boolean(draft.name) && !work.isBusy);
@@ -103,178 +114,125 @@ function Form({ templates, networks, wanted }: Properties) {
   const missing = SYSTEMS.filter(system => !templates.some(each => each.name === system.name));
 
   return (
-    <>
-      <div className="head">
-        <div>
-          <h1>Create VM</h1>
-        </div>
-      </div>
-      <div className="two">
-        <form
-          className="form"
-          onSubmit={event => {
-            event.preventDefault();
-            submit();
-          }}
-        >
-          <Choice
-            label="Operating system"
-            {...field("template")}
-            options={[
-              ...templates.map(each => ({
-                value: each.name,
-                label: SYSTEMS.find(system => system.name === each.name)?.title ?? <Text>{each.name}</Text>,
-                note: "available",
-              })),
-              ...missing.map(system => ({
-                value: system.name,
-                label: system.title,
-                note: "will be downloaded",
-              })),
-            ]}
+    <div className="two">
+      <form
+        className="form"
+        onSubmit={event => {
+          event.preventDefault();
+          submit();
+        }}
+      >
+        <Choice
+          label="Operating system"
+          {...field("template")}
+          options={[
+            ...templates.map(each => ({
+              value: each.name,
+              label: SYSTEMS.find(system => system.name === each.name)?.title ?? <Text>{each.name}</Text>,
+              note: "available",
+            })),
+            ...missing.map(system => ({
+              value: system.name,
+              label: system.title,
+              note: "will be downloaded",
+            })),
+          ]}
+        />
+        <TextField label="Name" autoFocus required {...field("name")} />
+        <div className="sizes">
+          <TextField
+            label="vCPUs"
+            inputMode="numeric"
+            placeholder={String(first?.spec?.vcpus ?? 2)}
+            {...field("vcpus")}
           />
-          <TextField label="Name" autoFocus required {...field("name")} />
-          <div className="sizes">
-            <TextField
-              label="vCPUs"
-              inputMode="numeric"
-              placeholder={String(first?.spec?.vcpus ?? 2)}
-              {...field("vcpus")}
+          <TextField
+            label="Memory"
+            placeholder={bytes(first?.spec?.memoryBytes ?? 2n ** 31n)}
+            {...field("memory")}
+          />
+          <TextField
+            label="Disk"
+            placeholder={first?.diskBytes[0] ? bytes(first.diskBytes[0]) : "image size"}
+            {...field("disk")}
+          />
+        </div>
+        {networks.length > 0 ? (
+          <Select
+            label="Network"
+            options={[...networks, ""].map(name => ({ value: name, label: name || "none" }))}
+            {...field("network")}
+          />
+        ) : (
+          <p>
+            The pool has no network, so the VM will not be reachable.{" "}
+            <Link to="/networks">Create a network</Link>
+          </p>
+        )}
+        <TextField
+          label="SSH keys"
+          lines
+          placeholder="ssh-ed25519 AAAA… ann@laptop"
+          hint="Public keys, one per line, such as the content of ~/.ssh/id_ed25519.pub. You need a key to log in. This browser remembers the keys."
+          {...field("sshKeys")}
+        />
+        <details>
+          <summary>Advanced</summary>
+          <div className="form">
+            <TextField label="User" placeholder={first?.user || "image default"} {...field("user")} />
+            <Select
+              label="On host failure"
+              options={[
+                { value: "restart", label: "Restart on another host" },
+                { value: "none", label: "Do not restart" },
+              ]}
+              {...field("ha")}
             />
-            <TextField
-              label="Memory"
-              placeholder={bytes(first?.spec?.memoryBytes ?? 2n ** 31n)}
-              {...field("memory")}
-            />
-            <TextField
-              label="Disk"
-              placeholder={first?.diskBytes[0] ? bytes(first.diskBytes[0]) : "image size"}
-              {...field("disk")}
+            <Check
+              label="Do not start after creation"
+              value={draft.isStopped}
+              onChange={isStopped => setDraft(now => ({ ...now, isStopped }))}
             />
           </div>
-          {networks.length > 0 ? (
-            <Select
-              label="Network"
-              options={[...networks, ""].map(name => ({ value: name, label: name || "none" }))}
-              {...field("network")}
-            />
+        </details>
+        <FaultText fault={work.fault} />
+        {work.isBusy && <Progress work={work} vm={draft.name} system={draft.template} />}
+        <div className="acts">
+          <Button
+            name={work.fault ? "Try again" : "Create"}
+            call="TemplateService/CreateVm"
+            needs="operator"
+            kind="main"
+            why={why}
+            isBusy={work.isBusy}
+            onClick={submit}
+          />
+          {why && draft.name && (
+            <span className="soft">
+              <Text>{why}</Text>
+            </span>
+          )}
+        </div>
+      </form>
+      <div>
+        <section>
+          <h2>Placement</h2>
+          {plan ? (
+            <Placement plan={plan} />
           ) : (
-            <p>
-              The pool has no network, so the VM will not be reachable.{" "}
-              <Link to="/networks">Create a network</Link>
+            <p className="soft">
+              {template ? "…" : "A host is selected after the image has been downloaded."}
             </p>
           )}
-          <TextField
-            label="SSH keys"
-            lines
-            placeholder="ssh-ed25519 AAAA… ann@laptop"
-            hint="Public keys, one per line, such as the content of ~/.ssh/id_ed25519.pub. You need a key to log in. This browser remembers the keys."
-            {...field("sshKeys")}
-          />
-          <details>
-            <summary>Advanced</summary>
-            <div className="form">
-              <TextField label="User" placeholder={first?.user || "image default"} {...field("user")} />
-              <Select
-                label="On host failure"
-                options={[
-                  { value: "restart", label: "Restart on another host" },
-                  { value: "none", label: "Do not restart" },
-                ]}
-                {...field("ha")}
-              />
-              <Check
-                label="Do not start after creation"
-                value={draft.isStopped}
-                onChange={isStopped => setDraft(now => ({ ...now, isStopped }))}
-              />
-            </div>
-          </details>
-          <FaultText fault={work.fault} />
-          {work.isBusy && <Progress work={work} vm={draft.name} system={draft.template} />}
-          <div className="acts">
-            <Button
-              name={work.fault ? "Try again" : "Create"}
-              call="TemplateService/CreateVm"
-              needs="operator"
-              kind="main"
-              why={why}
-              isBusy={work.isBusy}
-              onClick={submit}
-            />
-            {why && draft.name && (
-              <span className="soft">
-                <Text>{why}</Text>
-              </span>
-            )}
-          </div>
-        </form>
-        <div>
-          <section>
-            <h2>Placement</h2>
-            {plan ? (
-              <Placement plan={plan} />
-            ) : (
-              <p className="soft">
-                {template ? "…" : "A host is selected after the image has been downloaded."}
-              </p>
-            )}
-          </section>
-          <section>
-            <h2>Equivalent command</h2>
-            {!template && <Command line={quoted(["poolctl", "template", "import", draft.template])} />}
-            <Command line={quoted(["poolctl", ...commandOf(draft)])} />
-          </section>
-        </div>
+        </section>
+        <section>
+          <h2>Equivalent command</h2>
+          {!template && <Command line={quoted(["poolctl", "template", "import", draft.template])} />}
+          <Command line={quoted(["poolctl", ...commandOf(draft)])} />
+        </section>
       </div>
-    </>
+    </div>
   );
-}
-
-function Placement({ plan }: { plan: CreateVmPlan }) {
-  return (
-    <>
-      {plan.blockers
-        .filter(each => !FIELD_OF[each.detail?.reason ?? ""])
-        .map(each => (
-          <p key={each.message}>
-            <Glyph tone="warn" /> <Text>{sentence(brief(each))}</Text>{" "}
-            <Text>{sentence(each.detail?.remedy ?? "")}</Text>
-          </p>
-        ))}
-      <ul className="list">
-        {plan.hosts.map(host => (
-          <li key={host.host}>
-            <Glyph tone={host.fits ? "ok" : "off"} />{" "}
-            {host.host === plan.host ? <b>{host.host}</b> : host.host}{" "}
-            <span className="soft">
-              <Text>{host.reasons.join("; ")}</Text>
-            </span>
-          </li>
-        ))}
-      </ul>
-    </>
-  );
-}
-
-/** Requests the placement plan for the form's values, debounced. */
-function usePlan(draft: Draft, hasTemplate: boolean): CreateVmPlan | undefined {
-  const [quiet, setQuiet] = useState(draft);
-  useEffect(() => {
-    const timer = setTimeout(() => setQuiet(draft), DEBOUNCE_MS);
-    return () => clearTimeout(timer);
-  }, [draft]);
-  const isAsked = hasTemplate && Object.keys(fieldErrorsOf(quiet)).length === 0;
-  const { name, template, disk } = quiet;
-  const answer = useQuery<CreateVmPlan | undefined>(
-    async signal => {
-      if (!isAsked) return undefined;
-      const request = { name, template, spec: specOf(quiet), diskSizeBytes: parseBytes(disk) ?? 0n };
-      return client(VmService).planCreate(request, { signal });
-    },
-    [isAsked, name, template, disk, specOf(quiet)],
-  );
-  return answer.value;
 }
 
 interface Creation {

@@ -11,7 +11,7 @@ import { bytes, count, moment } from "../ui/format.ts";
 import { Empty, Loading } from "../ui/Notice.tsx";
 import { Text } from "../ui/Text.tsx";
 import { Import } from "./parts/Import.tsx";
-import { Kernels } from "./templates/Kernels.tsx";
+import { Images } from "./templates/Images.tsx";
 
 export default function Templates() {
   useTitle("Templates");
@@ -49,7 +49,7 @@ export default function Templates() {
       {templates?.map(template => (
         <TemplateSection key={String(template.id)} template={template} onChange={answer.again} />
       ))}
-      {templates && <Kernels />}
+      {templates && <Images />}
       {isOpen && <Import kind="template" onClose={() => setOpen(false)} />}
     </>
   );

@@ -17,11 +17,13 @@ import { Export } from "./vm/Export.tsx";
 import { Overview } from "./vm/Overview.tsx";
 
 const Console = lazy(() => import("./vm/Console.tsx"));
+const Screen = lazy(() => import("./vm/Screen.tsx"));
 const Snapshots = lazy(() => import("./vm/Snapshots.tsx"));
 const Settings = lazy(() => import("./vm/Settings.tsx"));
 
 const TABS = [
   { path: "overview", name: "Overview" },
+  { path: "screen", name: "Screen" },
   { path: "console", name: "Console" },
   { path: "snapshots", name: "Snapshots" },
   { path: "settings", name: "Settings" },
@@ -38,7 +40,7 @@ export default function Vm() {
     <>
       <Head vm={vm} />
       <nav className="tabs" aria-label={`Sections of ${vm.name}`}>
-        {TABS.map(each => (
+        {TABS.filter(each => each.path !== "screen" || vm.pc).map(each => (
           <Link
             key={each.path}
             to={`/vms/${encodeURIComponent(vm.name)}${each.path === "overview" && vm.name !== "new" ? "" : `/${each.path}`}`}
@@ -51,6 +53,8 @@ export default function Vm() {
       <Suspense fallback={<Loading />}>
         {tab === "console" ? (
           <Console vm={vm} key={String(vm.id)} />
+        ) : tab === "screen" && vm.pc ? (
+          <Screen vm={vm} key={String(vm.id)} />
         ) : tab === "snapshots" ? (
           <Snapshots vm={vm} />
         ) : tab === "settings" ? (

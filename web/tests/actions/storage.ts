@@ -31,7 +31,7 @@ import {
 import { bootableDisk, ignore, NO_SIGNAL, savedBy } from "./files.ts";
 
 /** The operator's address on the network of the hosts. */
-const SERVER = { host: "10.99.0.254", port: 8080 };
+export const SERVER = { host: "10.99.0.254", port: 8080 };
 
 export const template = (name: string) => async () =>
   (await client(TemplateService).list({})).templates.find(each => each.name === name);

@@ -11,7 +11,7 @@ use ::tests::binaries::{build_probe, workspace_dir};
 use ::tests::disks::{SpareDisk, unmount};
 use ::tests::fabric::Network;
 use ::tests::pool::Timing;
-use ::tests::{Binaries, Host, Pool};
+use ::tests::{Accelerator, Binaries, Host, Pool, grub};
 use anyhow::{Context, Result, bail, ensure};
 use nix::unistd::Uid;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -32,7 +32,7 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     }
     let binaries = Binaries::in_dir(programs)?;
     let builder = Pool::builder().name("web").hosts(2).network(Network::Namespaces).timing(Timing::Fast);
-    let mut pool = builder.binaries(binaries.clone()).start()?;
+    let mut pool = builder.qemu(Accelerator::Tcg).binaries(binaries.clone()).start()?;
     pool.import_probe()?;
     let socket = pool.dir().join("control.sock");
     let listener = UnixListener::bind(&socket).with_context(|| format!("listen on {}", socket.display()))?;
@@ -41,7 +41,9 @@ pub fn run(programs: &Path, is_long: bool) -> Result<()> {
     let npm = node::npm(&web, &["run", "--silent", "journeys", "--", "actions.spec.ts"]);
     let mut spec = pool.operator_command(Path::new(npm.get_program()));
     spec.args(npm.get_args()).current_dir(&web).envs(is_long.then_some(("LONG", "1")));
-    spec.env("POOL_CONTROL", &socket).env("POOL_PROBE", build_probe()?);
+    spec.env("POOL_CONTROL", &socket)
+        .env("POOL_PROBE", build_probe()?)
+        .env("POOL_ISO", grub::write_cd(pool.dir())?);
     spec.env("POOL_POOLCTL", &binaries.poolctl).env("POOL_CONFIG", pool.admin_config());
     end_with_us(&mut spec);
     let mut spec = spec.spawn().context("start npm")?;

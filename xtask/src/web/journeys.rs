@@ -12,7 +12,7 @@ use crate::guard::Guard;
 use crate::machine;
 use ::tests::binaries::workspace_dir;
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Binaries, Host, Pool, Running};
+use ::tests::{Accelerator, Binaries, Host, Pool, Running, grub};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -88,14 +88,16 @@ fn is_ready() -> Result<bool> {
 }
 
 fn real_pool(programs: &Path) -> Result<()> {
-    let mut pool = Pool::builder().name("web").hosts(0).binaries(Binaries::in_dir(programs)?).start()?;
+    let binaries = Binaries::in_dir(programs)?;
+    let mut pool =
+        Pool::builder().name("web").hosts(0).qemu(Accelerator::Tcg).binaries(binaries.clone()).start()?;
     for _ in 0..3 {
         pool.add_host()?;
     }
     pool.wait_hosts_up()?;
     fill(&pool)?;
     set_password(&pool)?;
-    visit(&pool)
+    visit(&pool, &binaries.poolctl)
 }
 
 /// Regenerates the manual's screenshots, using an in-memory pool.
@@ -166,12 +168,14 @@ fn set_password(pool: &Pool) -> Result<()> {
 }
 
 /// Runs the browser tests against real hosts. The tests pause `poolctl web` temporarily and kill a daemon.
-fn visit(pool: &Pool) -> Result<()> {
+fn visit(pool: &Pool, poolctl: &Path) -> Result<()> {
     let (console, address) = open(pool)?;
     let hosts = pool.hosts().iter().map(host_json).collect::<Result<Vec<_>>>()?;
     let mut chromium = journeys(&["pool.spec.ts"]);
     chromium.env("POOL_ADDRESS", address).env("POOL_PROXY", console.0.id().to_string());
     chromium.env("POOL_HOSTS", Value::Array(hosts).to_string()).env("POOL_PASSWORD", PASSWORD);
+    chromium.env("POOL_POOLCTL", poolctl).env("POOL_CONFIG", pool.admin_config());
+    chromium.env("POOL_ISO", grub::write_cd(pool.dir())?);
     build::run(&mut chromium)
 }
 

@@ -13,6 +13,9 @@ use std::path::Path;
 /// File in `web/dist` that holds the licence notices.
 pub const FILE: &str = "libraries.txt";
 
+/// Licence files in subdirectories of packages: noVNC's full licence, and that of the zlib port that it contains.
+const NESTED_LICENCES: [&str; 2] = ["docs/LICENSE.MPL-2.0", "vendor/pako/LICENSE"];
+
 /// Returns the licence notices of all libraries in the web console.
 pub fn of(web: &Path) -> Result<String> {
     let lock = fs::read_to_string(web.join("package-lock.json")).context("read package-lock.json")?;
@@ -28,6 +31,11 @@ pub fn of(web: &Path) -> Result<String> {
             // If an Apache-licensed package ships no licence file, use this project's copy: the licence text names no
             // copyright holder.
             texts.push(apache.trim().to_owned());
+        }
+        let nested = NESTED_LICENCES.iter().filter_map(|file| fs::read_to_string(folder.join(file)).ok());
+        texts.extend(nested.map(|text| text.trim().to_owned()));
+        if licence == "MPL-2.0" {
+            texts.push("The source code is the unmodified npm package of this name and version.".to_owned());
         }
         let others = extra_copyright_notices(&folder, &texts)?;
         texts.extend(others);

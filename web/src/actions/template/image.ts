@@ -1,13 +1,14 @@
 import { client } from "../../api/client.ts";
+import { ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import { type ImportUploadPart, UploadService } from "../../api/gen/pool/v1/upload_pb.ts";
 import { discard, idOf, upload } from "../../api/upload.ts";
 import { volumePath } from "../../display.ts";
 import type { ActionResult, Meta } from "../action.ts";
 
-/** The template or volume that an import creates. */
+/** The template, volume or ISO image that an import creates. */
 export interface ImportTarget {
-  kind: "template" | "volume";
+  kind: "template" | "volume" | "image";
   name: string;
   /** Login user of the template's VMs; empty if unknown. */
   user: string;
@@ -18,7 +19,7 @@ const SPEC = { vcpus: 2, memoryBytes: 2n << 30n };
 
 const templateOf = ({ name, user }: ImportTarget) => ({ name, user, spec: SPEC });
 
-/** Uploads a local image and has the host import it. Resolves with the task or the volume. */
+/** Uploads a local image and has the host import it. Resolves with the task, the volume or the image. */
 export async function importImage(
   made: ImportTarget,
   file: File,
@@ -28,11 +29,15 @@ export async function importImage(
   signal: AbortSignal,
 ): Promise<ImportUploadPart> {
   const id = await idOf(file, who);
-  const becomes = made.kind === "volume" ? { volume: made.name } : { template: templateOf(made) };
+  const becomes = {
+    volume: { volume: made.name },
+    template: { template: templateOf(made) },
+    image: { image: made.name, file: file.name },
+  }[made.kind];
   try {
     await upload(file, id, done => tell(done, file.size), signal);
     for await (const part of client(UploadService).import({ meta, upload: id, ...becomes }, { signal })) {
-      if (part.task || part.volume) return part;
+      if (part.task || part.volume || part.image) return part;
     }
   } catch (error) {
     // Discard only a cancelled upload. The host keeps an interrupted upload for a day so that it can resume.
@@ -66,6 +71,20 @@ export async function importAddress(
     if (part.task) return { task: part.task.id };
   }
   throw new Error("The host ended the download without a result. Try again to resume it.");
+}
+
+/** Has the host download an ISO image. An empty checksum skips the comparison. */
+export async function fetchIso(
+  source: { name: string; url: string; checksum: string },
+  meta: Meta,
+  tell: (done: number, all: number) => void,
+  signal: AbortSignal,
+): Promise<ActionResult> {
+  for await (const part of client(ImageService).fetch({ meta, ...source }, { signal })) {
+    if (part.image) return {};
+    tell(Number(part.fetchedBytes), Number(part.imageBytes));
+  }
+  throw new Error("The host ended the download without a result. Try again.");
 }
 
 /** `source`: the arguments that name a file or a catalogue. */

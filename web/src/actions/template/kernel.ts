@@ -2,7 +2,7 @@ import { client } from "../../api/client.ts";
 import { type Image, ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Action } from "../action.ts";
 
-/** Deletes a kernel or initrd image. */
+/** Deletes an ISO, firmware, kernel or initrd image. */
 export const remove: Action<Image> = {
   name: "Delete",
   call: "ImageService/Delete",
@@ -11,7 +11,7 @@ export const remove: Action<Image> = {
   disabledReason: () => "",
   confirm: image => ({
     title: `Delete image ${image.name}?`,
-    effects: ["The image is deleted from all hosts. An image that a VM boots from cannot be deleted."],
+    effects: ["The image is deleted from all hosts. An image that a VM uses cannot be deleted."],
     typed: image.name,
   }),
   run: async (image, meta) => {

@@ -58,13 +58,13 @@ export function fieldErrorsOf(vm: NewVm): Partial<Record<keyof NewVm, string>> {
   return fieldErrors;
 }
 
-export function specOf(vm: NewVm): MessageInitShape<typeof VmSpecSchema> {
+export function specOf(vm: NewVm) {
   return {
     ...(vm.vcpus && { vcpus: Number(vm.vcpus) }),
     ...(vm.memory && { memoryBytes: parseBytes(vm.memory) }),
     ...(vm.network && { nics: [{ network: vm.network }] }),
     ...(vm.ha !== "restart" && { ha: vm.ha }),
-  };
+  } satisfies MessageInitShape<typeof VmSpecSchema>;
 }
 
 export async function create(vm: NewVm, meta: Meta): Promise<Task> {
@@ -97,21 +97,28 @@ export async function fetchSystem(
   throw new Error("The host ended the download without a result. Try again to resume it.");
 }
 
-export function commandOf(vm: NewVm): string[] {
+/** Returns the flags for the sizes and the network. */
+export function sizeFlagsOf(vm: NewVm): string[] {
   const size = (flag: string, text: string) => {
     const bytes = parseBytes(text);
     return bytes ? [flag, mib(bytes)] : [];
   };
+  return [
+    ...(vm.vcpus ? ["--vcpus", vm.vcpus] : []),
+    ...size("--memory", vm.memory),
+    ...size("--disk-size", vm.disk),
+    ...(vm.network ? ["--net", vm.network] : []),
+  ];
+}
+
+export function commandOf(vm: NewVm): string[] {
   return [
     "vm",
     "create",
     vm.name || "NAME",
     "--from",
     vm.template || "TEMPLATE",
-    ...(vm.vcpus ? ["--vcpus", vm.vcpus] : []),
-    ...size("--memory", vm.memory),
-    ...size("--disk-size", vm.disk),
-    ...(vm.network ? ["--net", vm.network] : []),
+    ...sizeFlagsOf(vm),
     ...keysOf(vm.sshKeys).flatMap(key => ["--ssh-key", key]),
     ...(vm.user ? ["--user", vm.user] : []),
     ...(vm.ha === "restart" ? [] : ["--ha", vm.ha]),

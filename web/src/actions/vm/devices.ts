@@ -26,21 +26,25 @@ const set = async (vm: Vm, change: Change, meta: Meta): Promise<ActionResult> =>
 };
 
 /** Whether the VM currently supports hot-plug. */
-export const hasHotPlug = (vm: Vm): boolean => vm.spec?.bus === "pci" && !vm.pending.includes("bus");
+export function hasHotPlug(vm: Vm, disk?: string): boolean {
+  // Of a q35 VM's disks, only those of the virtio model support hot-plug.
+  const isFixed = disk !== undefined && vm.pc && (vm.pc.diskModels[disk] ?? vm.pc.diskModel) !== "virtio";
+  return !isFixed && vm.spec?.bus === "pci" && !vm.pending.includes("bus");
+}
 
 const isOff = (vm: Vm): boolean => vm.state === "stopped" || vm.state === "failed";
 
-const whenAdded = (vm: Vm): string => {
+const whenAdded = (vm: Vm, disk?: string): string => {
   if (isOff(vm)) return "";
-  if (!hasHotPlug(vm)) return " The change takes effect at the next boot.";
+  if (!hasHotPlug(vm, disk)) return " The change takes effect at the next boot.";
   return vm.state === "suspended"
     ? " The device is hot-plugged when the VM resumes."
     : " The device is hot-plugged immediately.";
 };
 
-const whenRemoved = (vm: Vm): string[] => {
+const whenRemoved = (vm: Vm, disk?: string): string[] => {
   if (isOff(vm)) return [];
-  return hasHotPlug(vm)
+  return hasHotPlug(vm, disk)
     ? [
         "The device is hot-unplugged immediately. Stop using it in the guest first, or unwritten data may be lost.",
       ]
@@ -52,7 +56,7 @@ export const addDisk: Prompt<Vm> = {
   name: "Add disk",
   title: vm => `Add a disk to ${vm.name}`,
   label: "Volume",
-  effect: vm => `The volume is attached as the VM's last disk.${whenAdded(vm)}`,
+  effect: vm => `The volume is attached as the VM's last disk.${whenAdded(vm, "")}`,
   nothing: "All volumes are in use: create a volume first",
   run: (vm, disk, meta) => set(vm, { spec: { disks: [disk] } }, meta),
   command: (vm, disk) => ["vm", "set", vm.name, "--add-disk", disk],
@@ -82,7 +86,7 @@ export const removeDisk: Action<Part<string>> = {
   disabledReason: common.disabledReason,
   confirm: ({ vm, part }) => ({
     title: `Remove disk ${part} from ${vm.name}?`,
-    effects: ["The volume and its data are kept.", ...whenRemoved(vm)],
+    effects: ["The volume and its data are kept.", ...whenRemoved(vm, part)],
   }),
   run: ({ vm, part }, meta) => set(vm, { removeDisks: [part] }, meta),
   command: ({ vm, part }) => ["vm", "set", vm.name, "--remove-disk", part],

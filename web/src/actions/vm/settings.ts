@@ -4,9 +4,12 @@ import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { bytes, parseBytes } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
+import { PC_FLAGS, type PcDraft, pcDraftOf, pcOf } from "./pcSettings.ts";
 
 /** Form values of a VM's settings. */
-export interface Draft {
+export interface Draft extends PcDraft {
+  /** `builtin` or `q35`. */
+  machine: string;
   name: string;
   vcpus: string;
   memory: string;
@@ -25,6 +28,8 @@ export interface Draft {
 export function draftOf(vm: Vm): Draft {
   const { spec } = vm;
   return {
+    ...pcDraftOf(spec?.pc),
+    machine: spec?.pc ? "q35" : "builtin",
     name: vm.name,
     vcpus: String(spec?.vcpus ?? vm.vcpus),
     memory: bytes(spec?.memoryBytes ?? vm.memoryBytes),
@@ -70,6 +75,8 @@ export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Prom
     ...(hostname !== undefined && { hostname }),
     ...(stopTimeout !== undefined && { stopTimeoutS: Number(stopTimeout) }),
     ...(freeze !== undefined && { freeze: freeze === "on" }),
+    machine: changes.machine,
+    pc: changes.machine === "builtin" ? undefined : pcOf(changes),
   };
   const changed = await client(VmService).set({ meta, vm, name: name ?? "", spec });
   return name === undefined ? {} : { path: `/vms/${encodeURIComponent(changed.name)}/settings` };
@@ -88,6 +95,8 @@ export function effectOf(vm: Vm): string {
 }
 
 const FLAGS: Record<keyof Draft, string> = {
+  ...PC_FLAGS,
+  machine: "--machine",
   name: "--name",
   vcpus: "--vcpus",
   memory: "--memory",

@@ -21,6 +21,7 @@ export function whyNotFree(volume: Volume): string {
   if (volume.owner || !volume.attachedTo) return inUse(volume);
   const { kind, name } = objectOf(volume.attachedTo);
   if (volume.content === "memory") return `Holds the memory of ${kind === "vm" ? "VM" : kind} ${name}`;
+  if (volume.content === "firmware") return `Holds the UEFI variables and TPM of VM ${name}`;
   return `Attached to VM ${name}: remove the disk in the VM's settings first`;
 }
 

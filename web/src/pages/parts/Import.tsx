@@ -3,6 +3,7 @@ import { FaultText } from "../../actions/ActionButton.tsx";
 import {
   commandOf,
   entryOf,
+  fetchIso,
   type ImportTarget,
   importAddress,
   importFile,
@@ -22,14 +23,23 @@ export interface Progress {
   all: number;
 }
 
-/** Imports an uploaded disk image as a template or volume, or a downloaded image as a template. */
-export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose: () => void }) {
+const NOUNS = { template: "Template", volume: "Volume", image: "Image" };
+
+interface Properties {
+  kind: ImportTarget["kind"];
+  onImported?: (name: string) => void;
+  onClose: () => void;
+}
+
+/** Imports an uploaded file as a template, volume or ISO image, or a downloaded file as a template or ISO image. */
+export function Import({ kind, onImported, onClose }: Properties) {
+  const isIso = kind === "image";
   const [source, setSource] = useState("file");
   const [name, setName] = useState("");
   const [login, setLogin] = useState("");
   const [file, setFile] = useState<File>();
   const [address, setAddress] = useState("");
-  const [sums, setSums] = useState("SHA256SUMS");
+  const [sums, setSums] = useState(isIso ? "" : "SHA256SUMS");
   const [progress, setProgress] = useState<Progress>();
   const user = useUser();
   const run = useRun();
@@ -40,9 +50,16 @@ export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose:
   const isFile = source === "file";
   const made: ImportTarget = { kind, name: name.trim(), user: login.trim() };
   const entry = entryOf(made.name || "golden", address.trim(), sums.trim());
+  const iso = { name: made.name, url: address.trim(), checksum: sums.trim() };
+  const remote = isIso
+    ? [iso.url || "URL", ...(iso.checksum ? ["--checksum", iso.checksum] : [])]
+    : ["--catalogue", "own.toml"];
+  const example = isIso ? "install.iso" : "disk.qcow2";
   const why = isFile
     ? forbidden("UploadService/Import", "operator", user)
-    : forbidden("TemplateService/Fetch", "admin", user);
+    : isIso
+      ? forbidden("ImageService/Fetch", "operator", user)
+      : forbidden("TemplateService/Fetch", "admin", user);
   const isReady = Boolean(!why && !run.isBusy && made.name && (isFile ? file : address.trim()));
 
   const begin = async () => {
@@ -52,21 +69,25 @@ export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose:
     const isTaken = await run.run(meta =>
       isFile && file
         ? importFile(made, file, user?.name ?? "", meta, tell, signal)
-        : importAddress(
-            made,
-            entry,
-            meta,
-            part => tell(Number(part.fetchedBytes), Number(part.imageBytes)),
-            signal,
-          ),
+        : isIso
+          ? fetchIso(iso, meta, tell, signal)
+          : importAddress(
+              made,
+              entry,
+              meta,
+              part => tell(Number(part.fetchedBytes), Number(part.imageBytes)),
+              signal,
+            ),
     );
     setProgress(undefined);
     // A task may still be running. Its result appears on the page automatically.
-    if (isTaken) onClose();
+    if (!isTaken) return;
+    onImported?.(made.name);
+    onClose();
   };
 
   return (
-    <Dialog title="Import image" onClose={onClose}>
+    <Dialog title={isIso ? "Import ISO" : "Import image"} onClose={onClose}>
       <form
         onSubmit={event => {
           event.preventDefault();
@@ -74,11 +95,13 @@ export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose:
         }}
       >
         <div className="body">
-          <p>
-            {kind === "template" && "Use any Linux disk image with cloud-init. "} Supported formats: raw,
-            qcow2, vmdk, vhd, vhdx and vdi, optionally compressed.
-          </p>
-          {kind === "template" && (
+          {!isIso && (
+            <p>
+              {kind === "template" && "Use any Linux disk image with cloud-init. "} Supported formats: raw,
+              qcow2, vmdk, vhd, vhdx and vdi, optionally compressed.
+            </p>
+          )}
+          {kind !== "volume" && (
             <Choice
               label="Source"
               value={source}
@@ -95,21 +118,25 @@ export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose:
             <>
               <TextField
                 label="Image URL"
-                placeholder="https://images.example.org/disk.qcow2"
+                placeholder={`https://images.example.org/${example}`}
                 value={address}
                 onChange={setAddress}
               />
               <TextField
-                label="Checksum file"
-                hint="A file name next to the image, or a full URL"
+                label={isIso ? "Checksum" : "Checksum file"}
+                hint={
+                  isIso
+                    ? "Optional. SHA-256 or SHA-512 in hex"
+                    : "A file name next to the image, or a full URL"
+                }
                 value={sums}
                 onChange={setSums}
               />
             </>
           )}
           <TextField
-            label={`${kind === "volume" ? "Volume" : "Template"} name`}
-            placeholder="golden"
+            label={`${NOUNS[kind]} name`}
+            placeholder={isIso ? "win11" : "golden"}
             value={name}
             onChange={setName}
           />
@@ -123,17 +150,14 @@ export function Import({ kind, onClose }: { kind: ImportTarget["kind"]; onClose:
           )}
           <details>
             <summary className="soft">Equivalent command</summary>
-            {!isFile && (
+            {!isFile && !isIso && (
               <>
                 <p>Create a file own.toml with this content:</p>
                 <pre style={{ whiteSpace: "pre-wrap", overflowWrap: "anywhere" }}>{entry}</pre>
               </>
             )}
             <Command
-              line={quoted([
-                "poolctl",
-                ...commandOf(made, isFile ? [file?.name ?? "disk.qcow2"] : ["--catalogue", "own.toml"]),
-              ])}
+              line={quoted(["poolctl", ...commandOf(made, isFile ? [file?.name ?? example] : remote)])}
             />
           </details>
           {run.isBusy && <Sent progress={progress} verb={isFile ? "Sent" : "Downloaded"} />}

@@ -9,7 +9,7 @@ import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
 import { ConsoleService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { Cursor } from "../../console/cursor.ts";
-import { Keyboard } from "../../console/keyboard.ts";
+import { Keyboard, pause } from "../../console/keyboard.ts";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { TextField } from "../../ui/Form.tsx";
 import { count } from "../../ui/format.ts";
@@ -195,8 +195,6 @@ function Send({
     </Dialog>
   );
 }
-
-const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
 type Show = (data: Uint8Array, isOld: boolean) => void;
 

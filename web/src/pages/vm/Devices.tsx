@@ -18,8 +18,9 @@ export function Devices({ vm }: { vm: Vm }) {
   const free = volumes.filter(volume => !whyNotFree(volume)).map(volume => volume.name);
   const oldDisks = vm.disks.filter(disk => !disks.includes(disk));
   const oldNics = vm.nics.filter(nic => !nics.some(each => each.mac === nic.mac));
-  const later = hasHotPlug(vm) ? "hot-plug pending" : "added at the next boot";
-  const still = hasHotPlug(vm) ? "removed, but still in use by the guest" : "removed at the next boot";
+  const later = (disk?: string) => (hasHotPlug(vm, disk) ? "hot-plug pending" : "added at the next boot");
+  const still = (disk?: string) =>
+    hasHotPlug(vm, disk) ? "removed, but still in use by the guest" : "removed at the next boot";
   return (
     <>
       <section>
@@ -29,14 +30,14 @@ export function Devices({ vm }: { vm: Vm }) {
             <li key={disk} className="row">
               <span>
                 <Text>{disk}</Text>
-                {!vm.disks.includes(disk) && <span className="soft"> {later}</span>}
+                {!vm.disks.includes(disk) && <span className="soft"> {later(disk)}</span>}
               </span>
               <ActionButton action={removeDisk} target={{ vm, part: disk }} />
             </li>
           ))}
           {oldDisks.map(disk => (
             <li key={disk}>
-              <Text>{disk}</Text> <span className="soft">{still}</span>
+              <Text>{disk}</Text> <span className="soft">{still(disk)}</span>
             </li>
           ))}
         </ul>
@@ -51,7 +52,7 @@ export function Devices({ vm }: { vm: Vm }) {
             <li key={nic.mac} className="row">
               <span>
                 <Text>{nic.network}</Text> <span className="soft">{nic.mac}</span>
-                {!vm.nics.some(each => each.mac === nic.mac) && <span className="soft"> {later}</span>}
+                {!vm.nics.some(each => each.mac === nic.mac) && <span className="soft"> {later()}</span>}
               </span>
               <ActionButton action={removeNic} target={{ vm, part: nic }} />
             </li>
@@ -60,7 +61,7 @@ export function Devices({ vm }: { vm: Vm }) {
             <li key={nic.mac}>
               <Text>{nic.network}</Text>{" "}
               <span className="soft">
-                {nic.mac} {still}
+                {nic.mac} {still()}
               </span>
             </li>
           ))}

@@ -1,6 +1,7 @@
 import { useEffect } from "react";
 import { Link } from "react-router";
 import { hasHotPlug } from "../../actions/vm/devices.ts";
+import { machineOf } from "../../actions/vm/pc.ts";
 import { client } from "../../api/client.ts";
 import { EventService, type VmGuest, type VmSeed, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
@@ -166,6 +167,7 @@ function Summary({ vm }: { vm: Vm }) {
     <Facts
       facts={[
         ["Host", vm.host && <Link to={hostPath(vm.host)}>{vm.host}</Link>],
+        ["Machine", vm.pc && <Text key="machine">{machineOf(vm.pc)}</Text>],
         ["vCPUs", `${vm.vcpus}${figures ? `, ${percent(figures.cpuPermille)} busy` : ""}`],
         ["Memory", bytes(vm.memoryBytes)],
         [

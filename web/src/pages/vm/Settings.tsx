@@ -11,7 +11,9 @@ import { Command } from "../../ui/Command.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
 import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
+import { Cdroms } from "./Cdroms.tsx";
 import { Devices } from "./Devices.tsx";
+import { GUEST_SYSTEMS, PcFields } from "./PcFields.tsx";
 
 export default function Settings({ vm }: { vm: Vm }) {
   // The live row has no `spec`, so reload the VM after each of its events.
@@ -19,13 +21,24 @@ export default function Settings({ vm }: { vm: Vm }) {
   const newest = useLive(pool => pool.events.find(event => event.object === object)?.revision);
   const shown = useQuery(
     signal => client(VmService).show({ ref: vm.name }, { signal }),
-    [vm.id, vm.name, vm.state, vm.memoryBytes, vm.pending, vm.disks, vm.nics.map(nic => nic.mac), newest],
+    [
+      vm.id,
+      vm.name,
+      vm.state,
+      vm.memoryBytes,
+      vm.pending,
+      vm.pc,
+      vm.disks,
+      vm.nics.map(nic => nic.mac),
+      newest,
+    ],
   );
   if (!shown.value) return shown.fault ? <FaultText fault={shown.fault} /> : <Loading />;
   return (
     <div className="two">
       <Form vm={shown.value} onSaved={shown.again} />
       <div>
+        {shown.value.spec?.pc && <Cdroms vm={shown.value} drives={shown.value.spec.pc.cdroms} />}
         <Devices vm={shown.value} />
       </div>
     </div>
@@ -37,6 +50,10 @@ const HA = [
   { value: "none", label: "Do not restart" },
 ];
 
+const MACHINES = [
+  { value: "builtin", label: "Built-in (Linux only)" },
+  { value: "q35", label: "q35 (any system, with a screen and CD drives)" },
+];
 const BUSES = [
   { value: "pci", label: "On (PCI bus)" },
   { value: "mmio", label: "Off (MMIO bus)" },
@@ -75,12 +92,24 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
         hint="The limit for memory hot-plug, up to 4 times the memory size at boot. Leave empty to disable."
         {...field("memoryMax")}
       />
-      <Select
-        label="Hot-plug"
-        hint="Add and remove disks and NICs while the VM runs. Changing this may rename the guest's network interfaces."
-        options={BUSES}
-        {...field("bus")}
-      />
+      <Select label="Machine" options={MACHINES} {...field("machine")} />
+      {vm.spec?.pc && !changes.machine && (
+        <details>
+          <summary>q35 hardware</summary>
+          <div className="form">
+            <Select label="Operating system" options={GUEST_SYSTEMS} {...field("os")} />
+            <PcFields field={field} first={draftOf(vm)} />
+          </div>
+        </details>
+      )}
+      {field("machine").value === "builtin" && (
+        <Select
+          label="Hot-plug"
+          hint="Add and remove disks and NICs while the VM runs. Changing this may rename the guest's network interfaces."
+          options={BUSES}
+          {...field("bus")}
+        />
+      )}
       <Select label="On host failure" options={HA} {...field("ha")} />
       <TextField
         label="HA priority"

@@ -6,7 +6,7 @@ import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegen
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { RequestMeta, Task } from "./common_pb.ts";
 import { file_pool_v1_common } from "./common_pb.ts";
-import type { NewTemplate, Volume } from "./pool_pb.ts";
+import type { Image, NewTemplate, Volume } from "./pool_pb.ts";
 import { file_pool_v1_pool } from "./pool_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/upload.proto.
  */
 export const file_pool_v1_upload: GenFile = /*@__PURE__*/
-  fileDesc("ChRwb29sL3YxL3VwbG9hZC5wcm90bxIHcG9vbC52MSKTAQoTSW1wb3J0VXBsb2FkUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSJgoIdGVtcGxhdGUYAyABKAsyFC5wb29sLnYxLk5ld1RlbXBsYXRlEg4KBnZvbHVtZRgEIAEoCRIQCghyZXBsaWNhcxgFIAEoDSJkChBJbXBvcnRVcGxvYWRQYXJ0EhIKCmRpc2tfYnl0ZXMYASABKAQSGwoEdGFzaxgCIAEoCzINLnBvb2wudjEuVGFzaxIfCgZ2b2x1bWUYAyABKAsyDy5wb29sLnYxLlZvbHVtZSIrCgtGaWxlRXhjZXJwdBIOCgZvZmZzZXQYASABKAQSDAoEZGF0YRgCIAEoDCIrCglGaWxlUmFuZ2USDgoGb2Zmc2V0GAEgASgEEg4KBmxlbmd0aBgCIAEoDSKMAQoQQXBwbGlhbmNlT3B0aW9ucxIMCgRuYW1lGAEgASgJEjkKCG5ldHdvcmtzGAIgAygLMicucG9vbC52MS5BcHBsaWFuY2VPcHRpb25zLk5ldHdvcmtzRW50cnkaLwoNTmV0d29ya3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIowBChRSZWFkQXBwbGlhbmNlUmVxdWVzdBIMCgRmaWxlGAEgASgJEhIKCnNpemVfYnl0ZXMYAiABKAQSJgoIZXhjZXJwdHMYAyADKAsyFC5wb29sLnYxLkZpbGVFeGNlcnB0EioKB29wdGlvbnMYBCABKAsyGS5wb29sLnYxLkFwcGxpYW5jZU9wdGlvbnMiZgoVUmVhZEFwcGxpYW5jZVJlc3BvbnNlEiEKBW5lZWRzGAEgASgLMhIucG9vbC52MS5GaWxlUmFuZ2USKgoHc3VtbWFyeRgCIAEoCzIZLnBvb2wudjEuQXBwbGlhbmNlU3VtbWFyeSJ9ChBBcHBsaWFuY2VTdW1tYXJ5EiEKA3ZtcxgBIAMoCzIULnBvb2wudjEuQXBwbGlhbmNlVm0SEAoIbmV0d29ya3MYAiADKAkSDwoHb3JkZXJlZBgDIAEoCBIUCgxkZWZhdWx0X25hbWUYBCABKAkSDQoFbm90ZXMYBSADKAkiYQoLQXBwbGlhbmNlVm0SDAoEbmFtZRgBIAEoCRINCgV2Y3B1cxgCIAEoBBIUCgxtZW1vcnlfYnl0ZXMYAyABKAQSDQoFZGlza3MYBCABKA0SEAoIaGFzX21hY3MYBSABKAgihgEKFkltcG9ydEFwcGxpYW5jZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDgoGdXBsb2FkGAIgASgJEgwKBGZpbGUYAyABKAkSKgoHb3B0aW9ucxgEIAEoCzIZLnBvb2wudjEuQXBwbGlhbmNlT3B0aW9ucyI0ChNJbXBvcnRBcHBsaWFuY2VQYXJ0EgsKA3ZtcxgBIAMoCRIQCgh3YXJuaW5ncxgCIAMoCTL4AQoNVXBsb2FkU2VydmljZRJDCgZJbXBvcnQSHC5wb29sLnYxLkltcG9ydFVwbG9hZFJlcXVlc3QaGS5wb29sLnYxLkltcG9ydFVwbG9hZFBhcnQwARJOCg1SZWFkQXBwbGlhbmNlEh0ucG9vbC52MS5SZWFkQXBwbGlhbmNlUmVxdWVzdBoeLnBvb2wudjEuUmVhZEFwcGxpYW5jZVJlc3BvbnNlElIKD0ltcG9ydEFwcGxpYW5jZRIfLnBvb2wudjEuSW1wb3J0QXBwbGlhbmNlUmVxdWVzdBocLnBvb2wudjEuSW1wb3J0QXBwbGlhbmNlUGFydDABYgZwcm90bzM", [file_pool_v1_common, file_pool_v1_pool]);
+  fileDesc("ChRwb29sL3YxL3VwbG9hZC5wcm90bxIHcG9vbC52MSKwAQoTSW1wb3J0VXBsb2FkUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZ1cGxvYWQYAiABKAkSJgoIdGVtcGxhdGUYAyABKAsyFC5wb29sLnYxLk5ld1RlbXBsYXRlEg4KBnZvbHVtZRgEIAEoCRIQCghyZXBsaWNhcxgFIAEoDRINCgVpbWFnZRhGIAEoCRIMCgRmaWxlGEcgASgJIoMBChBJbXBvcnRVcGxvYWRQYXJ0EhIKCmRpc2tfYnl0ZXMYASABKAQSGwoEdGFzaxgCIAEoCzINLnBvb2wudjEuVGFzaxIfCgZ2b2x1bWUYAyABKAsyDy5wb29sLnYxLlZvbHVtZRIdCgVpbWFnZRhGIAEoCzIOLnBvb2wudjEuSW1hZ2UiKwoLRmlsZUV4Y2VycHQSDgoGb2Zmc2V0GAEgASgEEgwKBGRhdGEYAiABKAwiKwoJRmlsZVJhbmdlEg4KBm9mZnNldBgBIAEoBBIOCgZsZW5ndGgYAiABKA0ioQEKEEFwcGxpYW5jZU9wdGlvbnMSDAoEbmFtZRgBIAEoCRI5CghuZXR3b3JrcxgCIAMoCzInLnBvb2wudjEuQXBwbGlhbmNlT3B0aW9ucy5OZXR3b3Jrc0VudHJ5EhMKC2tlZXBfbW9kZWxzGEYgASgIGi8KDU5ldHdvcmtzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKMAQoUUmVhZEFwcGxpYW5jZVJlcXVlc3QSDAoEZmlsZRgBIAEoCRISCgpzaXplX2J5dGVzGAIgASgEEiYKCGV4Y2VycHRzGAMgAygLMhQucG9vbC52MS5GaWxlRXhjZXJwdBIqCgdvcHRpb25zGAQgASgLMhkucG9vbC52MS5BcHBsaWFuY2VPcHRpb25zImYKFVJlYWRBcHBsaWFuY2VSZXNwb25zZRIhCgVuZWVkcxgBIAEoCzISLnBvb2wudjEuRmlsZVJhbmdlEioKB3N1bW1hcnkYAiABKAsyGS5wb29sLnYxLkFwcGxpYW5jZVN1bW1hcnkifQoQQXBwbGlhbmNlU3VtbWFyeRIhCgN2bXMYASADKAsyFC5wb29sLnYxLkFwcGxpYW5jZVZtEhAKCG5ldHdvcmtzGAIgAygJEg8KB29yZGVyZWQYAyABKAgSFAoMZGVmYXVsdF9uYW1lGAQgASgJEg0KBW5vdGVzGAUgAygJImEKC0FwcGxpYW5jZVZtEgwKBG5hbWUYASABKAkSDQoFdmNwdXMYAiABKAQSFAoMbWVtb3J5X2J5dGVzGAMgASgEEg0KBWRpc2tzGAQgASgNEhAKCGhhc19tYWNzGAUgASgIIoYBChZJbXBvcnRBcHBsaWFuY2VSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEg4KBnVwbG9hZBgCIAEoCRIMCgRmaWxlGAMgASgJEioKB29wdGlvbnMYBCABKAsyGS5wb29sLnYxLkFwcGxpYW5jZU9wdGlvbnMiNAoTSW1wb3J0QXBwbGlhbmNlUGFydBILCgN2bXMYASADKAkSEAoId2FybmluZ3MYAiADKAky+AEKDVVwbG9hZFNlcnZpY2USQwoGSW1wb3J0EhwucG9vbC52MS5JbXBvcnRVcGxvYWRSZXF1ZXN0GhkucG9vbC52MS5JbXBvcnRVcGxvYWRQYXJ0MAESTgoNUmVhZEFwcGxpYW5jZRIdLnBvb2wudjEuUmVhZEFwcGxpYW5jZVJlcXVlc3QaHi5wb29sLnYxLlJlYWRBcHBsaWFuY2VSZXNwb25zZRJSCg9JbXBvcnRBcHBsaWFuY2USHy5wb29sLnYxLkltcG9ydEFwcGxpYW5jZVJlcXVlc3QaHC5wb29sLnYxLkltcG9ydEFwcGxpYW5jZVBhcnQwAWIGcHJvdG8z", [file_pool_v1_common, file_pool_v1_pool]);
 
 /**
  * @generated from message pool.v1.ImportUploadRequest
@@ -50,6 +50,20 @@ export type ImportUploadRequest = Message<"pool.v1.ImportUploadRequest"> & {
    * @generated from field: uint32 replicas = 5;
    */
   replicas: number;
+
+  /**
+   * Name of the image, such as a CD, to create from the upload instead of a template or volume.
+   *
+   * @generated from field: string image = 70;
+   */
+  image: string;
+
+  /**
+   * Name of the uploaded file, as in ImageHeader.
+   *
+   * @generated from field: string file = 71;
+   */
+  file: string;
 };
 
 /**
@@ -79,6 +93,11 @@ export type ImportUploadPart = Message<"pool.v1.ImportUploadPart"> & {
    * @generated from field: pool.v1.Volume volume = 3;
    */
   volume?: Volume | undefined;
+
+  /**
+   * @generated from field: pool.v1.Image image = 70;
+   */
+  image?: Image | undefined;
 };
 
 /**
@@ -151,6 +170,13 @@ export type ApplianceOptions = Message<"pool.v1.ApplianceOptions"> & {
    * @generated from field: map<string, string> networks = 2;
    */
   networks: { [key: string]: string };
+
+  /**
+   * Whether the VMs get the q35 machine with their original disk controllers and NIC models.
+   *
+   * @generated from field: bool keep_models = 70;
+   */
+  keepModels: boolean;
 };
 
 /**

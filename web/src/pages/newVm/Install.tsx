@@ -1,0 +1,97 @@
+import { useState } from "react";
+import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { useRun } from "../../actions/useRun.ts";
+import { fieldErrorsOf } from "../../actions/vm/create.ts";
+import {
+  basicsOf,
+  commandOf,
+  FIRST,
+  type Installation,
+  install,
+  requestOf,
+  sizesOf,
+} from "../../actions/vm/install.ts";
+import { useUnsaved } from "../../live/unsaved.ts";
+import { Command } from "../../ui/Command.tsx";
+import { Choice, Select, TextField } from "../../ui/Form.tsx";
+import { quoted } from "../../ui/shell.ts";
+import { ImportIso, useImages } from "../templates/Images.tsx";
+import { GUEST_SYSTEMS, PcFields } from "../vm/PcFields.tsx";
+import { brief, FIELD_OF, Placement, usePlan } from "./Placement.tsx";
+
+const optionsOf = (names: readonly string[], none: string) =>
+  ["", ...names].map(value => ({ value, label: value || none }));
+
+/** The form for a VM that is installed from an ISO image. */
+export function Install({ networks }: { networks: readonly string[] }) {
+  const [draft, setDraft] = useState<Installation>({ ...FIRST, network: networks[0] ?? "" });
+  const images = useImages();
+  const run = useRun();
+  const fieldErrors: Partial<Installation> = fieldErrorsOf(basicsOf(draft));
+  const [fieldError] = Object.values(fieldErrors);
+  const plan = usePlan(draft, now =>
+    Object.keys(fieldErrorsOf(basicsOf(now))).length > 0 ? undefined : requestOf(now),
+  );
+  const blockers = plan?.blockers ?? [];
+  useUnsaved(Boolean(draft.name) && !run.isBusy);
+  const field = (key: keyof Installation) => ({
+    value: draft[key],
+    why: fieldErrors[key] ?? blockers.find(each => FIELD_OF[each.detail?.reason ?? ""] === key)?.message,
+    onChange: (value: string) => setDraft(now => ({ ...now, [key]: value })),
+  });
+  const missing = !draft.iso ? "Choose an ISO image first" : !draft.name ? "Enter a name first" : undefined;
+  const sizes = sizesOf(draft.os);
+  return (
+    <div className="two">
+      <div className="form">
+        <Select label="ISO image" options={optionsOf(images.cds, "Choose or import one")} {...field("iso")} />
+        <div className="acts">
+          <ImportIso onImported={iso => setDraft(now => ({ ...now, iso: now.iso || iso }))} />
+        </div>
+        <Choice label="Operating system" options={GUEST_SYSTEMS} {...field("os")} />
+        <TextField label="Name" required {...field("name")} />
+        <div className="sizes">
+          <TextField label="vCPUs" inputMode="numeric" placeholder={sizes.vcpus} {...field("vcpus")} />
+          <TextField label="Memory" placeholder={sizes.memory} {...field("memory")} />
+          <TextField label="Disk" placeholder={sizes.disk} {...field("disk")} />
+        </div>
+        <Select label="Network" options={optionsOf(networks, "none")} {...field("network")} />
+        <details>
+          <summary>Advanced</summary>
+          <div className="form">
+            <Select
+              label="Second CD"
+              hint="For example the virtio drivers for Windows."
+              options={optionsOf(images.cds, "none")}
+              {...field("drivers")}
+            />
+            <PcFields field={field} first={FIRST} />
+          </div>
+        </details>
+        <FaultText fault={run.fault ?? images.fault} />
+        <div className="acts">
+          <Button
+            name="Create"
+            call="VmService/Create"
+            needs="operator"
+            kind="main"
+            why={missing ?? fieldError ?? blockers.map(brief)[0]}
+            isBusy={run.isBusy}
+            onClick={() => void run.run(meta => install(draft, meta))}
+          />
+        </div>
+      </div>
+      <div>
+        <section>
+          <h2>Placement</h2>
+          {plan && <Placement plan={plan} />}
+        </section>
+        <section>
+          <h2>Equivalent command</h2>
+          <Command line={quoted(["poolctl", ...commandOf(draft)])} />
+          <Command line={quoted(["poolctl", "vm", "start", draft.name || "NAME", "--console"])} />
+        </section>
+      </div>
+    </div>
+  );
+}
