@@ -54,7 +54,9 @@ const DISK_TOOLS: [(&str, &str); 5] = [
     ("sfdisk", "fdisk"),
 ];
 
-const BENCH_TOOLS: [(&str, &str); 4] = [
+const BENCH_TOOLS: [(&str, &str); 6] = [
+    ("iperf3", "iperf3"),
+    ("bsdtar", "libarchive-tools"),
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("qemu-img", "qemu-utils"),
     ("fio", "fio"),

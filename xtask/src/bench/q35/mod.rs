@@ -1,5 +1,7 @@
 //! `cargo xtask bench q35`: a q35 VM in a pool, compared with plain QEMU that has the same guest and devices.
 
+mod tcp;
+
 use super::comparison::{self, ComparisonRow};
 use super::guest::{GuestSpec, Machine, TARGET_MEMORY_BYTES, WalkProgress};
 use super::migrate::GuestFiles;
@@ -57,8 +59,9 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         tcp_downtime,
         Mode::Tcp.name(),
     ));
+    let tcp = tcp::measure(&testbed.pool, machine, options).map(|tcp| rows.extend(tcp));
     comparison::print(rows);
-    Ok(())
+    tcp
 }
 
 /// Repeats `measure` and returns the median of each of its results.
