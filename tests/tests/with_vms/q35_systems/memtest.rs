@@ -61,7 +61,8 @@ fn memtest_finds_no_error_during_ten_migrations_between_two_qemu_versions() -> R
         check_progress(&console).with_context(|| format!("after the migration to {target}"))?;
     }
     let screens = console.text();
-    let times = values(&screens, "Time:");
+    // The first screen shows no time yet.
+    let times = values(&screens, "Time:").split_off(1);
     assert!(times.len() > TARGETS.len() && times.is_sorted(), "memtest86+ has restarted: {times:?}");
     Ok(())
 }

@@ -30,8 +30,9 @@ pub fn import(pool: &Pool, kind: &str, name: &str, file: &Path) -> Result<()> {
     pool.json(&[kind, "import", name, file.to_str().context("the path is not valid UTF-8")?]).map(drop)
 }
 
+/// Migrates the VM, however fast its guest writes to memory.
 pub fn migrate(pool: &Pool, host: &str) -> Result<()> {
-    poolctl(pool, &format!("vm migrate {VM} --to {host}"))?;
+    poolctl(pool, &format!("vm migrate {VM} --to {host} --policy must-finish"))?;
     ensure!(pool.vm_host(VM)? == host, "{}", pool.vm(VM)?);
     Ok(())
 }
