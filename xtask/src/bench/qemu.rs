@@ -3,7 +3,7 @@
 use super::guest::{GuestSpec, Machine, MigrationMetrics, TARGET_MEMORY_BYTES, WalkProgress};
 use super::memory::FreeMemory;
 use ::tests::fabric::in_namespace;
-use ::tests::systems::newer_qemu;
+use ::tests::guest::systems::newer_qemu;
 use ::tests::{Accelerator, Pool, Running, wait_until};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use super::kernel::Kernel;
 use crate::{build, machine};
 use anyhow::{Context, Result};
 use std::fs;
-use tests::systems::newer_qemu;
+use tests::guest::systems::newer_qemu;
 
 /// Module path of the CPU emulation test, which other runs of the long tests skip.
 pub const TEST: &str = "cpu::recorded::emulated";

@@ -11,7 +11,7 @@ use ::tests::binaries::{build_probe, workspace_dir};
 use ::tests::disks::{SpareDisk, unmount};
 use ::tests::fabric::Network;
 use ::tests::pool::Timing;
-use ::tests::{Accelerator, Binaries, Host, Pool, grub};
+use ::tests::{Accelerator, Binaries, Host, Pool, guest::grub};
 use anyhow::{Context, Result, bail, ensure};
 use nix::unistd::Uid;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -12,7 +12,7 @@ use crate::guard::Guard;
 use crate::machine;
 use ::tests::binaries::workspace_dir;
 use ::tests::vms::PROBE_IMAGE;
-use ::tests::{Accelerator, Binaries, Host, Pool, Running, grub};
+use ::tests::{Accelerator, Binaries, Host, Pool, Running, guest::grub};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};

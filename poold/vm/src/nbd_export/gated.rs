@@ -108,7 +108,6 @@ mod tests {
     use crate::frame::gate::Vcpus;
     use futures::FutureExt as _;
     use std::sync::atomic::{AtomicU64, Ordering};
-    use std::time::Duration;
     use tokio::sync::Notify;
 
     /// An export whose reads complete only when the test signals them.

@@ -5,7 +5,7 @@ use proto::v1::{ScreenInputRequest, ScreenRequest, console_service_client::Conso
 use std::io::Read as _;
 use std::time::Duration;
 use tests::wait::wait_for;
-use tests::{Accelerator, Pool, api, grub, in_turn};
+use tests::{Accelerator, Pool, api, guest::grub, in_turn};
 use tonic::Code;
 
 /// Timeout that covers an emulated boot on two busy cores.
