@@ -15,7 +15,8 @@ MENU
 grub-mkrescue --directory=/usr/lib/grub/i386-pc --fonts= --locales= --themes= -o installer.iso "$work/cd"
 
 # Decompression is slow on an emulated CPU, so the mirror's packages are not compressed.
-fetch_with_dependencies '?priority(required)' usr-is-merged systemd-sysv busybox zstd linux-image-cloud-amd64 grub-pc
+fetch_with_dependencies '?priority(required)' usr-is-merged systemd-sysv busybox zstd libtext-iconv-perl \
+    linux-image-cloud-amd64 grub-pc
 for package in "$work"/archives/*.deb; do
     name=${package##*/}
     echo 2.0 > "$work/debian-binary"
