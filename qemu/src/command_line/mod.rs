@@ -181,11 +181,15 @@ impl Line {
     }
 
     fn memory(&mut self, machine: &Machine, accelerator: Accelerator) {
-        // QEMU rounds the size up to 8 KiB, and requires a backend of the rounded size.
-        let (mut size, more) = (machine.memory.0.next_multiple_of(8 << 10), machine.hotplug_memory.0);
+        // Whole MiB, as libvirt gives: SMRAM ends where low memory does, and OVMF hangs if that is not aligned.
+        let (mut size, more) = (machine.memory.0.next_multiple_of(1 << 20), machine.hotplug_memory.0);
         // Under TCG, QEMU 7.2 loses writes during a migration: its fast path for multiples of 256 KiB clears dirty bits
         // without resetting the TLB. Any other size takes the correct path.
-        if accelerator == Accelerator::Tcg && !machine.pages.is_huge() && size.is_multiple_of(256 << 10) {
+        if accelerator == Accelerator::Tcg && !machine.pages.is_huge() {
+            // Put the addition above 4 GiB, to keep SMRAM aligned.
+            if machine.secure_boot {
+                self.add("-machine", format!("max-ram-below-4g={}", size.min(2 << 30)));
+            }
             size += 8 << 10;
         }
         self.add("-m", format!("size={size}B,maxmem={}B", size + more));

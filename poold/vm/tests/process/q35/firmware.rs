@@ -10,7 +10,8 @@ fn uefi(host: &Host, epoch: u64, change: fn(&mut v1::PcConfig)) -> v1::MachineCo
         (pc.firmware, pc.boot) = ("uefi".to_owned(), Vec::new());
         change(pc);
     });
-    v1::MachineConfig { kernel_path: String::new(), memory_bytes: 256 << 20, ..config }
+    // Secure Boot must also work with a memory size that is not aligned.
+    v1::MachineConfig { kernel_path: String::new(), memory_bytes: (256 << 20) + 4096, ..config }
 }
 
 /// Returns the machine of a Windows guest.
