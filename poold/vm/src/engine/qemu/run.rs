@@ -114,6 +114,17 @@ impl QemuEngine {
         self.keeper.call(&Request::RunUntil { deadline_ns })
     }
 
+    /// Starts the vCPUs of a paused VM and stops them again. Both commands are queued at once, to keep the time short.
+    pub(super) fn cycle_vcpus(&self) -> Result<(), QmpError> {
+        self.qmp.send(&Cont {})?;
+        // A guest that may be running although it counts as paused must not go on.
+        let stop = self.qmp.send(&Stop {}).inspect_err(|error| self.crash(error))?;
+        match stop.wait(CONT_TIMEOUT) {
+            Ok(_) | Err(QmpError::Timeout { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Delays the boot until a viewer connects, so that it sees prompts such as "Press any key".
     pub(super) fn wait_for_viewer(&self) {
         lock(&self.run_state).viewer_deadline = Some(Instant::now() + VIEWER_TIMEOUT);

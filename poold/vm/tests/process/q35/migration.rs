@@ -3,6 +3,7 @@
 use super::support::{PROBE, status_field};
 use crate::migration::{LONG, prepare_as, wait_phase};
 use crate::support::{Host, VmProcess, until};
+use crate::suspend::save;
 use futures::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use proto::v1;
@@ -187,9 +188,13 @@ async fn a_paused_guest_stays_paused_through_migrations_and_aborts() {
     let _aborted = guest.reach(Step::Proposed).await;
     guest.abort().await;
     guest.abort_cause().await;
-    let _refused = guest.start(|_| {}).await;
-    assert!(guest.abort_cause().await.contains("resume the VM and try again"));
     assert_eq!(guest.process.console().await, said);
+    // QEMU refuses to send the state of a paused VM twice.
+    guest.migrate(|_| {}).await;
+    save(&guest.host, &guest.process).await;
+    guest.process.client.end_save(v1::MachineChangeRequest {}).await.unwrap();
+    guest.migrate(|_| {}).await;
+    guest.process.wait_state("paused").await;
     guest.process.client.resume(v1::MachineChangeRequest {}).await.unwrap();
     guest.assert_intact().await;
 }

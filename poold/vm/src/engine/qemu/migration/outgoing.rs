@@ -119,6 +119,22 @@ impl OutgoingStream {
         Err(StreamError::GivenUp)
     }
 
+    /// Takes a paused VM out of the run state [`FINISHED`]. The guest runs for a moment, which overrides only an
+    /// operator's pause. The gate stays locked, so the keeper alone enforces the lease meanwhile.
+    fn leave_finished(&self) -> Result<(), VmError> {
+        let gate = lock(&self.departure.gate);
+        if gate.holds().iter().any(|hold| *hold != Hold::Operator) {
+            return Err(VmError::new(
+                "send its state",
+                "it waits for its lease or for space; try again later",
+            ));
+        }
+        if gate.holds().is_empty() {
+            return Ok(());
+        }
+        self.engine.cycle_vcpus().map_err(|error| VmError::new("prepare its vCPUs", error))
+    }
+
     /// Hands the vCPUs back to the run gate. QEMU stops them by itself at the switchover, and restarts them if that is
     /// cancelled, so its `state` may differ from what the gate assumes.
     fn release(&self, state: &str) -> Result<(), EngineError> {
@@ -143,8 +159,7 @@ impl StreamSource for OutgoingStream {
 
     fn layout(&self) -> Result<Vec<u8>, VmError> {
         if self.call(&QueryStatus {})?.status == FINISHED {
-            let cause = "QEMU sends the state of a paused VM only once; resume the VM and try again";
-            return Err(VmError::new("send its state", cause));
+            self.leave_finished()?;
         }
         let _bus = self.departure.runtime.block_on(self.departure.lock_bus())?;
         Ok(self.layout.get_or_init(|| self.engine.save_layout()).clone())
