@@ -41,7 +41,6 @@ impl Choice {
         // The installed boot loader may be unsigned, or signed with a key that the pool's store lacks.
         pc.secure_boot.get_or_insert(false);
         if pc.firmware() == Firmware::Bios.as_str() {
-            pc.efi_loader = None;
             pc.tpm.get_or_insert(false);
         }
         let why = spec.pc.is_none().then(|| format!("the pool chose `{}`: {}", flags(&pc), boot.found));
@@ -75,12 +74,7 @@ mod tests {
     #[test]
     fn the_request_overrides_the_descriptor_which_overrides_the_disk() {
         let word = |text: &str| Some(text.to_owned());
-        let disk = PcSpec {
-            os: word("windows"),
-            firmware: word("uefi"),
-            efi_loader: word("a.efi"),
-            ..PcSpec::default()
-        };
+        let disk = PcSpec { os: word("windows"), firmware: word("uefi"), ..PcSpec::default() };
         let boot = BootInspection { needs_q35: true, pc: Some(disk), ..BootInspection::default() };
         let origin = PcSpec { firmware: word("bios"), disk_model: word("pvscsi"), ..PcSpec::default() };
         let mut named = v1::VmSpec {
@@ -89,7 +83,7 @@ mod tests {
         };
         let Choice { pc, notes } = Choice::new(&named, &VmSpec::default(), Some(&origin), &boot).unwrap();
         assert_eq!(flags(&pc), "--machine q35 --os windows --firmware bios --disk-model virtio");
-        assert_eq!((pc.efi_loader, pc.secure_boot, pc.tpm), (None, Some(false), Some(false)));
+        assert_eq!((pc.secure_boot, pc.tpm), (Some(false), Some(false)));
         assert_eq!(notes[1], BITLOCKER_NOTE);
         let linux = BootInspection { needs_q35: false, ..boot.clone() };
         assert!(Choice::new(&v1::VmSpec::default(), &VmSpec::default(), Some(&origin), &linux).is_none());

@@ -55,16 +55,16 @@ pub async fn inspect(content: &Content, cmdline: String) -> Result<BootInspectio
 fn describe(verdict: &Verdict, firmware: Option<FirmwareBoot>) -> BootInspection {
     match verdict {
         Verdict::Boots(found) => {
-            let pc = firmware.map(|boot| q35_settings(GuestOs::Linux, boot));
+            let pc = firmware.map(|boot| q35_settings(GuestOs::Linux, &boot));
             BootInspection { boots: true, found: found.to_string(), pc, ..BootInspection::default() }
         }
         Verdict::Refused(obstacle) => {
             let pc = match obstacle {
                 Obstacle::Processor { processor: Processor::Other(_), .. } => None,
                 Obstacle::NotLinux { system: "Windows" } => {
-                    firmware.map(|boot| q35_settings(GuestOs::Windows, boot))
+                    firmware.map(|boot| q35_settings(GuestOs::Windows, &boot))
                 }
-                _ => firmware.map(|boot| q35_settings(GuestOs::Other, boot)),
+                _ => firmware.map(|boot| q35_settings(GuestOs::Other, &boot)),
             };
             let (found, remedy) = (obstacle.to_string(), obstacle.remedy().to_owned());
             BootInspection { boots: false, found, remedy, needs_q35: pc.is_some(), pc }
@@ -72,17 +72,13 @@ fn describe(verdict: &Verdict, firmware: Option<FirmwareBoot>) -> BootInspection
     }
 }
 
-fn q35_settings(os: GuestOs, boot: FirmwareBoot) -> PcSpec {
-    let (firmware, efi_loader) = match boot {
-        FirmwareBoot::Bios => (Firmware::Bios, None),
-        FirmwareBoot::Uefi { loader } => (Firmware::Uefi, loader),
-    };
+fn q35_settings(os: GuestOs, boot: &FirmwareBoot) -> PcSpec {
+    let firmware = if *boot == FirmwareBoot::Bios { Firmware::Bios } else { Firmware::Uefi };
     // A system from another hypervisor may lack virtio drivers.
     let is_foreign = os != GuestOs::Linux;
     PcSpec {
         os: Some(os.to_string()),
         firmware: Some(firmware.to_string()),
-        efi_loader,
         disk_model: is_foreign.then(|| DiskModel::Sata.to_string()),
         nic_model: is_foreign.then(|| NicModel::E1000e.to_string()),
         ..PcSpec::default()

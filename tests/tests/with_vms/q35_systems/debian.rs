@@ -11,7 +11,7 @@ pub fn pool_with_vm(flags: &str) -> Result<Pool> {
     let pool = start_pool()?;
     import(&pool, "volume", "root", &disk)?;
     let vm = poolctl(&pool, &format!("vm create {VM} --vcpus 1 --memory 512MiB --disk root {flags}"))?;
-    assert_eq!(vm["spec"]["pc"]["efi_loader"], r"\EFI\debian\shimx64.efi", "{vm}");
+    assert_eq!(vm["spec"]["pc"]["firmware"], "uefi", "{vm}");
     Ok(pool)
 }
 

@@ -59,3 +59,15 @@ fn the_tpm_and_uefi_variables_survive_migration_host_loss_and_revert() -> Result
     poolctl(&pool, "vm revert guest@first")?;
     expect_stored(&mut boot(&pool, "h3")?, "one")
 }
+
+#[test]
+#[ignore = "boots Debian on an emulated CPU: `cargo xtask test --long`"]
+fn a_vm_from_a_template_boots_without_a_fallback_loader() -> Result<()> {
+    let _turn = alone();
+    let pool = pool_with_vm("--secure-boot")?;
+    // A system that was installed from a CD has its loader only in its UEFI variables.
+    poolctl(&pool, "vm set guest --name origin --efi-loader=")?;
+    poolctl(&pool, "template create golden --from-vm origin")?;
+    poolctl(&pool, "vm create guest --from golden --no-start")?;
+    boot(&pool, "h1")?.run("dmesg | grep 'Secure boot enabled'").map(drop)
+}

@@ -9,7 +9,7 @@ use super::nic::NicRelay;
 use super::nvram::VariablesTemplate;
 use super::os::lock;
 use super::volume::Volume;
-use super::{PcConfig, ports, tpm};
+use super::{PcConfig, loader, ports, tpm};
 use crate::volumes::DiskBackend;
 use guest_io::serials::serials;
 use guest_io::tap::Tap;
@@ -78,11 +78,15 @@ impl QemuEngine {
         let resources = lock(&self.resources).take().ok_or_else(again)?;
         let start = if saved.is_some() { Start::Incoming } else { Start::Boot };
         let mut layout = saved.unwrap_or_else(|| resources.layout(&self.config));
+        let mut loader = self.config.efi_loader.clone();
         if let (Start::Boot, Some(nvram)) = (start, &self.nvram) {
             self.runtime.block_on(nvram.load())?;
+            if self.config.firmware == Firmware::Uefi && nvram.save().variables.is_empty() {
+                loader = loader.or_else(|| loader::find(&resources.disks));
+            }
         }
         let mut fds = InheritedFds::default();
-        let backends = self.connect(resources, &mut layout, &mut fds)?;
+        let backends = self.connect(resources, &mut layout, loader.as_deref(), &mut fds)?;
         *lock(&self.layout) = layout;
         let machine = &self.config.machine;
         let arguments = command_line::arguments(machine, &backends, self.keeper.accelerator, start);
@@ -113,6 +117,7 @@ impl QemuEngine {
         &self,
         resources: Resources,
         layout: &mut Layout,
+        loader: Option<&str>,
         fds: &mut InheritedFds,
     ) -> Result<Backends, QemuError> {
         let image = read_firmware(&self.config.firmware_path)?;
@@ -125,7 +130,7 @@ impl QemuEngine {
             qmp: fds.add(resources.qmp),
             serial: fds.add(resources.serial),
             agent: fds.add(ports::connect_agent(self.agent.clone())?),
-            firmware: self.connect_firmware(&image, fds)?,
+            firmware: self.connect_firmware(&image, loader, fds)?,
             vga_bios: fds.add(firmware_file(&image, FirmwareFile::VgaBios)?),
             tpm: self.start_tpm()?.map(|socket| fds.add(socket)),
             kernel: self.open_kernel(fds).map_err(failed("read the kernel or the initrd"))?,
@@ -172,6 +177,7 @@ impl QemuEngine {
     fn connect_firmware(
         &self,
         image: &FirmwareImage,
+        loader: Option<&str>,
         fds: &mut InheritedFds,
     ) -> Result<FirmwareFds, QemuError> {
         let (Firmware::Uefi, Some(nvram)) = (self.config.firmware, &self.nvram) else {
@@ -185,11 +191,7 @@ impl QemuEngine {
         };
         let (code, store) = (fds.add(firmware_file(image, code)?), image.get(variables)?);
         // An incoming guest replaces the template with its own variables.
-        nvram.prepare_variables(&VariablesTemplate {
-            store,
-            secure_boot,
-            loader: self.config.efi_loader.as_deref(),
-        })?;
+        nvram.prepare_variables(&VariablesTemplate { store, secure_boot, loader })?;
         let variables = fds.add(serve(&self.runtime, Medium::Variables(nvram.clone()), store.len() as u64)?);
         Ok(FirmwareFds::Uefi { code, variables })
     }

@@ -17,6 +17,7 @@ mod export;
 mod hotplug;
 mod keeper;
 mod launch;
+mod loader;
 pub(super) mod migration;
 mod nic;
 mod nvram;
