@@ -60,7 +60,8 @@ impl HostReconciler<'_> {
             }
             _ if !process.is_live() => Some(abort(id, "the target's process ended".to_owned())),
             Some(ObservedMigration::Target { phase: TargetPhase::Failed, error, .. }) => {
-                Some(abort(id, format!("the target failed: {error}")))
+                // The cause may lie with the source, whose own report comes only after it has resumed the guest.
+                Some(abort(id, format!("the target reported: {error}")))
             }
             _ => (preparing && self.is_up()).then_some(HostAction::PrepareIncoming { migration: id }),
         }
