@@ -44,8 +44,9 @@ const ARCH_CAPABILITIES: &str =
 const HYPER_V: &str = "hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-vpindex=on,hv-runtime=on,hv-time=on,hv-synic=on,\
     hv-stimer=on,hv-stimer-direct=on,hv-tlbflush=on,hv-ipi=on,hv-frequencies=on,hv-reset=on";
 
-/// The emulated CPU, which does not depend on the host: x86-64-v2 with AES and RDRAND.
-const EMULATED: &str = "qemu64,svm=off,ssse3=on,sse4.1=on,sse4.2=on,popcnt=on,aes=on,rdrand=on";
+/// The emulated CPU, which does not depend on the host: x86-64-v2 with AES and RDRAND. Linux takes PCLMULQDQ for granted
+/// where there is AES.
+const EMULATED: &str = "qemu64,svm=off,ssse3=on,sse4.1=on,sse4.2=on,popcnt=on,aes=on,pclmulqdq=on,rdrand=on";
 
 fn names(flags: &'static str, word: u64) -> impl Iterator<Item = &'static str> {
     flags.split_whitespace().filter_map(move |flag| {
