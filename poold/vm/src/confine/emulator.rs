@@ -5,7 +5,7 @@
 //!  ├─ usr, lib, …    the host's programs and libraries, read-only
 //!  ├─ dev/           kvm, null, urandom
 //!  ├─ proc/          of their own PID namespace
-//!  └─ work/          the TPM's state file
+//!  └─ tmp/           the TPM's state file
 //! ```
 //! The jail also has its own user and no network. Without root, only Landlock applies. QEMU and swtpm install their own
 //! seccomp filters.
@@ -21,6 +21,8 @@ use std::{env, fs, io};
 const SYSTEM: [&str; 7] =
     ["/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/alternatives", "/etc/crypto-policies"];
 const DEVICES: [&str; 3] = ["/dev/kvm", "/dev/null", "/dev/urandom"];
+/// The working directory in the jail. Ubuntu's AppArmor profile of swtpm allows few others.
+const WORK: &str = "tmp";
 
 /// Sandboxes this process, with a working directory below `dir`. With `uid`, it must already have its own PID and
 /// network namespaces.
@@ -42,7 +44,7 @@ pub fn enter(dir: &Path, programs: &[&Path], uid: Option<u32>) -> Result<(), Con
         build_root(&work, &readable, uid).map_err(failed("build QEMU's root directory"))?;
         change_root(&work).map_err(refused("change the root directory"))?;
         drop_privileges(uid)?;
-        work = PathBuf::from("/work");
+        work = Path::new("/").join(WORK);
     }
     env::set_current_dir(&work).map_err(failed("enter QEMU's directory"))?;
     readable.push("/proc".into());
@@ -62,10 +64,10 @@ fn build_root(root: &Path, readable: &[PathBuf], uid: u32) -> io::Result<()> {
     let harmless = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     umask(Mode::from_bits_truncate(0o022));
     mount(Some("tmpfs"), root, Some("tmpfs"), harmless, Some("size=4m,nr_inodes=256,mode=755"))?;
-    for name in ["dev", "etc", "proc", "work"] {
+    for name in ["dev", "etc", "proc", WORK] {
         fs::create_dir(root.join(name))?;
     }
-    chown(root.join("work"), Some(uid), Some(uid))?;
+    chown(root.join(WORK), Some(uid), Some(uid))?;
     for path in readable {
         let to = inside(path);
         if let Ok(target) = fs::read_link(path) {
