@@ -34,6 +34,9 @@ fn operators_see_the_screen_and_type_through_any_host() -> Result<()> {
     let shows = |text: &str| wait_for(SOON, text, || Ok(pool.console("desk")?.contains(text)));
     shows("Type a line.")?;
     // GRUB has the US layout, whose Y is the German Z.
+    pool.json(&["vm", "pause", "desk"])?;
+    assert!(pool.poolctl(&["console", "keys", "desk", "a"])?.expect_code(1)?.stderr.contains("paused"));
+    pool.json(&["vm", "resume", "desk"])?;
     pool.poolctl(&["console", "keys", "desk", "--layout", "de", "--text", "Zes!", "enter"])?.ok()?;
     shows("You typed <Yes!>")?;
     pool.poolctl(&["console", "screenshot", "desk", &path(&pool, "desk.png")])?.ok()?;

@@ -120,7 +120,17 @@ async fn press_keys(arguments: KeysArguments, client: &Client) -> Result<(), Fai
     let combinations = |os| keys::translate(&layout, os, &text, &keys);
     // Refuse bad input before connecting. The guest's system only decides which keys are dead keys.
     combinations(GuestOs::default())?;
-    let pc = show(client, &vm).await?.pc.unwrap_or_default();
+    let shown = show(client, &vm).await?;
+    if shown.state == "paused" {
+        return Err(Failure::new(
+            Exit::Failed,
+            "VM_PAUSED",
+            format!("vm {vm}"),
+            "it is paused, and would lose the keys",
+        )
+        .with_remedy(format!("poolctl vm resume {vm}")));
+    }
+    let pc = shown.pc.unwrap_or_default();
     let all: Vec<Combination> = combinations(pc.os().parse().unwrap_or_default())?;
     let screen = Screen::new(client, &vm, DisplayProtocol::Vnc);
     screen.converse(async |stream| rfb::Client::connect(stream).await?.press(&all).await).await
