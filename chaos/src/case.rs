@@ -247,6 +247,10 @@ impl<'a> Case<'a> {
         let (source, target) = (self.owner()?, self.role(Role::Replica)?);
         let mut arguments = vec!["vm", "migrate", VM, "--to", self.pool.host(target).name(), "--async"];
         arguments.extend(bandwidth.map(|limit| ["--bandwidth", limit]).into_iter().flatten());
+        // QEMU does not compress pages, so a limited migration would not converge and never reach its later phases.
+        if self.config.q35_vms > 0 {
+            arguments.extend(["--policy", "must-finish"]);
+        }
         let known = self.pool.items(&["migration", "list"])?.len();
         wait_until(MIGRATE_DEADLINE, "the pool accepts a migration", || {
             self.pool.json(&arguments).map(Some)
