@@ -223,6 +223,11 @@ pub fn prepare_long_tests() -> Result<()> {
     install(&LONG_TOOLS)
 }
 
+/// Ensures that QEMU, swtpm and the firmware are installed.
+pub fn prepare_q35() -> Result<()> {
+    install(&Q35_TOOLS)
+}
+
 /// Ensures that the tools needed to build the guest systems for q35 are installed.
 pub fn prepare_systems() -> Result<()> {
     install(&SYSTEMS_TOOLS)

@@ -76,6 +76,10 @@ const QEMU_FILES: [&str; 5] =
     ["bios-microvm.bin", "qboot.rom", "pvh.bin", "linuxboot_dma.bin", "kvmvapic.bin"];
 const QEMU_BIOS: &str = "/usr/share/seabios/bios-256k.bin";
 
+/// The programs of a q35 VM, and the directories with its key maps, BIOS and option ROMs.
+const Q35_PROGRAMS: [&str; 2] = ["qemu-system-x86_64", "swtpm"];
+const Q35_FOLDERS: [&str; 3] = ["/usr/share/qemu/keymaps", "/usr/share/seabios", "/usr/lib/ipxe/qemu"];
+
 /// Names of the poold executables that are packed into the initramfs.
 const POOL: [&str; 3] = ["poold", "poold-vm", "poolctl"];
 
@@ -150,6 +154,9 @@ impl Contents<'_> {
             }
             archive.copy("lab/qemu/bios-256k.bin", Path::new(QEMU_BIOS))?;
         }
+        if self.needs(Need::Q35) {
+            packed.extend(pack_q35(archive)?);
+        }
         if let Some(debian) = self.debian.filter(|_| self.needs(Need::Qemu)) {
             archive.copy("lab/debian/vmlinuz", &debian.kernel)?;
             archive.copy("lab/debian/initrd", &debian.initrd)?;
@@ -188,6 +195,20 @@ impl Contents<'_> {
         }
         Ok(all)
     }
+}
+
+/// Adds QEMU, swtpm and the firmware at the paths where poold looks for them. Returns the programs' paths on the host.
+fn pack_q35(archive: &mut Archive) -> Result<Vec<PathBuf>> {
+    crate::machine::prepare_q35()?;
+    let programs = Q35_PROGRAMS.into_iter().map(programs::find).collect::<Result<Vec<_>>>()?;
+    let mut files = QEMU_FILES.map(|file| Path::new(QEMU_FOLDER).join(file)).to_vec();
+    for folder in Q35_FOLDERS {
+        files.extend(fs::read_dir(folder)?.flatten().map(|entry| entry.path()));
+    }
+    for path in programs.iter().chain(&files) {
+        archive.copy(path.to_string_lossy().trim_start_matches('/'), path)?;
+    }
+    Ok(programs)
 }
 
 /// Packs the initramfs of the small Linux guest: busybox, modules, and an init that runs commands from the serial

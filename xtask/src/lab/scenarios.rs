@@ -23,6 +23,8 @@ pub enum Need {
     Tests,
     /// Debian's qemu, as a reference for benchmarks.
     Qemu,
+    /// QEMU, swtpm and firmware at their usual paths, for q35 VMs.
+    Q35,
 }
 
 /// A test or benchmark that runs inside the lab machine.
@@ -63,7 +65,7 @@ pub const STAND_IN: [&str; 7] = ["machine", "process", "linux", "bus", "hops", "
 pub const QUICK_SECONDS_MAX: u64 = 600;
 
 /// All lab scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 25] = [
+pub static SCENARIOS: [Scenario; 26] = [
     Scenario {
         name: "machine",
         about: "the VMM's tests, with the probe guest on the lab's KVM",
@@ -102,7 +104,15 @@ pub static SCENARIOS: [Scenario; 25] = [
         about: "`poolctl host check` in a pool of two hosts: boots the host's kernel in a VM and migrates it",
         seconds: 900,
         needs: &[Need::Pool],
-        script: include_str!("host-check.sh"),
+        script: concat!(include_str!("two-hosts.sh"), include_str!("host-check.sh")),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "q35",
+        about: "a q35 VM with KVM, a TPM and the CPU of a Windows guest: Linux boots, migrates and is suspended",
+        seconds: 1200,
+        needs: &[Need::Pool, Need::Q35],
+        script: concat!(include_str!("two-hosts.sh"), include_str!("q35.sh")),
         ..SCENARIO
     },
     Scenario {

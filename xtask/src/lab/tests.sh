@@ -1,12 +1,12 @@
 #!/bin/busybox sh
 # Runs the named test programs that need KVM, or all of them, in sequence. Continues after a failure, and fails at the
-# end if any program failed.
+# end if any program failed. The tests of q35 VMs are skipped: they use an emulated CPU, and need QEMU.
 failed=
 cd /lab/target/debug/deps
 for program in ${@:-*}; do
     echo "LAB tests of $program"
     began=$(cut -d. -f1 /proc/uptime)
-    "./$program" --test-threads 1 || failed="$failed $program"
+    "./$program" --test-threads 1 --skip q35 --skip qemu_is_tried --skip vm::screen || failed="$failed $program"
     ended=$(cut -d. -f1 /proc/uptime)
     entries="$entries${entries:+,}\"$program\":$((ended - began))"
 done
