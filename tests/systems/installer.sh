@@ -58,7 +58,7 @@ apt-install grub-pc
 echo 'GRUB_TIMEOUT=0 GRUB_CMDLINE_LINUX="console=ttyS0 mitigations=off no_timer_check"' >> /target/etc/default/grub
 in-target sh -ec 'grub-install /dev/vda; update-grub; echo root:installed | chpasswd'
 sync
-logger 'The installation is complete'
+echo 'The installation is complete' > /dev/ttyS0
 reboot
 sleep 600
 SCRIPT

@@ -60,5 +60,10 @@ fn debian_installs_from_a_cd_during_a_migration_and_boots() -> Result<()> {
     let mut guest = Guest::log_in(&pool, VM, ROOT)?;
     assert_eq!(guest.run("findmnt --noheadings --output SOURCE /")?, "/dev/vda1");
     assert_eq!(guest.run("dpkg --audit && dpkg --verify coreutils libc6 systemd")?, "");
+    assert_eq!(
+        guest.run("udevadm settle; cat /proc/sys/kernel/tainted")?,
+        "0",
+        "the kernel has reported a fault"
+    );
     Ok(())
 }
