@@ -76,6 +76,9 @@ pub fn machine_arguments(machine: Machine) -> Vec<&'static str> {
         return arguments;
     }
     arguments.extend(["-machine", "q35,smm=off,hpet=off,vmport=off", "-display", "none"]);
+    if machine == Machine::Q35(Accelerator::Tcg) {
+        arguments.extend(["-cpu", "qemu64,-svm,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq,+rdrand"]);
+    }
     let devices = [
         "VGA,addr=0x1",
         "pcie-pci-bridge,id=bridge,addr=0x2",
@@ -105,7 +108,9 @@ impl Qemu {
         command.args(machine_arguments(guest.machine));
         // Name the threads, so that vCPU threads can be identified.
         command.args(["-name", "bench,debug-threads=on"]);
-        command.arg("-m").arg(guest.memory_mib.to_string());
+        // Like a pool, add the 8 KiB without which an emulated CPU loses dirty pages.
+        let padding_kib = if guest.machine == Machine::Q35(Accelerator::Tcg) { 8 } else { 0 };
+        command.arg("-m").arg(format!("{}K", (guest.memory_mib << 10) + padding_kib));
         command.arg("-kernel").arg(guest.kernel).arg("-initrd").arg(guest.initrd);
         command.args(["-append", guest.cmdline]);
         command.arg("-serial").arg(format!("file:{}", console.display()));

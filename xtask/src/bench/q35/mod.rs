@@ -1,6 +1,6 @@
 //! `cargo xtask bench q35`: a q35 VM in a pool, compared with plain QEMU that has the same guest and devices.
 
-mod tcp;
+mod linux;
 
 use super::comparison::{self, ComparisonRow};
 use super::guest::{GuestSpec, Machine, TARGET_MEMORY_BYTES, WalkProgress};
@@ -41,7 +41,8 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
     let machine = Machine::Q35(if options.tcg { Accelerator::Tcg } else { Accelerator::Kvm });
     let guest = GuestSpec { machine, ..files.small_guest() };
     let mut testbed = Testbed::prepare(environment, &guest, 3)?;
-    let mut rows = vec![boot(&testbed.pool, &guest, options)?, reads(&testbed.pool, &guest, options)?];
+    let mut rows = vec![boot(&testbed.pool, &guest, options)?];
+    rows.extend(reads(&testbed.pool, &guest, options)?);
     let [total, tls_total, downtime, tcp_downtime] = medians(options, || {
         testbed.boot(&guest)?;
         let speed = WalkProgress::speed(testbed.pid()?)?;
@@ -59,9 +60,9 @@ pub fn run(options: &Options, environment: &Environment) -> Result<()> {
         tcp_downtime,
         Mode::Tcp.name(),
     ));
-    let tcp = tcp::measure(&testbed.pool, machine, options).map(|tcp| rows.extend(tcp));
+    let linux = linux::measure(&testbed.pool, machine, options).map(|more| rows.extend(more));
     comparison::print(rows);
-    tcp
+    linux
 }
 
 /// Repeats `measure` and returns the median of each of its results.
@@ -99,29 +100,40 @@ fn boot(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<Compari
     Ok(ComparisonRow::of_times("start of the probe guest; goal: ≤ 1.1", ours, theirs, "qemu"))
 }
 
-/// Measures random reads from a volume, and from a file behind `qemu-nbd`.
-fn reads(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<ComparisonRow> {
+/// Measures random reads from a volume, and from a file behind `qemu-nbd`. The block store always uses direct I/O.
+fn reads(pool: &Pool, guest: &GuestSpec<'_>, options: &Options) -> Result<[ComparisonRow; 2]> {
     disk::create_filled_volume(pool)?;
-    let (socket, console) = (pool.dir().join("plain.nbd"), pool.dir().join("plain.console"));
+    fs::File::open(guest.initrd)?.sync_all()?;
+    let [ours, direct, cached] = medians(options, || {
+        let ours = disk::from_guest(pool, disk::Job::Read, guest.machine)?;
+        Ok([
+            ours,
+            plain_reads(pool, guest, &["--cache=none", "--aio=native"])?,
+            plain_reads(pool, guest, &[])?,
+        ])
+    })?;
+    Ok([(direct, "direct I/O"), (cached, "page cache")].map(|(theirs, access)| ComparisonRow {
+        what: "random 4 KiB reads, 32 in flight; goal: ≥ 0.8".to_owned(),
+        ours: format!("{ours:.0}/s"),
+        theirs: format!("{theirs:.0}/s (qemu-nbd, {access})"),
+        ratio: format!("{:.2} ×", ours / theirs),
+    }))
+}
+
+/// Returns the rate of random reads in plain QEMU, from a `qemu-nbd` with these flags.
+fn plain_reads(pool: &Pool, guest: &GuestSpec<'_>, flags: &[&str]) -> Result<f64> {
+    let dir = tempfile::tempdir_in(pool.dir())?;
+    let (socket, console) = (dir.path().join("nbd"), dir.path().join("console"));
     let image = format!("driver=raw,size={},file.filename={}", disk::BYTES, guest.initrd.display());
     let mut server = Command::new("qemu-nbd");
-    server.args(["--persistent", "--image-opts", &image, "--socket"]).arg(&socket);
+    server.args(flags).args(["--image-opts", &image, "--socket"]).arg(&socket).stderr(Stdio::null());
     let _server = Running(server.spawn().context("start qemu-nbd")?);
     wait_until(PATIENCE, "qemu-nbd listens", || Ok(socket.exists().then_some(())))?;
     let node = format!("nbd,node-name=disk,server.type=unix,server.path={}", socket.display());
     let serial = format!("file:{}", console.display());
     let devices =
         ["-serial", &serial, "-blockdev", &node, "-device", "virtio-blk-pci,drive=disk,bus=bridge,addr=0x1"];
-    let [ours, theirs] = medians(options, || {
-        let ours = disk::from_guest(pool, disk::Job::Read, guest.machine)?;
-        fs::write(&console, "")?;
-        let _plain = start_plain(guest, disk::Job::Read.parameter(), &devices)?;
-        Ok([ours, disk::guest_iops(|| Ok(fs::read_to_string(&console)?))?])
-    })?;
-    Ok(ComparisonRow {
-        what: "random 4 KiB reads, 32 in flight; goal: ≥ 0.8".to_owned(),
-        ours: format!("{ours:.0}/s"),
-        theirs: format!("{theirs:.0}/s (qemu, qemu-nbd)"),
-        ratio: format!("{:.2} ×", ours / theirs),
-    })
+    fs::write(&console, "")?;
+    let _plain = start_plain(guest, disk::Job::Read.parameter(), &devices)?;
+    disk::guest_iops(|| Ok(fs::read_to_string(&console)?))
 }

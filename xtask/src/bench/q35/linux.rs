@@ -1,4 +1,4 @@
-//! TCP throughput between a host and its Linux guest, beside plain QEMU with a tap and no vhost.
+//! A Linux guest's boot time and its TCP throughput to the host, beside plain QEMU with a tap and no vhost.
 
 use super::{Options, PATIENCE, medians};
 use crate::bench::comparison::ComparisonRow;
@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Instant;
 
 const VM: &str = "iperf";
 /// The first address of the pool's network, and the address of the plain guest.
@@ -21,10 +22,22 @@ fn cmdline(address: &str) -> String {
     format!("console=ttyS0 quiet no_timer_check address={address}")
 }
 
-/// Measures both directions.
-pub(super) fn measure(pool: &Pool, machine: Machine, options: &Options) -> Result<[ComparisonRow; 2]> {
+/// Measures the boot, and both directions of TCP.
+pub(super) fn measure(pool: &Pool, machine: Machine, options: &Options) -> Result<[ComparisonRow; 3]> {
     let (files, (namespace, _)) = (systems::build("iperf")?, pool.namespaces(0)?);
-    start_in_pool(pool, machine, &files)?;
+    create_vm(pool, machine, &files)?;
+    create_tap(&namespace)?;
+    let [ours, theirs] = medians(options, || {
+        let begun = Instant::now();
+        start_in_pool(pool)?;
+        let ours = begun.elapsed();
+        pool.json(&["vm", "stop", VM, "--force"])?;
+        let begun = Instant::now();
+        let _plain = start_plain(pool, &namespace, machine, &files)?;
+        Ok([ours.as_secs_f64(), begun.elapsed().as_secs_f64()])
+    })?;
+    let boot = ComparisonRow::of_times("boot of Linux; goal: ≤ 1.1", ours, theirs, "qemu");
+    start_in_pool(pool)?;
     let _plain = start_plain(pool, &namespace, machine, &files)?;
     let row = |direction: &str, flags: &[&str]| -> Result<ComparisonRow> {
         let run = |address| mbit_per_s(&namespace, address, flags);
@@ -36,12 +49,12 @@ pub(super) fn measure(pool: &Pool, machine: Machine, options: &Options) -> Resul
             ratio: format!("{:.2} ×", ours / theirs),
         })
     };
-    let rows = [row("to", &[])?, row("from", &["--reverse"])?];
+    let rows = [boot, row("to", &[])?, row("from", &["--reverse"])?];
     pool.json(&["vm", "stop", VM, "--force"])?;
     Ok(rows)
 }
 
-fn start_in_pool(pool: &Pool, machine: Machine, files: &Path) -> Result<()> {
+fn create_vm(pool: &Pool, machine: Machine, files: &Path) -> Result<()> {
     for name in ["linux", "initrd"] {
         pool.json(&["image", "import", name, &files.join(name).to_string_lossy()])?;
     }
@@ -49,12 +62,18 @@ fn start_in_pool(pool: &Pool, machine: Machine, files: &Path) -> Result<()> {
     let create =
         ["vm", "create", VM, "--vcpus", "1", "--memory", "512MiB", "--net", "lan", "--nic-model", "virtio"];
     let boot = ["--kernel", "linux", "--initrd", "initrd", "--cmdline", &cmdline(ADDRESSES[0])];
-    pool.json(&[&create[..], &boot, machine.create_options()].concat())?;
-    pool.start_vm(VM, Some("h1"))?;
-    wait_for(PATIENCE, "Linux boots; a slow nested KVM needs --tcg", || Ok(pool.console(VM)?.contains(READY)))
+    pool.json(&[&create[..], &boot, machine.create_options()].concat()).map(drop)
 }
 
-fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> Result<Running> {
+fn start_in_pool(pool: &Pool) -> Result<()> {
+    pool.start_vm(VM, Some("h1"))?;
+    let mut process = ::tests::machine::Machine::connect(&pool.vm_process(VM)?.dir)?;
+    wait_for(PATIENCE, "Linux boots; a slow nested KVM needs --tcg", || {
+        Ok(String::from_utf8_lossy(&process.console(0)?.data).contains(READY))
+    })
+}
+
+fn create_tap(namespace: &str) -> Result<()> {
     for line in [
         "link add plain up type bridge",
         "address add 10.8.0.1/24 dev plain",
@@ -63,7 +82,12 @@ fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> 
     ] {
         ip(&["-n", namespace].into_iter().chain(line.split(' ')).collect::<Vec<_>>())?;
     }
+    Ok(())
+}
+
+fn start_plain(pool: &Pool, namespace: &str, machine: Machine, files: &Path) -> Result<Running> {
     let console = pool.dir().join("iperf.console");
+    std::fs::write(&console, "")?;
     let mut command = in_namespace(namespace, Path::new("qemu-system-x86_64"));
     command.args(qemu::machine_arguments(machine)).args(["-m", "512", "-append", &cmdline(ADDRESSES[1])]);
     command.arg("-kernel").arg(files.join("linux")).arg("-initrd").arg(files.join("initrd"));
