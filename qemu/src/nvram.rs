@@ -4,7 +4,8 @@
 //!  volume:  slot 0 (even sequence numbers) │ slot 1 (odd)
 //!  slot:    "pooldnv1" │ length, u32 │ BLAKE3 of the body │ body: LZ4 of the postcard `Nvram`
 //! ```
-//! Records alternate between the slots, so a torn write leaves the previous record intact.
+//! Records alternate between the slots, so a torn write leaves the previous record intact. Until the first record is
+//! written, slot 0 may hold a plain variable store from another hypervisor.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,9 @@ const _: () = assert!((VARIABLES_BYTES_MAX + TPM_BYTES_MAX) / 100 * 101 < SLOT_B
 
 /// The firmware volume has content, but no valid record.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the firmware volume has no valid UEFI variables or TPM state: revert the VM to a snapshot")]
+#[error(
+    "the firmware volume has no valid UEFI variables or TPM state: revert the VM to a snapshot, or create it again without this volume"
+)]
 pub struct NvramDamaged;
 
 /// The non-volatile state of a VM's firmware.
@@ -75,7 +78,11 @@ impl Nvram {
         let newest = volume.chunks(SLOT_BYTES).filter_map(Self::decode).max_by_key(|record| record.sequence);
         // The first record goes to slot 1, and may be torn.
         let is_new = || volume.iter().take(BLOCK_BYTES).all(|byte| *byte == 0);
-        newest.or_else(|| is_new().then(Self::default)).ok_or(NvramDamaged)
+        let imported = || {
+            let (store, secure_boot) = crate::variables::recognise(volume.get(..VARIABLES_BYTES_MAX)?)?;
+            Some(Self { secure_boot, variables: Bytes::copy_from_slice(store), ..Self::default() })
+        };
+        newest.or_else(imported).or_else(|| is_new().then(Self::default)).ok_or(NvramDamaged)
     }
 }
 

@@ -8,6 +8,7 @@
 
 use std::ops::Range;
 
+const VOLUME_LENGTH_AT: usize = 0x20;
 const VOLUME_HEADER_LENGTH_AT: usize = 0x30;
 const STORE_HEADER_BYTES: usize = 28;
 const STORE_SIZE_AT: usize = 16;
@@ -58,6 +59,13 @@ fn parse(store: &[u8]) -> Option<(Vec<Variable>, Range<usize>)> {
     Some((variables, offset..store.len()))
 }
 
+/// Returns the variable store at the start of `bytes`, and whether it has the platform key that enables Secure Boot.
+pub(crate) fn recognise(bytes: &[u8]) -> Option<(&[u8], bool)> {
+    let length = u64::from_le_bytes(*bytes.get(VOLUME_LENGTH_AT..)?.first_chunk()?);
+    let store = bytes.get(..usize::try_from(length).ok()?)?;
+    Some((store, parse(store)?.0.iter().any(|variable| variable.name == utf16("PK"))))
+}
+
 fn set(store: &mut [u8], name: &[u8], data: &[u8]) -> Option<()> {
     let (variables, free) = parse(store)?;
     let mut record = [&START[..], &[ADDED, 0], &ATTRIBUTES.to_le_bytes()].concat();
@@ -100,6 +108,7 @@ pub fn copy_boot_entries(from: &[u8], to: &mut [u8]) -> Option<()> {
 mod tests {
     use super::*;
     use crate::firmware::FirmwareFile;
+    use crate::nvram::{Nvram, SLOT_BYTES};
 
     fn template(file: FirmwareFile) -> Vec<u8> {
         crate::host::collect_firmware("/".as_ref()).unwrap().get(file).unwrap().to_vec()
@@ -122,6 +131,21 @@ mod tests {
     }
 
     #[test]
+    fn a_store_from_another_hypervisor_is_the_first_record() {
+        for (file, has_keys) in
+            [(FirmwareFile::UefiVariables, false), (FirmwareFile::SecureBootVariables, true)]
+        {
+            let mut volume = template(file);
+            volume.resize(2 * SLOT_BYTES, 0);
+            let imported = Nvram::newest(&volume).unwrap();
+            assert!(imported.variables == template(file) && imported.secure_boot == has_keys);
+            let next = Nvram { sequence: imported.sequence + 1, ..imported };
+            volume[next.offset() as usize..][..next.encode().len()].copy_from_slice(&next.encode());
+            assert!(Nvram::newest(&volume).unwrap() == next);
+        }
+    }
+
+    #[test]
     fn a_damaged_store_never_damages_the_new_one() {
         let empty = template(FirmwareFile::UefiVariables);
         let mut old = empty.clone();
@@ -131,6 +155,7 @@ mod tests {
             damaged[at] = 0xff;
             let _ = copy_boot_entries(&damaged, &mut new);
             assert!(parse(&new).is_some());
+            assert!(recognise(&damaged).is_none_or(|(store, _)| parse(store).is_some()));
             assert_eq!(copy_boot_entries(&old[..at], &mut new), None);
         }
     }

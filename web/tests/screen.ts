@@ -6,7 +6,7 @@ import { goTo } from "./pool.ts";
 
 const POLL = { timeout: 50_000, interval: 200 };
 
-/** Creates a VM from the CD of `tests/src/grub.rs`, and uses its screen before and after a migration. */
+/** Creates a VM from the CD of `tests/src/guest/grub.rs`, and uses its screen before and after a migration. */
 export async function installsFromIso(page: Page): Promise<void> {
   const press = (name: string) => page.getByRole("button", { name, exact: true }).click();
   const shows = (text: string) => expect.poll(() => poolctl("console", "log", "desk"), POLL).toContain(text);

@@ -46,6 +46,9 @@ fn a_windows_disk_gets_the_q35_machine_on_every_way_into_the_pool() -> Result<()
     noted(&pool, "template import golden windows.raw", why)?;
     run(&pool, "vm create clone --from golden --no-start")?.ok()?;
     ensure!(pool.json(&["vm", "show", "clone"])?["pc"]["disk_model"] == "sata");
+    run(&pool, "template import golden windows.raw --disk-model virtio")?.ok()?;
+    let pc = &noted(&pool, "vm create fast --from golden --no-start", "")?["pc"];
+    ensure!(pc["disk_model"] == "virtio" && pc["os"] == "windows", "{pc}");
     noted(&pool, "volume import system windows.raw", "needs the q35 machine")?;
     let uuid =
         noted(&pool, "vm create desk --disk system --vcpus 1 --memory 64MiB", why)?["pc"]["uuid"].clone();

@@ -8,7 +8,7 @@ use crate::{
     batch,
     cells::{bytes, utc, words},
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::vm::{pc::PcSettings, settings::require_support},
     commands::volume::{DiskFormat, upload},
     failure::Failure,
     output::Object,
@@ -166,15 +166,16 @@ pub struct TemplateSettings {
     /// Kernel command line; appended to the disk's own when VMs boot from their disk
     #[arg(long, allow_hyphen_values = true)]
     cmdline: Option<String>,
+    #[command(flatten)]
+    pc: Box<PcSettings>,
 }
 
 impl TemplateSettings {
     fn of(self, name: String) -> NewTemplate {
-        let Self { user, vcpus, memory, cpu_level, kernel, initrd, cmdline } = self;
+        let Self { user, vcpus, memory, cpu_level, kernel, initrd, cmdline, pc } = self;
         let cpu_level = cpu_level.map(|level| level.to_string());
         let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
-        let spec =
-            v1::VmSpec { vcpus, memory_bytes, cpu_level, kernel, initrd, cmdline, ..v1::VmSpec::default() };
+        let spec = v1::VmSpec { vcpus, memory_bytes, cpu_level, kernel, initrd, cmdline, ..pc.into_spec() };
         NewTemplate { name, user: user.unwrap_or_default(), spec: Some(spec) }
     }
 }
@@ -184,10 +185,9 @@ impl TemplateSettings {
 /// # Errors
 /// Fails if the pool rejects the request, the image can't be read, or the awaited task fails.
 pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), Failure> {
-    if let TemplateCommand::Import { settings, .. } | TemplateCommand::Create { settings, .. } = &command
-        && settings.cpu_level.is_some()
-    {
-        require_level(session, LEVEL_OF_0_3, "--cpu-level").await?;
+    if let TemplateCommand::Import { settings, .. } | TemplateCommand::Create { settings, .. } = &command {
+        let cpu_level = settings.cpu_level.map(|level| level.to_string());
+        require_support(session, &v1::VmSpec { cpu_level, ..settings.pc.clone().into_spec() }).await?;
     }
     match command {
         TemplateCommand::Import { name, file, system, from, own, format, replicas, mut settings } => {

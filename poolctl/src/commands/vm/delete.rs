@@ -57,7 +57,8 @@ pub async fn run(arguments: DeleteArguments, session: &mut Session) -> Result<()
 }
 
 fn kept_disks(vm: &Vm, deleted: &[String]) -> Vec<String> {
-    vm.disks.iter().filter(|disk| !deleted.contains(disk)).cloned().collect()
+    let firmware = vm.pc.as_ref().map(|pc| &pc.firmware_volume).filter(|name| !name.is_empty());
+    vm.disks.iter().chain(firmware).filter(|disk| !deleted.contains(disk)).cloned().collect()
 }
 
 fn volumes(names: &[String]) -> String {

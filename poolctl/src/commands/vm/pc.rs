@@ -26,9 +26,12 @@ pub enum Machine {
     Q35,
 }
 
-/// The q35 settings of a VM, one per flag.
-#[derive(Debug, Args)]
+/// The machine and the q35 settings of a VM, one per flag.
+#[derive(Debug, Clone, Args)]
 pub struct PcSettings {
+    /// Machine to run on [default for a new VM: builtin, or q35 if an option below needs it]
+    #[arg(long, value_enum, help_heading = HEADING)]
+    machine: Option<Machine>,
     /// Operating system, which selects the defaults of a new q35 VM; windows gets UEFI, Secure Boot and a TPM
     #[arg(long, value_parser = PossibleValuesParser::new(GuestOs::NAMES), help_heading = HEADING)]
     os: Option<String>,
@@ -67,7 +70,7 @@ pub struct PcSettings {
     /// Firmware image; suspend BitLocker before changing it [default for a new VM: the newest]
     #[arg(long, value_name = "IMAGE", value_parser = reference::name, help_heading = HEADING)]
     firmware_image: Option<String>,
-    /// Boot loader that gets an entry in new UEFI variables, such as \EFI\debian\shimx64.efi
+    /// Boot loader that gets an entry in new UEFI variables, such as \EFI\debian\shimx64.efi [default: found on the disks]
     #[arg(long, value_name = "LOADER", help_heading = HEADING)]
     efi_loader: Option<String>,
 }
@@ -96,8 +99,8 @@ fn machine_type(text: &str) -> Result<String, String> {
 }
 
 impl PcSettings {
-    /// Returns the settings for a request, or `None` if no flag is given.
-    pub fn message(self) -> Option<v1::PcSpec> {
+    /// Returns the settings for a request.
+    pub fn into_spec(self) -> v1::VmSpec {
         let (disk_model, disk_models) = split(self.disk_model);
         let (nic_model, nic_models) = split(self.nic_model);
         let pc = v1::PcSpec {
@@ -118,7 +121,8 @@ impl PcSettings {
             efi_loader: self.efi_loader,
             ..v1::PcSpec::default()
         };
-        (pc != v1::PcSpec::default()).then_some(pc)
+        let pc = (pc != v1::PcSpec::default()).then_some(pc);
+        v1::VmSpec { machine: self.machine.map(reference::word), pc, ..v1::VmSpec::default() }
     }
 }
 
@@ -190,7 +194,7 @@ mod tests {
     }
 
     fn parse(flags: &str) -> Option<v1::PcSpec> {
-        Line::parse_from(std::iter::once("x").chain(flags.split_whitespace())).settings.message()
+        Line::parse_from(std::iter::once("x").chain(flags.split_whitespace())).settings.into_spec().pc
     }
 
     #[test]

@@ -67,11 +67,11 @@ pub struct Settings {
     /// 0]
     #[arg(long, value_name = "SIZE", value_parser = memory_max)]
     memory_max: Option<ByteCount>,
-    /// Machine to run on [default for a new VM: builtin, or q35 if an option below needs it]
-    #[arg(long, value_enum, help_heading = HEADING)]
-    machine: Option<Machine>,
     #[command(flatten)]
     pc: PcSettings,
+    /// Existing volume with UEFI variables and TPM: that of a deleted VM, or an imported EFI disk [default: a new one]
+    #[arg(long, alias = "uefi-vars", value_name = "VOLUME", value_parser = reference::name, help_heading = HEADING)]
+    firmware_volume: Option<String>,
 }
 
 /// Parses a shutdown timeout as whole seconds for the API, where 0 selects the default.
@@ -112,9 +112,13 @@ impl From<Settings> for v1::VmSpec {
             freeze,
             bus,
             memory_max,
-            machine,
             pc,
+            firmware_volume,
         } = settings;
+        let mut machine = pc.into_spec();
+        if let Some(volume) = firmware_volume {
+            machine.pc.get_or_insert_default().firmware_volume = volume;
+        }
         Self {
             cmdline,
             ha: ha.map(reference::word),
@@ -127,9 +131,7 @@ impl From<Settings> for v1::VmSpec {
             freeze,
             bus: bus.map(reference::word),
             memory_max_bytes: memory_max.map(|max| sizes::whole("maximum memory", max)),
-            machine: machine.map(reference::word),
-            pc: pc.message(),
-            ..Self::default()
+            ..machine
         }
     }
 }

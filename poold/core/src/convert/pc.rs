@@ -84,6 +84,9 @@ fn change_platform(state: &PoolState, pc: &mut PcSpec, named: &v1::PcSpec) -> Re
     if let Some(name) = &named.firmware_image {
         pc.firmware_image = image(state, name)?;
     }
+    if !named.firmware_volume.is_empty() {
+        pc.firmware_volume = Some(found(state.resolve_volume(&named.firmware_volume))?.id);
+    }
     if let Some(text) = &named.uuid {
         let uuid = (!text.is_empty()).then(|| Uuid::parse_str(text)).transpose();
         let uuid =

@@ -165,7 +165,7 @@ struct PendingDisk {
     transfer_session: TransferGuard,
 }
 
-/// A VM that the import has created, with its imported disks.
+/// A VM that the import has created, with its imported disks and its new firmware volume.
 struct CreatedVm {
     vm: VmId,
     disks: Vec<VolumeId>,
@@ -289,9 +289,11 @@ impl Import<'_> {
         let own =
             own.map(|disk| ImportedDisk { volume: disk.volume, key: disk.transfer_session.key() }).collect();
         let command = VmCommand::ImportVm { vm: Box::new(create), disks: own };
-        let (outcome, _) = self.change(command.into()).await?;
+        let (outcome, state) = self.change(command.into()).await?;
         let Outcome::Vm(vm) = outcome else { return Err(unexpected(outcome)) };
-        let disks = self.pending.drain(..disks).map(|disk| disk.volume).collect();
+        let firmware = state.vms.get(&vm).and_then(|vm| state.volumes.get(&vm.firmware_volume?));
+        let firmware = firmware.filter(|volume| volume.created_with == Some(vm)).map(|volume| volume.id);
+        let disks = self.pending.drain(..disks).map(|disk| disk.volume).chain(firmware).collect();
         self.created.push(CreatedVm { vm, disks });
         Ok(vm)
     }

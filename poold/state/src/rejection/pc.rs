@@ -2,7 +2,8 @@
 
 use super::RejectionClass;
 use serde::{Deserialize, Serialize};
-use types::pc::{CDROMS_MAX, MACHINE_TYPE_DEFAULT};
+use types::ByteCount;
+use types::pc::{CDROMS_MAX, FIRMWARE_VOLUME_BYTES, MACHINE_TYPE_DEFAULT};
 
 /// The reason why a q35 VM can't be configured, placed or changed. Fields named after an object kind hold names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -37,6 +38,15 @@ pub enum PcRejection {
     ImageOfSnapshot { image: String, snapshot: String },
     #[error("volume {volume} holds the UEFI variables and the TPM of vm {vm}")]
     FirmwareVolume { volume: String, vm: String },
+    #[error("vm {vm} already has a firmware volume")]
+    HasFirmwareVolume { vm: String },
+    #[error("only a VM with UEFI or a TPM has a firmware volume")]
+    UnusedFirmwareVolume,
+    #[error(
+        "volume {volume} is larger than a firmware volume, which has {}",
+        ByteCount(FIRMWARE_VOLUME_BYTES)
+    )]
+    LargeFirmwareVolume { volume: String },
     #[error("disk {volume} of vm {vm} can't be hot-unplugged, since it is not a virtio disk")]
     FixedDisk { volume: String, vm: String },
     #[error("vm {vm} runs on the q35 machine, which post-copy migration does not support")]
@@ -68,11 +78,14 @@ impl PcRejection {
             | Self::BadEfiLoader
             | Self::WithoutPci
             | Self::NeedsQ35
+            | Self::UnusedFirmwareVolume
+            | Self::LargeFirmwareVolume { .. }
             | Self::FirmwareAsCdrom { .. } => BAD_SETTING,
             Self::NoFirmware { .. } | Self::UnsuitableFirmware { .. } => "FIRMWARE_MISSING",
             Self::NotInserted { .. } => "CDROM_NOT_INSERTED",
             Self::Inserted { .. } | Self::ImageOfSnapshot { .. } => "IMAGE_IN_USE",
             Self::FirmwareVolume { .. } => "VOLUME_HOLDS_FIRMWARE",
+            Self::HasFirmwareVolume { .. } => "VM_HAS_FIRMWARE_VOLUME",
             Self::FixedDisk { .. } => "VM_CANNOT_PULL",
             Self::PostCopy { .. } => "Q35_POST_COPY",
             Self::NoQemu { .. } | Self::NoMachineType { .. } | Self::NoSpice { .. } => "HOST_LACKS_QEMU",
@@ -103,8 +116,14 @@ impl PcRejection {
             | Self::FirmwareAsCdrom { image }
             | Self::Inserted { image, .. }
             | Self::ImageOfSnapshot { image, .. } => format!("image {image}"),
-            Self::FirmwareVolume { volume, .. } => format!("volume {volume}"),
-            Self::NotInserted { vm, .. } | Self::FixedDisk { vm, .. } | Self::PostCopy { vm } => {
+            Self::UnusedFirmwareVolume => "field firmware-volume".into(),
+            Self::LargeFirmwareVolume { volume } | Self::FirmwareVolume { volume, .. } => {
+                format!("volume {volume}")
+            }
+            Self::NotInserted { vm, .. }
+            | Self::FixedDisk { vm, .. }
+            | Self::PostCopy { vm }
+            | Self::HasFirmwareVolume { vm } => {
                 format!("vm {vm}")
             }
             Self::NoQemu { host, .. }
@@ -143,6 +162,11 @@ impl PcRejection {
             }
             Self::FirmwareVolume { .. } => {
                 "snapshot, revert, clone or delete the VM, which includes this volume".into()
+            }
+            Self::HasFirmwareVolume { .. } => "delete the VM without its disks, and create it again".into(),
+            Self::UnusedFirmwareVolume => "add `--firmware uefi`, `--secure-boot` or `--tpm`".into(),
+            Self::LargeFirmwareVolume { .. } => {
+                "name the firmware volume of a former VM, or an imported UEFI variable store".into()
             }
             Self::FixedDisk { vm, .. } => format!("omit --force, then run `poolctl vm reboot {vm}`"),
             Self::PostCopy { .. } => "choose another policy, for example must-finish".into(),

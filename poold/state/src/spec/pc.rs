@@ -32,7 +32,8 @@ pub struct PcSpec {
     pub tpm: bool,
     /// The image with the firmware files. If a command has `None`, `apply` pins the newest suitable image.
     pub firmware_image: Option<ImageId>,
-    /// The volume with the UEFI variables and the TPM's state, if the VM has either. Only `apply` sets it.
+    /// The volume with the UEFI variables and the TPM's state, if the VM has either. If a command has `None`, `apply`
+    /// takes the VM's own or creates one.
     pub firmware_volume: Option<VolumeId>,
     /// The system UUID in SMBIOS. If a command has `None`, `apply` assigns one.
     pub uuid: Option<[u8; 16]>,

@@ -30,8 +30,12 @@ fn pool_with_cds(hosts: usize) -> Result<Pool> {
 /// Starts the probe guest as the VM `web` on h1, with a TPM and a CD.
 fn start_web(pool: &Pool) -> Result<()> {
     pool.import_probe()?;
+    start_probe(pool, "--disk-size 16MiB --cdrom setup")
+}
+
+fn start_probe(pool: &Pool, flags: &str) -> Result<()> {
     let cmdline = format!("{PROBE_LIGHT} tpm=1");
-    let create = "vm create web --vcpus 1 --memory 64MiB --disk-size 16MiB --tpm --cdrom setup";
+    let create = format!("vm create web --vcpus 1 --memory 64MiB --tpm {flags}");
     pool.json(
         &create.split(' ').chain(["--kernel", PROBE_IMAGE, "--cmdline", &cmdline]).collect::<Vec<_>>(),
     )?;
@@ -124,6 +128,31 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
             "{before:?} {booted:?} {later:?}"
         );
     }
+    Ok(())
+}
+
+#[test]
+fn the_tpm_survives_a_recovery_from_a_backup_and_the_deletion_of_its_vm() -> Result<()> {
+    let _turn = in_turn();
+    let pool = pool_with_cds(1)?;
+    let (host, backup) = (pool.host(0), pool.dir().join("backup").to_string_lossy().into_owned());
+    start_web(&pool)?;
+    pool.poolctl(&["pool", "backup", &backup])?.ok()?;
+    writes(&pool, "web")?;
+    let (_, before) = tpm_counters(&pool, "web")?;
+    run(&pool, "vm stop web --force")?;
+    host.kill9_host()?;
+    let data = host.data_dir().to_string_lossy();
+    pool.poold_at(0, &["recover", "--data", &data, "--from", &backup, "--the-majority-is-gone"])?.ok()?;
+    host.start_daemon()?;
+    wait_for(BOOT_DEADLINE, "the guest boots with its TPM", || Ok(tpm_counters(&pool, "web")?.0 > before))?;
+
+    let (_, before) = tpm_counters(&pool, "web")?;
+    run(&pool, "vm stop web --force")?;
+    let said = pool.poolctl(&["vm", "delete", "web"])?.ok()?.stderr;
+    assert!(said.contains("volume delete web-disk0 web-firmware"), "{said}");
+    start_probe(&pool, "--disk web-disk0 --firmware-volume web-firmware")?;
+    assert!(tpm_counters(&pool, "web")?.0 > before);
     Ok(())
 }
 

@@ -180,7 +180,7 @@ const removing = (withDisks: boolean): Action<Vm> => ({
     vm.state === "stopped" || vm.state === "failed" ? whyStranded(vm) : `Stop ${vm.name} first`,
   confirm: vm => {
     const deleted = withDisks ? vm.ownDisks : [];
-    const kept = vm.disks.filter(disk => !deleted.includes(disk));
+    const kept = [...vm.disks, vm.pc?.firmwareVolume].filter(disk => disk && !deleted.includes(disk));
     return {
       title: `Delete ${vm.name}?`,
       effects: [

@@ -73,7 +73,11 @@ fn next_steps(state: &PoolState, is_chosen: impl Fn(RunName) -> bool) -> Option<
     let steps = vms.into_iter().filter_map(|vm| {
         let stop = VmCommand::StopVm { vm: vm.id, mode: StopMode::Force };
         let Some(host) = vm.placement else {
-            return Some(if vm.is_suspended() { stop } else { VmCommand::DeleteVm { vm: vm.id } });
+            return Some(match vm.firmware_volume {
+                _ if vm.is_suspended() => stop,
+                Some(_) => VmCommand::DeleteVmWithDisks { vm: vm.id },
+                None => VmCommand::DeleteVm { vm: vm.id },
+            });
         };
         // If the VM's host is down, propose the stop again even if one is pending: the new one completes immediately.
         let is_stopping =

@@ -131,11 +131,12 @@ impl Change<'_> {
     fn checked_template(&self, new: &NewTemplate) -> Result<NewTemplate, Rejection> {
         self.state.check_new_template(new)?;
         let NewTemplate { name, user, spec, source } = new;
-        let spec = VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..spec.clone() };
-        let mut spec = self.checked_spec(VmId(self.index), &spec)?;
+        let mut spec =
+            VmSpec { disks: Vec::new(), nics: Vec::new(), hostname: None, seed: None, ..spec.clone() };
         if let Some(pc) = &mut spec.pc {
             (pc.uuid, pc.firmware_volume) = (None, None);
         }
+        let spec = self.checked_spec(VmId(self.index), &spec)?;
         Ok(NewTemplate { name: name.clone(), user: user.clone(), spec, source: source.clone() })
     }
 

@@ -206,7 +206,7 @@ impl Change<'_> {
         let firmware = cloning.spec.firmware_volume().and_then(|_| disks.pop());
         let mut of_origin = cloning.spec.clone();
         if let Some(pc) = &mut of_origin.pc {
-            pc.uuid = None;
+            (pc.uuid, pc.firmware_volume) = (None, firmware);
         }
         let spec = VmSpec {
             disks: disks.iter().copied().map(DiskSpec::from).collect(),
@@ -220,8 +220,8 @@ impl Change<'_> {
             seed: of_origin.seed.as_ref().map(|seed| Box::new(seed.of_copy(self.index))),
             ..of_origin
         };
-        let made = self.create_vm_with_firmware(&CreateVm { name: cloning.name.clone(), spec }, firmware)?;
-        self.mark_own_disks(disks.into_iter())?;
+        let made = self.create_vm(&CreateVm { name: cloning.name.clone(), spec })?;
+        self.mark_own_disks(disks.into_iter().chain(firmware))?;
         if let Outcome::Vm(vm) = made {
             // The clone inherits `SeedUse::Unread`, which means that the guest has no cloud-init. Otherwise the clone's
             // guest reads its own seed when it boots.

@@ -20,7 +20,7 @@ impl Change<'_> {
             VmCommand::CloneVm { vm, name, disks } => self.clone_vm(*vm, name, *disks),
             VmCommand::StepVmClone { task } => self.step_vm_clone(*task),
             VmCommand::SetVm(set) => self.set_vm(set),
-            VmCommand::DeleteVm { vm } => self.delete_vm(*vm, Vec::new()),
+            VmCommand::DeleteVm { vm } => self.delete_vm(*vm),
             VmCommand::DeleteVmWithDisks { vm } => self.delete_vm_with_disks(*vm),
             VmCommand::StartVm { vm, host } => self.start_vm(*vm, *host),
             VmCommand::StopVm { vm, mode } => self.stop_vm(*vm, *mode),

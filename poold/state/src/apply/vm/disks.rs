@@ -19,10 +19,12 @@ impl PoolState {
         names::disk_name(vm, position, |name| taken.contains(name))
     }
 
-    /// Returns the disks that were created together with a VM.
+    /// Returns the volumes that were created for a VM. Its firmware volume counts only if all disks do, since the TPM may
+    /// hold the key of a disk that outlives the VM.
     pub fn own_disks<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
-        let disks = vm.spec.volumes().filter_map(|id| self.volumes.get(&id));
-        disks.filter(|volume| volume.created_with == Some(vm.id))
+        let own = |id| self.volumes.get(&id).filter(|volume| volume.created_with == Some(vm.id));
+        let firmware = vm.firmware_volume.filter(|_| vm.spec.disk_volumes().all(|disk| own(disk).is_some()));
+        vm.spec.disk_volumes().chain(firmware).filter_map(own)
     }
 }
 
@@ -41,13 +43,7 @@ impl Change<'_> {
     /// snapshots. Fails if an operator has taken a separate snapshot of one of these disks.
     pub(crate) fn delete_vm_with_disks(&mut self, id: VmId) -> Applied {
         let disks: Vec<VolumeId> = self.state.own_disks(self.state.vm(id)?).map(|disk| disk.id).collect();
-        self.delete_vm(id, disks)
-    }
-
-    /// Deletes a VM with its firmware volume and `disks`.
-    pub(crate) fn delete_vm(&mut self, id: VmId, mut disks: Vec<VolumeId>) -> Applied {
         let firmware = self.state.vm(id)?.firmware_volume;
-        disks.extend(firmware);
         let goes = |snapshot: &&Snapshot| {
             let of_vm = snapshot.of_vm.and_then(|of_vm| self.state.vm_snapshots.get(&of_vm));
             of_vm.is_some_and(|of_vm| of_vm.vm == id)
@@ -59,7 +55,7 @@ impl Change<'_> {
         for snapshot in &snapshots {
             self.check_not_being_cloned(&[*snapshot], || self.state.snapshot_name(*snapshot))?;
         }
-        let outcome = self.remove_vm(id)?;
+        let outcome = self.delete_vm(id)?;
         for snapshot in snapshots {
             self.end_snapshot_task(snapshot, TaskState::Cancelled)?;
             self.set_snapshot(snapshot, SnapshotState::Deleting { task: None })?;

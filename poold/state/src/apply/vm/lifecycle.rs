@@ -11,25 +11,15 @@ use crate::{
     spec::check_stop_timeout,
     state::{Desired, EventKind, HostState, MigrationOutcome, StartCause, StopMode, TaskKind, TaskState, Vm},
 };
-use types::{HostId, TaskId, VmId, VolumeId};
+use types::{HostId, TaskId, VmId};
 
 impl Change<'_> {
     pub(crate) fn create_vm(&mut self, create: &CreateVm) -> Applied {
-        self.create_vm_with_firmware(create, None)
-    }
-
-    /// Creates a VM that takes over the cloned firmware volume `firmware`, if there is one.
-    pub(super) fn create_vm_with_firmware(
-        &mut self,
-        create: &CreateVm,
-        firmware: Option<VolumeId>,
-    ) -> Applied {
         check_name(ObjectKind::Vm, &create.name, self.state.vms.values().map(|vm| vm.name.as_str()))?;
         check_object_limit(ObjectKind::Vm, self.state.vms.len(), VMS_MAX)?;
         let id = VmId(self.index);
         let mut spec = self.checked_spec(id, &create.spec)?;
-        self.check_disks(id, firmware.as_slice())?;
-        self.complete_pc((id, &create.name), &mut spec, firmware)?;
+        self.complete_pc((id, &create.name), &mut spec)?;
         for disk in spec.volumes() {
             self.volume_mut(disk)?.attached_to = Some(id);
         }
@@ -49,8 +39,8 @@ impl Change<'_> {
         if self.state.has_feature(Feature::CreationTimes) { self.time_ms } else { 0 }
     }
 
-    /// Removes a stopped VM and detaches its volumes.
-    pub(super) fn remove_vm(&mut self, id: VmId) -> Applied {
+    /// Deletes a stopped VM and detaches its volumes.
+    pub(super) fn delete_vm(&mut self, id: VmId) -> Applied {
         let vm = self.state.vm(id)?;
         if vm.placement.is_some() {
             return Err(Rejection::VmNotStopped { vm: vm.name.clone() });

@@ -1,7 +1,7 @@
 //! The parts of a q35 VM that the pool manages: firmware image, firmware volume, UUID and CDs.
 //!
-//! The firmware volume is created when a VM first gets UEFI or a TPM, and is deleted only with the VM. Switching the TPM
-//! off, or the VM to the built-in machine, therefore destroys no keys.
+//! A VM gets its firmware volume when it first has UEFI or a TPM, and keeps it until it is deleted. Switching the TPM off,
+//! or the VM to the built-in machine, therefore destroys no keys.
 
 use crate::{
     apply::{Applied, Change},
@@ -96,20 +96,46 @@ impl PoolState {
 }
 
 impl Change<'_> {
-    /// Gives the settings of a q35 VM their firmware image, UUID and firmware volume. The volume is `present`, or else a
-    /// new one. A rejection changes nothing.
+    /// Checks that a VM can take over the firmware volume that its settings name, unless that is its own.
+    pub(super) fn check_firmware_volume(&self, id: VmId, spec: &VmSpec) -> Result<(), Rejection> {
+        let own = self.state.vms.get(&id).and_then(|vm| vm.firmware_volume);
+        let Some(named) = spec.firmware_volume().filter(|named| own != Some(*named)) else { return Ok(()) };
+        let (volume, size) = self.state.volume(named).map(|it| (it.name.clone(), it.size))?;
+        if own.is_some() {
+            return Err(PcRejection::HasFirmwareVolume { vm: self.state.vm(id)?.name.clone() }.into());
+        }
+        if !spec.pc.as_ref().is_some_and(|pc| pc.needs_firmware_volume()) {
+            return Err(PcRejection::UnusedFirmwareVolume.into());
+        }
+        if size.0 > FIRMWARE_VOLUME_BYTES {
+            return Err(PcRejection::LargeFirmwareVolume { volume }.into());
+        }
+        self.check_disks(id, &spec.volumes().collect::<Vec<_>>())?;
+        // A running VM may still use the volume as a disk.
+        if let Some(vm) = self.state.volume(named)?.attached_to {
+            return Err(Rejection::VolumeInUse { volume, vm: self.state.vm(vm)?.name.clone() });
+        }
+        self.check_not_served(named)
+    }
+
+    /// Gives the checked settings of a q35 VM their firmware image, UUID and firmware volume. The volume is the VM's own,
+    /// or the one that they name, or else a new one. A rejection changes nothing.
     pub(super) fn complete_pc(
         &mut self,
         (id, name): (VmId, &str),
         spec: &mut VmSpec,
-        present: Option<VolumeId>,
     ) -> Result<(), Rejection> {
         let Some(pc) = &mut spec.pc else { return Ok(()) };
         pc.firmware_image = Some(self.state.firmware_for(pc)?);
         pc.uuid.get_or_insert_with(|| self.state.uuid_of(id));
-        pc.firmware_volume = present.filter(|_| pc.needs_firmware_volume());
-        if pc.needs_firmware_volume() && present.is_none() {
+        let own = self.state.vms.get(&id).and_then(|vm| vm.firmware_volume);
+        pc.firmware_volume = own.or(pc.firmware_volume).filter(|_| pc.needs_firmware_volume());
+        if let Some(volume) = pc.firmware_volume {
+            // An imported variable store is smaller.
+            self.volume_mut(volume)?.size = ByteCount(FIRMWARE_VOLUME_BYTES);
+        } else if pc.needs_firmware_volume() {
             self.create_volume(&self.firmware_volume_name(name), ByteCount(FIRMWARE_VOLUME_BYTES), None)?;
+            self.volume_mut(VolumeId(self.index))?.created_with = Some(id);
             pc.firmware_volume = Some(VolumeId(self.index));
         }
         Ok(())

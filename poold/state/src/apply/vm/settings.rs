@@ -29,7 +29,7 @@ impl Change<'_> {
         if let Some(change) = &set.seed {
             spec.seed = Some(self.changed_seed(&before.name, spec.seed.as_deref(), change)?);
         }
-        self.complete_pc((id, set.name.as_ref().unwrap_or(&before.name)), &mut spec, before.firmware_volume)?;
+        self.complete_pc((id, set.name.as_ref().unwrap_or(&before.name)), &mut spec)?;
         let changes = before.spec.changes(&spec);
         let name = set.name.as_ref().filter(|name| **name != before.name);
         if let Some(name) = name {
@@ -84,6 +84,7 @@ impl Change<'_> {
             self.state.cluster(cluster)?;
         }
         self.check_disks(id, &spec.disk_volumes().collect::<Vec<_>>())?;
+        self.check_firmware_volume(id, spec)?;
         let seed = self.with_identity(id, spec.seed.as_deref())?;
         let nics = self.with_addresses(id, &spec.nics)?;
         // A running or suspended VM's devices occupy PCI slots that the new layout must respect. For any other VM, only

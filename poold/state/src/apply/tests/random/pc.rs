@@ -30,6 +30,10 @@ pub(super) fn command(pool: &Pool, (_, a, b, c): Roll) -> Command {
         4 => pool.set_vm(vm, |spec| spec.pc = None),
         5 | 6 => pool.set_vm(vm, |spec| pc(spec).cdroms = vec![(a < 160).then_some(image)]),
         7 => pool.set_vm(vm, |spec| pc(spec).disk_model = DiskModel::Virtio),
+        8 if a < 128 => {
+            let volumes = state.volumes.keys().copied().map(Some).collect::<Vec<_>>();
+            pool.set_vm(vm, |spec| pc(spec).firmware_volume = pick(&volumes, b, None))
+        }
         _ => pool.set_vm(vm, |spec| {
             let pc = pc(spec);
             (pc.firmware, pc.secure_boot, pc.tpm) = (Firmware::Bios, false, b < 128);

@@ -159,8 +159,37 @@ fn the_firmware_volume_changes_and_ends_only_with_its_vm() {
     ] {
         assert_eq!(pool.reject(command), "VOLUME_HOLDS_FIRMWARE");
     }
+    pool.accept(VmCommand::DeleteVmWithDisks { vm }.into());
+    assert!(pool.state.volumes.is_empty());
+}
+
+#[test]
+fn the_firmware_volume_stays_with_the_disks_and_another_vm_takes_it_over() {
+    let mut pool = with_qemu(3);
+    let ((vm, volume), (other, _)) = (windows(&mut pool, "desk"), windows(&mut pool, "other"));
+    let disk = pool.disk(vm).id;
+    let create = |pool: &Pool, change: &dyn Fn(&mut VmSpec)| {
+        pool.create_vm_with("again", |spec| {
+            pc(spec).firmware_volume = Some(volume);
+            change(spec);
+        })
+    };
+    assert_eq!(pool.reject(create(&pool, &|_| {})), "VOLUME_HOLDS_FIRMWARE");
     pool.accept(VmCommand::DeleteVm { vm }.into());
-    assert_eq!(volume_names(&pool), ["desk-disk0"]);
+    let bios = PcSpec { firmware_volume: Some(volume), ..PcSpec::new(GuestOs::Linux) };
+    for (command, reason) in [
+        (create(&pool, &|spec| pc(spec).firmware_volume = Some(disk)), "BAD_Q35_SETTING"),
+        (create(&pool, &|spec| *pc(spec) = bios.clone()), "BAD_Q35_SETTING"),
+        (create(&pool, &|spec| spec.disks.push(volume.into())), "DUPLICATE_DISK"),
+        (pool.set_vm(other, |spec| pc(spec).firmware_volume = Some(volume)), "VM_HAS_FIRMWARE_VOLUME"),
+    ] {
+        assert_eq!(pool.reject(command), reason);
+    }
+    pool.accept(create(&pool, &|_| {}));
+    assert_eq!(hardware(&pool, "again").firmware_volume, Some(volume));
+    assert_eq!(pool.reject(VolumeCommand::DeleteVolume { volume }.into()), "VOLUME_HOLDS_FIRMWARE");
+    pool.accept(VmCommand::DeleteVmWithDisks { vm: pool.state.resolve_vm("again").unwrap().id }.into());
+    assert!(pool.state.volumes.contains(&volume), "it was not created for this VM");
 }
 
 #[test]

@@ -121,13 +121,15 @@ export type PcSpec = Message<"pool.v1.PcSpec"> & {
 
   /**
    * Path of a boot loader on the EFI system partition, which gets a boot entry when the UEFI variables are created.
+   * If it is empty, the disks are searched for one.
    *
    * @generated from field: optional string efi_loader = 16;
    */
   efiLoader?: string | undefined;
 
   /**
-   * The volume with the UEFI variables and the TPM's state. Set only in responses.
+   * The volume with the UEFI variables and the TPM's state. A request may name an existing volume for a VM that has
+   * none: that of a deleted VM, or an imported variable store of OVMF.
    *
    * @generated from field: string firmware_volume = 17;
    */
