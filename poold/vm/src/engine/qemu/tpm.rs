@@ -32,8 +32,8 @@ struct CommandRelay {
     on_failure: Box<dyn FnOnce(QemuError) + Send>,
 }
 
-/// Starts swtpm with the stored state, and returns QEMU's end of the control socket. `on_failure` is called if a new
-/// state can't be stored; the guest then gets no response.
+/// Starts swtpm with the stored state, and returns QEMU's end of the control socket. `on_failure` is called if a
+/// command can't be run or a new state can't be stored; the guest then gets no response.
 pub(super) fn start(
     keeper: &Keeper,
     nvram: Arc<NvramStore>,
@@ -74,11 +74,13 @@ impl CommandRelay {
     fn start(self, qemu: UnixStream) -> Result<OwnedFd, QemuError> {
         let (swtpm, theirs) = socket_pair()?;
         spawn("tpm-commands", move || {
-            // A broken socket means that a program has exited, which the watchdog reports.
-            while let Ok(response) = execute(&qemu, &swtpm) {
-                if let Err(error) = self.store() {
-                    return (self.on_failure)(error);
-                }
+            loop {
+                let response = execute(&qemu, &swtpm).map_err(failed("run a TPM command"));
+                let response = match response.and_then(|response| self.store().map(|()| response)) {
+                    Ok(response) => response,
+                    // The socket stays open until the VM has ended, or QEMU would tell the guest that its TPM has failed.
+                    Err(error) => return (self.on_failure)(error),
+                };
                 if (&qemu).write_all(&response).is_err() {
                     return;
                 }

@@ -77,6 +77,25 @@ async fn a_confined_guest_uses_its_disk_console_and_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_guest_gets_no_answer_from_a_tpm_that_has_died() {
+    let host = Host::new().await;
+    let process = host.spawn_q35(1).await;
+    process.boot(host.q35_config_with(1, &format!("{PROBE} tpm=1"), |pc| pc.tpm = true), LONG).await;
+    process.wait_output("PROBE beat=2").await;
+    let swtpm = process.process("swtpm");
+    kill(swtpm, Signal::SIGSTOP).unwrap();
+    until("the guest waits for its TPM", || async {
+        let before = process.console().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (process.console().await == before).then_some(())
+    })
+    .await;
+    kill(swtpm, Signal::SIGKILL).unwrap();
+    let (status, console) = (process.wait_state("stopped").await, process.console().await);
+    assert!(status.guest_exit == "crash" && !console.contains("ERROR"), "{console}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
     let (host, mut acked, mut counted) = (Host::new().await, 0, 0);
     let victims = [
