@@ -268,7 +268,8 @@ impl Host {
         for process in &processes {
             process.signal(Signal::SIGKILL)?;
         }
-        processes.iter().try_for_each(|process| process.kill9())
+        let starting = crate::process::log_writers_below(&self.data_dir.join("vms"));
+        processes.iter().chain(&starting).try_for_each(|process| process.kill9())
     }
 
     /// Simulates a power cut: kills all of the host's processes and discards unsynced data on its volatile disk.

@@ -219,6 +219,22 @@ pub fn volume_processes_below(path: &Path) -> Vec<(ProcessId, PathBuf)> {
     found.collect()
 }
 
+/// Returns the processes that have a file `log` below `path` open for writing. A daemon's child has its log from the fork
+/// on, before its arguments identify it.
+pub(crate) fn log_writers_below(path: &Path) -> Vec<ProcessId> {
+    let is_log = |fd: fs::DirEntry| {
+        fs::read_link(fd.path()).is_ok_and(|file| file.starts_with(path) && file.ends_with("log"))
+            && fd.metadata().is_ok_and(|link| !link.permissions().readonly())
+    };
+    let writes =
+        |pid: &i32| fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().any(is_log);
+    all_pids()
+        .filter(|pid| pid.cast_unsigned() != std::process::id())
+        .filter(writes)
+        .filter_map(ProcessId::of)
+        .collect()
+}
+
 /// Parses the VM ID and the epoch from a directory name such as `vm-17-e3`.
 ///
 /// # Errors
@@ -290,6 +306,18 @@ mod tests {
         process.kill9().unwrap();
         assert!(look().is_empty());
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_child_is_found_by_the_log_that_it_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        let is_found = [fs::File::create(&log), fs::File::open(&log)].map(|file| {
+            let child =
+                crate::Running(Command::new("sleep").arg("60").stdout(file.unwrap()).spawn().unwrap());
+            log_writers_below(dir.path()).iter().any(|it| it.pid.cast_unsigned() == child.id())
+        });
+        assert_eq!(is_found, [true, false]);
     }
 
     #[test]
