@@ -198,9 +198,7 @@ impl QemuEngine {
 
     fn start_tpm(&self) -> Result<Option<OwnedFd>, QemuError> {
         let Some(nvram) = self.nvram.clone().filter(|_| self.config.tpm) else { return Ok(None) };
-        let engine = self.shared();
-        tpm::start(&self.keeper, nvram, self.runtime.clone(), Box::new(move |error| engine.crash(&error)))
-            .map(Some)
+        tpm::start(self.shared(), nvram).map(Some)
     }
 
     fn open_kernel(&self, fds: &mut InheritedFds) -> io::Result<Option<Kernel>> {

@@ -34,6 +34,8 @@ pub(super) struct RunState {
     has_run: bool,
     /// Whether QEMU is stopped with SIGSTOP until the links are up again.
     is_frozen: bool,
+    /// Whether the guest's clock stands still although the run gate may be open.
+    is_clock_stopped: bool,
     /// The time until which the boot waits for a viewer.
     viewer_deadline: Option<Instant>,
 }
@@ -79,7 +81,7 @@ impl Vcpus for QemuEngine {
         self.update_keeper()?;
         let mut state = lock(&self.run_state);
         state.is_resumed = true;
-        if state.viewer_deadline.is_some() {
+        if state.viewer_deadline.is_some() || state.is_clock_stopped {
             return Ok(());
         }
         let pending = self.qmp.send(&Cont {})?;
@@ -123,6 +125,23 @@ impl QemuEngine {
             Ok(_) | Err(QmpError::Timeout { .. }) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Runs `wait` with the vCPUs and the guest's clock stopped, so that none of the guest's timeouts expires.
+    pub(super) fn with_clock_stopped<T>(&self, wait: impl FnOnce() -> T) -> Result<T, QmpError> {
+        let set = |is_stopped| {
+            let mut state = lock(&self.run_state);
+            state.is_clock_stopped = is_stopped;
+            match (state.is_resumed, is_stopped) {
+                (false, _) => Ok(()),
+                (true, true) => self.qmp.send(&Stop {}).map(drop),
+                // QEMU refuses this during a switchover, whose commit or abort restarts the vCPUs.
+                (true, false) => self.qmp.send(&Cont {}).map(drop),
+            }
+        };
+        set(true)?;
+        let result = wait();
+        set(false).map(|()| result)
     }
 
     /// Delays the boot until a viewer connects, so that it sees prompts such as "Press any key".

@@ -5,8 +5,9 @@
 //!  QEMU ⇄ command relay ⇄ swtpm ─▶ state file ─▶ firmware volume
 //! ```
 
+use super::QemuEngine;
 use super::error::{QemuError, failed};
-use super::keeper::{InheritedFds, Keeper, Program, Request, TPM_STATE_FILE};
+use super::keeper::{InheritedFds, Program, Request, TPM_STATE_FILE};
 use super::nvram::NvramStore;
 use super::os::{socket_pair, spawn, spawn_relay};
 use qemu::fds;
@@ -17,29 +18,28 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::runtime::Handle;
+use std::time::Duration;
 
 /// Size of the header of a TPM command or response: tag, total size and code.
 const HEADER_BYTES: usize = 10;
 /// Maximum size of a relayed message. The TPM's buffer has 4 KiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// Time after which a guest is paused until its TPM's state is stored. Firmware that has waited too long for an answer
+/// disables the TPM until the next boot.
+const PAUSE_AFTER: Duration = Duration::from_millis(300);
 
 struct CommandRelay {
     state_file: File,
     nvram: Arc<NvramStore>,
-    runtime: Handle,
-    on_failure: Box<dyn FnOnce(QemuError) + Send>,
+    engine: Arc<QemuEngine>,
 }
 
-/// Starts swtpm with the stored state, and returns QEMU's end of the control socket. `on_failure` is called if a
+/// Starts swtpm with the stored state, and returns QEMU's end of the control socket. The VM crashes if a
 /// command can't be run or a new state can't be stored; the guest then gets no response.
-pub(super) fn start(
-    keeper: &Keeper,
-    nvram: Arc<NvramStore>,
-    runtime: Handle,
-    on_failure: Box<dyn FnOnce(QemuError) + Send>,
-) -> Result<OwnedFd, QemuError> {
+pub(super) fn start(engine: Arc<QemuEngine>, nvram: Arc<NvramStore>) -> Result<OwnedFd, QemuError> {
+    let keeper = &engine.keeper;
     let [state_file] = keeper.open(&Request::CreateTpmState)?;
     state_file.write_all_at(&nvram.tpm(), 0).map_err(failed("write the TPM's state file"))?;
     let ((swtpm, for_swtpm), (qemu, for_qemu)) = (socket_pair()?, socket_pair()?);
@@ -49,7 +49,7 @@ pub(super) fn start(
     let arguments = ["socket", "--tpm2", "--ctrl", &control, "--tpmstate", &state];
     keeper.spawn(Program::Swtpm, arguments.map(String::from).to_vec(), None, inherited)?;
     let (qemu, swtpm) = (Arc::new(qemu), Arc::new(swtpm));
-    let commands = CommandRelay { state_file, nvram, runtime, on_failure };
+    let commands = CommandRelay { state_file, nvram, engine };
     for (from, to, commands) in [(qemu.clone(), swtpm.clone(), Some(commands)), (swtpm, qemu, None)] {
         spawn_relay("tpm-control", move || {
             let ended = relay_control(&from, &to, commands);
@@ -79,7 +79,7 @@ impl CommandRelay {
                 let response = match response.and_then(|response| self.store().map(|()| response)) {
                     Ok(response) => response,
                     // The socket stays open until the VM has ended, or QEMU would tell the guest that its TPM has failed.
-                    Err(error) => return (self.on_failure)(error),
+                    Err(error) => return self.engine.crash(&error),
                 };
                 if (&qemu).write_all(&response).is_err() {
                     return;
@@ -99,7 +99,11 @@ impl CommandRelay {
             self.state_file.read_exact_at(&mut state, 0).map(|()| state)
         };
         let state = read().map_err(failed("read the TPM's state file"))?;
-        Ok(self.runtime.block_on(self.nvram.store_tpm(state.into()))?)
+        let (runtime, mut storing) = (&self.engine.runtime, pin!(self.nvram.store_tpm(state.into())));
+        match runtime.block_on(async { tokio::time::timeout(PAUSE_AFTER, &mut storing).await }) {
+            Ok(stored) => Ok(stored?),
+            Err(_) => Ok(self.engine.with_clock_stopped(|| runtime.block_on(storing))??),
+        }
     }
 }
 

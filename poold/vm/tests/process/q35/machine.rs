@@ -96,6 +96,23 @@ async fn a_guest_gets_no_answer_from_a_tpm_that_has_died() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_slow_firmware_volume_does_not_make_the_firmware_disable_the_tpm() {
+    let host = Host::new().await;
+    // A new TPM is stored before the guest runs, so only the second boot is limited. Its first write waits about 3 s,
+    // for the share of the last MiB that was read.
+    for (epoch, limit) in [(1, 0), (2, 300 << 10)] {
+        let process = host.spawn_q35(epoch).await;
+        let mut config = host.q35_config_with(epoch, &format!("{PROBE} tpm=1"), |pc| pc.tpm = true);
+        config.volumes[1].bytes_per_s_max = limit;
+        process.boot(config, LONG).await;
+        let console = process.wait_output("PROBE beat=1").await;
+        assert!(console.contains("code=0"), "{console}");
+        drop(process);
+        host.next_epoch();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_any_process_ends_the_others_and_loses_no_write() {
     let (host, mut acked, mut counted) = (Host::new().await, 0, 0);
     let victims = [

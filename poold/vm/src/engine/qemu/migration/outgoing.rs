@@ -141,7 +141,7 @@ impl OutgoingStream {
         let mut gate = lock(&self.departure.gate);
         if !gate.holds().is_empty() {
             self.engine.pause()?;
-        } else if state == FINISHED {
+        } else if state != "running" {
             gate.hold(Hold::Outgoing)?;
         }
         gate.release(Hold::Outgoing)
