@@ -85,9 +85,8 @@ async fn a_guest_gets_no_answer_from_a_tpm_that_has_died() {
     let swtpm = process.process("swtpm");
     kill(swtpm, Signal::SIGSTOP).unwrap();
     until("the guest waits for its TPM", || async {
-        let before = process.console().await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        (process.console().await == before).then_some(())
+        // The guest uses its TPM after its disk, and before its heartbeat.
+        process.console().await.lines().last()?.starts_with("PROBE disk").then_some(())
     })
     .await;
     kill(swtpm, Signal::SIGKILL).unwrap();
