@@ -9,6 +9,15 @@ const JSON_MESSAGES: &[&str] = &[
     "AccessToken",
     "Alert",
     "AuditRecord",
+    "Backup",
+    "BackupDisk",
+    "BackupFile",
+    "BackupPlan",
+    "BackupPlanSpec",
+    "BackupRepository",
+    "BackupRetention",
+    "BackupTarget",
+    "BackupTargetAtHost",
     "BlackoutParts",
     "BootInspection",
     "ByteRange",
@@ -48,6 +57,7 @@ const JSON_MESSAGES: &[&str] = &[
     "TemplateVersion",
     "User",
     "Vm",
+    "VmBackup",
     "VmExplanation",
     "VmGuest",
     "VmSeed",
@@ -70,6 +80,8 @@ const KEYS: &[(&str, &str)] = &[
     ("AccessToken.token", "skip_serializing_if = \"String::is_empty\""),
     ("AccessToken.ca_pem", "skip"),
     ("AccessToken.addresses", "skip"),
+    ("BackupPlan.id", "serialize_with = \"crate::json::backup_plan\""),
+    ("BackupTarget.id", "serialize_with = \"crate::json::backup_target\""),
     ("Cluster.id", "serialize_with = \"crate::json::cluster\""),
     ("Disk.id", "serialize_with = \"crate::json::disk\""),
     // Rename this field, because the JSON key `kind` is reserved for the object's type.
@@ -108,9 +120,11 @@ const KEYS: &[(&str, &str)] = &[
     ("Template.id", "serialize_with = \"crate::json::template\""),
     // Omit `User.calls` when empty: it is filled only for the calling user.
     ("User.calls", "skip_serializing_if = \"Vec::is_empty\""),
+    ("Vm.backup", "skip_serializing_if = \"Option::is_none\""),
     ("Vm.id", "serialize_with = \"crate::json::vm\""),
     ("Vm.notes", "skip"),
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
+    ("Volume.backup_held_bytes", "skip_serializing_if = \"Option::is_none\""),
     ("Volume.id", "serialize_with = \"crate::json::volume\""),
     // Omit `attached_to`, `vm_state` and `boot` from the JSON when empty; only an import sets `boot`.
     ("Volume.attached_to", "skip_serializing_if = \"String::is_empty\""),
@@ -126,8 +140,8 @@ const KEYS: &[(&str, &str)] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
-        "alert", "common", "figures", "live", "network", "pool", "recovery", "session", "template", "upload",
-        "internal", "machine", "check",
+        "alert", "backup", "common", "figures", "live", "network", "pool", "recovery", "session", "template",
+        "upload", "internal", "machine", "check",
     ]
     .map(|name| format!("proto/pool/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
@@ -145,6 +159,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Box the large fields of the import header, which shares an enum with the data chunks and would inflate them.
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.template");
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.vms");
+    builder = builder.bytes(".pool.v1.ReadRangeResponse.data");
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -273,6 +273,7 @@ fn vm_and_console() {
         since_ms: 8,
         guest: None,
         boot_memory_bytes: 256 << 20,
+        backup: None,
         own_disks: vec!["data".into()],
         machine: "builtin".into(),
         pc: None,

@@ -13,6 +13,8 @@ macro_rules! ids {
 }
 
 ids! {
+    backup_plan BackupPlanId
+    backup_target BackupTargetId
     disk StoreId
     group GroupId
     host HostId

@@ -98,6 +98,16 @@ object_id!(
     /// Identifies a join token or an access token.
     TokenId, "token-"
 );
+object_id!(
+    /// Identifies a backup target.
+    BackupTargetId,
+    "target-"
+);
+object_id!(
+    /// Identifies a backup plan.
+    BackupPlanId,
+    "plan-"
+);
 
 impl From<HostId> for StoreId {
     /// Returns the id of a host's first store, which is in its data directory.

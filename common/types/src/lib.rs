@@ -1,5 +1,6 @@
 //! Types shared by all crates of the workspace; this crate depends on none of the others.
 //!
+//! - [`backup`]: locations and secrets of backup targets.
 //! - [`cpu`]: CPUID feature words, and the CPU profiles that guests see.
 //! - [`disk_faults`]: fault injection for a host's disks.
 //! - [`files`]: bounded reads of whole files.
@@ -14,6 +15,7 @@
 //! - [`process`]: phases and states of the processes of VMs and volumes, and how they are stopped.
 //! - [`sabotage`]: safety rules that a build for chaos campaigns can leave out.
 
+pub mod backup;
 pub mod cpu;
 pub mod disk_faults;
 pub mod files;

@@ -19,6 +19,7 @@ pub(super) const UNIFORM: &[(&str, Access)] = &[
     ("pool.v1.LeaseService", HOST),
     ("pool.v1.AgentService", HOST),
     ("pool.v1.CheckAgentService", HOST),
+    ("pool.v1.BackupAgentService", HOST),
     ("grpc.health.v1.Health", OPEN),
     ("grpc.reflection.v1.ServerReflection", OPEN),
     ("grpc.reflection.v1alpha.ServerReflection", OPEN),
@@ -210,6 +211,38 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
     ),
     // Support reports require `ADMIN`, because their logs reveal all activity in the pool.
     ("pool.v1.SupportService", &[("Reports", ADMIN)]),
+    (
+        "pool.v1.BackupTargetService",
+        &[
+            ("Add", ADMIN),
+            ("List", VIEW),
+            ("Set", ADMIN),
+            ("Check", OPERATE),
+            ("TakeOver", ADMIN),
+            ("Remove", ADMIN),
+        ],
+    ),
+    // A plan's retention deletes backups, so only an admin may change plans.
+    (
+        "pool.v1.BackupPlanService",
+        &[("Create", ADMIN), ("Set", ADMIN), ("List", VIEW), ("Run", ADMIN), ("Delete", ADMIN)],
+    ),
+    (
+        "pool.v1.BackupService",
+        &[
+            ("Run", OPERATE),
+            ("ListRepositories", VIEW),
+            ("List", VIEW),
+            ("Show", VIEW),
+            ("Restore", OPERATE),
+            ("Test", OPERATE),
+            ("Pin", ADMIN),
+            ("Delete", ADMIN),
+            ("Verify", OPERATE),
+            ("Prune", ADMIN),
+            ("Files", OPERATE),
+        ],
+    ),
     ("pool.v1.CheckService", &[("Run", ADMIN)]),
     (
         "pool.v1.NetworkService",

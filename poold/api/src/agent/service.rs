@@ -19,8 +19,9 @@ use proto::{
         AgentHistoryRequest, AgentImageAck, AgentImageChunk, AgentImageRequest, AgentKeptConsole,
         AgentMigrationProgress, AgentOpenPort, AgentOpenPortRequest, AgentReachRequest, AgentReached,
         AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput, AgentSnapshotRequest, AgentVmRequest,
-        ChangeGuestResponse, MachineStats, MigrationRecord, ScreenInputResponse, VolumePiece,
-        VolumeReadRequest, agent_service_server::AgentService,
+        ChangeGuestResponse, ListRangesRequest, ListRangesResponse, MachineStats, MigrationRecord,
+        ReadRangeRequest, ReadRangeResponse, ScreenInputResponse, VolumePiece, VolumeReadRequest,
+        agent_service_server::AgentService,
     },
 };
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -182,6 +183,24 @@ impl AgentService for AgentApi {
         let pieces = owner_of(&self.supervisor, VolumeId(volume_id))?.volume_read(read).await;
         let pieces = pieces.map_err(|error| Status::aborted(error.to_string()))?;
         Ok(Response::new(Box::pin(pieces)))
+    }
+
+    async fn list_ranges(
+        &self,
+        request: Request<ListRangesRequest>,
+    ) -> Result<Response<ListRangesResponse>, Status> {
+        require_host(&request)?;
+        let request = request.into_inner();
+        owner_of(&self.supervisor, VolumeId(request.volume_id))?.list_ranges(request).await
+    }
+
+    async fn read_range(
+        &self,
+        request: Request<ReadRangeRequest>,
+    ) -> Result<Response<ReadRangeResponse>, Status> {
+        require_host(&request)?;
+        let request = request.into_inner();
+        owner_of(&self.supervisor, VolumeId(request.volume_id))?.read_range(request).await
     }
 
     async fn facts(&self, request: Request<AgentFactsRequest>) -> Result<Response<AgentFacts>, Status> {

@@ -127,6 +127,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         // Only the VM's process knows `boot_notes` and `guest`; `guest_info::add_all` fills them in.
         boot_notes: Vec::new(),
         guest: None,
+        backup: None,
         own_disks: state.own_disks(vm).map(|disk| disk.name.clone()).collect(),
     }
 }
@@ -235,6 +236,7 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         content: content(state, volume).to_owned(),
         // Compare with the configured default replica count first: it is cheap, and for most volumes avoids the host
         // scan in `default_replicas`.
+        backup_held_bytes: None,
         below_default: volume.is_below(state.settings.replicas_default)
             && volume.is_below(state.default_replicas()),
         origin: volume.origin.map(|origin| state.snapshot_name(origin)).unwrap_or_default(),

@@ -279,6 +279,22 @@ impl Machine {
         self.call("VolumeRead", OPEN_TIMEOUT, client.volume_read(request)).await
     }
 
+    /// Lists ranges of a snapshot. The caller sets the timeout, and gets the process's own status.
+    pub async fn list_ranges(
+        &self,
+        request: v1::ListRangesRequest,
+    ) -> Result<tonic::Response<v1::ListRangesResponse>, tonic::Status> {
+        self.transfer().list_ranges(request).await
+    }
+
+    /// Reads a range of a snapshot, with timeout and status as in [`Self::list_ranges`].
+    pub async fn read_range(
+        &self,
+        request: v1::ReadRangeRequest,
+    ) -> Result<tonic::Response<v1::ReadRangeResponse>, tonic::Status> {
+        self.transfer().read_range(request).await
+    }
+
     /// Tells the source that the pool has returned the VM to it after the commit.
     pub async fn take_back(&self, request: v1::TakeBackRequest) -> Result<MachineStatus, MachineError> {
         let mut client = self.client.clone();

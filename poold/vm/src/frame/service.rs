@@ -240,6 +240,24 @@ impl machine_server::Machine for MachineService {
         Ok(Response::new(inspect::inspect(&content, request.into_inner().cmdline).await?))
     }
 
+    async fn list_ranges(
+        &self,
+        request: tonic::Request<v1::ListRangesRequest>,
+    ) -> Result<Response<v1::ListRangesResponse>, Status> {
+        let request = request.into_inner();
+        let volume = self.ask(|reply| Request::OpenVolume(request.volume_id, reply)).await?.into_inner();
+        snapshots::list_ranges(&volume, request).await.map(Response::new)
+    }
+
+    async fn read_range(
+        &self,
+        request: tonic::Request<v1::ReadRangeRequest>,
+    ) -> Result<Response<v1::ReadRangeResponse>, Status> {
+        let request = request.into_inner();
+        let volume = self.ask(|reply| Request::OpenVolume(request.volume_id, reply)).await?.into_inner();
+        snapshots::read_range(&volume, request).await.map(Response::new)
+    }
+
     async fn volume_read(
         &self,
         request: tonic::Request<v1::VolumeReadRequest>,

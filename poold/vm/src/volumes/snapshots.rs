@@ -5,7 +5,8 @@ use crate::volumes::export_range::{self, OnDamage};
 use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use proto::limits::CHUNK_BYTES;
 use proto::v1::{
-    VolumeOperated, VolumePiece, VolumePosition, volume_operate_request::Op, volume_operated::Outcome,
+    ByteRange, ListRangesRequest, ListRangesResponse, ReadRangeRequest, ReadRangeResponse, VolumeOperated,
+    VolumePiece, VolumePosition, volume_operate_request::Op, volume_operated::Outcome,
 };
 use proto::{Epoch, Sequence, SnapshotId, VolumeId};
 use std::ops::Range;
@@ -72,7 +73,7 @@ pub fn read(
     let reader = volume.clone();
     let ranges = stream::unfold((volume, Some(0), PART_BYTES), move |(volume, next, part)| async move {
         let from = next?;
-        let listed = match some_ranges(&volume, snapshot, since, (from, part)).await {
+        let listed = match some_ranges(&volume, View::Snapshot(snapshot), since, (from, part)).await {
             // A damaged block map page prevents listing the allocated ranges. Treat the whole requested range as data;
             // reading it then reveals which blocks are affected.
             Err(VolumeError::Damaged { .. }) if on_damage == OnDamage::Skip => {
@@ -113,15 +114,58 @@ pub fn read(
     pieces.map(read).buffered(PIECES_MAX).try_flatten()
 }
 
-/// Returns the next allocated or changed ranges of a snapshot, starting at byte `from`, and the offset at which to
+/// Lists the next written or changed ranges.
+///
+/// # Errors
+/// The request is invalid, or the block map can't be read.
+pub async fn list_ranges(
+    volume: &VolumeHandle,
+    request: ListRangesRequest,
+) -> Result<ListRangesResponse, Status> {
+    let ListRangesRequest { snapshot_id, since_snapshot_id, offset, granularity, .. } = request;
+    if !(1..=PART_BYTES).contains(&granularity) || offset > volume.size_bytes() {
+        return Err(Status::invalid_argument("the offset or the granularity is out of range"));
+    }
+    let snapshot = |id| (id != 0).then_some(SnapshotId(id));
+    let view = snapshot(snapshot_id).map_or(View::Live, View::Snapshot);
+    let listed = some_ranges(volume, view, snapshot(since_snapshot_id), (offset, PART_BYTES)).await;
+    let (exact, next_offset) = listed.map_err(|error| status(&error))?;
+    let mut response = ListRangesResponse { next_offset, ..ListRangesResponse::default() };
+    for range in exact.into_iter().filter(|range| !range.is_empty()) {
+        response.exact_bytes += range.end - range.start;
+        let (start, end) = (range.start - range.start % granularity, range.end.next_multiple_of(granularity));
+        match response.ranges.last_mut() {
+            Some(last) if last.offset + last.length >= start => last.length = end - last.offset,
+            _ => response.ranges.push(ByteRange { offset: start, length: end - start }),
+        }
+    }
+    Ok(response)
+}
+
+/// Reads a range of a snapshot.
+///
+/// # Errors
+/// The range is too long, or can't be read.
+pub async fn read_range(
+    volume: &VolumeHandle,
+    request: ReadRangeRequest,
+) -> Result<ReadRangeResponse, Status> {
+    let (view, length) = (View::Snapshot(SnapshotId(request.snapshot_id)), request.length as usize);
+    if length > CHUNK_BYTES {
+        return Err(Status::invalid_argument("a chunk exceeds the limit of 1 MiB"));
+    }
+    let data = volume.read_view(view, request.offset, length).await.map_err(|error| status(&error))?;
+    Ok(ReadRangeResponse { data })
+}
+
+/// Returns the next allocated or changed ranges of a view, starting at byte `from`, and the offset at which to
 /// continue.
 async fn some_ranges(
     volume: &VolumeHandle,
-    snapshot: SnapshotId,
+    view: View,
     since: Option<SnapshotId>,
     (from, part): (u64, u64),
 ) -> Result<(Vec<Range<u64>>, Option<u64>), VolumeError> {
-    let view = View::Snapshot(snapshot);
     if let Some(since) = since {
         let changed = volume.changed(view, since, from).await?;
         return Ok((changed.ranges, changed.next));

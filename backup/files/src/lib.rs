@@ -1,0 +1,1 @@
+//! Reads single files from the disks of a backup.

@@ -1,0 +1,5 @@
+//! Backup targets: folders and S3 buckets as flat stores of files.
+
+mod store;
+
+pub use store::{Store, StoredFile};
