@@ -3,6 +3,13 @@
 use bytes::Bytes;
 use std::{io, ops::Range};
 
+/// The file that marks a location as a target.
+pub(crate) const MARKER: &str = "target.json";
+/// Maximum size of one read. restic's largest packs have about half this size.
+pub(crate) const READ_BYTES_MAX: u64 = 256 << 20;
+/// Maximum number of entries in a listing: the packs of about 60 TiB.
+pub(crate) const LISTED_MAX: usize = 4_000_000;
+
 /// A file on a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredFile {
@@ -26,4 +33,32 @@ pub trait Store: Send + Sync {
     fn write(&self, path: &str, data: Bytes) -> io::Result<()>;
     /// Removes a file if it exists.
     fn remove(&self, path: &str) -> io::Result<()>;
+}
+
+/// Rejects a path that could leave the target. The root's path is empty.
+pub(crate) fn check_path(path: &str) -> io::Result<()> {
+    if !path.is_empty() && path.split('/').any(|name| matches!(name, "" | "." | "..")) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path is not within the target"));
+    }
+    Ok(())
+}
+
+/// Returns the length of a range that may be read into memory.
+pub(crate) fn read_len(range: &Range<u64>) -> io::Result<usize> {
+    let len = range.end.checked_sub(range.start).filter(|len| *len <= READ_BYTES_MAX);
+    let too_large = || format!("bytes {range:?} exceed the limit of {READ_BYTES_MAX} for one read");
+    len.map(|len| len as usize).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, too_large()))
+}
+
+/// Rejects a listing that has grown too long.
+pub(crate) fn check_listed(count: usize) -> io::Result<()> {
+    if count > LISTED_MAX {
+        return Err(io::Error::other(format!("the folder has more than {LISTED_MAX} entries")));
+    }
+    Ok(())
+}
+
+/// Returns the error for a range that ends after its file.
+pub(crate) fn too_short(range: &Range<u64>) -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, format!("the file is shorter than {} bytes", range.end))
 }
