@@ -13,6 +13,11 @@ pub fn words(items: &[String]) -> String {
     items.join(",")
 }
 
+/// Escapes control characters and invisible characters, so that untrusted text can't command the terminal.
+pub fn printable(text: &str) -> String {
+    text.escape_debug().to_string().replace("\\'", "'").replace("\\\"", "\"")
+}
+
 /// Returns whether an operation or event name, such as `vm.start`, equals `wanted` or belongs to that category, such as
 /// `vm`.
 pub fn is_kind(kind: &str, wanted: &str) -> bool {

@@ -37,6 +37,10 @@ fn kind_of(value: &str) -> Option<Kind> {
         "USER" => Kind::User,
         "TASK" => Kind::Task,
         "MIGRATION" => Kind::Migration,
+        "TARGET" => Kind::BackupTarget,
+        "PLAN" => Kind::BackupPlan,
+        "SOURCE" => Kind::BackupSource,
+        "BACKUP" => Kind::Backup,
         _ => return None,
     })
 }
@@ -68,8 +72,10 @@ fn with_names(command: Command) -> Command {
     let add = |arg: Arg| {
         let kind = arg.get_value_names().and_then(|names| kind_of(names.first()?));
         match kind {
-            Some(kind) => arg.add(ArgValueCandidates::new(move || candidates(&kind))),
-            None => arg,
+            Some(kind) if arg.get_value_parser().possible_values().is_none() => {
+                arg.add(ArgValueCandidates::new(move || candidates(&kind)))
+            }
+            _ => arg,
         }
     };
     command.mut_args(add).mut_subcommands(with_names)
@@ -123,12 +129,16 @@ mod tests {
             ("vm start", "host"),
             ("vm create", "disks"),
             ("vm revert", "snapshot"),
+            ("backup run", "sources"),
+            ("backup run", "target"),
+            ("backup restore", "backup"),
+            ("backup plan set", "plan"),
             ("disk use", "disks"),
             ("migration cancel", "ids"),
         ] {
             assert!(kind(path, id), "{path} {id}");
         }
-        assert!(!kind("vm create", "name") && !kind("volume import", "file"));
+        assert!(!kind("vm create", "name") && !kind("volume import", "file") && !kind("vm export", "target"));
     }
 
     #[test]

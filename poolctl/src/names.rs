@@ -10,9 +10,12 @@ use proto::{
     MigrationId, TaskId,
     units::name,
     v1::{
-        ListClustersRequest, ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest,
-        ListMigrationsRequest, ListNetworksRequest, ListSnapshotsRequest, ListTasksRequest,
-        ListTemplatesRequest, ListUsersRequest, ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
+        ListBackupPlansRequest, ListBackupRepositoriesRequest, ListBackupTargetsRequest, ListClustersRequest,
+        ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest, ListMigrationsRequest,
+        ListNetworksRequest, ListSnapshotsRequest, ListTasksRequest, ListTemplatesRequest, ListUsersRequest,
+        ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
+        backup_plan_service_client::BackupPlanServiceClient, backup_service_client::BackupServiceClient,
+        backup_target_service_client::BackupTargetServiceClient,
         cluster_service_client::ClusterServiceClient, disk_service_client::DiskServiceClient,
         group_service_client::GroupServiceClient, host_service_client::HostServiceClient,
         image_service_client::ImageServiceClient, migration_service_client::MigrationServiceClient,
@@ -22,7 +25,7 @@ use proto::{
         volume_service_client::VolumeServiceClient,
     },
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Timeout for fetching the existing names, which are only needed for a warning.
 pub const COMPARE_LIMIT: Duration = Duration::from_secs(2);
@@ -53,6 +56,12 @@ pub enum Kind {
     Task,
     /// A migration, whose ID serves as its name.
     Migration,
+    BackupTarget,
+    BackupPlan,
+    /// A VM or volume, which may exist only in backups.
+    BackupSource,
+    /// A backup. Only the latest of each source is listed, because the others would have to be read from the targets.
+    Backup,
 }
 
 impl Kind {
@@ -71,6 +80,9 @@ impl Kind {
             Self::User => "user",
             Self::Task => "task",
             Self::Migration => "migration",
+            Self::BackupTarget => "backup target",
+            Self::BackupPlan => "backup plan",
+            Self::BackupSource | Self::Backup => "backup",
         }
     }
 
@@ -103,6 +115,16 @@ impl Kind {
             Self::Cluster => names!(ClusterServiceClient, ListClustersRequest, clusters),
             Self::Network => names!(NetworkServiceClient, ListNetworksRequest, networks),
             Self::User => names!(UserServiceClient, ListUsersRequest, users),
+            Self::BackupTarget => names!(BackupTargetServiceClient, ListBackupTargetsRequest, targets),
+            Self::BackupPlan => names!(BackupPlanServiceClient, ListBackupPlansRequest, plans),
+            Self::BackupSource => {
+                let vms: Vec<String> = names!(VmServiceClient, ListVmsRequest, vms);
+                let volumes: Vec<String> = names!(VolumeServiceClient, ListVolumesRequest, volumes);
+                let mut sources = backed_up(client).await?;
+                sources.extend(vms.into_iter().chain(volumes));
+                sources.into_iter().collect()
+            }
+            Self::Backup => backed_up(client).await?.into_iter().map(|name| name + "@latest").collect(),
             Self::VmSnapshot => {
                 let request = ListVmSnapshotsRequest::default();
                 let answer = call!(client, VmServiceClient, list_snapshots, request).await?;
@@ -118,6 +140,13 @@ impl Kind {
             }
         })
     }
+}
+
+/// Fetches the names of the sources that have a backup repository.
+async fn backed_up(client: &Client) -> Result<BTreeSet<String>, Failure> {
+    let request = ListBackupRepositoriesRequest::default();
+    let list = call!(client, BackupServiceClient, list_repositories, request).await?.repositories;
+    Ok(list.into_iter().map(|it| if it.content == "pool" { "pool/".to_owned() } else { it.name }).collect())
 }
 
 /// A pool object (VM, volume, network, …) that the CLI command will create or rename.

@@ -36,7 +36,12 @@ impl Spinner {
             (None, "") => return bar.set_message(what.clone()),
             (None, phase) => phase.to_owned(),
         };
-        bar.set_message(format!("{what}: {description}"));
+        self.describe(&description);
+    }
+
+    /// Shows `description` after the spinner's label.
+    pub fn describe(&self, description: &str) {
+        self.bar.set_message(format!("{}: {description}", self.what));
     }
 
     /// Returns whether the spinner is hidden because standard error is not a terminal.

@@ -5,6 +5,7 @@ use crate::{
     client::{Client, is_change, timed_out},
     commands::{
         admin::{pool, support, upgrade, user, web},
+        backup,
         host::{self, disk},
         migration,
         monitoring::{alert, event, task},
@@ -78,6 +79,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::Disk(command) => disk::run(command, session).await,
         Noun::Volume(command) => volume::run(command, session).await,
         Noun::Snapshot(command) => snapshot::run(command, session).await,
+        Noun::Backup(command) => backup::run(command, session).await,
         Noun::Image(command) => image::run(command, session).await,
         Noun::Firmware(command) => firmware::run(command, session).await,
         Noun::Template(command) => template::run(command, session).await,

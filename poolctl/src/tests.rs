@@ -13,7 +13,7 @@ use proto::v1;
 use serde_json::{Value, json};
 
 /// Returns an object's JSON, after checking that it has a name and one table cell for each column.
-fn shape<T: Object>(object: &T) -> Value {
+pub fn shape<T: Object>(object: &T) -> Value {
     assert_eq!(object.cells().len(), T::COLUMNS.len() + T::WIDE.len(), "{}", T::KIND);
     assert!(!object.name().is_empty(), "{}", T::KIND);
     serde_json::to_value(object).unwrap()

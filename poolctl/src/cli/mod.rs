@@ -12,6 +12,7 @@ use crate::{
             pool::PoolCommand, support::SupportCommand, upgrade::UpgradeCommand, user::UserCommand,
             web::WebArguments,
         },
+        backup::BackupCommand,
         host::{HostCommand, disk::DiskCommand},
         migration::MigrationCommand,
         monitoring::{alert::AlertCommand, event::EventCommand, task::TaskCommand},
@@ -111,6 +112,13 @@ pub enum Noun {
     /// Manage snapshots of volumes
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Back up and restore VMs, volumes and single files
+    ///
+    /// A SOURCE is the name of a VM or volume, which may have been deleted; `vm/NAME` or `volume/NAME` if both exist;
+    /// `pool/` for the pool state; or a repository's path. A BACKUP is SOURCE@latest, SOURCE@ID with at least 8 digits,
+    /// or SOURCE@2026-12-24 or SOURCE@2026-12-24T02:00 for the newest backup of that day or minute in UTC.
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Manage images: CDs, kernels and initrds
     #[command(subcommand)]
     Image(ImageCommand),
@@ -207,6 +215,7 @@ impl Noun {
                 (Kind::Network, name)
             }
             Self::User(UserCommand::Create { name, .. }) => (Kind::User, name),
+            Self::Backup(command) => return command.made(),
             _ => return None,
         };
         Some(NewObject { kind, name: name.clone() })
@@ -220,6 +229,7 @@ impl Noun {
             Self::Vm(VmCommand::Snapshot { memory, .. }) => *memory,
             Self::Vm(VmCommand::Clone { .. } | VmCommand::Import(_) | VmCommand::Suspend { .. })
             | Self::Volume(VolumeCommand::Clone { detach: true, .. })
+            | Self::Backup(BackupCommand::Restore(_))
             | Self::Template(
                 TemplateCommand::Import { .. }
                 | TemplateCommand::Create { .. }

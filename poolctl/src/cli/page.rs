@@ -35,28 +35,29 @@ fn page() -> String {
     arguments(&mut page, &global);
     let _ = write!(page, "\n{}\n", text(command.get_after_help()));
     for noun in nouns() {
-        section(&mut page, noun, "##");
+        section(&mut page, &command, noun, "##");
     }
     page
 }
 
 /// Appends the section for a command and, recursively, its subcommands.
-fn section(page: &mut String, command: &Command, level: &str) {
+fn section(page: &mut String, parent: &Command, command: &Command, level: &str) {
     let name = command.get_bin_name().unwrap_or_default();
     let _ = write!(page, "\n{level} `{name}`\n\n{}\n", about(command));
     let below: Vec<&Command> =
         command.get_subcommands().filter(|command| command.get_name() != "help").collect();
-    if below.is_empty() {
-        let own = |arg: &&Arg| !arg.is_global_set() && !matches!(arg.get_id().as_str(), "help" | "version");
-        let own: Vec<&Arg> = command.get_arguments().filter(own).collect();
-        if !own.is_empty() {
-            let usage = command.clone().render_usage().to_string();
-            let _ = write!(page, "\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
-            arguments(page, &own);
-        }
+    let own = |arg: &&Arg| {
+        let is_inherited = parent.get_arguments().any(|it| it.is_global_set() && it.get_id() == arg.get_id());
+        !is_inherited && !matches!(arg.get_id().as_str(), "help" | "version")
+    };
+    let own: Vec<&Arg> = command.get_arguments().filter(own).collect();
+    if !own.is_empty() {
+        let usage = command.clone().render_usage().to_string();
+        let _ = write!(page, "\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
+        arguments(page, &own);
     }
-    for command in below {
-        section(page, command, "###");
+    for child in below {
+        section(page, command, child, "###");
     }
 }
 

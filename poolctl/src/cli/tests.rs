@@ -68,6 +68,23 @@ const MANUAL: &[&str] = &[
     "host rekey h1 --ttl 10m -o json",
     "host forget h1",
     "pool backup pool.bak",
+    "backup target add nas --folder /mnt/backup --key-out nas.key",
+    "backup target add offsite --s3 https://s3.example.org/pool-backups --credentials s3.toml --key-out offsite.key",
+    "backup target add old --folder /mnt/backup --key nas.key",
+    "backup target set nas --bandwidth 0",
+    "backup target take-over old --yes",
+    "backup plan create nightly --target nas --all --except scratch --at 02:00 --keep daily=14,weekly=8,monthly=12",
+    "backup plan create hourly --snapshots --group shop --vm a,b --every 1h --keep last=6",
+    "backup plan set nightly --no-all --vm a --days mon-fri --test monthly",
+    "backup plan pause nightly hourly",
+    "backup run web db --target nas --full --no-freeze --async",
+    "backup list web",
+    "backup restore web@2026-12-24 --name web-old",
+    "backup restore web@latest --replace --net lan=test --start",
+    "backup files web@latest get /etc/nginx --to ./nginx",
+    "backup files web@latest ls /etc --fs root --target nas",
+    "backup delete web@all --yes",
+    "backup verify --all",
     "ha disarm",
     "ha arm",
     "ha plan --fail 2 -o json",
@@ -298,6 +315,25 @@ fn bad_values_are_usage_errors_before_any_connection() {
     ] {
         let error = parse(line).map(|_| ()).expect_err(line);
         assert_eq!(error.exit_code(), 2, "{line}");
+    }
+}
+
+#[test]
+fn incomplete_or_contradictory_backup_commands_are_usage_errors() {
+    for line in [
+        "backup target add nas --folder /mnt/backup",
+        "backup target add nas --folder /mnt/backup --key a --key-out b",
+        "backup target add nas --s3 https://s3.example.org/a --key a",
+        "backup target set nas",
+        "backup plan create a --all --at 02:00",
+        "backup plan create a --target nas --at 02:00",
+        "backup plan create a --target nas --all",
+        "backup plan set a --every 6h --days mon",
+        "backup restore web",
+        "backup restore web@latest --disk 0 --start",
+        "backup files web@latest get etc --to etc",
+    ] {
+        assert_eq!(parse(line).expect_err(line).exit_code(), 2, "{line}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The subcommands, grouped by subject. Each file has the arguments of a noun and runs its commands.
 
 pub(crate) mod admin;
+pub(crate) mod backup;
 pub(crate) mod host;
 pub(crate) mod migration;
 pub(crate) mod monitoring;

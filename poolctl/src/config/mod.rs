@@ -86,7 +86,7 @@ pub fn path(given: Option<PathBuf>, variable: Option<OsString>) -> Result<PathBu
 }
 
 /// Returns the 1-based line number of a byte offset in `text`.
-fn line_of(text: &str, place: usize) -> usize {
+pub fn line_of(text: &str, place: usize) -> usize {
     text.bytes().take(place).filter(|byte| *byte == b'\n').count() + 1
 }
 

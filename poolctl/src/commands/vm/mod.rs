@@ -20,7 +20,7 @@ mod suspend;
 
 use crate::{
     batch,
-    cells::{bytes, utc, words},
+    cells::{bytes, printable, utc, words},
     client::{call, new_meta},
     commands::{
         admin::upgrade::{LEVEL_OF_0_3, require_level},
@@ -406,6 +406,7 @@ impl Object for v1::Vm {
         "MACHINE",
         "CDROMS",
         "AT NEXT BOOT",
+        "LAST BACKUP",
     ];
 
     fn name(&self) -> String {
@@ -441,8 +442,15 @@ impl Object for v1::Vm {
             pc::describe(self),
             self.pc.as_ref().map(pc::cdroms).unwrap_or_default(),
             set::pending(self),
+            self.backup.as_ref().map(last_backup).unwrap_or_default(),
         ]
     }
+}
+
+/// Formats the time and target of a VM's newest backup, and the problem of its backups if there is one.
+fn last_backup(v1::VmBackup { last_ms, target, problem }: &v1::VmBackup) -> String {
+    let last = if *last_ms == 0 { "none".to_owned() } else { format!("{} on {target}", utc(*last_ms)) };
+    if problem.is_empty() { last } else { format!("{last} ({})", printable(problem)) }
 }
 
 /// Warns about each requested MAC address that the VM did not get.

@@ -20,6 +20,7 @@ impl Object for v1::Volume {
         "PENDING",
         "CREATED",
         "DAMAGE",
+        "HELD FOR BACKUPS",
     ];
 
     fn name(&self) -> String {
@@ -45,6 +46,7 @@ impl Object for v1::Volume {
             self.pending.clone(),
             utc(self.created_ms),
             self.damage.as_ref().map(|damage| damage.summary.clone()).unwrap_or_default(),
+            self.backup_held_bytes.map(bytes).unwrap_or_default(),
         ]
     }
 }

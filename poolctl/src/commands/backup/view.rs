@@ -1,0 +1,104 @@
+//! Formats backups and repositories. Their texts come from the target or the guest, so they are escaped.
+
+use crate::{
+    cells::{bytes, printable, utc, words},
+    output::Object,
+};
+use proto::v1::{Backup, BackupDisk, BackupRepository};
+
+/// Names a backup in a sentence.
+pub fn title(backup: &Backup) -> String {
+    format!("backup {}@{} of {}", printable(&backup.name), backup.id, utc(backup.created_ms))
+}
+
+/// Returns the SOURCE that selects exactly this repository, even after its VM's name has been reused.
+fn source(content: &str, path: &str) -> String {
+    if content == "pool" { "pool/".to_owned() } else { printable(path) }
+}
+
+impl Object for BackupRepository {
+    const KIND: &'static str = "BackupRepository";
+    const COLUMNS: &'static [&'static str] =
+        &["NAME", "CONTENT", "TARGET", "BACKUPS", "LAST", "STORED", "PROBLEM"];
+    const WIDE: &'static [&'static str] = &["PATH", "VERIFIED", "TESTED"];
+
+    fn name(&self) -> String {
+        source(&self.content, &self.path)
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let problems = [&self.damage, &self.problem].into_iter().filter(|text| !text.is_empty());
+        vec![
+            if self.content == "pool" { self.name() } else { printable(&self.name) },
+            format!("{}{}", self.content, if self.orphaned { ",orphaned" } else { "" }),
+            self.target.clone(),
+            self.backups.to_string(),
+            utc(self.last_ms),
+            bytes(self.stored_bytes),
+            problems.map(|text| printable(text)).collect::<Vec<_>>().join("; "),
+            printable(&self.path),
+            utc(self.verified_ms),
+            utc(self.tested_ms),
+        ]
+    }
+}
+
+impl Object for Backup {
+    const KIND: &'static str = "Backup";
+    const COLUMNS: &'static [&'static str] =
+        &["ID", "TIME", "TARGET", "FROZEN", "SIZE", "READ", "ADDED", "KEPT", "PROBLEM"];
+    const WIDE: &'static [&'static str] =
+        &["SOURCE", "REPOSITORY", "PLAN", "DISKS", "NETWORKS", "NOT FROZEN"];
+
+    fn name(&self) -> String {
+        format!("{}@{}", source(&self.content, &self.repository), self.id)
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let disk = |disk: &BackupDisk| format!("{} {} {}", disk.folder, disk.volume, bytes(disk.size_bytes));
+        let cells = [
+            self.id.clone(),
+            utc(self.created_ms),
+            self.target.clone(),
+            if self.frozen { "yes" } else { "no" }.to_owned(),
+            bytes(self.disks.iter().map(|disk| disk.size_bytes).fold(0, u64::saturating_add)),
+            bytes(self.read_bytes),
+            bytes(self.added_bytes),
+            if self.kept.is_empty() { "expired".to_owned() } else { words(&self.kept) },
+            if self.damaged { "damaged" } else { "" }.to_owned(),
+            format!("{} {}", self.content, self.name),
+            self.repository.clone(),
+            self.plan.clone(),
+            words(&self.disks.iter().map(disk).collect::<Vec<_>>()),
+            words(&self.networks),
+            self.not_frozen.clone(),
+        ];
+        cells.iter().map(|cell| printable(cell)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::shape;
+    use proto::v1::{BackupFile, BackupPlan, BackupTarget};
+
+    #[test]
+    fn every_column_has_a_cell() {
+        let name = || "a".to_owned();
+        assert_eq!(shape(&Backup { id: name(), ..Default::default() })["id"], "a");
+        assert_eq!(shape(&BackupRepository { path: name(), ..Default::default() })["path"], "a");
+        assert_eq!(shape(&BackupFile { path: name(), ..Default::default() })["path"], "a");
+        assert_eq!(shape(&BackupPlan { name: name(), ..Default::default() })["name"], "a");
+        assert_eq!(shape(&BackupTarget { name: name(), ..Default::default() })["name"], "a");
+    }
+
+    #[test]
+    fn terminal_escapes_stay_text() {
+        let text = || "Bob's Menü\u{1b}[2J\n\u{202e}".to_owned();
+        let file = BackupFile { path: text(), detail: text(), problem: text(), ..Default::default() };
+        assert_eq!(file.name(), r"Bob's Menü\u{1b}[2J\n\u{202e}");
+        let backup = Backup { name: text(), not_frozen: text(), ..Default::default() };
+        assert!(![file.cells(), backup.cells()].concat().concat().contains(char::is_control));
+    }
+}
