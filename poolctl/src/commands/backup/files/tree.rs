@@ -147,7 +147,7 @@ impl Tree {
         {
             return Err(io::Error::other(cause));
         }
-        warning(&format!("can't restore ./{}: {cause}", printable(name)));
+        warning(&format!("can't restore `{}`: {cause}", printable(name)));
         self.restored.missing += 1;
         Ok(())
     }
