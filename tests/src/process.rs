@@ -89,8 +89,20 @@ impl ProcessId {
     /// # Errors
     /// Fails if the process has exited.
     pub fn rss_bytes(self) -> Result<u64> {
+        self.status_bytes("VmRSS:")
+    }
+
+    /// Returns the highest resident set size so far, in bytes.
+    ///
+    /// # Errors
+    /// Fails if the process has exited.
+    pub fn peak_rss_bytes(self) -> Result<u64> {
+        self.status_bytes("VmHWM:")
+    }
+
+    fn status_bytes(self, key: &str) -> Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        kib_field(&status, "VmRSS:").context("no VmRSS in /proc/PID/status")
+        kib_field(&status, key).with_context(|| format!("no {key} in /proc/PID/status"))
     }
 
     /// Returns the process's command-line arguments.

@@ -7,6 +7,7 @@ use nix::sys::stat::{major, minor, stat};
 use nix::unistd::{AccessFlags, Uid, access};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// Required tools, as pairs of a program or file and the Debian packages that provide it.
 const BUILD_TOOLS: [(&str, &str); 1] = [("cc", "gcc libc6-dev")];
@@ -42,6 +43,17 @@ const Q35_TOOLS: [(&str, &str); 6] = [
 /// Tools for the long tests that run Python programs on our output.
 const LONG_TOOLS: [(&str, &str); 1] = [("virtualenv", "virtualenv")];
 
+/// The reference reader of backups, and the time zones of backup plans.
+const BACKUP_TOOLS: [(&str, &str); 2] =
+    [("restic", "restic"), ("/usr/share/zoneinfo/Europe/Berlin", "tzdata")];
+
+/// S3 servers, which Debian lacks, as pairs of a program and its conda-forge package.
+const GARAGE: (&str, &str) = ("garage", "garage");
+const MINIO: (&str, &str) = ("minio", "minio-server");
+
+/// Timeout for the installation of an S3 server, so that a machine without network access does not stall the check.
+const S3_INSTALL_LIMIT: Duration = Duration::from_secs(120);
+
 /// Tools for the recipes in `tests/systems`.
 const SYSTEMS_TOOLS: [(&str, &str); 2] = [("mcopy", "mtools"), ("dpkg-scanpackages", "dpkg-dev")];
 
@@ -64,6 +76,9 @@ const BENCH_TOOLS: [(&str, &str); 6] = [
 ];
 
 const BENCH_STORAGE_TOOLS: [(&str, &str); 2] = [("fio", "fio"), ("nbdkit", "nbdkit")];
+
+const BENCH_BACKUP_TOOLS: [(&str, &str); 3] =
+    [("restic", "restic"), ("fio", "fio"), ("nbdcopy", "libnbd-bin")];
 
 const BENCH_CEPH_TOOLS: [(&str, &str); 4] =
     [("ceph-mon", "ceph-mon"), ("ceph-osd", "ceph-osd"), ("ceph-mgr", "ceph-mgr"), ("rbd", "ceph-common")];
@@ -92,7 +107,9 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// All lists of required tools. Installing a package must not remove any of their programs.
-const ALL_TOOLS: [&[(&str, &str)]; 18] = [
+const ALL_TOOLS: [&[(&str, &str)]; 20] = [
+    &BACKUP_TOOLS,
+    &BENCH_BACKUP_TOOLS,
     &Q35_TOOLS,
     &BUILD_TOOLS,
     &RUN_TOOLS,
@@ -161,7 +178,8 @@ pub fn prepare_test() -> Result<()> {
     if build::is_prebuilt() {
         return Ok(());
     }
-    install(&[&CLIENT_TOOLS[..], &DISK_TOOLS, &Q35_TOOLS, &GRUB_TOOLS].concat())
+    install_s3_server(GARAGE);
+    install(&[&CLIENT_TOOLS[..], &BACKUP_TOOLS, &DISK_TOOLS, &Q35_TOOLS, &GRUB_TOOLS].concat())
 }
 
 /// Ensures that the machine can build the programs and run a pool, without requiring KVM.
@@ -184,6 +202,12 @@ pub fn prepare_bench() -> Result<()> {
 pub fn prepare_bench_storage() -> Result<()> {
     prepare_build_and_run()?;
     install(&BENCH_STORAGE_TOOLS)
+}
+
+/// Ensures that the tools for the backup benchmark are installed; it needs no KVM.
+pub fn prepare_bench_backup() -> Result<()> {
+    prepare_build_and_run()?;
+    install(&BENCH_BACKUP_TOOLS)
 }
 
 /// Ensures that Ceph is installed, as a reference for the storage benchmark.
@@ -220,6 +244,7 @@ pub fn prepare_logins() -> Result<()> {
 
 /// Ensures that the additional tools for the long tests are installed.
 pub fn prepare_long_tests() -> Result<()> {
+    install_s3_server(MINIO);
     install(&LONG_TOOLS)
 }
 
@@ -231,6 +256,23 @@ pub fn prepare_q35() -> Result<()> {
 /// Ensures that the tools needed to build the guest systems for q35 are installed.
 pub fn prepare_systems() -> Result<()> {
     install(&SYSTEMS_TOOLS)
+}
+
+/// Installs an S3 server where the tests look for it. A failure is only reported, because their S3 parts are optional.
+fn install_s3_server((program, package): (&str, &str)) {
+    let prefix = std::env::home_dir().unwrap_or_default().join(".cache/poold-ci/s3");
+    if prefix.join("bin").join(program).exists() || is_installed(program) {
+        return;
+    }
+    let mut command = Command::new("micromamba");
+    command.arg(if prefix.join("conda-meta").exists() { "install" } else { "create" });
+    command.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", package]);
+    let installed = ::tests::output::run(command.arg("--prefix").arg(prefix), S3_INSTALL_LIMIT);
+    if let Err(error) = installed.and_then(::tests::output::Output::ok) {
+        println!(
+            "the tests with the S3 server {program} are skipped, since it can't be installed: {error:#}"
+        );
+    }
 }
 
 fn install(tools: &[(&str, &str)]) -> Result<()> {

@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: benchmarks that measure poold and reference software in the same run on the same machine.
 
+mod backup;
 mod comparison;
 mod console;
 mod contention;
@@ -24,6 +25,8 @@ pub use environment::Environment;
 /// The available benchmarks.
 #[derive(Debug, Subcommand)]
 pub enum Bench {
+    /// Backups and restores, compared with restic, and their memory use
+    Backup(backup::Options),
     /// The web console of a pool with 2,000 VMs, compared with its performance budgets
     Console(console::Options),
     /// Flushed writes of a volume while a migration or a resync fills its link, compared with an idle link
@@ -47,6 +50,7 @@ impl Bench {
     pub fn run(&self, environment: &Environment) -> Result<()> {
         let _guard = Guard::start()?;
         match self {
+            Self::Backup(options) => backup::run(options, environment),
             Self::Console(options) => console::run(options, environment),
             Self::Contention(options) => contention::run(options, environment),
             Self::Control(options) => control::run(options, environment),

@@ -10,7 +10,7 @@
 //! With both VMMs, the guest's progress is read from its memory ([`GuestMemory`](::tests::GuestMemory)).
 
 mod baseline;
-mod content;
+pub mod content;
 mod paired_runs;
 pub(super) mod testbed;
 
