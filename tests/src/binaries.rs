@@ -23,6 +23,8 @@ pub struct Binaries {
     pub poold: PathBuf,
     /// Path of the VM process binary.
     pub poold_vm: PathBuf,
+    /// Path of the backup process binary.
+    pub poold_backup: PathBuf,
     /// Path of the command-line client.
     pub poolctl: PathBuf,
 }
@@ -60,7 +62,12 @@ impl Binaries {
             }
             Ok(path)
         };
-        Ok(Self { poold: find("poold")?, poold_vm: find("poold-vm")?, poolctl: find("poolctl")? })
+        Ok(Self {
+            poold: find("poold")?,
+            poold_vm: find("poold-vm")?,
+            poold_backup: find("poold-backup")?,
+            poolctl: find("poolctl")?,
+        })
     }
 }
 
@@ -68,7 +75,7 @@ impl Binaries {
 /// would still pass with stale ones.
 fn check_prebuilt() -> Result<()> {
     let (dir, test) = (target_dir()?, std::env::current_exe().context("find the running program")?);
-    for program in ["poold", "poold-vm", "poolctl"].map(|name| dir.join(name)) {
+    for program in ["poold", "poold-vm", "poold-backup", "poolctl"].map(|name| dir.join(name)) {
         if let Some(source) = missed_source(&program, &test) {
             bail!(
                 "{} is older than {}; run `cargo build {} {PROGRAMS}`, or unset {PREBUILT}",

@@ -81,7 +81,7 @@ const Q35_PROGRAMS: [&str; 2] = ["qemu-system-x86_64", "swtpm"];
 const Q35_FOLDERS: [&str; 3] = ["/usr/share/qemu/keymaps", "/usr/share/seabios", "/usr/lib/ipxe/qemu"];
 
 /// Names of the poold executables that are packed into the initramfs.
-const POOL: [&str; 3] = ["poold", "poold-vm", "poolctl"];
+const POOL: [&str; 4] = ["poold", "poold-vm", "poold-backup", "poolctl"];
 
 /// Directory in which the test harness looks for prebuilt programs.
 const BUILT: &str = "lab/target/debug";

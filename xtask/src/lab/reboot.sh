@@ -14,7 +14,7 @@ if [ ! -d "$ROOT/etc" ]; then
     # Mount the partition's own device, because busybox cannot mount at an offset within a disk.
     mount -t ext4 "$(readlink -f /dev/lab/debian)1" "$ROOT"
 fi
-for program in poold poold-vm poolctl; do
+for program in poold poold-vm poold-backup poolctl; do
     cp "$PROGRAMS/$program" "$ROOT/usr/bin/$program"
 done
 # The root file system is too small for a host's data directory.

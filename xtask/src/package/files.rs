@@ -33,11 +33,12 @@ pub struct Package {
 pub const PACKAGES: [Package; 2] = [
     Package {
         name: "poold",
-        programs: &["poold", "poold-vm"],
+        programs: &["poold", "poold-vm", "poold-backup"],
         manual: "8",
         copies: &[
             ("poold/dist/poold.service", UNIT),
             ("poold/dist/poold-vm.8", "usr/share/man/man8/poold-vm.8"),
+            ("poold/dist/poold-backup.8", "usr/share/man/man8/poold-backup.8"),
             ("poold/dist/poold.toml.example", "usr/share/doc/poold/examples/poold.toml"),
             // Ship the whole manual in the package, because it is needed most when the network is down.
             ("README.md", "usr/share/doc/poold/README.md"),
@@ -50,9 +51,10 @@ pub const PACKAGES: [Package; 2] = [
         completions: &[],
         debian: "poold/dist/debian",
         // nftables is needed for NAT networks, gpgv verifies distributors' images, and poolctl is the command-line
-        // client.
-        recommends: "nftables, gpgv, poolctl, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7)",
-        suggests: "",
+        // client. Backup plans need tzdata, and S3 targets need ca-certificates.
+        recommends: "nftables, gpgv, poolctl, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7), tzdata, ca-certificates",
+        // restic restores backups without a pool.
+        suggests: "restic",
         summary: "daemon for a pool of virtual machines",
         description: &[
             "Joins Linux hosts into one pool for virtual machines, without a manager",

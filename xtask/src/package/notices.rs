@@ -105,6 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_the_backup_program_links_the_repository_format() {
+        let cipher = "\naes256ctr_poly1305aes ";
+        assert!(of(&["poold-backup"]).unwrap().contains(cipher));
+        assert!(!of(&["poold", "poold-vm", "poolctl"]).unwrap().contains(cipher));
+    }
+
+    #[test]
     fn linked_libraries_are_listed_with_their_notices_and_tools_are_not() {
         let text = of(&["poolctl"]).unwrap();
         assert!(text.contains("\nclap 4.") && text.contains("Permission is hereby granted"), "{text}");

@@ -95,7 +95,9 @@ fn what_cargo_installs_from_a_clone_runs_a_vm() -> Result<()> {
     forget_this_package(&mut install);
     // Build without optimization, and keep the target directory for the next run.
     install.args(["install", "--locked", "--debug", "--force", "--git", &url, "--root"]).arg(&folder);
-    install.args(["poold", "poold-vm", "poolctl"]).env("CARGO_TARGET_DIR", folder.join("target"));
+    install
+        .args(["poold", "poold-vm", "poold-backup", "poolctl"])
+        .env("CARGO_TARGET_DIR", folder.join("target"));
     install.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
     ensure!(install.status()?.success(), "cargo install failed");
 
