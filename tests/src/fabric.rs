@@ -360,7 +360,7 @@ fn command(program: &str, arguments: &[&str]) -> Result<()> {
 }
 
 /// Finds an unused /24 in 127/8. Each pool takes a whole /24, so checking the first address is enough.
-fn free_loopback_network() -> Result<u32> {
+pub(crate) fn free_loopback_network() -> Result<u32> {
     static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
     for _ in 0..LOOPBACK_TRIES {
         let turn = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

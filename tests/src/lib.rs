@@ -46,6 +46,7 @@ pub mod preload;
 pub mod process;
 pub mod proxy;
 pub mod running;
+pub mod s3;
 pub mod turn;
 pub mod vms;
 pub mod wait;

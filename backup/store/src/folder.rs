@@ -15,6 +15,7 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
@@ -47,6 +48,8 @@ pub(crate) struct Folder {
     location: String,
     /// Only a process that writes to the target removes abandoned files.
     has_written: AtomicBool,
+    /// Keeps an empty directory from being removed while another thread is about to write into it.
+    directories: RwLock<()>,
 }
 
 impl Folder {
@@ -70,6 +73,7 @@ impl Folder {
             root,
             location: path.trim_end_matches('/').to_owned(),
             has_written: AtomicBool::new(false),
+            directories: RwLock::default(),
         })
     }
 
@@ -130,11 +134,22 @@ impl Folder {
         found.ok_or_else(|| io::Error::other("its directory has vanished"))
     }
 
+    /// Removes a directory and its parents as far as they are empty. Those at the top stay, since processes share them.
+    fn remove_empty(&self, mut path: &str) {
+        let _exclusive = self.directories.write();
+        while let Some((parent, name)) = path.rsplit_once('/')
+            && let Ok(Some(directory)) = self.find(parent, OFlags::DIRECTORY)
+            && fs::unlinkat(&directory, name, AtFlags::REMOVEDIR).is_ok()
+        {
+            path = parent;
+        }
+    }
+
     /// Calls `visit` for each entry of a directory that belongs to the target.
     fn scan(&self, path: &str, mut visit: impl FnMut(&str, &Stat) -> io::Result<()>) -> io::Result<()> {
         let Some(directory) = self.find(path, OFlags::DIRECTORY)? else { return Ok(()) };
         let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64;
-        for entry in Dir::read_from(&directory)? {
+        for entry in Dir::new(directory.try_clone()?)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy();
             if matches!(&*name, "." | "..") || SYSTEM_NAMES.iter().any(|prefix| name.starts_with(prefix)) {
@@ -213,6 +228,7 @@ impl Store for Folder {
                 self.check_marker()?;
             }
             let (parent, name) = parent_and_name(path);
+            let _shared = self.directories.read();
             let directory = self.make_directory(parent)?;
             self.has_written.store(true, Ordering::Relaxed);
             let temporary = format!("{TEMPORARY}{:016x}", rand::random::<u64>());
@@ -235,9 +251,11 @@ impl Store for Folder {
             let Some(directory) = self.find(parent, OFlags::DIRECTORY)? else { return Ok(()) };
             match fs::unlinkat(&directory, name, AtFlags::empty()) {
                 // A removed index must not return after a power cut, when its packs are gone.
-                Ok(()) | Err(Errno::NOENT) => sync_directory(&directory),
-                Err(errno) => Err(errno.into()),
+                Ok(()) | Err(Errno::NOENT) => sync_directory(&directory)?,
+                Err(errno) => return Err(errno.into()),
             }
+            self.remove_empty(parent);
+            Ok(())
         })
     }
 }

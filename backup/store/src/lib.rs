@@ -9,6 +9,7 @@
 mod error;
 mod folder;
 mod open;
+mod s3;
 mod sandbox;
 mod store;
 mod target;

@@ -2,6 +2,7 @@
 
 use crate::error::TargetError;
 use crate::folder::Folder;
+use crate::s3::{Bucket, Endpoint};
 use crate::sandbox;
 use crate::store::Store;
 use backup_protocol::Location;
@@ -29,6 +30,12 @@ pub fn open(location: &Location, sandbox: Sandbox) -> Result<Arc<dyn Store>, Tar
             }
             Ok(Arc::new(folder))
         }
-        Location::S3 { .. } => Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into()),
+        Location::S3 { url, credentials } => {
+            let endpoint = Endpoint::new(url, credentials)?;
+            if sandbox == Sandbox::Enter {
+                sandbox::enter_network(endpoint.route.port())?;
+            }
+            Ok(Arc::new(Bucket::new(endpoint)?))
+        }
     }
 }

@@ -9,8 +9,8 @@ use crate::error::TargetError;
 use crate::folder::Folder;
 use crate::target::first_entry;
 use landlock::{
-    ABI, Access as _, AccessFs, AccessNet, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreated,
-    RulesetCreatedAttr as _, RulesetError, Scope, make_bitflags,
+    ABI, Access as _, AccessFs, AccessNet, NetPort, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreated,
+    RulesetCreatedAttr as _, RulesetError, Scope, make_bitflags, path_beneath_rules,
 };
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -23,6 +23,21 @@ use std::io;
 const UID: u32 = 0x7100_0001;
 /// An older kernel enforces the subset that it supports.
 const LANDLOCK_ABI: ABI = ABI::V6;
+/// What the C library reads to resolve a host name, including its modules.
+const RESOLVER_FILES: [&str; 10] = [
+    "/etc/resolv.conf",
+    "/etc/hosts",
+    "/etc/host.conf",
+    "/etc/nsswitch.conf",
+    "/etc/gai.conf",
+    "/etc/ld.so.cache",
+    "/lib",
+    "/lib64",
+    "/usr/lib",
+    "/usr/lib64",
+];
+/// DNS uses TCP for long answers.
+const DNS_PORT: u16 = 53;
 // From <linux/capability.h>.
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 const CAP_DAC_OVERRIDE: u32 = 1 << 1;
@@ -37,8 +52,20 @@ pub(crate) fn enter_folder(folder: &Folder) -> Result<(), TargetError> {
         folder.at("open", "", || Ok(fchdir(folder.root())?))?;
         chroot(".").and_then(|()| set_capabilities(CAP_DAC_OVERRIDE)).map_err(refused)?;
     }
-    let access = make_bitflags!(AccessFs::{ReadFile | ReadDir | WriteFile | MakeReg | MakeDir | RemoveFile});
+    let access = make_bitflags!(AccessFs::{ReadFile | ReadDir | WriteFile | MakeReg | MakeDir | RemoveFile | RemoveDir});
     restrict(|rules| rules.add_rule(PathBeneath::new(folder.root(), access)))
+}
+
+/// Limits the process to resolving names and connecting to one TCP port.
+pub(crate) fn enter_network(port: u16) -> Result<(), TargetError> {
+    if geteuid().is_root() {
+        drop_root(UID.into(), UID.into(), 0).map_err(refused)?;
+    }
+    restrict(|rules| {
+        rules
+            .add_rules(path_beneath_rules(RESOLVER_FILES, AccessFs::ReadFile))?
+            .add_rules([port, DNS_PORT].map(|port| Ok(NetPort::new(port, AccessNet::ConnectTcp))))
+    })
 }
 
 fn choose_user(folder: &Folder) -> io::Result<(Uid, Gid)> {

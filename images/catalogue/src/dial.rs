@@ -141,16 +141,9 @@ impl Resolver {
             self.check(&host, &found.ok().and_then(Result::ok).unwrap_or_default())?;
             return connect_via_proxy(proxy, url, from).await;
         }
-        let unknown = |source| DialError::Unknown { host: host.to_string(), source };
-        let addresses = resolve(&host, port).await.map_err(unknown)?;
+        let addresses = resolve_server(&host, port).await?;
         self.check(&host, &addresses)?;
-        match first_to_answer(&addresses).await {
-            Ok(stream) => Ok(Connection { stream, is_requested: false }),
-            Err(source) => Err(match addresses.last() {
-                Some(last) => DialError::Unreachable { host: host.to_string(), address: last.ip(), source },
-                None => unknown(source),
-            }),
-        }
+        Ok(Connection { stream: connect_directly(&host, &addresses).await?, is_requested: false })
     }
 
     /// Rejects a host name if any address that it resolves to is not allowed, since such a name is probably malicious.
@@ -184,6 +177,26 @@ async fn resolve<S: AsRef<str> + Sync>(host: &Host<S>, port: u16) -> io::Result<
     Ok(vec![SocketAddr::new(address, port)])
 }
 
+pub(crate) async fn resolve_server(host: &Host<&str>, port: u16) -> Result<Vec<SocketAddr>, DialError> {
+    resolve(host, port).await.map_err(|source| DialError::Unknown { host: host.to_string(), source })
+}
+
+pub(crate) async fn connect_directly(
+    host: &Host<&str>,
+    addresses: &[SocketAddr],
+) -> Result<TcpStream, DialError> {
+    first_to_answer(addresses).await.map_err(|source| match addresses.last() {
+        Some(last) => DialError::Unreachable { host: host.to_string(), address: last.ip(), source },
+        None => DialError::Unknown { host: host.to_string(), source },
+    })
+}
+
+pub(crate) async fn connect_to_proxy(proxy: &Proxy) -> Result<TcpStream, DialError> {
+    let failed = |source| DialError::Proxy { proxy: proxy.clone(), source };
+    let addresses = resolve(&proxy.host, proxy.port).await.map_err(failed)?;
+    first_to_answer(&addresses).await.map_err(failed)
+}
+
 /// Connects to the addresses in turn until one accepts. Fails with the error of the last address.
 async fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let mut last = io::ErrorKind::NotFound.into();
@@ -206,8 +219,7 @@ async fn with_connect_timeout<T>(step: impl Future<Output = io::Result<T>>) -> i
 pub(crate) async fn connect_via_proxy(proxy: &Proxy, url: &Url, from: u64) -> Result<Connection, DialError> {
     let (host, port) = url.host().zip(url.port_or_known_default()).ok_or(DialError::Unusable)?;
     let failed = |source| DialError::Proxy { proxy: proxy.clone(), source };
-    let addresses = resolve(&proxy.host, proxy.port).await.map_err(failed)?;
-    let mut stream = first_to_answer(&addresses).await.map_err(failed)?;
+    let mut stream = connect_to_proxy(proxy).await?;
     if url.scheme() == "http" {
         with_connect_timeout(proxy.get(&mut stream, url, from)).await.map_err(failed)?;
         return Ok(Connection { stream, is_requested: true });

@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - A file gets its final name only after its checksum has matched the published one.
-//! - No connection is made to an address that [`address`] refuses, whichever DNS name or redirect leads to it. The
+//! - No download connects to an address that [`address`] refuses, whichever DNS name or redirect leads to it. The
 //!   administrator's [`proxy`] may itself have any address, but is never asked for a refused one.
 //! - Server responses are bounded: the size of lists in memory and of images on disk, the number of redirects, and the
 //!   idle time.
@@ -28,6 +28,7 @@ mod local_image;
 mod proof;
 pub mod proxy;
 mod remote_file;
+mod route;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -39,4 +40,5 @@ pub use http::HttpError;
 pub use local_image::{LocalImage, LocalImageError};
 pub use proof::Proof;
 pub use remote_file::{FilePart, RemoteFile, RemoteFileError};
+pub use route::Route;
 pub use signature::{SignatureError, SignatureVerifier, SignedText};

@@ -95,15 +95,20 @@ impl fmt::Debug for Proxy {
 }
 
 impl Proxy {
+    /// Returns the value of the `Proxy-Authorization` header, if the proxy has credentials.
+    #[must_use]
+    pub fn authorization(&self) -> Option<String> {
+        let who = self.credentials.as_deref()?;
+        let mut plain: Vec<u8> = percent_decode_str(who).collect();
+        if !who.contains(':') {
+            plain.push(b':');
+        }
+        Some(format!("Basic {}", STANDARD.encode(plain)))
+    }
+
     /// Returns the headers common to all proxy requests, followed by the terminating empty line.
     fn last_headers(&self) -> String {
-        let authorization = self.credentials.as_deref().map(|who| {
-            let mut plain: Vec<u8> = percent_decode_str(who).collect();
-            if !who.contains(':') {
-                plain.push(b':');
-            }
-            format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(plain))
-        });
+        let authorization = self.authorization().map(|value| format!("Proxy-Authorization: {value}\r\n"));
         format!("User-Agent: {USER_AGENT}\r\n{}\r\n", authorization.unwrap_or_default())
     }
 
