@@ -9,10 +9,11 @@ const SUBVOLUMES: [&str; 2] = ["/@", "/root"];
 
 /// One entry of an fstab.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Mount<'a> {
-    device: &'a str,
-    mount_point: &'a str,
-    options: &'a str,
+pub struct Mount<'a> {
+    pub device: &'a str,
+    pub mount_point: &'a str,
+    pub kind: &'a str,
+    pub options: &'a str,
 }
 
 /// Returns the directories of this file system that may be the guest's root. An empty string is the file system's own
@@ -40,12 +41,14 @@ fn read_fstab(system: &dyn FileSystem) -> Result<Option<String>, DiskBootError> 
     Ok(None)
 }
 
-fn mounts(text: &str) -> impl Iterator<Item = Mount<'_>> {
+/// Parses an fstab. Octal escapes are left as they are.
+pub fn mounts(text: &str) -> impl Iterator<Item = Mount<'_>> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines.filter_map(|line| {
         let mut fields = line.split_whitespace();
         let (device, folder) = (fields.next()?, fields.next()?);
-        Some(Mount { device, mount_point: folder, options: fields.nth(1).unwrap_or_default() })
+        let kind = fields.next().unwrap_or_default();
+        Some(Mount { device, mount_point: folder, kind, options: fields.next().unwrap_or_default() })
     })
 }
 
@@ -109,7 +112,7 @@ pub fn boot_first<'a>(all: &[&'a dyn FileSystem]) -> Result<Vec<&'a dyn FileSyst
 
 /// Returns whether an fstab device refers to this file system. Disks may have had other names on the original machine,
 /// e.g. `/dev/sda2` or `/dev/nvme0n1p2`.
-fn is_device(system: &dyn FileSystem, device: &str) -> bool {
+pub fn is_device(system: &dyn FileSystem, device: &str) -> bool {
     let device = device.trim_matches('"');
     let uuid = device.strip_prefix("UUID=").or_else(|| device.strip_prefix("/dev/disk/by-uuid/"));
     let label = device.strip_prefix("LABEL=").or_else(|| device.strip_prefix("/dev/disk/by-label/"));

@@ -9,9 +9,12 @@
 //! bounded. The crate never writes: a dirty journal is replayed in memory, and the writes that the boot loader would
 //! make are returned to the caller.
 //!
+//! [`browse`] uses the same readers to copy any file from a disk.
+//!
 //! Deliberately unsupported: encrypted file systems, executing boot loader binaries, and menu passwords.
 
 mod arguments;
+pub mod browse;
 mod choice;
 pub mod crc;
 mod disk;

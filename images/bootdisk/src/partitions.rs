@@ -62,9 +62,39 @@ pub struct Partition {
     pub bytes: u64,
     pub scheme: Scheme,
     pub purpose: Purpose,
+    /// Offset on its disk of the GPT entry, or 0 without GPT.
+    pub entry_offset: u64,
 }
 
 impl Partition {
+    /// Returns the names by partition ID and label that an fstab may use.
+    pub fn aliases(self, disk: &mut DiskReader) -> Result<Vec<String>, DiskBootError> {
+        let (id, label) = match self.scheme {
+            Scheme::None => return Ok(Vec::new()),
+            Scheme::Mbr => {
+                (format!("{:08x}-{:02x}", u32_at(&sector(disk, 0)?, 440), self.number), String::new())
+            }
+            Scheme::Gpt => {
+                let mut entry = [0; ENTRY_BYTES as usize];
+                disk.read(self.entry_offset, &mut entry)?;
+                // The first three fields of a GUID are little-endian.
+                [16..20, 20..22, 22..24].into_iter().for_each(|field| entry[field].reverse());
+                let label = entry[56..].chunks_exact(2).map(|unit| u16::from_le_bytes([unit[0], unit[1]]));
+                let label: Vec<u16> = label.take_while(|unit| *unit != 0).collect();
+                (
+                    entry[16..32].iter().map(|byte| format!("{byte:02x}")).collect(),
+                    String::from_utf16_lossy(&label),
+                )
+            }
+        };
+        Ok(vec![
+            format!("PARTUUID={id}"),
+            format!("/dev/disk/by-partuuid/{id}"),
+            format!("PARTLABEL={label}"),
+            format!("/dev/disk/by-partlabel/{label}"),
+        ])
+    }
+
     /// Returns the partition's name for messages.
     pub fn name(self) -> String {
         if self.number == 0 { "the whole disk".to_owned() } else { format!("partition {}", self.number) }
@@ -76,8 +106,14 @@ impl Partition {
 /// # Errors
 /// The disk can't be read, or its table is damaged.
 pub fn partitions(disk: &mut DiskReader) -> Result<Vec<Partition>, DiskBootError> {
-    let whole =
-        Partition { number: 0, start: 0, bytes: disk.size(), scheme: Scheme::None, purpose: Purpose::Data };
+    let whole = Partition {
+        number: 0,
+        start: 0,
+        bytes: disk.size(),
+        scheme: Scheme::None,
+        purpose: Purpose::Data,
+        entry_offset: 0,
+    };
     if disk.size() < 2 * SECTOR {
         return Ok(vec![whole]);
     }
@@ -135,7 +171,14 @@ struct MbrEntry {
 impl MbrEntry {
     fn of_mbr(&self, number: u32) -> Partition {
         let purpose = if self.kind == TYPE_EFI { Purpose::Efi } else { Purpose::Data };
-        Partition { number, start: self.start, bytes: self.bytes, scheme: Scheme::Mbr, purpose }
+        Partition {
+            number,
+            start: self.start,
+            bytes: self.bytes,
+            scheme: Scheme::Mbr,
+            purpose,
+            entry_offset: 0,
+        }
     }
 }
 
@@ -219,7 +262,8 @@ fn gpt_at(disk: &mut DiskReader, at: u64) -> Result<Vec<Partition>, DiskBootErro
             kind if kind == GUID_GRUB_CODE => Purpose::GrubCode,
             _ => Purpose::Data,
         };
-        let partition = Partition { number: index + 1, start, bytes, scheme: Scheme::Gpt, purpose };
+        let partition =
+            Partition { number: index + 1, start, bytes, scheme: Scheme::Gpt, purpose, entry_offset: place };
         found.push(check_bounds(disk, &partition)?);
     }
     Ok(found)

@@ -61,6 +61,11 @@ impl DiskReader {
         }
     }
 
+    /// Renews the read limits for one step of copying files. The indirect blocks of a file may be all over the disk.
+    pub fn begin_step(&mut self) {
+        (self.bytes_left, self.reads_left) = (BYTES_MAX + self.size() / 8, READS_MAX);
+    }
+
     /// Returns a separate reader for each disk, with the disk's start offset in this reader.
     pub fn per_disk(&self) -> Vec<(u64, Self)> {
         self.disks.iter().map(|(start, disk)| (*start, Self::new(disk.clone()))).collect()

@@ -1,7 +1,9 @@
 //! Btrfs reader based on the `lambutter` crate. It reads the last committed state and presents subvolumes as
 //! directories of the root.
 
+use super::tree::{Entries, Handle, Inode as TreeInode, LINK_BYTES_MAX, Sink, Stat, Tree, pump};
 use super::{Fault, Node, OpenError, Reader};
+use crate::numbers::u64_at;
 use crate::volumes::{VolumeReadError, VolumeReader};
 use lambutter::{Btrfs, Error, Inode, Path};
 use std::collections::VecDeque;
@@ -10,13 +12,11 @@ use std::collections::VecDeque;
 const SUPERBLOCK: u64 = 64 << 10;
 const SUPERBLOCK_BYTES: usize = 4096;
 const MAGIC: &[u8; 8] = b"_BHRfS_M";
+const LOG_ROOT: usize = 96;
 const LABEL_BYTES: usize = 256;
 
 /// ID of the top-level subvolume, which contains all others.
 const TOP: u64 = 5;
-
-/// Maximum length of a symbolic link's target, as in Linux.
-const LINK_BYTES_MAX: u64 = 4096;
 
 /// Maximum number of directories searched for the default subvolume. Distributions nest it three levels deep.
 const DIRECTORIES_MAX: usize = 512;
@@ -36,6 +36,7 @@ impl lambutter::BlockRead for VolumeReader {
 pub struct BtrfsReader {
     top: Btrfs<VolumeReader>,
     default: u64,
+    has_log: bool,
     uuid: String,
     label: String,
 }
@@ -62,6 +63,7 @@ impl Reader for BtrfsReader {
         Ok(Self {
             top,
             default,
+            has_log: u64_at(&superblock, LOG_ROOT) != 0,
             uuid: super::uuid(superblock[32..48].try_into().expect("sixteen bytes")),
             label: String::from_utf8_lossy(label).into_owned(),
         })
@@ -125,6 +127,35 @@ impl Reader for BtrfsReader {
             }
         }
         Err(Fault::Damaged(format!("its default subvolume {} is not found", self.default)))
+    }
+}
+
+impl Tree for BtrfsReader {
+    fn root(&mut self) -> Result<Handle, Fault> {
+        self.top.resolve("/".into()).map(Handle::Btrfs).map_err(fault)
+    }
+
+    fn stat(&mut self, inode: &TreeInode) -> Result<Stat, Fault> {
+        let Handle::Btrfs(inode) = inode.handle else { return Err(Fault::Missing) };
+        self.top.metadata(&inode).map(|found| Stat { mode: found.mode, bytes: found.size }).map_err(fault)
+    }
+
+    fn entries(&mut self, directory: &TreeInode) -> Result<Entries, Fault> {
+        let entries = self.top.read_dir(Path::new(&directory.path).ok_or(Fault::Missing)?).map_err(fault)?;
+        Ok(entries.into_iter().map(|entry| (entry.name, Handle::Btrfs(entry.inode))).collect())
+    }
+
+    fn link(&mut self, link: &TreeInode) -> Result<Vec<u8>, Fault> {
+        self.top.read_link(Path::new(&link.path).ok_or(Fault::Missing)?).map_err(fault)
+    }
+
+    fn content(&mut self, file: &TreeInode, bytes: u64, sink: Sink) -> Result<(), Fault> {
+        let Handle::Btrfs(inode) = file.handle else { return Err(Fault::Missing) };
+        pump(bytes, sink, |at, out| self.top.read_file_at(&inode, at, out).map_err(fault))
+    }
+
+    fn has_unreplayed_log(&self) -> bool {
+        self.has_log
     }
 }
 

@@ -1,9 +1,13 @@
 //! FAT reader based on the `fatfs` crate, for EFI system partitions and USB stick images.
 
+use super::tree::{ENTRIES_MAX, Entries, Handle, Inode, Sink, Stat, Tree, pump};
 use super::{Fault, Node, OpenError, Reader};
 use crate::volumes::VolumeReader;
 use fatfs::{Dir, FileSystem, FsOptions};
+use nix::libc::{S_IFDIR, S_IFREG};
+use std::cell::Cell;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::rc::Rc;
 
 /// Offsets and prefixes of the FAT type strings, as `blkid` checks them.
 const MAGICS: [(u64, &[u8; 4]); 2] = [(54, b"FAT1"), (82, b"FAT3")];
@@ -25,6 +29,7 @@ const READS_MAX: u32 = 200_000_000;
 pub struct FatReader {
     system: FileSystem<Stream>,
     label: Option<String>,
+    reads_left: Rc<Cell<u32>>,
 }
 
 impl FatReader {
@@ -50,10 +55,12 @@ impl Reader for FatReader {
             return Err(OpenError::WrongType);
         }
         let damaged = |error: io::Error| OpenError::other(&format!("damaged FAT: {error}"));
-        let system = FileSystem::new(Stream::new(window), FsOptions::new()).map_err(damaged)?;
+        let stream = Stream::new(window);
+        let reads_left = stream.reads_left.clone();
+        let system = FileSystem::new(stream, FsOptions::new()).map_err(damaged)?;
         let label = system.read_volume_label_from_root_dir().map_err(damaged)?;
         let label = label.unwrap_or_else(|| system.volume_label());
-        Ok(Self { label: (label != NO_LABEL).then_some(label), system })
+        Ok(Self { label: (label != NO_LABEL).then_some(label), system, reads_left })
     }
 
     fn uuid(&self) -> String {
@@ -113,6 +120,43 @@ impl Reader for FatReader {
     }
 }
 
+impl Tree for FatReader {
+    fn root(&mut self) -> Result<Handle, Fault> {
+        Ok(Handle::Fat(Stat { mode: S_IFDIR, bytes: 0 }))
+    }
+
+    fn stat(&mut self, inode: &Inode) -> Result<Stat, Fault> {
+        // Each file gets the whole limit, unless a cycle has been found.
+        self.reads_left.update(|left| if left == 0 { 0 } else { READS_MAX });
+        if let Handle::Fat(stat) = inode.handle { Ok(stat) } else { Err(Fault::Missing) }
+    }
+
+    fn entries(&mut self, directory: &Inode) -> Result<Entries, Fault> {
+        let mut entries = Vec::new();
+        for entry in self.directory(String::from_utf8_lossy(&directory.path).trim_matches('/'))?.iter() {
+            let entry = entry.map_err(fault)?;
+            let (name, mode) = (entry.file_name(), if entry.is_dir() { S_IFDIR } else { S_IFREG });
+            if entries.len() > ENTRIES_MAX {
+                break;
+            }
+            if !matches!(name.as_str(), "." | "..") {
+                entries.push((name.into_bytes(), Handle::Fat(Stat { mode, bytes: entry.len() })));
+            }
+        }
+        Ok(entries)
+    }
+
+    fn link(&mut self, _link: &Inode) -> Result<Vec<u8>, Fault> {
+        Err(Fault::Missing)
+    }
+
+    fn content(&mut self, file: &Inode, bytes: u64, sink: Sink) -> Result<(), Fault> {
+        let mut file =
+            self.system.root_dir().open_file(&String::from_utf8_lossy(&file.path)).map_err(fault)?;
+        pump(bytes, sink, |_, out| file.read(out).map_err(fault))
+    }
+}
+
 fn fault(error: io::Error) -> Fault {
     match error.kind() {
         ErrorKind::NotFound => Fault::Missing,
@@ -127,12 +171,12 @@ struct Stream {
     /// Data read ahead from the volume; its first byte is at the volume offset stored in `buffered`.
     buffer: Vec<u8>,
     buffered: u64,
-    reads_left: u32,
+    reads_left: Rc<Cell<u32>>,
 }
 
 impl Stream {
     fn new(window: VolumeReader) -> Self {
-        Self { window, at: 0, buffer: Vec::new(), buffered: 0, reads_left: READS_MAX }
+        Self { window, at: 0, buffer: Vec::new(), buffered: 0, reads_left: Rc::new(READS_MAX.into()) }
     }
 
     /// Returns the number of bytes between `place` and the end of the volume, capped at `max`.
@@ -159,7 +203,7 @@ impl Stream {
 impl Read for Stream {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let circle = || io::Error::other("its structures contain a cycle");
-        self.reads_left = self.reads_left.checked_sub(1).ok_or_else(circle)?;
+        self.reads_left.set(self.reads_left.get().checked_sub(1).ok_or_else(circle)?);
         let len = match self.rest(self.at, out.len()) {
             0 => 0,
             len @ CONTENT_BYTES.. => {

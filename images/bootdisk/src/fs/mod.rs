@@ -16,6 +16,7 @@ pub mod fat;
 mod system;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 pub mod xfs;
 
 use crate::partitions::Purpose;
@@ -26,6 +27,7 @@ use contents::Contents;
 use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
+pub use system::Browsable;
 use system::OpenFileSystem;
 
 /// The reason why a volume can't be opened as a file system.
@@ -84,7 +86,7 @@ pub enum Fault {
 }
 
 /// Adapter for the library that reads one file system type. Disk errors are recorded in the `VolumeReader`.
-pub trait Reader: Sized {
+pub trait Reader: tree::Tree + Sized {
     const KIND: &'static str;
 
     /// Whether file contents can be overwritten in place.
@@ -164,7 +166,7 @@ impl DiskContents {
             let window = VolumeReader::new(disk, volume);
             let cause = match open(&window) {
                 Ok(system) => {
-                    found.push(system);
+                    found.push(system as Rc<dyn FileSystem>);
                     continue;
                 }
                 Err(OpenError::Disk(error)) => return Err(error),
@@ -182,8 +184,8 @@ impl DiskContents {
 ///
 /// # Errors
 /// Fails if the file system is unreadable, with [`OpenError::WrongType`] if it is of no supported type.
-fn open(window: &VolumeReader) -> Result<Rc<dyn FileSystem>, OpenError> {
-    fn system<R: Reader + 'static>(window: &VolumeReader) -> Result<Rc<dyn FileSystem>, OpenError> {
+pub fn open(window: &VolumeReader) -> Result<Rc<dyn Browsable>, OpenError> {
+    fn system<R: Reader + 'static>(window: &VolumeReader) -> Result<Rc<dyn Browsable>, OpenError> {
         Ok(Rc::new(OpenFileSystem::<R>::open(window)?))
     }
     let kinds = [

@@ -1,6 +1,7 @@
 //! Logic shared by all file system readers: follows symbolic links, catches panics of the libraries and enforces size
 //! limits.
 
+use super::tree::Tree;
 use super::{Fault, Node, OpenError, Reader};
 use crate::volumes::VolumeReader;
 use crate::{DiskBootError, FileSystem, PathKind, Sectors};
@@ -135,6 +136,22 @@ impl<R: Reader> OpenFileSystem<R> {
             done += read as u64;
         }
         Ok(done)
+    }
+}
+
+/// A file system that can also be read by inode.
+pub trait Browsable: FileSystem {
+    /// Calls the reader, catching its panics.
+    fn with_tree(&self, run: &mut dyn FnMut(&mut dyn Tree) -> Result<(), Fault>)
+    -> Result<(), DiskBootError>;
+}
+
+impl<R: Reader> Browsable for OpenFileSystem<R> {
+    fn with_tree(
+        &self,
+        run: &mut dyn FnMut(&mut dyn Tree) -> Result<(), Fault>,
+    ) -> Result<(), DiskBootError> {
+        self.call_reader("", |reader| run(reader)).map(drop)
     }
 }
 

@@ -1,13 +1,11 @@
 //! XFS reader based on the `lamxfs` crate, which replays the log in memory.
 
+use super::tree::{Entries, Handle, Inode as TreeInode, LINK_BYTES_MAX, Sink, Stat, Tree, pump};
 use super::{Fault, Node, OpenError, Reader};
 use crate::volumes::{VolumeReadError, VolumeReader};
 use lamxfs::{Error, Inode, Path, SuperblockReason, Xfs};
 
 const MAGIC: &[u8; 4] = b"XFSB";
-
-/// Maximum length of a symbolic link's target, as in Linux.
-const LINK_BYTES_MAX: u64 = 4096;
 
 impl lamxfs::BlockRead for VolumeReader {
     type Error = VolumeReadError;
@@ -66,6 +64,31 @@ impl Reader for XfsReader {
     fn names(&mut self, folder: &str, max: usize) -> Result<Vec<String>, Fault> {
         let entries = self.0.read_dir(Path::new(folder.as_bytes())).map_err(fault)?;
         Ok(entries.into_iter().take(max).filter_map(|entry| String::from_utf8(entry.name).ok()).collect())
+    }
+}
+
+impl Tree for XfsReader {
+    fn root(&mut self) -> Result<Handle, Fault> {
+        Ok(Handle::Number(self.0.resolve(Path::new(b"/")).map_err(fault)?.ino))
+    }
+
+    fn stat(&mut self, inode: &TreeInode) -> Result<Stat, Fault> {
+        let found = self.0.metadata(&Inode { ino: inode.number()? }).map_err(fault)?;
+        Ok(Stat { mode: found.mode(), bytes: found.size() })
+    }
+
+    fn entries(&mut self, directory: &TreeInode) -> Result<Entries, Fault> {
+        let entries = self.0.read_dir(Path::new(&directory.path)).map_err(fault)?;
+        Ok(entries.into_iter().map(|entry| (entry.name, Handle::Number(entry.inode_number))).collect())
+    }
+
+    fn link(&mut self, link: &TreeInode) -> Result<Vec<u8>, Fault> {
+        self.0.read_link(Path::new(&link.path)).map_err(fault)
+    }
+
+    fn content(&mut self, file: &TreeInode, bytes: u64, sink: Sink) -> Result<(), Fault> {
+        let inode = Inode { ino: file.number()? };
+        pump(bytes, sink, |at, out| self.0.read_file_at(&inode, at, out).map_err(fault))
     }
 }
 

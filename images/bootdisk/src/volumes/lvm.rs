@@ -150,6 +150,11 @@ pub fn logical(physical: &[PhysicalVolume], all: &mut Volumes) {
                     all.found.push(Volume {
                         name: full_name,
                         device: format!("/dev/mapper/{mapped}"),
+                        aliases: vec![
+                            format!("/dev/{name}/{volume}"),
+                            format!("/dev/disk/by-id/dm-name-{mapped}"),
+                            format!("/dev/disk/by-id/dm-uuid-LVM-{}{}", id(group), id(section)),
+                        ],
                         grub: vec![format!("lvm/{mapped}"), format!("lvmid/{}/{}", id(group), id(section))],
                         bytes: pieces.iter().map(|piece| piece.bytes).sum(),
                         partition: None,

@@ -31,6 +31,8 @@ pub struct Volume {
     pub device: String,
     /// GRUB's device names for the volume, without parentheses, the usual name first.
     pub grub: Vec<String>,
+    /// Other names of the device in the guest.
+    pub aliases: Vec<String>,
     pub bytes: u64,
     /// The partition table entry, if the volume is a partition.
     pub partition: Option<Partition>,
@@ -71,6 +73,7 @@ impl Volume {
                 || vec![format!("hd{disk}")],
                 |table| vec![format!("hd{disk},{table}{number}"), format!("hd{disk},{number}")],
             ),
+            aliases: Vec::new(),
             bytes,
             partition: Some(partition),
             segments: vec![Segment { bytes, stripe_bytes: bytes, disk_offsets: vec![start] }],
@@ -248,20 +251,26 @@ pub fn volumes(disk: &Rc<RefCell<DiskReader>>) -> Result<Volumes, DiskBootError>
             }
             found => found?.into_iter(),
         };
-        parts.extend(found.map(|part| (Partition { start: first + part.start, ..part }, number)));
+        for part in found {
+            let volume = Volume::of(Partition { start: first + part.start, ..part }, number);
+            parts.push(Volume { aliases: part.aliases(&mut alone)?, ..volume });
+        }
     }
-    let mut all = Volumes::default();
-    let mut physical = Vec::new();
-    for (partition, number) in parts {
-        let mut volume = Volume::of(partition, number);
-        let window = |volume: &Volume| VolumeReader::new(disk, volume.clone());
+    let window = |volume: &Volume| VolumeReader::new(disk, volume.clone());
+    let (mut all, mut contents, mut physical) = (Volumes::default(), Vec::new(), Vec::new());
+    for volume in parts {
         match raid::content(&window(&volume))? {
-            raid::Member::None => {}
-            raid::Member::Mirror(content) => volume = content,
+            raid::Member::None => contents.push((volume, 0)),
+            raid::Member::Mirror { content, events } => contents.push((content, events)),
             raid::Member::Refused { cause } => {
-                all.unreadable.push(UnreadableVolume { name: volume.name, cause });
-                continue;
+                all.unreadable.push(UnreadableVolume { name: volume.name, cause })
             }
+        }
+    }
+    for (volume, events) in contents.iter().cloned() {
+        // A mirror that has dropped out of its array looks healthy, but has old data.
+        if contents.iter().any(|(other, newer)| other.grub == volume.grub && *newer > events) {
+            continue;
         }
         match lvm::physical(window(&volume))? {
             lvm::LabelProbe::Nothing => all.found.push(volume),

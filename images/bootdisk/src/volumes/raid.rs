@@ -28,8 +28,11 @@ const MIRROR: i32 = 1;
 pub enum Member {
     /// The volume has no md superblock.
     None,
-    /// The probed volume is a RAID 1 member. The value is the array's content, of which each member holds a full copy.
-    Mirror(Volume),
+    /// The volume is a RAID 1 member with a full copy of `content`. `events` counts the updates of its superblock.
+    Mirror {
+        content: Volume,
+        events: u64,
+    },
     Refused {
         cause: String,
     },
@@ -88,7 +91,13 @@ fn parse_v1(volume: &Volume, superblock: &[u8; 1024]) -> Member {
     let is_number = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
     let device = if is_number { format!("/dev/md{name}") } else { format!("/dev/md/{name}") };
     let part = offset.checked_mul(SECTOR).zip(sectors.checked_mul(SECTOR));
-    mirror(part.and_then(|(offset, bytes)| volume.part(offset, bytes)), device, &name, &uuid)
+    mirror(
+        part.and_then(|(offset, bytes)| volume.part(offset, bytes)),
+        device,
+        &name,
+        &uuid,
+        u64_at(superblock, 200),
+    )
 }
 
 fn parse_v0_90(volume: &Volume, superblock: &[u8; 4096]) -> Member {
@@ -103,20 +112,28 @@ fn parse_v0_90(volume: &Volume, superblock: &[u8; 4096]) -> Member {
     }
     let uuid: String = [5, 13, 14, 15].iter().map(|at| format!("{:08x}", field(*at))).collect();
     let minor = field(11).to_string();
-    mirror(volume.part(0, u64::from(field(8)) * KIB), format!("/dev/md{minor}"), &minor, &uuid)
+    mirror(
+        volume.part(0, u64::from(field(8)) * KIB),
+        format!("/dev/md{minor}"),
+        &minor,
+        &uuid,
+        u64_at(superblock, 39 * 4),
+    )
 }
 
-fn mirror(content: Option<Volume>, device: String, name: &str, uuid: &str) -> Member {
+fn mirror(content: Option<Volume>, device: String, name: &str, uuid: &str, events: u64) -> Member {
     let Some(content) = content else {
         return refused("its RAID superblock is damaged: the data range is outside the device");
     };
-    Member::Mirror(Volume {
+    let content = Volume {
         name: format!("{} (RAID 1)", content.name),
         device,
         grub: vec![format!("mduuid/{uuid}"), format!("md/{name}")],
         partition: None,
+        aliases: vec![format!("/dev/disk/by-id/md-uuid-{uuid}"), format!("/dev/md/{name}")],
         ..content
-    })
+    };
+    Member::Mirror { content, events }
 }
 
 fn refused_level(level: i32) -> Member {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::FileSystem;
+use crate::browse::GuestDisks;
 use crate::fs::DiskContents;
 use crate::testing::{FILES, PatchedImage, Root, file, run};
 use std::fs;
@@ -14,6 +15,7 @@ fn volume(pieces: Vec<Segment>) -> Volume {
         name: String::new(),
         device: String::new(),
         grub: Vec::new(),
+        aliases: Vec::new(),
         bytes,
         partition: None,
         segments: pieces,
@@ -138,6 +140,8 @@ fn linear_and_striped_logical_volumes_are_read() {
     );
     assert_eq!(found.len(), 2);
     assert_eq!(others, Vec::<String>::new());
+    let guest = GuestDisks::open(vec![PatchedImage::new(group.image.path(), Vec::new())]).unwrap();
+    assert_eq!(guest.readable.iter().filter(|system| system.is_device("/dev/my-vg/li-near")).count(), 1);
     // Delete the second partition, which leaves the striped logical volume incomplete.
     let table = group.image.path().to_str().unwrap();
     run(&["sfdisk", "-q", "--delete", table, "2"]);
@@ -277,4 +281,18 @@ fn a_mirror_is_read_from_one_member() {
     old[(992 + 4) * 4] = 0;
     let (found, others) = systems(disk_with(&[(0, &content), (at, &old)]).path());
     assert!(found.is_empty() && others[0].contains("spare or faulty"), "{others:?}");
+}
+
+#[test]
+fn a_mirror_is_browsed_once_and_not_from_an_outdated_member() {
+    let images = [(1, "old"), (2, "new"), (2, "new")].map(|(events, label)| {
+        let (at, mut superblock, data) = member(2, 1);
+        superblock[200] = events;
+        let content = fs::read(Root::new().make(2, &["mke2fs", "-qF", "-L", label])).unwrap();
+        disk_with(&[(data, &content), (at, &superblock)])
+    });
+    let disks = images.iter().map(|image| PatchedImage::new(image.path(), Vec::new()) as _);
+    let found = GuestDisks::open(disks.collect()).unwrap().readable;
+    assert!(found.len() == 1 && found[0].is_device("LABEL=new"));
+    assert!(found[0].is_device("/dev/disk/by-id/md-uuid-abababab:abababab:abababab:abababab"));
 }

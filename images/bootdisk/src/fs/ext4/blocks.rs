@@ -1,15 +1,16 @@
-//! Maps a file's logical blocks to physical blocks, by extents (ext4) or indirect blocks (ext2 and ext3). Used only for
-//! the journal, which must be replayed before the library can read anything.
+//! Maps a file's logical blocks to physical blocks, by extents (ext4) or indirect blocks (ext2 and ext3).
 
-use super::geometry::Geometry;
+use super::geometry::{Geometry, INODE_BYTES, ReadAt, file_bytes};
 use crate::fs::OpenError;
 use crate::numbers::u32_at;
-use crate::volumes::VolumeReader;
+use std::ops::Range;
 
 /// Inode flag that indicates an extent tree.
 const EXTENTS_FLAG: u32 = 0x8_0000;
 const EXTENTS_MAGIC: u16 = 0xf30a;
 const DEPTH_MAX: u16 = 5;
+/// A greater length marks an extent as preallocated, so that it reads as zeros.
+const WRITTEN_BLOCKS_MAX: u16 = 1 << 15;
 
 /// Maximum number of block runs in an ext4 file: enough for a fully fragmented 1 GiB journal with the smallest block
 /// size.
@@ -29,24 +30,22 @@ pub struct BlockMap(Vec<Run>);
 
 impl BlockMap {
     /// Reads the block map of an inode.
-    pub fn read(window: &VolumeReader, shape: &Geometry, inode: &[u8; 100]) -> Result<Self, OpenError> {
+    pub fn read(read: ReadAt, shape: &Geometry, inode: &[u8; INODE_BYTES]) -> Result<Self, OpenError> {
         let mut map = Self::default();
         let root = &inode[40..100];
         if u32_at(inode, 32) & EXTENTS_FLAG != 0 {
-            map.add_extents(window, shape, root, DEPTH_MAX)?;
+            map.add_extents(read, shape, root, DEPTH_MAX)?;
             return Ok(map);
         }
-        // Read only the low 32 bits of the inode's size. This code maps only ext journals, which are smaller than 4
-        // GiB.
-        let mut left = u64::from(u32_at(inode, 4)).div_ceil(shape.block_bytes);
+        let mut left = 0..file_bytes(inode).div_ceil(shape.block_bytes);
         for (index, entry) in root.chunks_exact(4).enumerate() {
             let block = u32_at(entry, 0);
-            map.add_blocks(window, shape, block, index.saturating_sub(11), &mut left)?;
+            map.add_blocks(read, shape, block, index.saturating_sub(11), &mut left)?;
         }
         Ok(map)
     }
 
-    /// Returns the physical block that holds logical block `index` of the file.
+    /// Returns the physical block that holds logical block `index` of the file, or `None` in a hole.
     pub fn physical_block(&self, index: u64) -> Option<u64> {
         let after = self.0.partition_point(|run| run.first <= index);
         let run = self.0.get(after.checked_sub(1)?)?;
@@ -73,7 +72,7 @@ impl BlockMap {
 
     fn add_extents(
         &mut self,
-        window: &VolumeReader,
+        read: ReadAt,
         shape: &Geometry,
         node: &[u8],
         depth_max: u16,
@@ -87,55 +86,54 @@ impl BlockMap {
         for at in (1..=entries).map(|entry| entry * 12) {
             if depth == 0 {
                 let start = u64::from(word(at + 8)) | u64::from(half(at + 6)) << 32;
-                // Don't check the extent's length for the "unwritten" flag: an ext4 journal is fully initialised when
-                // it is created.
-                self.add(Run { first: word(at).into(), blocks: half(at + 4).into(), start })?;
+                if half(at + 4) <= WRITTEN_BLOCKS_MAX {
+                    self.add(Run { first: word(at).into(), blocks: half(at + 4).into(), start })?;
+                }
                 continue;
             }
             let child = u64::from(word(at + 4)) | u64::from(half(at + 8)) << 32;
-            let child = read_block(window, shape, child)?;
+            let child = read_block(read, shape, child)?;
             // Recurse with a lower depth limit, so that even a cyclic extent tree ends the recursion.
-            self.add_extents(window, shape, &child, depth - 1)?;
+            self.add_extents(read, shape, &child, depth - 1)?;
         }
         Ok(())
     }
 
-    /// Appends blocks to the journal's block map: `block` itself if `depth` is 0, or else all data blocks below that
-    /// indirect block.
+    /// Maps the next logical blocks of `left`: to `block` itself if `depth` is 0, or else to the data blocks below it.
     fn add_blocks(
         &mut self,
-        window: &VolumeReader,
+        read: ReadAt,
         shape: &Geometry,
         block: u32,
         depth: usize,
-        left: &mut u64,
+        left: &mut Range<u64>,
     ) -> Result<(), OpenError> {
-        if *left == 0 {
+        if left.is_empty() {
             return Ok(());
         }
         if block == 0 {
-            // Block number 0 denotes a hole, which a valid journal never has.
-            return Err(damaged());
+            // A hole, as large as all blocks below this entry.
+            left.start += (shape.block_bytes / 4).pow(depth as u32);
+            return Ok(());
         }
         if depth == 0 {
-            *left -= 1;
-            let first = self.0.last().map_or(0, |run| run.first + run.blocks);
-            return self.add(Run { first, blocks: 1, start: block.into() });
+            left.start += 1;
+            return self.add(Run { first: left.start - 1, blocks: 1, start: block.into() });
         }
-        for entry in read_block(window, shape, block.into())?.chunks_exact(4) {
+        for entry in read_block(read, shape, block.into())?.chunks_exact(4) {
             let block = u32_at(entry, 0);
-            self.add_blocks(window, shape, block, depth - 1, left)?;
+            self.add_blocks(read, shape, block, depth - 1, left)?;
         }
         Ok(())
     }
 }
 
-fn read_block(window: &VolumeReader, shape: &Geometry, block: u64) -> Result<Vec<u8>, OpenError> {
+fn read_block(read: ReadAt, shape: &Geometry, block: u64) -> Result<Vec<u8>, OpenError> {
     let mut bytes = vec![0; usize::try_from(shape.block_bytes).expect("at most 64 KiB")];
-    window.read(block.saturating_mul(shape.block_bytes), &mut bytes)?;
+    read(block.saturating_mul(shape.block_bytes), &mut bytes)?;
     Ok(bytes)
 }
 
 fn damaged() -> OpenError {
-    OpenError::other("damaged ext4: its journal's block map is invalid")
+    OpenError::other("damaged ext4: a block map is invalid or too fragmented")
 }

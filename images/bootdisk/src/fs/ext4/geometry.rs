@@ -5,7 +5,12 @@
 use crate::crc::CASTAGNOLI;
 use crate::fs::OpenError;
 use crate::numbers::u32_at;
-use crate::volumes::VolumeReader;
+
+/// Fills a buffer from a byte offset of the volume, before or after the journal's replay.
+pub type ReadAt<'a> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), OpenError>;
+
+/// Size of the fields that all inodes have.
+pub const INODE_BYTES: usize = 128;
 
 /// Byte offset and size of the superblock.
 pub const SUPERBLOCK: u64 = 1024;
@@ -19,6 +24,7 @@ const GROUPS_MAX: u64 = 1 << 17;
 /// Flags of the superblock's `s_feature_compat` field.
 const HAS_JOURNAL: u32 = 0x4;
 const SPARSE_SUPER2: u32 = 0x200;
+const FAST_COMMIT: u32 = 0x400;
 /// Flags of the superblock's `s_feature_incompat` field.
 const COMPRESSION: u32 = 0x1;
 const FILETYPE: u32 = 0x2;
@@ -73,6 +79,7 @@ pub enum Recovery {
 pub struct Geometry {
     pub block_bytes: u64,
     pub recovery: Recovery,
+    pub may_have_fast_commits: bool,
     first_data_block: u64,
     blocks_per_group: u64,
     inodes_per_group: u32,
@@ -149,6 +156,7 @@ impl Geometry {
         Ok(Self {
             block_bytes,
             recovery,
+            may_have_fast_commits: needs_recovery && compatible & FAST_COMMIT != 0,
             first_data_block: u64::from(word(20)),
             blocks_per_group,
             inodes_per_group: word(40).max(1),
@@ -184,8 +192,8 @@ impl Geometry {
         if self.block_bytes == 1024 { 2 } else { 1 }
     }
 
-    /// Reads the first 100 bytes of an inode, which include its block map.
-    pub fn inode(&self, window: &VolumeReader, number: u32) -> Result<[u8; 100], OpenError> {
+    /// Reads an inode.
+    pub fn inode(&self, read: ReadAt, number: u32) -> Result<[u8; INODE_BYTES], OpenError> {
         let index = number.checked_sub(1).ok_or_else(|| OpenError::other("damaged ext4: inode 0"))?;
         let (group, index) = (index / self.inodes_per_group, index % self.inodes_per_group);
         let per_block = self.block_bytes / self.descriptor_bytes;
@@ -194,14 +202,19 @@ impl Geometry {
         let mut descriptor = [0; 64];
         let len = usize::try_from(self.descriptor_bytes).map_or(64, |bytes| bytes.min(64));
         let at = block.saturating_mul(self.block_bytes).saturating_add(within * self.descriptor_bytes);
-        window.read(at, &mut descriptor[..len])?;
+        read(at, &mut descriptor[..len])?;
         let word = |at: usize| u64::from(u32_at(&descriptor, at));
         let table = word(8) | word(40) << 32;
-        let mut inode = [0; 100];
+        let mut inode = [0; INODE_BYTES];
         let at = table.saturating_mul(self.block_bytes);
-        window.read(at.saturating_add(u64::from(index) * self.inode_bytes), &mut inode)?;
+        read(at.saturating_add(u64::from(index) * self.inode_bytes), &mut inode)?;
         Ok(inode)
     }
+}
+
+/// Returns the size of an inode's file.
+pub fn file_bytes(inode: &[u8; INODE_BYTES]) -> u64 {
+    u64::from(u32_at(inode, 4)) | u64::from(u32_at(inode, 108)) << 32
 }
 
 fn is_power(mut number: u64, base: u64) -> bool {

@@ -82,8 +82,9 @@ pub type ReplayedBlocks = BTreeMap<u64, JournaledBlock>;
 /// # Errors
 /// The disk can't be read, or the journal is damaged before its first transaction.
 pub fn replay(window: &VolumeReader, shape: &Geometry, inode: u32) -> Result<ReplayedBlocks, OpenError> {
-    let inode = shape.inode(window, inode)?;
-    let map = BlockMap::read(window, shape, &inode)?;
+    let read = |at, out: &mut [u8]| Ok(window.read(at, out)?);
+    let inode = shape.inode(&read, inode)?;
+    let map = BlockMap::read(&read, shape, &inode)?;
     let Some(mut log) = Log::open(window, shape, map)? else { return Ok(ReplayedBlocks::new()) };
     let mut all = ReplayedBlocks::new();
     // Replay the transactions in order. The loop terminates, because each one consumes at least one journal block.

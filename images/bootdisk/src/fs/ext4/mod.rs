@@ -7,6 +7,7 @@ mod geometry;
 mod journal;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use super::{Fault, Node, OpenError, Reader};
 use crate::volumes::{VolumeReadError, VolumeReader};
@@ -23,7 +24,7 @@ struct CleanView {
     replayed: ReplayedBlocks,
     superblock: [u8; SUPERBLOCK_BYTES],
     /// True until the ext4 library has loaded the block group descriptors, which it reads first.
-    is_loading: Rc<Cell<bool>>,
+    is_loading: Cell<bool>,
 }
 
 impl CleanView {
@@ -39,8 +40,7 @@ impl CleanView {
                 ));
             }
         };
-        let mut source =
-            Self { window, geometry: shape, replayed, superblock, is_loading: Rc::new(Cell::new(true)) };
+        let mut source = Self { window, geometry: shape, replayed, superblock, is_loading: Cell::new(true) };
         if !source.replayed.is_empty() {
             // The journal may contain a resize, so read the superblock again.
             let mut newest = [0; SUPERBLOCK_BYTES];
@@ -96,12 +96,15 @@ impl CleanView {
     }
 }
 
-impl Ext4Read for CleanView {
+/// The library's reference to the view.
+struct SharedView(Rc<CleanView>);
+
+impl Ext4Read for SharedView {
     fn read(&mut self, start: u64, out: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        self.fill(start, out)?;
+        self.0.fill(start, out)?;
         for (at, byte) in (start..).zip(out) {
             if let Some(at) = at.checked_sub(SUPERBLOCK).and_then(|at| usize::try_from(at).ok()) {
-                let Some(shown) = self.superblock.get(at) else { break };
+                let Some(shown) = self.0.superblock.get(at) else { break };
                 *byte = *shown;
             }
         }
@@ -110,7 +113,10 @@ impl Ext4Read for CleanView {
 }
 
 /// An ext2, ext3 or ext4 file system.
-pub struct Ext4Reader(Ext4);
+pub struct Ext4Reader {
+    library: Ext4,
+    view: Rc<CleanView>,
+}
 
 impl Reader for Ext4Reader {
     const KIND: &'static str = "ext4";
@@ -118,28 +124,31 @@ impl Reader for Ext4Reader {
     type File = ext4_view::File;
 
     fn open(window: VolumeReader) -> Result<Self, OpenError> {
-        let source = CleanView::open(window)?;
-        let is_loading = source.is_loading.clone();
-        let ext4 = Ext4::load(Box::new(source));
-        is_loading.set(false);
-        ext4.map(Self).map_err(|error| OpenError::other(&format!("damaged ext4: {error}")))
+        let view = Rc::new(CleanView::open(window)?);
+        let library = Ext4::load(Box::new(SharedView(view.clone())));
+        view.is_loading.set(false);
+        library
+            .map(|library| Self { library, view })
+            .map_err(|error| OpenError::other(&format!("damaged ext4: {error}")))
     }
 
     fn uuid(&self) -> String {
-        self.0.uuid().to_string()
+        self.library.uuid().to_string()
     }
 
     fn label(&self) -> Option<String> {
-        self.0.label().to_str().ok().map(str::to_owned)
+        self.library.label().to_str().ok().map(str::to_owned)
     }
 
     fn lookup(&mut self, path: &str) -> Result<Node<Self::File>, Fault> {
-        let found = self.0.symlink_metadata(path).map_err(fault)?;
+        let found = self.library.symlink_metadata(path).map_err(fault)?;
         Ok(match found.file_type() {
-            FileType::Regular => Node::File { bytes: found.len(), file: self.0.open(path).map_err(fault)? },
+            FileType::Regular => {
+                Node::File { bytes: found.len(), file: self.library.open(path).map_err(fault)? }
+            }
             FileType::Directory => Node::Directory,
             FileType::Symlink => {
-                let target = self.0.read_link(path).map_err(fault)?;
+                let target = self.library.read_link(path).map_err(fault)?;
                 Node::Link { target: target.to_str().map_err(|_| Fault::Missing)?.to_owned() }
             }
             FileType::BlockDevice | FileType::CharacterDevice | FileType::Fifo | FileType::Socket => {
@@ -161,7 +170,7 @@ impl Reader for Ext4Reader {
 
     fn names(&mut self, folder: &str, max: usize) -> Result<Vec<String>, Fault> {
         let mut names = Vec::new();
-        for entry in self.0.read_dir(folder).map_err(fault)? {
+        for entry in self.library.read_dir(folder).map_err(fault)? {
             let entry = entry.map_err(fault)?;
             let name = entry.file_name().as_str().ok().filter(|name| !matches!(*name, "." | ".."));
             names.extend(name.map(str::to_owned));
