@@ -14,8 +14,8 @@
 //! The pool runs one task on a repository at a time, so restic's lock files are neither written nor respected.
 //!
 //! The library `rustic_core` is not used because version 0.13 does not recover from damage: a corrupt index file stops
-//! both restoring and repairing, and a lost pack stops pruning. Its pack and index writers are private, so a caller
-//! can't make up for that.
+//! both restoring and repairing, a lost pack stops pruning, and new backups keep referring to a corrupt pack. Its pack
+//! and index writers are private, so a caller can't make up for that.
 
 mod daemon;
 mod error;

@@ -3,7 +3,7 @@
 use crate::daemon::Daemon;
 use crate::error::{Error, Result};
 use crate::repository::{self, Repository};
-use crate::requests::{backups, prune, restore, save, verify};
+use crate::requests::{backups, files, prune, restore, save, verify};
 use backup_protocol::{Answer, Event, Failure, Reply, Request, SecretText, frame};
 use backup_store::{Store, Target};
 use serde::{Deserialize, de::IgnoredAny};
@@ -81,7 +81,9 @@ impl Session<'_> {
             Request::Restore { repository, backup, folder } => {
                 self.read(repository, |it| restore::restore(it, backup, &folder))
             }
-            Request::Files { .. } => Err(Error::invalid("this release does not know it")),
+            Request::Files { repository, backup, query } => {
+                self.read(repository, |it| files::serve(it, backup, &query))
+            }
             Request::Verify { repository, slice, slices } => {
                 self.read(repository, |it| verify::verify(it, verify::Slice { number: slice, count: slices }))
             }

@@ -18,8 +18,8 @@ use backup_store::Target;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::io::ErrorKind::{NotFound, UnexpectedEof};
-use std::{ops::Range, sync::Arc};
+use std::io::ErrorKind::{InvalidInput, NotFound, PermissionDenied, StorageFull, TimedOut, UnexpectedEof};
+use std::{io, ops::Range, sync::Arc};
 
 /// A read or write that yields wrong data is repeated once, since the fault may have been in transit.
 const ATTEMPTS: usize = 2;
@@ -104,7 +104,7 @@ impl Repository {
         Ok(Inventory::new(&self.path(""), files))
     }
 
-    /// Reads a file or a range. It counts as damaged if it is absent or too short, or if `decode` rejects it.
+    /// Reads a file or a range. It counts as damaged if it is absent, too short or unreadable, or if `decode` rejects it.
     pub fn read<T>(
         &self,
         name: &str,
@@ -116,6 +116,10 @@ impl Repository {
             let data = match self.target.store().read(&path, range.clone()) {
                 Ok(data) => Some(data),
                 Err(error) if matches!(error.kind(), NotFound | UnexpectedEof) => None,
+                Err(error) if self.is_fault_of_file(&error) => {
+                    eprintln!("{error}");
+                    None
+                }
                 Err(error) => return Err(Error::Store(error)),
             };
             self.daemon.advance(0)?;
@@ -126,9 +130,18 @@ impl Repository {
         Err(Error::damaged(path))
     }
 
+    /// Disks, ZFS and Garage report corruption as a read error. Unlike in an outage, other files remain readable.
+    fn is_fault_of_file(&self, error: &io::Error) -> bool {
+        !matches!(error.kind(), TimedOut | PermissionDenied | InvalidInput | StorageFull)
+            && self.target.check_readable().is_ok()
+    }
+
     /// Returns whether a small file exists, without relying on a listing.
     pub fn exists(&self, name: &str) -> Result<bool> {
-        Ok(unless_damaged(self.read(name, None, Some))?.is_some())
+        match self.target.store().read(&self.path(name), None) {
+            Err(error) if error.kind() == NotFound => Ok(false),
+            other => other.map(|_| true).map_err(Error::Store),
+        }
     }
 
     pub fn read_document<T: DeserializeOwned>(&self, kind: FileKind, id: Id) -> Result<T> {

@@ -40,7 +40,7 @@ fn examine_pack(repository: &Repository, pack: &mut Pack) -> Result<()> {
 }
 
 /// Returns whether the index files are damaged or name a damaged pack.
-pub fn has_wrong_entries(index: &Index) -> bool {
+fn has_wrong_entries(index: &Index) -> bool {
     index.damaged_files > 0 || index.packs().iter().any(|pack| pack.indexed && !pack.is_sound())
 }
 

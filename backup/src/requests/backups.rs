@@ -54,8 +54,10 @@ pub fn unpin(repository: &Repository, backup: BackupId) -> Result<Reply> {
 pub fn forget(repository: &Repository, backups: &[BackupId]) -> Result<Reply> {
     let mut ids = repository.ids(FileKind::Snapshot)?;
     ids.retain(|id| backups.contains(&id.backup()));
+    let pins = repository.list(PINS_FOLDER)?;
     for id in &ids {
-        if repository.exists(&pin_file(id.backup()))? {
+        let pin = pin_file(id.backup());
+        if pins.size(&pin).is_some() || repository.exists(&pin)? {
             return Err(Error::Pinned(id.backup()));
         }
     }

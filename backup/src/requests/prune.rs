@@ -50,7 +50,9 @@ pub fn prune(repository: &Repository, expected: &[BackupId], grace_ms: u64) -> R
     if repository.ids(FileKind::Snapshot)? != snapshots {
         return Err(Error::BackupsChanged);
     }
-    remove(repository, &index, &needed, &due)?;
+    if !due.is_empty() {
+        remove(repository, &index, &needed, &due)?;
+    }
 
     let mut marks: Marks = waiting.iter().map(|pack| (pack.id, marked_ms(pack).unwrap_or(now_ms))).collect();
     if marks != old_marks {
@@ -61,6 +63,9 @@ pub fn prune(repository: &Repository, expected: &[BackupId], grace_ms: u64) -> R
         repack(repository, &wasteful, &needed)?;
         marks.extend(wasteful.iter().map(|pack| (pack.id, now_ms)));
         repository.write_marks(&marks)?;
+    }
+    if due.is_empty() {
+        reindex(repository, &index, &needed, &[])?;
     }
     if snapshots.is_empty() {
         repository.remove_if_empty()?;
@@ -111,23 +116,23 @@ fn assign<R: Ord>(index: &Index, used: &HashSet<Handle>, rank: impl Fn(&Pack) ->
     packs.into_iter().filter_map(claim).collect()
 }
 
-/// Removes the packs that are due, and merges the index files without them and without the damaged packs.
+/// Removes packs. restic expects them to leave the index first, but a full target allows only the opposite order.
 fn remove(repository: &Repository, index: &Index, needed: &Needed, due: &[&Pack]) -> Result<()> {
+    let remove_packs = || due.iter().try_for_each(|pack| repository.remove(&pack.name()));
+    match reindex(repository, index, needed, due) {
+        Err(Error::Store(_)) => remove_packs().and_then(|()| reindex(repository, index, needed, due)),
+        other => other.and_then(|()| remove_packs()),
+    }
+}
+
+/// Merges the index files, without the packs that are due or damaged.
+fn reindex(repository: &Repository, index: &Index, needed: &Needed, due: &[&Pack]) -> Result<()> {
     let due_ids: HashSet<_> = due.iter().map(|pack| pack.id).collect();
     let kept = index.packs().iter().filter(|pack| pack.is_sound() && !due_ids.contains(&pack.id));
     let damaged: Vec<_> =
         index.packs().iter().filter(|pack| !pack.is_sound() && needed.contains_key(&pack.id)).collect();
-    let reindex = || {
-        repack(repository, &damaged, needed)?;
-        repair::replace_index(repository, index, kept.clone())
-    };
-    // restic expects packs to leave the index first, but a full target allows only the opposite order.
-    let first_attempt = reindex();
-    due.iter().try_for_each(|pack| repository.remove(&pack.name()))?;
-    match first_attempt {
-        Err(Error::Store(_)) if !due.is_empty() => reindex(),
-        other => other,
-    }
+    repack(repository, &damaged, needed)?;
+    repair::replace_index(repository, index, kept)
 }
 
 /// Selects the packs with the largest share of unused data, until the rest is tolerable.

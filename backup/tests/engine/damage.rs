@@ -4,6 +4,20 @@ use crate::client::{Client, REPOSITORY};
 use crate::memory::{Call, Fault, Memory};
 use crate::source::Vm;
 use backup_protocol::{BackupId, FailureKind};
+use std::{fs, path::Path};
+
+/// Flips a bit in the middle of each file of at least 1 MB below a path.
+pub fn flip_large_files(path: &Path) {
+    if let Ok(entries) = fs::read_dir(path) {
+        entries.for_each(|entry| flip_large_files(&entry.unwrap().path()));
+    } else if let Ok(mut data) = fs::read(path)
+        && data.len() >= 1_000_000
+    {
+        let middle = data.len() / 2;
+        data[middle] ^= 1;
+        fs::write(path, data).unwrap();
+    }
+}
 
 /// Returns a target with one backup, whose largest file with this prefix is damaged.
 fn damaged(prefix: &str, fault: Fault) -> (Memory, Client, Vm, BackupId) {
@@ -122,4 +136,16 @@ fn failed_repair_still_reports_the_damage() {
             "{failure:?}"
         );
     }
+}
+
+#[test]
+fn read_error_of_single_files_is_damage_until_it_ends() {
+    let (memory, vm, id) = crate::prune::half_used();
+    memory.failing(Call::Read, "/index/", Fault::IoError).restore(id, &vm).unwrap();
+    let pack = memory.paths("data").remove(0);
+    let mut client =
+        memory.faulty(move |call, path| (call == Call::Read && path == pack).then_some(Fault::IoError));
+    assert_eq!(client.verify().unwrap().damaged, [id]);
+    client.prune_twice(&[id]);
+    assert_eq!(memory.client("ours").verify().unwrap().problem, "");
 }

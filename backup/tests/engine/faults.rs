@@ -26,7 +26,7 @@ const FAULTS: [(Call, Fault, Then); 16] = [
     (Call::Remove, Fault::Fail, Then::Die),
     (Call::Remove, Fault::Drop, Then::Recover),
     (Call::Read, Fault::Fail, Then::Recover),
-    (Call::Read, Fault::Drop, Then::Persist),
+    (Call::Read, Fault::IoError, Then::Persist),
     (Call::Read, Fault::Flip, Then::Persist),
     (Call::List, Fault::Fail, Then::Recover),
     (Call::List, Fault::Omit(""), Then::Recover),

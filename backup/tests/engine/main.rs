@@ -3,9 +3,11 @@
 mod client;
 mod damage;
 mod faults;
+mod files;
 mod memory;
 mod program;
 mod prune;
 mod restic;
+mod s3;
 mod save;
 mod source;

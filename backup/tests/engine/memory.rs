@@ -20,6 +20,8 @@ pub enum Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Fail,
+    /// The error of a bad sector.
+    IoError,
     /// A write takes effect, but reports an error.
     FailLate,
     /// A write or removal is only acknowledged; a read finds no file.
@@ -124,6 +126,7 @@ impl Faulty {
     fn fault(&self, call: Call, path: &str) -> io::Result<Option<Fault>> {
         match self.hook.lock().unwrap()(call, path) {
             Some(Fault::Fail) => Err(ErrorKind::TimedOut.into()),
+            Some(Fault::IoError) => Err(io::Error::from_raw_os_error(libc::EIO)),
             other => Ok(other),
         }
     }

@@ -57,3 +57,20 @@ fn busy_process_has_a_low_priority_and_exits_with_its_socket() {
     client.socket.shutdown(Shutdown::Both).unwrap();
     assert!(process.wait().unwrap().success());
 }
+
+#[test]
+#[ignore = "writes 18 GiB: `cargo xtask test --long`"]
+fn memory_does_not_grow_with_the_disk() {
+    let [small_kib, large_kib] = [410, 4096].map(|pieces| {
+        let (directory, vm) =
+            (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), Vm::large(pieces, 1));
+        let mut client = Client::program(folder(directory.path()));
+        client.save(&vm, vm.full());
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", client.process.as_ref().unwrap().id())).unwrap();
+        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).unwrap().parse::<u64>().unwrap()
+    });
+    eprintln!("peak memory: {small_kib} KiB for 1.6 GiB, {large_kib} KiB for 16 GiB");
+    // Up to two more packs may happen to be in memory at once.
+    assert!(large_kib < small_kib + (40 << 10));
+}

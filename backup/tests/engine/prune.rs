@@ -46,6 +46,9 @@ fn pinned_backup_fails_the_whole_request() {
     client.set_pinned(kept, true).unwrap();
     assert_eq!(client.forget(&all).unwrap_err().kind, FailureKind::Refused);
     assert_eq!(client.list().backups.iter().map(|backup| backup.pinned).collect::<Vec<_>>(), [true, false]);
+    for (call, fault) in [(Call::List, Fault::Omit("")), (Call::Read, Fault::Drop)] {
+        memory.failing(call, "/pins", fault).forget(&all).unwrap_err();
+    }
     client.set_pinned(kept, false).unwrap();
     memory.failing(Call::Remove, "", Fault::Drop).forget(&all).unwrap_err();
     client.forget(&all).unwrap();
@@ -108,4 +111,19 @@ fn backup_during_the_removal_of_packs_does_not_use_them() {
     });
     client.prune(&[kept]).unwrap();
     assert_eq!((client.verify().unwrap().damaged, client.list().backups.len()), (vec![], 2));
+}
+
+#[test]
+fn space_is_freed_on_a_target_that_has_no_room_for_an_index() {
+    let ((memory, mut client), [old, new]) = (Memory::create(), [Vm::small(&[1, 2, 3]), Vm::small(&[4])]);
+    let [forgotten, kept] = [&old, &new].map(|vm| client.save(vm, vm.full()));
+    client.forget(&[forgotten]).unwrap();
+    let (target, pack) = (memory.clone(), memory.paths("data").remove(0));
+    let mut full = memory.faulty(move |call, path| {
+        (call == Call::Write && path.contains("/index/") && target.files().contains_key(&pack))
+            .then_some(Fault::Fail)
+    });
+    full.prune(&[kept]).unwrap_err();
+    assert!(full.prune(&[kept]).unwrap() < 2 * 8192);
+    client.restore(kept, &new).unwrap();
 }

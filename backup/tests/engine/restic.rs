@@ -3,7 +3,7 @@
 use crate::client::{Client, KEY, REPOSITORY, folder};
 use crate::source::Vm;
 use backup_protocol::PIECE_BYTES;
-use std::{fs, path::Path, process::Command};
+use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path, process::Command};
 
 /// Runs a script in a folder whose subfolder `target` is the target, and returns its output.
 fn shell(directory: &Path, script: &str) -> String {
@@ -23,7 +23,7 @@ fn shell(directory: &Path, script: &str) -> String {
 
 fn start() -> Option<(tempfile::TempDir, Client)> {
     if Command::new("restic").arg("version").output().is_err() {
-        eprintln!("skipped: restic is not installed");
+        writeln!(std::io::stderr(), "skipped: restic is not installed").ok();
         return None;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -34,7 +34,6 @@ fn start() -> Option<(tempfile::TempDir, Client)> {
 
 #[test]
 fn restic_checks_and_restores_a_backup() {
-    use std::os::unix::fs::FileExt as _;
     let Some((directory, mut client)) = start() else { return };
     let vm = Vm::small(&[]).with_disk(300 * PIECE_BYTES + 512, [(8, 1), (300, 2)]).with_disk(PIECE_BYTES, []);
     let id = client.save(&vm, vm.full());

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub struct Disk {
     pub part: Part,
     pub seeds: BTreeMap<u32, u64>,
+    /// Replaces the generated data.
+    pub image: Option<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -20,6 +22,9 @@ impl Disk {
     /// Returns incompressible data, or zeros for the seed 0.
     pub fn piece(&self, number: u32) -> Vec<u8> {
         let (range, seed) = (self.part.piece(number), self.seeds[&number]);
+        if let Some(image) = &self.image {
+            return image[range.start as usize..range.end as usize].to_vec();
+        }
         let mut data = vec![0; (range.end - range.start) as usize];
         if seed != 0 {
             // Unlike a loop, a cipher is fast in an unoptimized test.
@@ -37,7 +42,7 @@ impl Vm {
     /// Adds a disk with these pairs of a piece's number and its seed.
     pub fn with_disk(mut self, size_bytes: u64, seeds: impl IntoIterator<Item = (u32, u64)>) -> Self {
         let part = Part { folder: format!("disk-{}", self.0.len()), name: "web-root".into(), size_bytes };
-        self.0.push(Disk { part, seeds: seeds.into_iter().collect() });
+        self.0.push(Disk { part, seeds: seeds.into_iter().collect(), image: None });
         self
     }
 
