@@ -17,6 +17,7 @@ pub mod lease;
 mod medium;
 pub mod network;
 pub mod replica;
+pub mod retention;
 pub mod supervisor;
 pub mod time_series;
 pub mod transfers;

@@ -160,6 +160,8 @@ pub enum Feature {
     MemoryIsNoDisk,
     /// VMs can run on QEMU's q35 machine, and can be created with an empty disk to install on.
     Q35,
+    /// The pool has backup targets, plans and jobs.
+    Backups,
 }
 
 impl Feature {
@@ -218,7 +220,8 @@ impl Feature {
             | Self::AutomaticSnapshots
             | Self::StandardWording
             | Self::MemoryIsNoDisk
-            | Self::Q35 => 6,
+            | Self::Q35
+            | Self::Backups => 6,
         }
     }
 }

@@ -277,6 +277,31 @@ limits! {
     /// Maximum number of migrations in one load-balancing plan.
     pub const BALANCE_MOVES_MAX: usize = 64;
 
+    /// Maximum number of backup targets per pool.
+    pub const BACKUP_TARGETS_MAX: usize = 16;
+    /// Maximum number of targets per VM or volume. Each holds a snapshot, and a second one during a run.
+    pub const BACKUP_TARGETS_PER_SOURCE_MAX: usize = 3;
+    /// Maximum number of backup plans per pool.
+    pub const BACKUP_PLANS_MAX: usize = 256;
+    /// Maximum number of objects that a backup plan names; larger selections use groups or all VMs.
+    pub const BACKUP_PLAN_MEMBERS_MAX: usize = 1_000;
+    /// Maximum number of repositories on all targets, including those of deleted VMs.
+    pub const BACKUP_REPOSITORIES_MAX: usize = 40_000;
+    /// Maximum number of backups per repository, so that their IDs fit into one log entry twice.
+    pub const BACKUPS_PER_REPOSITORY_MAX: usize = 10_000;
+    /// Maximum number of queued and running backup tasks, which leaves room for the records of finished tasks.
+    pub const BACKUP_JOBS_MAX: usize = 1_500;
+    /// Backup tasks that a host runs at a time, so that guests keep its processors. Restores count separately.
+    pub const BACKUP_JOBS_PER_HOST_MAX: usize = 2;
+    /// Backup tasks that use a target at a time. Restores count separately.
+    pub const BACKUP_JOBS_PER_TARGET_MAX: usize = 8;
+    /// Number of daily verifications that together read all data of a repository.
+    pub const VERIFY_SLICES: u32 = 30;
+    /// Number of snapshots of a volume above which none is held between backups, so that users can reach the limit.
+    pub const BACKUP_BASE_DEPTH_MAX: usize = VM_SNAPSHOTS_MAX + BACKUP_TARGETS_PER_SOURCE_MAX;
+    /// Maximum number of snapshots that a plan keeps of a VM or volume, which leaves room for those of users.
+    pub const PLAN_SNAPSHOTS_MAX: u64 = 100;
+
     /// Commands proposed per planning round; the rest follow in later rounds. Recovering a host with 500 VMs takes
     /// eight rounds.
     pub const PLAN_COMMANDS_MAX: usize = 64;

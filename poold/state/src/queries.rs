@@ -7,8 +7,8 @@ use crate::{
 };
 use std::collections::BTreeMap;
 use types::{
-    ByteCount, ClusterId, GroupId, HostId, ImageId, MigrationId, NetworkId, SnapshotId, TaskId, TemplateId,
-    TokenId, VmId, VmSnapshotId, VolumeId,
+    BackupPlanId, BackupTargetId, ByteCount, ClusterId, GroupId, HostId, ImageId, MigrationId, NetworkId,
+    SnapshotId, TaskId, TemplateId, TokenId, VmId, VmSnapshotId, VolumeId,
 };
 
 macro_rules! lookup {
@@ -65,6 +65,12 @@ impl PoolState {
     lookup!(
         /// Looks up a network by id.
         network, networks, NetworkId, crate::state::Network, Network);
+    lookup!(
+        /// Looks up a backup target by id.
+        backup_target, backup_targets, BackupTargetId, crate::state::BackupTarget, BackupTarget);
+    lookup!(
+        /// Looks up a backup plan by id.
+        backup_plan, backup_plans, BackupPlanId, crate::state::BackupPlan, BackupPlan);
 
     /// Returns the hosts that have not been removed.
     pub fn members(&self) -> impl Iterator<Item = &Host> {
@@ -152,9 +158,17 @@ impl PoolState {
         if let Some(rewriting) = volume.rewriting {
             return Some(rewriting.work);
         }
+        let moves_memory = || {
+            volume
+                .attached_to
+                .and_then(|vm| self.vms.get(&vm))
+                .is_some_and(|vm| vm.placement.is_some() && vm.is_stored())
+        };
         self.snapshots_of(volume.id).find_map(|snapshot| match snapshot.state {
             SnapshotState::Taking { .. } if self.is_taken_with_others(snapshot) => None,
             SnapshotState::Taking { .. } => Some(VolumeWork::Snapshot { snapshot: snapshot.id }),
+            // A deletion would move the write position that the VM's saved memory depends on.
+            SnapshotState::Deleting { .. } if snapshot.purpose.is_held() && moves_memory() => None,
             SnapshotState::Deleting { .. } => Some(VolumeWork::DeleteSnapshot { snapshot: snapshot.id }),
             SnapshotState::Ready { .. } => None,
         })
@@ -167,14 +181,14 @@ impl PoolState {
     }
 
     /// Returns whether a volume snapshot is visible to operators. Part of a VM snapshot is hidden until all parts are
-    /// taken, and template snapshots are always hidden.
+    /// taken, and the snapshots of templates and backups are always hidden.
     #[must_use]
     pub fn is_whole(&self, snapshot: &crate::state::Snapshot) -> bool {
         let is_there = snapshot.of_vm.is_none_or(|id| {
             let of_vm = self.vm_snapshots.get(&id).filter(|of_vm| of_vm.is_ready());
             of_vm.is_some_and(|of_vm| of_vm.parts().any(|part| part == snapshot.id))
         });
-        is_there && !self.template_disks.contains(&snapshot.volume)
+        !snapshot.purpose.is_held() && is_there && !self.template_disks.contains(&snapshot.volume)
     }
 
     /// Returns a VM's snapshots, oldest first.

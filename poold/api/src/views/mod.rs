@@ -2,6 +2,7 @@
 //!
 //! IDs are resolved to names here. A message carries the ID of a host or VM only if that object no longer exists.
 
+mod backup;
 pub mod host;
 pub(crate) mod progress;
 
@@ -127,7 +128,7 @@ pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
         // Only the VM's process knows `boot_notes` and `guest`; `guest_info::add_all` fills them in.
         boot_notes: Vec::new(),
         guest: None,
-        backup: None,
+        backup: backup::of_vm(state, vm.id),
         own_disks: state.own_disks(vm).map(|disk| disk.name.clone()).collect(),
     }
 }
@@ -240,7 +241,11 @@ pub fn volume(state: &PoolState, volume: &Volume) -> v1::Volume {
         below_default: volume.is_below(state.settings.replicas_default)
             && volume.is_below(state.default_replicas()),
         origin: volume.origin.map(|origin| state.snapshot_name(origin)).unwrap_or_default(),
-        snapshots: state.snapshots_of(volume.id).map(|snapshot| snapshot.name.clone()).collect(),
+        snapshots: state
+            .snapshots_of(volume.id)
+            .filter(|it| !it.purpose.is_held())
+            .map(|snapshot| snapshot.name.clone())
+            .collect(),
         operations_per_s_max: volume.limits.operations_per_s.unwrap_or(0),
         bytes_per_s_max: volume.limits.bytes_per_s.unwrap_or(0),
         last_scrub: volume.last_scrub.map(|scrub| v1::VolumeScrub {
@@ -528,6 +533,9 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
                     format!("{made} of {} disks cloned", provisioning.disks.len())
                 }),
             }
+        }
+        TaskKind::Backup { .. } => {
+            obstacle.clone().unwrap_or_else(|| backup::phase(state, task.id).to_owned())
         }
         TaskKind::PoolBalance => format!("migrations left: {}", pool_state::balance::plan(state).len()),
         TaskKind::VolumeImport { .. }

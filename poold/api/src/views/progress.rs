@@ -181,7 +181,9 @@ pub fn hosts_of(state: &PoolState, task: &Task) -> Option<HostId> {
         return None;
     }
     let host = match task.kind {
-        TaskKind::VolumeImport { .. } | TaskKind::VolumeExport { .. } => task.executor?,
+        TaskKind::VolumeImport { .. } | TaskKind::VolumeExport { .. } | TaskKind::Backup { .. } => {
+            task.executor?
+        }
         TaskKind::VolumeCopy { volume } => state.volumes.get(&volume)?.service.as_ref()?.host,
         TaskKind::VolumeScrub { volume } => state.volumes.get(&volume)?.owner?.host,
         _ => return None,

@@ -33,7 +33,13 @@ fn view(state: &PoolState, snapshot: &pool_state::state::VmSnapshot) -> v1::VmSn
 /// Lists the snapshots of one VM, or of all VMs.
 pub fn list(state: &PoolState, vm: Option<VmId>) -> Vec<v1::VmSnapshot> {
     let is_meant = |snapshot: &&pool_state::state::VmSnapshot| vm.is_none_or(|vm| snapshot.vm == vm);
-    state.vm_snapshots.values().filter(is_meant).map(|snapshot| view(state, snapshot)).collect()
+    state
+        .vm_snapshots
+        .values()
+        .filter(is_meant)
+        .filter(|it| !it.purpose.is_held())
+        .map(|snapshot| view(state, snapshot))
+        .collect()
 }
 
 async fn begin(

@@ -33,9 +33,10 @@ fn failed_scrubs(state: &PoolState) -> impl Iterator<Item = Condition> {
 }
 
 fn waiting_tasks<'a>(state: &'a PoolState, view: &'a AlertView) -> impl Iterator<Item = Condition> + 'a {
-    // Raise no alert for a waiting VM start, which the `VmDown` alert covers, or for a migration, which is expected to
+    // Raise no alert for a waiting VM start, which the `VmDown` alert covers, or for a migration or backup, which is expected to
     // queue.
-    let has_no_other_alert = |kind| !matches!(kind, TaskKind::VmStart | TaskKind::VmMigrate { .. });
+    let has_no_other_alert =
+        |kind| !matches!(kind, TaskKind::VmStart | TaskKind::VmMigrate { .. } | TaskKind::Backup { .. });
     state.tasks.values().filter(move |task| has_no_other_alert(task.kind)).filter_map(|task| {
         let obstacle = state.reported_obstacle(task, &view.owners, view.now_ms)?;
         let message = format!("{} ({}) waits: {obstacle}", task.id, task.kind.as_str());

@@ -1,7 +1,7 @@
 //! Routes each family of commands to the module that defines its handlers, required features and audit actions.
 
 use super::{
-    Applied, Change, admin, audit::Action, host, migration, network, placement, template, vm, volume,
+    Applied, Change, admin, audit::Action, backup, host, migration, network, placement, template, vm, volume,
 };
 use crate::{
     command::{AlertCommand, Command, ImageCommand, PoolCommand},
@@ -35,6 +35,7 @@ impl Change<'_> {
             Command::Unclaimed(command) => self.dispatch_unclaimed(command),
             Command::Template(command) => self.dispatch_template(command),
             Command::Alert(AlertCommand::SetAlerts { alerts }) => self.set_alerts(alerts),
+            Command::Backup(command) => self.dispatch_backup(command),
         }
     }
 }
@@ -49,6 +50,7 @@ impl Command {
             Self::User(command) => admin::commands::user_feature(command),
             Self::Govern(command) => admin::commands::governance_feature(command),
             Self::Alert(_) => Feature::Alerts,
+            Self::Backup(_) => Feature::Backups,
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,
             Self::Template(_) => Feature::Templates,
@@ -74,6 +76,7 @@ impl PoolState {
             Command::User(command) => admin::commands::describe_user(command),
             Command::Govern(command) => admin::commands::describe_governance(self, command),
             Command::Alert(_) => None,
+            Command::Backup(command) => backup::commands::describe_backup(self, command),
             Command::Host(command) => host::commands::describe_host(self, command),
             Command::Disk(_) => None,
             Command::Template(command) => template::commands::describe_template(self, command),

@@ -6,7 +6,7 @@
 //! entry is accepted, so a rejection never leaves a partial change.
 //!
 //! Each subject has a directory, whose `commands` module lists its handlers, features and audit actions: `vm`,
-//! `placement`, `migration`, `volume`, `host`, `network`, `template` and `admin`. The following modules serve all
+//! `placement`, `migration`, `volume`, `host`, `network`, `template`, `backup` and `admin`. The following modules serve all
 //! subjects:
 //!
 //! - `dispatch` routes each family of commands to its subject.
@@ -17,6 +17,7 @@
 
 mod admin;
 mod audit;
+pub(crate) mod backup;
 mod dispatch;
 mod host;
 mod migration;

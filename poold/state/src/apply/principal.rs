@@ -1,7 +1,7 @@
 //! Determines the principal (user or host) to whom the effects of a Raft log entry are attributed.
 
 use crate::{
-    command::{Command, TemplateCommand, VmCommand},
+    command::{BackupCommand, Command, TemplateCommand, VmCommand},
     entry::Entry,
     features::Feature,
     state::PoolState,
@@ -15,6 +15,8 @@ pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
         | Command::Vm(VmCommand::StepVmClone { task } | VmCommand::StepVmSnapshot { task }) => {
             state.tasks.get(task)
         }
+        Command::Backup(BackupCommand::StepJob { task }) => state.tasks.get(task),
+        Command::Backup(BackupCommand::Restored { attempt, .. }) => state.tasks.get(&attempt.task),
         _ => None,
     };
     let task = task.filter(|_| state.has_feature(Feature::AccurateStatus));

@@ -8,6 +8,7 @@
 //! value (see [`entry`](crate::entry)).
 
 mod alerts;
+mod backups;
 mod clusters;
 mod disks;
 mod govern;
@@ -25,6 +26,7 @@ mod vms;
 mod volumes;
 
 pub use alerts::AlertCommand;
+pub use backups::{BackupCommand, FoundRepository, NewTarget, PlanSettings, RestoredVm};
 pub use clusters::ClusterCommand;
 pub use disks::{DiskCommand, DiskServes};
 pub use govern::{Govern, NewCa, PoolChange};
@@ -96,4 +98,6 @@ families! {
     Template(TemplateCommand),
     /// Commands for alerts.
     Alert(AlertCommand),
+    /// Commands for backups.
+    Backup(BackupCommand),
 }

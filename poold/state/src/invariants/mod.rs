@@ -438,6 +438,7 @@ fn check_tasks(state: &PoolState) -> Result<(), Violation> {
                 state.hosts.get(&host).is_some_and(crate::state::Host::is_member)
             }
             TaskKind::PoolBalance => true,
+            TaskKind::Backup { .. } => state.backup_jobs.contains(&task.id),
             TaskKind::VolumeServe { volume } | TaskKind::VolumeClose { volume } => {
                 let service = state.volumes.get(&volume).and_then(|volume| volume.service.as_ref());
                 service.is_some_and(|service| service.task == Some(task.id))

@@ -59,6 +59,7 @@ impl Draft {
                 | TaskKind::VmStop
                 | TaskKind::VmReboot
                 | TaskKind::VmSuspend
+                | TaskKind::Backup { .. }
                 | TaskKind::VmMigrate { .. }
                 | TaskKind::VolumeServe { .. }
                 | TaskKind::VolumeClose { .. }

@@ -6,6 +6,7 @@
 //! starts from the state's index, so its cost depends on the work in progress, not on the pool's size. Maintaining
 //! in-sync sets is deliberately left to each volume's owner, since only the owner knows what a replica has.
 
+mod backups;
 mod migrations;
 mod replicas;
 mod snapshots;
@@ -57,6 +58,7 @@ pub fn plan(state: &PoolState, view: &LeaderView) -> Vec<Command> {
     draft.drop_template_disks();
     draft.copy_templates();
     draft.maintain_replicas();
+    draft.advance_backups();
     draft.scrub_volumes();
     draft.expire_unclaimed();
     draft.raise_level();
@@ -106,6 +108,7 @@ impl Draft {
         let late: Vec<Command> = self
             .running_tasks()
             .filter(|task| self.now_ms >= task.deadline_ms && !is_shutdown_drain(task))
+            .filter(|task| !self.state.may_serve_restore(task))
             .map(|task| self.expiry_command(task.id, task.kind))
             .collect();
         for command in late {

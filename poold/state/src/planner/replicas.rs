@@ -119,7 +119,8 @@ impl Draft {
         // Every volume that needs a volume process counts as unsettled, so the settled ones need not be scanned.
         let volumes: Vec<VolumeId> = self.unsettled().map(|volume| volume.id).collect();
         let mut working: BTreeMap<HostId, usize> = BTreeMap::new();
-        for service in self.unsettled().filter_map(|volume| volume.service.as_ref()) {
+        let counted = self.unsettled().filter(|volume| !self.state.is_read_for_backup(volume));
+        for service in counted.filter_map(|volume| volume.service.as_ref()) {
             *working.entry(service.host).or_default() += usize::from(service.is_work());
         }
         // Limit each host to one clone that waits for a related volume to share blocks with; more would starve other
@@ -135,17 +136,19 @@ impl Draft {
             match &volume.service {
                 None if behind && volume.owner.is_none() => {
                     // Open the volume on a host with an in-sync replica, which can read without the network.
-                    let free =
-                        |host: &HostId| working.get(host).is_none_or(|count| *count < SERVICES_PER_HOST_MAX);
+                    let is_exempt = self.state.is_read_for_backup(volume);
+                    let free = |host: &HostId| {
+                        is_exempt || working.get(host).is_none_or(|count| *count < SERVICES_PER_HOST_MAX)
+                    };
                     let mut members = self.state.hosts_to_open_at(volume);
                     // Prefer hosts that are not being removed.
                     members.sort_by_key(|host| self.state.host_removal_policy(*host).is_some());
                     members.retain(free);
-                    let waits = !members.is_empty() && self.state.only_awaits_relatives(volume);
+                    let waits = !is_exempt && !members.is_empty() && self.state.only_awaits_relatives(volume);
                     if let Some(host) = members.into_iter().find(|host| !waits || waiting.insert(*host)) {
                         let command = Command::Volume(VolumeCommand::WorkOnVolume { volume: id, host });
                         let begun = self.try_propose(command).is_ok();
-                        *working.entry(host).or_default() += usize::from(begun);
+                        *working.entry(host).or_default() += usize::from(begun && !is_exempt);
                     }
                 }
                 Some(service) if service.is_work() && service.wanted == ServiceWanted::Open && !behind => {

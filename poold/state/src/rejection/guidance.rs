@@ -30,6 +30,7 @@ impl Rejection {
             Self::Cluster(inner) => inner.reason_code(),
             Self::Memory(inner) => inner.reason_code(),
             Self::Pc(inner) => inner.reason_code(),
+            Self::Backup(inner) => inner.reason_code(),
             Self::Vm(inner) => inner.reason_code(),
             Self::Disk(inner) => inner.reason_code(),
             Self::Copy(inner) => inner.reason_code(),
@@ -126,6 +127,7 @@ impl Rejection {
             Self::Cluster(inner) => inner.class(),
             Self::Memory(inner) => inner.class(),
             Self::Pc(inner) => inner.class(),
+            Self::Backup(inner) => inner.class(),
             Self::Vm(inner) => inner.class(),
             Self::Disk(inner) => inner.class(),
             Self::Copy(inner) => inner.class(),
@@ -165,6 +167,7 @@ impl Rejection {
             Self::Cluster(inner) => inner.object(),
             Self::Memory(inner) => inner.object(),
             Self::Pc(inner) => inner.object(),
+            Self::Backup(inner) => inner.object(),
             Self::Vm(inner) => inner.object(),
             Self::Disk(inner) => inner.object(),
             Self::Copy(inner) => inner.object(),
@@ -254,6 +257,7 @@ impl Rejection {
             Self::Cluster(inner) => inner.remedy(),
             Self::Memory(inner) => inner.remedy(),
             Self::Pc(inner) => inner.remedy(),
+            Self::Backup(inner) => inner.remedy(),
             Self::Vm(inner) => inner.remedy(),
             Self::Disk(inner) => inner.remedy(),
             Self::Copy(inner) => inner.remedy(),
@@ -408,6 +412,9 @@ fn not_found_code(kind: ObjectKind) -> &'static str {
         ObjectKind::Cluster => "CLUSTER_NOT_FOUND",
         ObjectKind::Disk => "DISK_NOT_FOUND",
         ObjectKind::Template => "TEMPLATE_NOT_FOUND",
+        ObjectKind::BackupTarget => "BACKUP_TARGET_NOT_FOUND",
+        ObjectKind::BackupPlan => "BACKUP_PLAN_NOT_FOUND",
+        ObjectKind::Repository => "BACKUP_NOT_FOUND",
         ObjectKind::User => "USER_NOT_FOUND",
         ObjectKind::Pool => "POOL_NOT_FOUND",
     }
@@ -437,6 +444,7 @@ fn range_remedy(field: Field, value: u64, (min, max): (u64, u64)) -> String {
 fn list_remedy(kind: ObjectKind) -> String {
     match kind {
         ObjectKind::Token => "see `poolctl host token list`".into(),
+        ObjectKind::Repository => "see `poolctl backup list`".into(),
         ObjectKind::Network => "see `poolctl net list`".into(),
         _ => format!("see `poolctl {kind} list`"),
     }

@@ -4,6 +4,7 @@
 //! Every variant names its objects as operators know them; [`guidance`] adds the stable reason code, the class that
 //! determines the exit code, and the remedy.
 
+mod backups;
 mod cluster;
 mod disks;
 mod govern;
@@ -19,6 +20,7 @@ mod vm;
 mod volumes;
 mod words;
 
+pub use backups::BackupRejection;
 pub use cluster::ClusterRejection;
 pub use disks::DiskRejection;
 pub use govern::GovernRejection;
@@ -408,4 +410,7 @@ pub enum Rejection {
     /// A rejection concerning q35 VMs.
     #[error(transparent)]
     Pc(#[from] PcRejection),
+    /// A rejection concerning backups.
+    #[error(transparent)]
+    Backup(#[from] BackupRejection),
 }

@@ -24,6 +24,9 @@ pub enum ObjectKind {
     /// A disk of a host.
     Disk,
     Template,
+    BackupTarget,
+    BackupPlan,
+    Repository,
 }
 
 impl ObjectKind {
@@ -46,6 +49,9 @@ impl ObjectKind {
             Self::Cluster => "cluster",
             Self::Disk => "disk",
             Self::Template => "template",
+            Self::BackupTarget => "backup target",
+            Self::BackupPlan => "backup plan",
+            Self::Repository => "backup repository",
         }
     }
 }

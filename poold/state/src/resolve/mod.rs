@@ -14,8 +14,8 @@ mod tests;
 
 use crate::rejection::{ObjectKind, Rejection, RejectionClass};
 use crate::state::{
-    Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState, Snapshot, Store, Table, Template,
-    TemplateVersion, User, Vm, VmSnapshot, Volume,
+    BackupPlan, BackupTarget, Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState, Snapshot,
+    Store, Table, Template, TemplateVersion, User, Vm, VmSnapshot, Volume,
 };
 use std::fmt;
 
@@ -138,6 +138,8 @@ impl PoolState {
     references!(resolve_group, find_group, Group, groups, Group);
     references!(resolve_network, find_network, Network, networks, Network);
     references!(resolve_template, find_template, Template, templates, Template);
+    references!(resolve_backup_target, find_backup_target, BackupTarget, backup_targets, BackupTarget);
+    references!(resolve_backup_plan, find_backup_plan, BackupPlan, backup_plans, BackupPlan);
 
     /// Resolves the template version for new VMs: `debian-12` is the newest version, and `debian-12@3` is version 3.
     ///
@@ -285,7 +287,7 @@ impl PoolState {
         let found = choose(ObjectKind::Snapshot, text, &snapshots, needed);
         found.map_err(|unresolved| match self.resolve_volume(text) {
             Ok(volume) if unresolved.class() == RejectionClass::NotFound => {
-                let latest = self.snapshots_of(volume.id).last();
+                let latest = self.snapshots_of(volume.id).filter(|it| !it.purpose.is_held()).last();
                 let example = latest.map_or("monday", |snapshot| snapshot.name.as_str());
                 unresolved
                     .with_message(format!("`{text}` is a volume, not a snapshot"))

@@ -20,6 +20,7 @@ fn state(volumes: &[(&str, &[&str])]) -> PoolState {
                 created_ms: 0,
                 of_vm: None,
                 delete_ms: 0,
+                purpose: crate::state::SnapshotPurpose::Ordinary,
                 state: SnapshotState::Taking { task: TaskId(next) },
             };
             volume.snapshots.push(snapshot.id);

@@ -133,6 +133,15 @@ impl GuestSeed {
         }
     }
 
+    /// Makes a restored guest repeat the replacements of SSH keys that came after its backup.
+    pub(crate) fn replace_keys_as_in(&mut self, later: &Self, index: u64) {
+        for ReplacedKeys { user, keys, replaced, .. } in later.replaced_keys.clone() {
+            if self.replaced_keys.iter().all(|known| known.replaced != replaced) {
+                self.replace_keys(&UserKeys { user, keys }, index).reset = index;
+            }
+        }
+    }
+
     /// Returns the content hashes of the user data and network configuration that this cloud-init seed uses.
     pub fn texts(&self) -> impl Iterator<Item = ContentHash> {
         self.user_data.into_iter().chain(self.network_config)

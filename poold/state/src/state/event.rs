@@ -95,6 +95,8 @@ pub enum EventKind {
     Template,
     /// An alert was raised or ended.
     Alert,
+    /// A backup target or plan changed, or a backup was saved, skipped or retried.
+    Backup,
 }
 
 impl EventKind {
@@ -137,6 +139,7 @@ impl EventKind {
             Self::Disk => "disk.changed",
             Self::Template => "template.changed",
             Self::Alert => "alert.changed",
+            Self::Backup => "backup.changed",
         }
     }
 }

@@ -9,7 +9,8 @@
 //! compared; [`invariants::check`](crate::invariants::check) compares it with a rebuilt index.
 
 use super::{
-    Host, HostDisk, Migration, PoolState, Snapshot, SnapshotState, Table, Task, TaskKind, Vm, Volume,
+    Host, HostDisk, Migration, PoolState, Snapshot, SnapshotPurpose, SnapshotState, Table, Task, TaskKind,
+    Vm, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
@@ -122,7 +123,9 @@ fn set<V: Ord + Clone>(index: &mut OrdSet<V>, value: V, wanted: Membership) {
 
 /// Returns whether a snapshot is still being taken or deleted.
 fn is_pending(snapshot: &Snapshot) -> bool {
-    !matches!(snapshot.state, SnapshotState::Ready { .. })
+    // A backup reads its snapshot through the owner.
+    matches!(snapshot.purpose, SnapshotPurpose::Capture(_))
+        || !matches!(snapshot.state, SnapshotState::Ready { .. })
 }
 
 /// Whether an object belongs in a given set of the pool state's index.

@@ -5,6 +5,7 @@
 //! - [`resolve`]: resolves the names and ids that operators type to objects.
 
 pub mod admin;
+pub mod backup;
 pub mod damage;
 pub mod event;
 pub mod host;
@@ -26,6 +27,12 @@ pub use admin::audit::{AuditLog, AuditRecord};
 pub use admin::grant::{Grant, Granted};
 pub use admin::nbd_policy::NbdPolicy;
 pub use admin::user::{AccessToken, FOUNDER, Login, Role, Totp, User};
+pub use backup::job::{
+    BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
+};
+pub use backup::plan::{BackupPlan, Retention, Schedule, Selection};
+pub use backup::repository::{BackedUpDisk, BackupBase, BackupRepository, BackupSource, RepositoryKey};
+pub use backup::target::BackupTarget;
 pub use damage::Damage;
 pub use event::{Event, EventKind, EventLog};
 pub use host::disk::{DiskProblem, HostDisk, Store};
@@ -48,7 +55,7 @@ pub use placement::affinity::{Group, GroupRule, GroupStrength};
 pub use placement::cluster::{Cluster, DEFAULT_CLUSTER};
 pub use request::{Answer, RequestTable};
 pub use table::Table;
-pub use task::{Copies, RewriteKind, Task, TaskKind, TaskState};
+pub use task::{BackupTask, Copies, RewriteKind, Task, TaskKind, TaskState};
 pub use template::image::{FirmwareSupport, Image};
 pub use template::record::{
     AfterProvisioning, DiskProvisioning, NewTemplate, NewVm, Product, Provisioning, Template, TemplateCopy,
@@ -68,7 +75,7 @@ pub use volume::scrub::{Scrub, ScrubCounts, ScrubRecord};
 pub use volume::service::{
     NbdExport, ServiceWanted, TransferKey, TransferPurpose, TransferSession, VolumeService,
 };
-pub use volume::snapshot::{Position, Rewriting, Snapshot, SnapshotState, VolumeWork};
+pub use volume::snapshot::{Position, Rewriting, Snapshot, SnapshotPurpose, SnapshotState, VolumeWork};
 
 pub use crate::spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, SeedText, VmSpec};
 
@@ -76,8 +83,8 @@ use crate::form::is_default;
 use crate::timing::Timing;
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterId, CpuProfile, GroupId, HostId, ImageId, MigrationId, NetworkId, SnapshotId, StoreId, TaskId,
-    TemplateId, TokenId, VmId, VmSnapshotId, VolumeId,
+    BackupPlanId, BackupTargetId, ClusterId, CpuProfile, GroupId, HostId, ImageId, MigrationId, NetworkId,
+    SnapshotId, StoreId, TaskId, TemplateId, TokenId, VmId, VmSnapshotId, VolumeId,
 };
 
 /// The replicated state that all hosts of a pool agree on. Cloning it only increments a few reference counts.
@@ -129,6 +136,20 @@ pub struct PoolState {
     #[serde(default, skip_serializing_if = "is_default", with = "table::pairs")]
     pub seed_texts: Table<ContentHash, SeedText>,
     pub images: Table<ImageId, Image>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backup_targets: Table<BackupTargetId, BackupTarget>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backup_plans: Table<BackupPlanId, BackupPlan>,
+    #[serde(default, skip_serializing_if = "is_default", with = "table::pairs")]
+    pub backup_repositories: Table<RepositoryKey, BackupRepository>,
+    /// The repositories of each source that has any.
+    #[serde(default, skip_serializing_if = "is_default", with = "table::pairs")]
+    pub backup_sources: Table<BackupSource, Vec<RepositoryKey>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backup_jobs: Table<TaskId, BackupJob>,
+    /// The VMs of test restores and unfinished restores, each with its job. They are deleted when the job gives them up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub temporary_vms: Table<VmId, TaskId>,
     /// Running tasks and the most recently finished ones.
     pub tasks: Table<TaskId, Task>,
     /// Running migrations and the most recently finished ones.

@@ -109,6 +109,45 @@ pub enum TaskKind {
         /// The snapshot taken automatically before the revert. It has the same numeric ID as the task.
         before: VmSnapshotId,
     },
+    /// Works on a backup repository.
+    Backup { kind: BackupTask },
+}
+
+/// The kinds of backup tasks, ordered by the importance of their failures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BackupTask {
+    Run,
+    Test,
+    Verify,
+    Prune,
+    Restore,
+    Delete,
+}
+
+impl BackupTask {
+    /// Returns the name of the task kind and of its audit action.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Run => "backup.run",
+            Self::Test => "backup.test",
+            Self::Verify => "backup.verify",
+            Self::Prune => "backup.prune",
+            Self::Restore => "backup.restore",
+            Self::Delete => "backup.delete",
+        }
+    }
+
+    pub(crate) fn noun(self) -> &'static str {
+        match self {
+            Self::Run => "backup",
+            Self::Test => "test restore",
+            Self::Verify => "verification",
+            Self::Prune => "prune",
+            Self::Restore => "restore",
+            Self::Delete => "deletion",
+        }
+    }
 }
 
 /// Whether volumes may end up with fewer replicas when a host or disk is removed. Variants are ordered from the
@@ -173,6 +212,7 @@ impl TaskKind {
             Self::VmSnapshot { .. } => "vm.snapshot",
             Self::VmSuspend => "vm.suspend",
             Self::VmRevert { .. } => "vm.revert",
+            Self::Backup { kind } => kind.as_str(),
         }
     }
 }

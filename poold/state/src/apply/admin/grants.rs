@@ -8,11 +8,11 @@
 
 use crate::{
     apply::{Applied, Change, audit::USER_PREFIX},
-    command::{Command, Govern, PoolCommand, UserCommand, VmCommand, VolumeCommand},
+    command::{BackupCommand, Command, Govern, PoolCommand, UserCommand, VmCommand, VolumeCommand},
     features::Feature,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
-    state::{EventKind, Grant, Granted, PoolState, ServiceWanted, TokenState, User},
+    state::{BackupSource, EventKind, Grant, Granted, PoolState, ServiceWanted, TokenState, User},
 };
 use std::{collections::BTreeSet, mem::discriminant};
 use types::TokenId;
@@ -115,7 +115,10 @@ impl Change<'_> {
             Command::Govern(Govern::CreateAccessToken { .. }) => Granted::AccessToken(TokenId(self.index)),
             Command::Govern(Govern::CreateKeyToken { .. })
             | Command::Pool(PoolCommand::CreateToken { .. }) => Granted::JoinToken(TokenId(self.index)),
-            Command::Govern(Govern::RecordBackup) => Granted::Backup(state.settings.ca_hash()),
+            Command::Govern(Govern::RecordBackup)
+            | Command::Backup(BackupCommand::Run { source: BackupSource::Pool, .. }) => {
+                Granted::Backup(state.settings.ca_hash())
+            }
             Command::Volume(VolumeCommand::ServeVolume { volume, .. }) => Granted::Nbd(*volume),
             Command::Vm(VmCommand::ChangeVmLogin { vm }) => Granted::GuestLogin(*vm),
             _ => return Ok(None),

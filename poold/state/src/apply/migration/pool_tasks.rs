@@ -160,6 +160,7 @@ impl Change<'_> {
             | TaskKind::VmRevert { .. }
             | TaskKind::TemplateCreate
             | TaskKind::TemplateCopy
+            | TaskKind::Backup { .. }
             | TaskKind::VmCreate
             | TaskKind::VolumeRewrite { .. } => false,
         };

@@ -30,6 +30,14 @@ pub(crate) struct FreeAddresses {
     taken: BTreeSet<Ipv4Addr>,
 }
 
+impl FreeAddresses {
+    /// Returns whether `ip` is among the free addresses.
+    pub(crate) fn has(mut self, ip: Ipv4Addr) -> bool {
+        self.next = self.next.max(ip.to_bits().into());
+        self.next() == Some(ip)
+    }
+}
+
 impl Iterator for FreeAddresses {
     type Item = Ipv4Addr;
 

@@ -99,6 +99,7 @@ impl Change<'_> {
 
     pub(crate) fn delete_group(&mut self, id: GroupId) -> Applied {
         let name = self.state.group(id)?.name.clone();
+        self.state.check_no_plan_uses(format!("group {name}"), |plan| plan.selection.groups.contains(&id))?;
         self.state.groups.remove(&id);
         self.event(EventKind::Group, format!("group {name}"), "deleted".into());
         Ok(Outcome::Group(id))
@@ -139,7 +140,7 @@ impl Change<'_> {
         self.change_groups(|group| group.hosts.contains(&host), leave)
     }
 
-    fn change_groups(
+    pub(crate) fn change_groups(
         &mut self,
         concerns: impl Fn(&Group) -> bool,
         change: impl Fn(&mut Group),

@@ -35,7 +35,8 @@ impl PoolState {
             Product::Template(_) | Product::Copy(_) => None,
         });
         let with_memory = self.vm_snapshots.values().filter_map(|it| Some(&*it.memory.as_ref()?.spec));
-        let specs = vms.chain(clones).chain(being_made).chain(with_memory);
+        let captured = self.backup_jobs.values().filter_map(|job| job.capture.as_ref()?.spec.as_deref());
+        let specs = vms.chain(clones).chain(captured).chain(being_made).chain(with_memory);
         specs.filter_map(|spec: &VmSpec| spec.seed.as_ref()).flat_map(|seed| seed.texts()).collect()
     }
 }

@@ -9,7 +9,10 @@ use crate::{
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection},
     spec::check_stop_timeout,
-    state::{Desired, EventKind, HostState, MigrationOutcome, StartCause, StopMode, TaskKind, TaskState, Vm},
+    state::{
+        BackupSource, Desired, EventKind, HostState, MigrationOutcome, StartCause, StopMode, TaskKind,
+        TaskState, Vm,
+    },
 };
 use types::{HostId, TaskId, VmId};
 
@@ -52,6 +55,7 @@ impl Change<'_> {
         for disk in vm.attached() {
             self.volume_mut(disk)?.attached_to = None;
         }
+        self.forget_backup_source(BackupSource::Vm(id))?;
         self.dissolve_vm_snapshots(id)?;
         self.take_vm_from_groups(id)?;
         self.vm_event(EventKind::VmDeleted, id, format!("deleted by {}", self.principal));
@@ -77,6 +81,7 @@ impl Change<'_> {
                 Desired::Running | Desired::Paused => Rejection::VmAlreadyPlaced { vm: vm.name.clone() },
             });
         }
+        self.state.check_not_temporary(id)?;
         if !vm.spec.has_boot_source() {
             return Err(Rejection::VmWithoutKernel { vm: vm.name.clone() });
         }

@@ -12,7 +12,7 @@ use crate::{
     limits::VM_REVERT_KEEP_MS,
     outcome::Outcome,
     rejection::{Rejection, VmRejection},
-    state::{PoolState, Rewriting, TaskState, Vm, VmRevert, VmSnapshot, VolumeWork},
+    state::{PoolState, Rewriting, SnapshotPurpose, TaskState, Vm, VmRevert, VmSnapshot, VolumeWork},
 };
 use std::collections::BTreeSet;
 use types::{TaskId, VmId, VmSnapshotId, VolumeId};
@@ -50,7 +50,13 @@ impl Change<'_> {
             self.check_not_served(*disk)?;
         }
         let name = format!("before-revert-{}", self.index);
-        let task = self.begin_vm_snapshot(snapshot.vm, &name, false, Some(VmRevert { to: id }))?;
+        self.interrupt_captures(snapshot.vm)?;
+        let task = self.begin_vm_snapshot(
+            snapshot.vm,
+            (&name, SnapshotPurpose::Ordinary),
+            false,
+            Some(VmRevert { to: id }),
+        )?;
         let delete_ms = self.time_ms.saturating_add(VM_REVERT_KEEP_MS);
         self.vm_snapshot_mut(VmSnapshotId(task.0))?.delete_ms = delete_ms;
         Ok(Outcome::Task(task))

@@ -14,7 +14,7 @@ use crate::{
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection},
     spec::{Setting, TakesEffect, VmSpec},
-    state::{EventKind, Vm},
+    state::{BackupSource, EventKind, Vm},
 };
 use types::{ByteCount, VmId, VolumeId};
 
@@ -62,6 +62,7 @@ impl Change<'_> {
         if let Some(name) = name {
             self.vm_event(EventKind::VmChanged, id, format!("renamed to {name} by {}", self.principal));
             self.vm_mut(id)?.name.clone_from(name);
+            self.rename_in_backups(BackupSource::Vm(id))?;
         }
         if !changes.is_empty() {
             let message = describe(&changes, &after);

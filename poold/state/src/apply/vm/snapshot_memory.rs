@@ -12,7 +12,7 @@ use crate::{
     outcome::Outcome,
     rejection::Rejection,
     spec::VmSpec,
-    state::{MemoryStage, SnapshotMemory, StoredDisk, StoredMemory, TaskState, VmSnapshot},
+    state::{MemoryStage, SnapshotMemory, SnapshotPurpose, StoredDisk, StoredMemory, TaskState, VmSnapshot},
 };
 use types::{Sequence, VmId, VmSnapshotId, VolumeId};
 
@@ -34,7 +34,7 @@ pub(crate) fn is_restorable(then: &VmSpec, now: &VmSpec) -> bool {
 impl Change<'_> {
     pub(crate) fn snapshot_vm_with_memory(&mut self, id: VmId, name: &str) -> Applied {
         // Don't freeze the guest's file systems: their unwritten buffers are part of the saved memory.
-        let task = self.begin_vm_snapshot(id, name, false, None)?;
+        let task = self.begin_vm_snapshot(id, (name, SnapshotPurpose::Ordinary), false, None)?;
         let snapshot = VmSnapshotId(task.0);
         self.vm_snapshot_mut(snapshot)?.with_memory = true;
         self.begin_saving(id, Some(snapshot))?;

@@ -11,8 +11,9 @@ use crate::{
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VmRejection, VolumeRejection},
     state::{
-        ClonedDisk, DiskCloning, EventKind, GuestFiles, MemoryStage, PoolState, Position, SnapshotState,
-        TaskKind, TaskState, VmCloning, VmRevert, VmRun, VmSnapshot, VmSnapshotDisk, VmSnapshotState,
+        BackupSource, ClonedDisk, DiskCloning, EventKind, GuestFiles, MemoryStage, PoolState, Position,
+        SnapshotPurpose, SnapshotState, TaskKind, TaskState, Vm, VmCloning, VmRevert, VmRun, VmSnapshot,
+        VmSnapshotDisk, VmSnapshotState,
     },
 };
 use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
@@ -60,7 +61,7 @@ impl PoolState {
     /// Returns the VM snapshot that a VM's process must take now: one that was requested for its current epoch and
     /// covers all its disks.
     #[must_use]
-    pub fn vm_snapshot_due(&self, vm: &crate::state::Vm) -> Option<&VmSnapshot> {
+    pub fn vm_snapshot_due(&self, vm: &Vm) -> Option<&VmSnapshot> {
         let run = VmRun::of(vm);
         let is_due = |snapshot: &&VmSnapshot| {
             matches!(snapshot.state, VmSnapshotState::Taking { run: of, .. } if of == run)
@@ -74,6 +75,15 @@ impl PoolState {
 
 impl Change<'_> {
     pub(crate) fn snapshot_vm(&mut self, vm: VmId, name: &str, freeze: bool) -> Applied {
+        self.snapshot_vm_for(vm, (name, SnapshotPurpose::Ordinary), freeze)
+    }
+
+    pub(crate) fn snapshot_vm_for(
+        &mut self,
+        vm: VmId,
+        name: (&str, SnapshotPurpose),
+        freeze: bool,
+    ) -> Applied {
         // Reject the snapshot while the VM's memory is being saved. A disk snapshot consumes a write sequence number,
         // so the disk positions recorded with the memory would no longer match.
         if let Some(vm) = self.state.vms.get(&vm).filter(|vm| vm.is_saved()) {
@@ -87,29 +97,13 @@ impl Change<'_> {
     pub(crate) fn begin_vm_snapshot(
         &mut self,
         id: VmId,
-        name: &str,
+        (name, purpose): (&str, SnapshotPurpose),
         freeze: bool,
         revert: Option<VmRevert>,
     ) -> Result<TaskId, Rejection> {
         let vm = self.state.vm(id)?;
-        let others: Vec<&VmSnapshot> = self.state.snapshots_of_vm(id).collect();
-        // Don't let a revert overlap with another snapshot of the VM: the disks must not change after the safety
-        // snapshot that precedes the revert.
-        let is_in_the_way = |it: &&VmSnapshot| !it.is_ready() && (revert.is_some() || it.revert.is_some());
-        if let Some(other) = others.iter().copied().find(is_in_the_way) {
-            return Err(VmRejection::DisksBusy { vm: vm.name.clone(), task: other.task() }.into());
-        }
-        check_name(ObjectKind::Snapshot, name, others.iter().map(|other| other.name.as_str()))?;
-        // Automatic snapshots don't count towards the VM's limit. The planner deletes the oldest of them before any
-        // disk reaches the per-volume snapshot limit.
-        let counted = match (self.state.has_feature(Feature::AutomaticSnapshots), revert) {
-            (false, _) => others.len(),
-            (true, None) => others.iter().filter(|other| other.delete_ms == 0).count(),
-            (true, Some(_)) => 0,
-        };
-        if counted >= VM_SNAPSHOTS_MAX {
-            let (vm, max) = (vm.name.clone(), VM_SNAPSHOTS_MAX as u64);
-            return Err(VmRejection::TooManySnapshots { vm, max }.into());
+        if !purpose.is_held() {
+            self.check_new_vm_snapshot(vm, name, revert)?;
         }
         let disks = vm.running_spec().volumes().map(|volume| VmSnapshotDisk { volume, snapshot: None });
         let disks: Vec<VmSnapshotDisk> = disks.collect();
@@ -122,7 +116,9 @@ impl Change<'_> {
             self.check_not_rewriting(disk.volume)?;
             self.check_depth(volume)?;
         }
-        self.check_none_served(&disks.iter().map(|disk| disk.volume).collect::<Vec<_>>())?;
+        // A backup accepts one disk with an NBD client, since the others don't change meanwhile.
+        let counts = |id: &VolumeId| !purpose.is_held() || self.state.is_served_over_nbd(*id);
+        self.check_none_served(&disks.iter().map(|disk| disk.volume).filter(counts).collect::<Vec<_>>())?;
         let guest = match (freeze, vm.spec.no_freeze) {
             (true, false) => GuestFiles::ToFreeze,
             (true, true) => GuestFiles::Running {
@@ -153,9 +149,35 @@ impl Change<'_> {
             revert,
             with_memory: false,
             memory: None,
+            purpose,
         };
         self.state.vm_snapshots.insert(snapshot, taking);
         Ok(task)
+    }
+
+    /// Checks a new snapshot against the VM's other snapshots.
+    fn check_new_vm_snapshot(&self, vm: &Vm, name: &str, revert: Option<VmRevert>) -> Result<(), Rejection> {
+        let others: Vec<&VmSnapshot> =
+            self.state.snapshots_of_vm(vm.id).filter(|it| !it.purpose.is_held()).collect();
+        // Don't let a revert overlap with another snapshot of the VM: the disks must not change after the safety
+        // snapshot that precedes the revert.
+        let is_in_the_way = |it: &&VmSnapshot| !it.is_ready() && (revert.is_some() || it.revert.is_some());
+        if let Some(other) = others.iter().copied().find(is_in_the_way) {
+            return Err(VmRejection::DisksBusy { vm: vm.name.clone(), task: other.task() }.into());
+        }
+        check_name(ObjectKind::Snapshot, name, others.iter().map(|other| other.name.as_str()))?;
+        // Automatic snapshots don't count towards the VM's limit. The planner deletes the oldest of them before any
+        // disk reaches the per-volume snapshot limit.
+        let counted = match (self.state.has_feature(Feature::AutomaticSnapshots), revert) {
+            (false, _) => others.len(),
+            (true, None) => others.iter().filter(|other| other.delete_ms == 0).count(),
+            (true, Some(_)) => 0,
+        };
+        if counted >= VM_SNAPSHOTS_MAX {
+            let (vm, max) = (vm.name.clone(), VM_SNAPSHOTS_MAX as u64);
+            return Err(VmRejection::TooManySnapshots { vm, max }.into());
+        }
+        Ok(())
     }
 
     /// Performs the next step of a VM snapshot. A rejected step aborts the snapshot.
@@ -182,7 +204,9 @@ impl Change<'_> {
             }
             Step::RequestSnapshot(position) => {
                 let name = format!("{id}-{attempt}");
-                match self.take_snapshot(snapshot.disks[position].volume, &name) {
+                let purpose =
+                    if snapshot.purpose.is_held() { snapshot.purpose } else { SnapshotPurpose::Ordinary };
+                match self.take_snapshot_for(snapshot.disks[position].volume, &name, purpose) {
                     Ok(Outcome::Task(part)) => self.add_part(id, position, SnapshotId(part.0))?,
                     Ok(other) => return Ok(other),
                     // A rejected disk snapshot request leaves the pool state unchanged, so aborting the VM snapshot is
@@ -255,6 +279,10 @@ impl Change<'_> {
         }
         snapshot.state = VmSnapshotState::Ready;
         let (task, revert, taken) = (snapshot.task(), snapshot.revert, snapshot.clone());
+        if let SnapshotPurpose::Capture(job) = taken.purpose {
+            return self.capture_vm(job, &taken);
+        }
+        self.note_plan_snapshot(taken.purpose, BackupSource::Vm(taken.vm), &TaskState::Done);
         self.name_parts(&taken);
         self.vm_snapshot_event(id, "taken of all disks");
         match revert {
@@ -292,6 +320,7 @@ impl Change<'_> {
     pub(crate) fn abort_vm_snapshot(&mut self, id: VmSnapshotId, end: TaskState) -> Result<(), Rejection> {
         let snapshot = self.state.vm_snapshot(id)?.clone();
         self.vm_snapshot_event(id, "not taken");
+        self.note_plan_snapshot(snapshot.purpose, BackupSource::Vm(snapshot.vm), &end);
         self.state.vm_snapshots.remove(&id);
         self.forget_memory_of(&snapshot)?;
         self.drop_parts(&snapshot)?;
@@ -357,8 +386,11 @@ impl Change<'_> {
     }
 
     /// Checks that a volume is not part of a VM snapshot or revert in progress. A stopped VM's disks are snapshotted
-    /// one at a time, so a change in between would make them inconsistent.
-    pub(crate) fn check_not_in_vm_snapshot(&self, id: VolumeId) -> Result<(), Rejection> {
+    /// one at a time, so a change in between would make them inconsistent. A backup's snapshot gives way instead.
+    pub(crate) fn check_not_in_vm_snapshot(&mut self, id: VolumeId) -> Result<(), Rejection> {
+        if let Some(vm) = self.state.volume(id)?.attached_to {
+            self.interrupt_captures(vm)?;
+        }
         let is_under_way = |it: &VmSnapshot| !it.is_ready() || it.revert.is_some();
         let keeps = |it: &&VmSnapshot| is_under_way(it) && it.disks.iter().any(|disk| disk.volume == id);
         let Some(snapshot) = self.state.vm_snapshots.values().find(keeps) else { return Ok(()) };
@@ -430,7 +462,7 @@ impl Change<'_> {
     }
 
     /// Turns a VM snapshot's per-disk snapshots into standalone volume snapshots, which inherit its expiry time.
-    fn free_parts(&mut self, snapshot: &VmSnapshot) {
+    pub(crate) fn free_parts(&mut self, snapshot: &VmSnapshot) {
         self.name_parts(snapshot);
         for part in snapshot.parts() {
             if let Some(part) = self.state.snapshots.get_mut(&part) {

@@ -120,6 +120,7 @@ impl Change<'_> {
         snapshot: Option<VmSnapshotId>,
     ) -> Result<HostId, Rejection> {
         self.check_steady(id)?;
+        self.interrupt_captures(id)?;
         let vm = self.state.vm(id)?;
         let name = || vm.name.clone();
         let is_other = |it: &VmSnapshot| !it.is_ready() && Some(it.id) != snapshot;

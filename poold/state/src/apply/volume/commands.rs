@@ -16,6 +16,12 @@ impl Change<'_> {
         if let Some(volume) = used_as_disk(self.state, command) {
             self.state.check_no_firmware(volume)?;
         }
+        if let VolumeCommand::RevertVolume { snapshot }
+        | VolumeCommand::CloneVolume { snapshot, .. }
+        | VolumeCommand::CopySnapshot { snapshot, .. } = command
+        {
+            self.state.check_not_held(*snapshot)?;
+        }
         match command {
             VolumeCommand::CreateVolume { name, size, replicas } => {
                 self.create_volume(name, *size, *replicas)

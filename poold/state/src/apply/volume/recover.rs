@@ -151,6 +151,7 @@ impl Change<'_> {
         self.raise_volume_epoch(*id, None, None)?;
         let volume = self.volume_mut(*id)?;
         (volume.chosen, volume.chosen_half_made) = (Some(*store), copy.is_half_made);
+        self.release_held_snapshots(*id)?;
         self.adopt_replica_snapshots(copy)
     }
 

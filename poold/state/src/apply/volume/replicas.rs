@@ -42,11 +42,12 @@ impl PoolState {
         up && !volume.isr_member(id).is_some_and(|member| self.is_current(member))
     }
 
-    /// Returns whether a volume needs an owner for a resync, a snapshot operation or a scrub.
+    /// Returns whether a volume needs an owner for a resync, a snapshot operation, a scrub or a backup.
     #[must_use]
     pub fn has_work(&self, volume: &Volume) -> bool {
         self.work_for(volume).is_some()
             || volume.scrub.is_some()
+            || self.is_read_for_backup(volume)
             || volume.replicas.iter().any(|store| self.is_behind(volume, *store))
     }
 
@@ -102,10 +103,13 @@ impl PoolState {
         (is_up && self.needs_reopen_after_power_loss(volume)).then_some(service.host)
     }
 
-    /// Returns the number of volume processes on a host that run only for the pool's background work.
+    /// Returns the number of volume processes on a host that run only for the pool's background work. Those for
+    /// backups don't count: a backup needs all its disks open, and must not hold up repairs for hours.
     #[must_use]
     pub fn background_services_on(&self, host: HostId) -> usize {
-        self.services_on(host).filter(|(_, service)| service.is_work()).count()
+        self.services_on(host)
+            .filter(|(volume, service)| service.is_work() && !self.is_read_for_backup(volume))
+            .count()
     }
 }
 
@@ -233,12 +237,14 @@ impl Change<'_> {
             return Err(Rejection::Volume(VolumeRejection::ReplicaNotWanted { volume: volume.name.clone() }));
         }
         crate::apply::placement::search::check_up(self.state.host(host)?)?;
-        if self.state.background_services_on(host) >= SERVICES_PER_HOST_MAX {
+        let is_read = self.state.is_read_for_backup(volume);
+        if !is_read && self.state.background_services_on(host) >= SERVICES_PER_HOST_MAX {
             let (host, max) = (self.state.host_name(host), SERVICES_PER_HOST_MAX as u64);
             return Err(Rejection::Volume(VolumeRejection::TooMuchWork { host, max }));
         }
         self.own_by_service(id, VolumeService::new(host, None))?;
-        let message = format!("host {} brings its replicas up to date", self.state.host_name(host));
+        let work = if is_read { "opens it for a backup" } else { "brings its replicas up to date" };
+        let message = format!("host {} {work}", self.state.host_name(host));
         self.service_event(id, message);
         Ok(Outcome::Volume(id))
     }

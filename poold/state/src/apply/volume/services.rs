@@ -27,8 +27,9 @@ impl Change<'_> {
         let serving_host = self.state.host(host)?;
         check_up(serving_host)?;
         self.check_no_vm_runs_on(volume)?;
-        self.check_not_in_vm_snapshot(id)?;
         let message = format!("to be served at {listen} of host {}", serving_host.name);
+        self.check_not_in_vm_snapshot(id)?;
+        let volume = self.state.volume(id)?;
         if let Some(service) = volume.service.as_ref().filter(|service| service.is_kept()) {
             let same = service.nbd.as_ref().is_some_and(|nbd| nbd.listen == *listen) && service.host == host;
             if same {
@@ -276,10 +277,7 @@ impl Change<'_> {
         if disks.len() < 2 || !self.state.has_feature(Feature::VmSnapshots) {
             return Ok(());
         }
-        let has_clients = |id: &&VolumeId| {
-            let service = self.state.volumes.get(id).and_then(|volume| volume.service.as_ref());
-            service.is_some_and(|service| service.nbd.is_some())
-        };
+        let has_clients = |id: &&VolumeId| self.state.is_served_over_nbd(**id);
         disks.iter().filter(has_clients).try_for_each(|disk| self.check_not_served(*disk))
     }
 

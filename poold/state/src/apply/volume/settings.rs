@@ -11,7 +11,7 @@ use crate::{
     limits::{BANDWIDTH_MAX, OPERATIONS_PER_S_MAX, REPLICAS_MAX},
     outcome::Outcome,
     rejection::{Field, ObjectKind, Rejection, VolumeRejection},
-    state::{EventKind, PoolState, Store, Volume, VolumeLimits},
+    state::{BackupSource, EventKind, PoolState, Store, Volume, VolumeLimits},
 };
 use types::{ByteCount, HostId, VolumeId, limits::BLOCK_BYTES};
 
@@ -107,6 +107,7 @@ impl Change<'_> {
         check_name(ObjectKind::Volume, name, self.state.volumes.values().map(|volume| volume.name.as_str()))?;
         self.volume_mut(id)?.name = name.to_owned();
         self.rename_in_tasks(&format!("volume {old}"), &format!("volume {name}"));
+        self.rename_in_backups(BackupSource::Volume(id))?;
         self.volume_changed(id, format!("was called {old} before"))
     }
 

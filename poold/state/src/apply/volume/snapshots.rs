@@ -11,8 +11,8 @@ use crate::{
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, VolumeRejection},
     state::{
-        EventKind, IsrMember, PoolState, Position, RewriteKind, Rewriting, Snapshot, SnapshotState, TaskKind,
-        TaskState, TransferPurpose, Volume, VolumeWork,
+        BackupSource, EventKind, IsrMember, PoolState, Position, RewriteKind, Rewriting, Snapshot,
+        SnapshotPurpose, SnapshotState, TaskKind, TaskState, TransferPurpose, Volume, VolumeWork,
     },
 };
 use types::{Epoch, SnapshotId, TaskId, VmSnapshotId, VolumeId};
@@ -64,6 +64,15 @@ impl Change<'_> {
     /// Requests a snapshot of a volume. Also used internally for templates, so the checks for user requests are left to
     /// the caller.
     pub(crate) fn take_snapshot(&mut self, id: VolumeId, name: &str) -> Applied {
+        self.take_snapshot_for(id, name, SnapshotPurpose::Ordinary)
+    }
+
+    pub(crate) fn take_snapshot_for(
+        &mut self,
+        id: VolumeId,
+        name: &str,
+        purpose: SnapshotPurpose,
+    ) -> Applied {
         self.check_not_rewriting(id)?;
         self.state.check_no_memory(id)?;
         let volume = self.state.volume(id)?;
@@ -72,7 +81,9 @@ impl Change<'_> {
             self.check_no_transfer_session(id)?;
         }
         let size = volume.size;
-        check_name(ObjectKind::Snapshot, name, self.state.snapshots_of(id).map(|it| it.name.as_str()))?;
+        if !purpose.is_held() {
+            check_name(ObjectKind::Snapshot, name, self.state.snapshots_of(id).map(|it| it.name.as_str()))?;
+        }
         check_object_limit(ObjectKind::Snapshot, self.state.snapshots.len(), SNAPSHOTS_MAX)?;
         self.check_depth(self.state.volume(id)?)?;
         let snapshot = SnapshotId(self.index);
@@ -80,8 +91,12 @@ impl Change<'_> {
         let (name, created_ms) = (name.to_owned(), self.time_ms);
         let state = SnapshotState::Taking { task };
         let (volume, of_vm, delete_ms) = (id, None, 0);
-        let taking = Snapshot { id: snapshot, name, volume, size, created_ms, state, of_vm, delete_ms };
+        let taking =
+            Snapshot { id: snapshot, name, volume, size, created_ms, state, of_vm, delete_ms, purpose };
         self.add_snapshot(taking)?;
+        if !purpose.is_held() {
+            self.make_room_for_snapshots(id)?;
+        }
         let action = self.state.wording("to be taken,", "requested");
         self.snapshot_event(snapshot, format!("{action} by {}", self.principal));
         Ok(Outcome::Task(task))
@@ -211,7 +226,7 @@ impl Change<'_> {
         let size = self.state.volume(self.state.snapshot(id)?.volume)?.size;
         crate::apply::find_mut(&mut self.state.snapshots, &id, ObjectKind::Snapshot)?.size = size;
         self.snapshot_event(id, "taken".into());
-        Ok(())
+        self.volume_snapshot_taken(id)
     }
 
     pub(crate) fn volume_work_failed(
@@ -237,6 +252,8 @@ impl Change<'_> {
 
     /// Aborts a snapshot that is being taken. The store may already have it, so it is marked for deletion.
     pub(crate) fn abort_snapshot(&mut self, id: SnapshotId, end: TaskState) -> Result<(), Rejection> {
+        let Snapshot { volume, purpose, .. } = *self.state.snapshot(id)?;
+        self.note_plan_snapshot(purpose, BackupSource::Volume(volume), &end);
         self.end_snapshot_task(id, end)?;
         self.set_snapshot(id, SnapshotState::Deleting { task: None })?;
         self.snapshot_event(id, "not taken".into());
@@ -284,6 +301,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn remove_snapshot(&mut self, id: SnapshotId) -> Result<(), Rejection> {
+        self.release_base_with(id)?;
         let Some(snapshot) = self.state.snapshots.remove(&id) else { return Ok(()) };
         self.volume_mut(snapshot.volume)?.snapshots.retain(|other| *other != id);
         let is_part = |of_vm: &VmSnapshotId| {
@@ -304,6 +322,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn set_snapshot(&mut self, id: SnapshotId, state: SnapshotState) -> Result<(), Rejection> {
+        self.release_base_with(id)?;
         crate::apply::find_mut(&mut self.state.snapshots, &id, ObjectKind::Snapshot)?.state = state;
         Ok(())
     }
@@ -335,6 +354,8 @@ impl Change<'_> {
     /// Prepares a volume for deletion: fails if it still has snapshots, except ones already being deleted, which are
     /// removed now.
     pub(crate) fn check_no_snapshots(&mut self, id: VolumeId) -> Result<(), Rejection> {
+        self.forget_backup_source(BackupSource::Volume(id))?;
+        self.release_held_snapshots(id)?;
         let is_kept = |it: &&Snapshot| !matches!(it.state, SnapshotState::Deleting { .. });
         let kept: Vec<String> =
             self.state.snapshots_of(id).filter(is_kept).map(|it| it.name.clone()).collect();
@@ -355,6 +376,9 @@ impl Change<'_> {
     }
 
     pub(crate) fn snapshot_event(&mut self, id: SnapshotId, message: String) {
+        if self.state.check_not_held(id).is_err() {
+            return;
+        }
         let object = format!("snapshot {}", self.state.snapshot_name(id));
         self.event(EventKind::Snapshot, object, message);
     }

@@ -48,6 +48,7 @@ impl PoolState {
             TaskKind::DiskRemove { disk, .. } => {
                 self.removal_obstacle(task, reports).or_else(|| self.inventory_obstacle(disk))
             }
+            TaskKind::Backup { .. } => self.job_obstacle(task.id, now_ms),
             TaskKind::VmCreate => of_volumes().or_else(of_vm),
             TaskKind::VolumeServe { .. }
             | TaskKind::VolumeClose { .. }
@@ -77,7 +78,10 @@ impl PoolState {
         };
         let own_disks = || task.vm.map(of_vm).unwrap_or_default();
         let ids: Vec<VolumeId> = match task.kind {
-            TaskKind::HostDrain { .. } | TaskKind::HostRestore { .. } | TaskKind::PoolBalance => Vec::new(),
+            TaskKind::HostDrain { .. }
+            | TaskKind::HostRestore { .. }
+            | TaskKind::Backup { .. }
+            | TaskKind::PoolBalance => Vec::new(),
             TaskKind::HostRemove { host, .. } => {
                 return self.volumes.values().filter(|it| self.replica_at(it, host).is_some()).collect();
             }

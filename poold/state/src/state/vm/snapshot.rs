@@ -10,7 +10,7 @@
 //! them one by one; if the VM starts meanwhile, they are taken again. An incomplete set is never shown to users.
 
 use crate::form::is_default;
-use crate::state::{SnapshotMemory, Vm};
+use crate::state::{SnapshotMemory, SnapshotPurpose, Vm};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
 
@@ -42,6 +42,8 @@ pub struct VmSnapshot {
     /// The VM's saved memory; set once a snapshot that includes memory is complete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub memory: Option<SnapshotMemory>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub purpose: SnapshotPurpose,
 }
 
 /// One disk of a VM snapshot.

@@ -9,7 +9,7 @@
 
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
-use types::{ByteCount, Epoch, Sequence, SnapshotId, TaskId, VmSnapshotId, VolumeId};
+use types::{BackupPlanId, ByteCount, Epoch, Sequence, SnapshotId, TaskId, VmSnapshotId, VolumeId};
 
 /// A snapshot of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,29 @@ pub struct Snapshot {
     /// together with that VM snapshot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delete_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub purpose: SnapshotPurpose,
+}
+
+/// Why a snapshot of a volume or VM exists.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotPurpose {
+    #[default]
+    Ordinary,
+    /// An ordinary snapshot that is subject to this plan's retention.
+    Plan(BackupPlanId),
+    /// This backup job reads the snapshot.
+    Capture(TaskId),
+    /// The next backup reads the changes since the snapshot.
+    Base,
+}
+
+impl SnapshotPurpose {
+    /// Returns whether the pool holds the snapshot for backups, and hides it from users.
+    #[must_use]
+    pub fn is_held(self) -> bool {
+        matches!(self, Self::Capture(_) | Self::Base)
+    }
 }
 
 /// The lifecycle state of a volume snapshot.

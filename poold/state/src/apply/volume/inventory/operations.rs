@@ -54,6 +54,7 @@ impl PoolState {
         settlement.end_saving()?;
         settlement.settle_snapshots()?;
         settlement.settle_suspended()?;
+        settlement.change.reset_backups(&interrupted())?;
         settlement.settle_disk_removals()?;
         settlement.restart_retention();
         settlement.change.prune_seed_texts();

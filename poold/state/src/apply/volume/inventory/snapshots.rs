@@ -18,8 +18,8 @@ use crate::{
     rejection::Rejection,
     safety::Rule,
     state::{
-        EventKind, PoolState, Position, Snapshot, SnapshotState, TaskState, VmSnapshot, VmSnapshotState,
-        Volume, volume::inventory::CopyContents,
+        EventKind, PoolState, Position, Snapshot, SnapshotPurpose, SnapshotState, TaskState, VmSnapshot,
+        VmSnapshotState, Volume, volume::inventory::CopyContents,
     },
 };
 use types::{Epoch, IsrVersion, SnapshotId, VmSnapshotId, VolumeId};
@@ -124,7 +124,17 @@ impl Change<'_> {
         let (name, size, created_ms) =
             (format!("found{}", id.0), self.state.volume(volume)?.size, self.time_ms);
         let state = SnapshotState::Ready { at };
-        Ok(Snapshot { id, name, volume, size, created_ms, state, of_vm: None, delete_ms: 0 })
+        Ok(Snapshot {
+            id,
+            name,
+            volume,
+            size,
+            created_ms,
+            state,
+            of_vm: None,
+            delete_ms: 0,
+            purpose: SnapshotPurpose::Ordinary,
+        })
     }
 
     fn add_under_free_name(&mut self, mut snapshot: Snapshot) -> Result<(), Rejection> {

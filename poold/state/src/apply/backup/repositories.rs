@@ -1,0 +1,216 @@
+//! Repositories and their sources. A repository outlives its source.
+
+use super::require;
+use crate::{
+    apply::{Change, check_object_limit, find_mut, truncate_text},
+    command::FoundRepository,
+    limits::{BACKUP_REPOSITORIES_MAX, TEXT_BYTES_MAX},
+    rejection::{ObjectKind, Rejection},
+    state::{BackupRepository, BackupSource, BackupTask, PoolState, RepositoryKey, TaskState},
+};
+use types::BackupTargetId;
+
+/// Number of digits of the pool's ID in a repository's path.
+const POOL_DIGITS: usize = 8;
+
+impl PoolState {
+    /// Looks up a repository.
+    ///
+    /// # Errors
+    /// Fails if it is unknown.
+    pub fn backup_repository(&self, key: &RepositoryKey) -> Result<&BackupRepository, Rejection> {
+        let unknown = || Rejection::NotFound { kind: ObjectKind::Repository, text: truncate_text(&key.path) };
+        self.backup_repositories.get(key).ok_or_else(unknown)
+    }
+
+    /// Returns a source's repositories, at most one for each target.
+    pub fn repositories_of(&self, source: BackupSource) -> impl Iterator<Item = &BackupRepository> {
+        self.backup_sources
+            .get(&source)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.backup_repositories.get(key))
+    }
+
+    pub(crate) fn repository_of(
+        &self,
+        source: BackupSource,
+        target: BackupTargetId,
+    ) -> Option<&BackupRepository> {
+        self.repositories_of(source).find(|repository| repository.key.target == target)
+    }
+
+    pub(crate) fn source_name(&self, source: BackupSource) -> Result<&str, Rejection> {
+        Ok(match source {
+            BackupSource::Vm(id) => &self.vm(id)?.name,
+            BackupSource::Volume(id) => &self.volume(id)?.name,
+            BackupSource::Pool => &self.settings.name,
+        })
+    }
+
+    /// Returns a source's kind and name, such as `vm web`.
+    #[must_use]
+    pub fn source_object(&self, source: BackupSource) -> String {
+        self.source_name(source)
+            .map_or_else(|_| source.to_string(), |name| format!("{} {name}", source.content().as_str()))
+    }
+
+    /// Returns the start of the paths of this pool's VMs and volumes. Their IDs follow, which even a recovered pool
+    /// never reuses.
+    fn path_prefix(&self) -> String {
+        format!("vms/{}-", self.settings.pool_id.chars().take(POOL_DIGITS).collect::<String>())
+    }
+
+    fn source_at(&self, path: &str) -> Option<BackupSource> {
+        let id = path.strip_prefix(&self.path_prefix())?;
+        let source =
+            id.parse().map(BackupSource::Vm).ok().or_else(|| id.parse().map(BackupSource::Volume).ok());
+        source.filter(|source| self.source_name(*source).is_ok())
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn repository_mut(&mut self, key: &RepositoryKey) -> Result<&mut BackupRepository, Rejection> {
+        find_mut(&mut self.state.backup_repositories, key, ObjectKind::Repository)
+    }
+
+    /// Returns a source's repository on a target, and adds it if there is none.
+    pub(super) fn repository_for(
+        &mut self,
+        source: BackupSource,
+        target: BackupTargetId,
+    ) -> Result<RepositoryKey, Rejection> {
+        if let Some(known) = self.state.repository_of(source, target) {
+            return Ok(known.key.clone());
+        }
+        let prefix = if source == BackupSource::Pool { String::new() } else { self.state.path_prefix() };
+        let mut key = RepositoryKey { target, path: format!("{prefix}{source}") };
+        // A VM that was replaced by a restore has left its repository to its successor.
+        if source != BackupSource::Pool && self.state.backup_repositories.contains(&key) {
+            key.path = format!("{}-{}", key.path, self.index);
+        }
+        if !self.state.backup_repositories.contains(&key) {
+            self.add_repository(BackupRepository::new(
+                key.clone(),
+                source.content(),
+                String::new(),
+                self.time_ms,
+            ))?;
+        }
+        self.set_source(&key, Some(source))?;
+        Ok(key)
+    }
+
+    fn add_repository(&mut self, repository: BackupRepository) -> Result<(), Rejection> {
+        check_object_limit(
+            ObjectKind::Repository,
+            self.state.backup_repositories.len(),
+            BACKUP_REPOSITORIES_MAX,
+        )?;
+        self.state.backup_repositories.insert(repository.key.clone(), repository);
+        Ok(())
+    }
+
+    /// Changes a repository's source, and ends the backups of the previous one.
+    pub(super) fn set_source(
+        &mut self,
+        key: &RepositoryKey,
+        source: Option<BackupSource>,
+    ) -> Result<(), Rejection> {
+        self.end_jobs(
+            |job| job.repository == *key && job.work.kind() == BackupTask::Run,
+            &TaskState::Cancelled,
+        )?;
+        self.release_base(key)?;
+        let repository = self.repository_mut(key)?;
+        repository.failures.retain(|(kind, _)| !matches!(kind, BackupTask::Run | BackupTask::Test));
+        repository.unlisted_changes = 0;
+        let before = std::mem::replace(&mut repository.source, source);
+        for changed in before.into_iter().chain(source) {
+            let mut keys = self.source_keys(changed);
+            keys.retain(|other| other != key);
+            keys.extend((source == Some(changed)).then(|| key.clone()));
+            self.state.backup_sources.remove(&changed);
+            if !keys.is_empty() {
+                self.state.backup_sources.insert(changed, keys);
+            }
+        }
+        source.map_or(Ok(()), |source| self.rename_in_backups(source))
+    }
+
+    pub(super) fn source_keys(&self, source: BackupSource) -> Vec<RepositoryKey> {
+        self.state.backup_sources.get(&source).cloned().unwrap_or_default()
+    }
+
+    /// Gives a source's repositories its current name.
+    pub(crate) fn rename_in_backups(&mut self, source: BackupSource) -> Result<(), Rejection> {
+        for key in self.source_keys(source) {
+            self.repository_mut(&key)?.name = self.state.source_name(source)?.to_owned();
+        }
+        Ok(())
+    }
+
+    /// Removes a VM or volume that is being deleted from its repositories and plans.
+    pub(crate) fn forget_backup_source(&mut self, source: BackupSource) -> Result<(), Rejection> {
+        if let BackupSource::Vm(vm) = source {
+            self.state.temporary_vms.remove(&vm);
+        }
+        self.replace_in_plans(source, None)?;
+        self.source_keys(source).iter().try_for_each(|key| self.set_source(key, None))
+    }
+
+    pub(super) fn report_repository(
+        &mut self,
+        target: BackupTargetId,
+        found: &FoundRepository,
+    ) -> Result<(), Rejection> {
+        let is_read_only = self.state.backup_target(target)?.foreign_owner.is_some();
+        require(found.path.len() <= TEXT_BYTES_MAX, "repository", "its path is too long")?;
+        let key = RepositoryKey { target, path: found.path.clone() };
+        match self.state.backup_repositories.get(&key) {
+            // A scan may be older than the last job, and must not hide missing backups.
+            Some(_) if !is_read_only => return Ok(()),
+            Some(_) => {}
+            None if found.backups.is_empty() => return Ok(()),
+            None => {
+                self.add_repository(BackupRepository::new(
+                    key.clone(),
+                    found.content,
+                    String::new(),
+                    self.time_ms,
+                ))?;
+                let fits = |source: &BackupSource| {
+                    source.content() == found.content && self.state.repository_of(*source, target).is_none()
+                };
+                self.set_source(&key, self.state.source_at(&found.path).filter(fits))?;
+            }
+        }
+        let repository = self.repository_mut(&key)?;
+        if repository.source.is_none() {
+            repository.name = truncate_text(&found.name);
+        }
+        repository.backups.clone_from(&found.backups);
+        repository.missing.clear();
+        repository.damaged.retain(|backup| found.backups.contains(backup));
+        repository.last_ms = found.last_ms;
+        Ok(())
+    }
+
+    /// Ends all jobs of a recovered pool, and forgets what it knew about the content of snapshots and targets.
+    pub(crate) fn reset_backups(&mut self, end: &TaskState) -> Result<(), Rejection> {
+        // A replacement may have been completed and used since the recovered state, so its VM is kept.
+        for job in self.state.backup_jobs.clone().values().filter_map(|job| job.replacement.as_ref()) {
+            self.state.temporary_vms.remove(&job.new);
+        }
+        self.end_jobs(|_| true, end)?;
+        for key in self.state.backup_repositories.clone().keys() {
+            self.release_base(key)?;
+            let repository = self.repository_mut(key)?;
+            repository.backups.clear();
+            repository.missing.clear();
+            // The verification lists the backups again.
+            repository.upkeep.verify_ms = 0;
+        }
+        self.state.volumes.clone().keys().try_for_each(|volume| self.release_held_snapshots(*volume))
+    }
+}

@@ -1,0 +1,250 @@
+//! Creates the VM or volume of a restore in one entry, and discards temporary VMs.
+
+use super::{jobs::ended, replace::note_new_macs, require};
+use crate::{
+    apply::{Change, check_name, check_object_limit},
+    command::{CreateVm, ImportedDisk, RestoredVm, TransferEnd},
+    entry::Seed,
+    limits::VMS_MAX,
+    rejection::{BackupRejection, ObjectKind, Rejection, VmRejection},
+    state::{
+        BackupJob, BackupWork, Desired, HaPolicy, JobAttempt, NicSpec, PoolState, Replacement,
+        RestoreOptions, StopMode, VmSpec,
+    },
+};
+use std::net::Ipv4Addr;
+use types::{ByteCount, VmId, VolumeId, backup::BackupContent, limits::NAME_BYTES_MAX};
+
+/// Appends a suffix to a name, which is shortened if the result would be too long.
+pub(super) fn with_suffix(name: &str, suffix: &str) -> String {
+    format!("{}-{suffix}", &name[..name.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(suffix.len() + 1))])
+}
+
+impl PoolState {
+    /// Checks a restore before any data is copied. An empty name stands for a test restore.
+    ///
+    /// # Errors
+    /// Returns the rejection that the restore would meet.
+    pub fn check_restore(
+        &self,
+        options: &RestoreOptions,
+        vm: Option<&RestoredVm>,
+        sizes: &[ByteCount],
+    ) -> Result<(), Rejection> {
+        if !options.name.is_empty() {
+            self.check_restored_name(
+                if vm.is_some() { ObjectKind::Vm } else { ObjectKind::Volume },
+                options,
+            )?;
+        }
+        let (state, seed) = (&mut self.clone(), &Seed([0; 32]));
+        let mut change = Change {
+            state,
+            index: self.revision + 1,
+            time_ms: 0,
+            seed,
+            principal: "",
+            request_id: "",
+            ordinal: 0,
+        };
+        let mut disks = Vec::new();
+        for size in sizes {
+            change.create_volume(
+                &change.state.new_disk_name("restored", disks.len()),
+                *size,
+                options.replicas,
+            )?;
+            disks.push(VolumeId(change.index));
+            change.index += 1;
+        }
+        let Some(vm) = vm else { return Ok(()) };
+        check_object_limit(ObjectKind::Vm, self.vms.len(), VMS_MAX)?;
+        change.store_seed_texts(&vm.seed_texts)?;
+        change.checked_spec(VmId(change.index), &self.restored_spec(vm, &disks)).map(drop)
+    }
+
+    /// Checks that a restore's name is free, also among the restores in progress.
+    pub(super) fn check_new_restore(
+        &self,
+        content: BackupContent,
+        options: &RestoreOptions,
+    ) -> Result<(), Rejection> {
+        let kind = if content == BackupContent::Vm && options.folder.is_none() {
+            ObjectKind::Vm
+        } else {
+            ObjectKind::Volume
+        };
+        self.check_restored_name(kind, options)?;
+        let collides = |job: &&BackupJob| match &job.work {
+            BackupWork::Restore { options: other, .. } => other.name == options.name,
+            _ => false,
+        };
+        let Some(job) = self.backup_jobs.values().find(collides) else { return Ok(()) };
+        Err(BackupRejection::Busy { object: format!("{kind} {}", options.name), task: job.task }.into())
+    }
+
+    fn check_restored_name(&self, kind: ObjectKind, options: &RestoreOptions) -> Result<(), Rejection> {
+        if kind == ObjectKind::Volume {
+            check_name(kind, &options.name, self.volumes.values().map(|volume| volume.name.as_str()))?;
+            return require(
+                options.replace.is_none(),
+                &format!("volume {}", options.name),
+                "it can't replace a VM",
+            );
+        }
+        if let Some(old) = options.replace.and_then(|old| self.vms.get(&old)) {
+            self.check_not_temporary(old.id)?;
+            if old.is_suspended() {
+                return Err(VmRejection::Suspended { vm: old.name.clone() }.into());
+            }
+        }
+        if self.vms.values().any(|vm| vm.name == options.name && Some(vm.id) != options.replace) {
+            return Err(BackupRejection::VmExists { vm: options.name.clone() }.into());
+        }
+        check_name(kind, &options.name, self.pending_vm_names())
+    }
+
+    /// Checks that a VM does not belong to a test restore or an unfinished restore.
+    pub(crate) fn check_not_temporary(&self, vm: VmId) -> Result<(), Rejection> {
+        let Some(&task) = self.temporary_vms.get(&vm) else { return Ok(()) };
+        Err(BackupRejection::Busy { object: format!("vm {}", self.vm(vm)?.name), task }.into())
+    }
+
+    /// Returns the temporary VMs whose attempts have ended.
+    pub(crate) fn vms_to_discard(&self) -> impl Iterator<Item = VmId> {
+        let needed = |task| self.backup_jobs.get(task).and_then(BackupJob::temporary_vm);
+        self.temporary_vms.iter().filter(move |(vm, task)| needed(*task) != Some(**vm)).map(|(vm, _)| *vm)
+    }
+
+    pub(super) fn is_vm_name_free(&self, name: &str) -> bool {
+        self.vms.values().map(|vm| vm.name.as_str()).chain(self.pending_vm_names()).all(|other| other != name)
+    }
+
+    /// Returns `NAME-SUFFIX`, or else the first free name of `NAME-SUFFIX-2` and so on.
+    pub(super) fn free_vm_name(&self, name: &str, suffix: &str) -> String {
+        let numbered = (2..u32::MAX).map(|number| with_suffix(name, &format!("{suffix}-{number}")));
+        std::iter::once(with_suffix(name, suffix))
+            .chain(numbered)
+            .find(|name| self.is_vm_name_free(name))
+            .unwrap_or_default()
+    }
+
+    fn restored_spec(&self, vm: &RestoredVm, disks: &[VolumeId]) -> VmSpec {
+        let mut spec = vm.spec.clone();
+        spec.disks = disks.iter().copied().map(Into::into).collect();
+        spec.cluster = spec.cluster.filter(|cluster| self.clusters.contains(cluster));
+        // The log indexes of another pool may be ahead of this pool's.
+        for record in spec.seed.iter_mut().flat_map(|seed| &mut seed.replaced_keys) {
+            record.replaced = record.replaced.min(self.revision);
+        }
+        if let Some(pc) = &mut spec.pc {
+            pc.disk_models = disks.iter().copied().zip(vm.disk_models.iter().copied()).collect();
+            pc.firmware_volume = vm.firmware.map(|firmware| firmware.volume);
+            pc.uuid = pc.uuid.filter(|uuid| {
+                self.vms.values().filter_map(|vm| vm.spec.pc.as_ref()?.uuid).all(|other| other != *uuid)
+            });
+        }
+        spec
+    }
+
+    fn is_address_free(&self, nic: &NicSpec, ip: Ipv4Addr) -> bool {
+        let Some(network) = self.networks.get(&nic.network) else { return false };
+        network.addressing.as_ref().is_some_and(|addressing| {
+            self.free_addresses(network, addressing, self.allocated_addresses(network.id)).has(ip)
+        })
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn backup_restored(
+        &mut self,
+        attempt: JobAttempt,
+        disks: &[ImportedDisk],
+        vm: Option<&RestoredVm>,
+    ) -> Result<(), Rejection> {
+        let job = self.running_job(attempt)?;
+        for disk in disks.iter().chain(vm.and_then(|vm| vm.firmware.as_ref())) {
+            self.end_transfer_session_by_key(disk.volume, disk.key, &TransferEnd::Done)?;
+        }
+        let disks: Vec<VolumeId> = disks.iter().map(|disk| disk.volume).collect();
+        match (&job.work, vm) {
+            (BackupWork::Restore { .. }, None) => self.complete_job(&job),
+            (BackupWork::Restore { options, .. }, Some(vm)) => {
+                let macs: Vec<_> = vm.spec.nics.iter().map(|nic| nic.mac).collect();
+                let Some(old) = options.replace else {
+                    let new = self.create_restored(options.name.clone(), vm, &disks)?;
+                    note_new_macs(self.vm_mut(new)?, &macs);
+                    return self.complete_job(&job);
+                };
+                let new =
+                    self.create_restored(self.state.free_vm_name(&options.name, "restored"), vm, &disks)?;
+                self.state.temporary_vms.insert(new, job.task);
+                self.job_mut(job.task)?.replacement =
+                    Some(Replacement { old, new, name: options.name.clone(), macs });
+                self.set_job_host(job.task, None)
+            }
+            (BackupWork::Test { .. }, Some(vm)) if job.test_vm.is_none() => {
+                let mut vm = vm.clone();
+                (vm.spec.ha, vm.spec.nics) = (HaPolicy::None, Vec::new());
+                let new = self.create_restored(
+                    self.state.free_vm_name("backup-test", &job.task.0.to_string()),
+                    &vm,
+                    &disks,
+                )?;
+                self.start_vm(new, None)?;
+                self.state.temporary_vms.insert(new, job.task);
+                self.job_mut(job.task)?.test_vm = Some(new);
+                Ok(())
+            }
+            _ => Err(ended(attempt)),
+        }
+    }
+
+    /// Creates a VM with the addresses of its backup, as far as they are free.
+    fn create_restored(
+        &mut self,
+        name: String,
+        vm: &RestoredVm,
+        disks: &[VolumeId],
+    ) -> Result<VmId, Rejection> {
+        let (id, spec) = (VmId(self.index), self.state.restored_spec(vm, disks));
+        let kept: Vec<_> =
+            spec.nics.iter().map(|nic| nic.ip.filter(|ip| self.state.is_address_free(nic, *ip))).collect();
+        self.store_seed_texts(&vm.seed_texts)?;
+        self.mark_own_disks(spec.volumes())?;
+        self.create_vm(&CreateVm { name, spec })?;
+        self.prune_seed_texts();
+        let spec = &mut self.vm_mut(id)?.spec;
+        let mut nics = spec.nics.clone();
+        for (position, ip) in kept.into_iter().enumerate().filter(|(_, ip)| ip.is_some()) {
+            // Another NIC of the VM may just have been given this address.
+            let NicSpec { network, ip: given, .. } = nics[position];
+            nics.iter_mut()
+                .filter(|nic| (nic.network, nic.ip) == (network, ip))
+                .for_each(|nic| nic.ip = given);
+            nics[position].ip = ip;
+        }
+        // A NIC keeps its PCI slot, and with it its name in the guest, even if it has a new MAC address.
+        if let (Some(bus), Some(saved)) = (&mut spec.pci, &vm.spec.pci) {
+            let slots = nics
+                .iter()
+                .zip(&vm.spec.nics)
+                .filter_map(|(new, old)| Some((new.mac?, *saved.nics.get(&old.mac?)?)));
+            bus.nics = slots.collect();
+            *bus = bus.with(disks.iter().copied(), nics.iter().filter_map(|nic| nic.mac), None);
+        }
+        spec.nics = nics;
+        Ok(id)
+    }
+
+    pub(super) fn discard_vm(&mut self, id: VmId) -> Result<(), Rejection> {
+        let vm = self.state.vm(id)?;
+        let is_stopping =
+            vm.placement.is_some() && (vm.desired, vm.stop_mode) == (Desired::Stopped, StopMode::Force);
+        if is_stopping || self.state.vms_to_discard().all(|other| other != id) {
+            return Err(BackupRejection::NotDue.into());
+        }
+        let has_machine = vm.placement.is_some() || vm.is_suspended();
+        if has_machine { self.stop_vm(id, StopMode::Force) } else { self.delete_vm_with_disks(id) }.map(drop)
+    }
+}
