@@ -1,0 +1,5 @@
+//! Servers outside the pool that tests start.
+
+pub mod proxy;
+pub mod s3;
+pub mod web;
