@@ -151,7 +151,9 @@ impl Target {
             }
             read => read?,
         };
-        let json = (bytes.len() <= MARKER_BYTES_MAX).then(|| serde_json::from_slice(&bytes).ok());
+        // Editors on Windows may add a byte order mark.
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let json = (bytes.len() <= MARKER_BYTES_MAX).then(|| serde_json::from_slice(bytes).ok());
         let json: serde_json::Value = json.flatten().unwrap_or_default();
         if let Some(version) = json["version"].as_u64().filter(|version| *version > VERSION) {
             return Err(TargetError::Newer { location, version });
