@@ -57,6 +57,15 @@ fn the_last_fsync_is_replayed_or_named_as_missing() {
     assert!(guest.ask("get /file").unwrap()["/dev/vda"].0.problem.contains("may be missing"));
     guest.refuses("get /absent", "may be missing");
 
+    // The name is only in the log, too far from its head to pass for a torn write.
+    let guest = running(
+        XFS,
+        "128M",
+        "mkdir a b; for name in a/LoggedName b/{1..20}; do touch $name; sync $name; done",
+    );
+    guest.run("at=$(LC_ALL=C grep -obam1 LoggedName disk0 | head -1); echo | dd of=disk0 bs=1 seek=${at%:*} conv=notrunc");
+    guest.refuses("ls /", "log can't be replayed");
+
     let external = "truncate -s 64M log; mkfs.xfs -q -l logdev=log raw";
     running(external, "128M", "").refuses("ls /", "log on another device");
 }
