@@ -81,7 +81,7 @@ impl QemuEngine {
         let mut loader = self.config.efi_loader.clone();
         if let (Start::Boot, Some(nvram)) = (start, &self.nvram) {
             self.runtime.block_on(nvram.load())?;
-            if self.config.firmware == Firmware::Uefi && nvram.save().variables.is_empty() {
+            if self.config.firmware == Firmware::Uefi && !nvram.has_variables() {
                 loader = loader.or_else(|| loader::find(&resources.disks));
             }
         }

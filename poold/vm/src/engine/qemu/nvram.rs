@@ -118,6 +118,10 @@ impl NvramStore {
         Ok(())
     }
 
+    pub(super) fn has_variables(&self) -> bool {
+        !lock(&self.content).variables.is_empty()
+    }
+
     pub(super) fn read_variables(&self, offset: usize, len: usize) -> Option<Bytes> {
         lock(&self.content).variables.get(offset..offset + len).map(Bytes::copy_from_slice)
     }
