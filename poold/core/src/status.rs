@@ -15,7 +15,22 @@ pub fn detailed(code: Code, reason: &str, object: &str, remedy: &str, message: &
 /// Returns the stable reason code of a status; empty if it has none.
 #[must_use]
 pub fn reason(status: &Status) -> String {
-    ErrorDetail::decode(status.details()).map(|detail| detail.reason).unwrap_or_default()
+    detail(status).reason
+}
+
+/// Returns the reason, object and remedy of a status; they are empty if it has none.
+#[must_use]
+pub fn detail(status: &Status) -> ErrorDetail {
+    ErrorDetail::decode(status.details()).unwrap_or_default()
+}
+
+/// Returns the cause and the remedy of a status as one text.
+#[must_use]
+pub fn sentence(status: &Status) -> String {
+    match detail(status).remedy.as_str() {
+        "" => status.message().to_owned(),
+        remedy => format!("{}; {remedy}", status.message()),
+    }
 }
 
 /// A reason for refusing a request, convertible to a gRPC status.

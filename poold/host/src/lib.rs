@@ -7,8 +7,10 @@
 //!               ├─ transfers          content of volumes
 //!               └─ lease              alive or fenced
 //!  replica: block store server        images: files that VMs boot from        time_series: load metrics
+//!  backup: jobs on backup targets
 //! ```
 
+pub mod backup;
 pub mod check;
 pub mod evacuation;
 pub mod facts;

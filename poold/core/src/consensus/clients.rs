@@ -15,6 +15,7 @@ use pool_state::PoolState;
 use proto::HostId;
 use proto::limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
 use proto::v1::agent_service_client::AgentServiceClient;
+use proto::v1::backup_agent_service_client::BackupAgentServiceClient;
 use proto::v1::check_agent_service_client::CheckAgentServiceClient;
 use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::v1::raft_service_client::RaftServiceClient;
@@ -212,6 +213,15 @@ impl HostClients {
     pub fn check_agent(&self, host: HostId) -> Result<CheckAgentServiceClient<Channel>, ClientError> {
         let channel = Self::connect(host, &self.address(host)?, &self.shared.identity.current())?;
         Ok(CheckAgentServiceClient::new(channel).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns a client for a host's backup agent on a dedicated connection.
+    ///
+    /// # Errors
+    /// See [`agent`](Self::agent).
+    pub fn backup_agent(&self, host: HostId) -> Result<BackupAgentServiceClient<Channel>, ClientError> {
+        let channel = Self::connect(host, &self.address(host)?, &self.shared.identity.current())?;
+        Ok(BackupAgentServiceClient::new(channel))
     }
 
     /// Returns a client for a host's lease service.

@@ -30,6 +30,12 @@ impl Default for LeaseClient {
 }
 
 impl LeaseClient {
+    /// Returns the time until this host's lease ends.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        Duration::from_nanos(self.deadline_ns.borrow().saturating_sub(boottime_ns()))
+    }
+
     /// Sends this host's current lease deadline to a newly started VM or volume process, unless the lease has expired.
     pub async fn pass_on(&self, supervisor: &Supervisor, key: ProcessKey) {
         let deadline_ns = *self.deadline_ns.borrow();

@@ -11,7 +11,12 @@ use proto::{
     CertificateFingerprint, MigrationId,
     v1::{self, MachineStatus, machine_client::MachineClient},
 };
-use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::net::UnixStream;
 use tonic::{
     Code, Response, Status, Streaming,
@@ -39,8 +44,8 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for checking a volume's damaged blocks. Reading each one may take seconds on a failing disk.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Timeout for filling a volume. The operation's deadline in the pool state expires first.
-const COPY_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
+/// Timeout for filling a volume. The pool ends a stalled transfer much earlier, but a large restore takes days.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Failure of a call to a VM process.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -91,6 +96,8 @@ pub struct Machine {
     key: ProcessKey,
     socket: Arc<PathBuf>,
     client: MachineClient<Channel>,
+    /// A second connection for the reads of backups, so that lease extensions don't queue behind their data.
+    bulk: Arc<OnceLock<MachineClient<Channel>>>,
 }
 
 impl Machine {
@@ -98,12 +105,16 @@ impl Machine {
     pub fn at(socket: PathBuf, key: ProcessKey) -> Self {
         let socket = Arc::new(socket);
         let client = connect(socket.clone());
-        Self { key, socket, client }
+        Self { key, socket, client, bulk: Arc::default() }
     }
 
     /// Returns a client with its own connection, for one volume transfer or screen session.
     fn transfer(&self) -> MachineClient<Channel> {
         connect(self.socket.clone())
+    }
+
+    fn bulk(&self) -> MachineClient<Channel> {
+        self.bulk.get_or_init(|| self.transfer()).clone()
     }
 
     /// Returns the process's current status.
@@ -284,7 +295,7 @@ impl Machine {
         &self,
         request: v1::ListRangesRequest,
     ) -> Result<tonic::Response<v1::ListRangesResponse>, tonic::Status> {
-        self.transfer().list_ranges(request).await
+        self.bulk().list_ranges(request).await
     }
 
     /// Reads a range of a snapshot, with timeout and status as in [`Self::list_ranges`].
@@ -292,7 +303,7 @@ impl Machine {
         &self,
         request: v1::ReadRangeRequest,
     ) -> Result<tonic::Response<v1::ReadRangeResponse>, tonic::Status> {
-        self.transfer().read_range(request).await
+        self.bulk().read_range(request).await
     }
 
     /// Tells the source that the pool has returned the VM to it after the commit.

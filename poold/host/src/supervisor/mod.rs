@@ -43,6 +43,7 @@ pub mod status;
 mod tests;
 
 pub use ability::Ability;
+pub(crate) use ability::own_paths;
 pub use consoles::SavedConsole;
 pub use gate::Gate;
 pub use launch::{Inherited, Launch, Privilege};

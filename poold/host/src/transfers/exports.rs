@@ -36,7 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 /// Number of chunks buffered between the client and the volume's process: 8 MiB.
-pub(super) const CHUNK_QUEUE_LEN: usize = 8;
+pub(crate) const CHUNK_QUEUE_LEN: usize = 8;
 
 /// Timeout for the volume's process to open the volume.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -213,7 +213,7 @@ impl VolumeTransfers {
 
     /// Waits until the volume's process has opened it for the transfer session `key`, and returns a client for that
     /// process. If the session ends first, returns the error recorded in `task`.
-    pub(super) async fn wait_until_open(
+    pub(crate) async fn wait_until_open(
         &self,
         volume: VolumeId,
         key: TransferKey,
@@ -245,7 +245,7 @@ impl VolumeTransfers {
 
     /// Reports the end and result of a transfer session to the pool. If that fails, the reconciler ends the session
     /// once its `TransferGuard` is dropped.
-    pub(super) async fn end_session(
+    pub(crate) async fn end_session(
         &self,
         object: &str,
         (volume, transfer_session): (VolumeId, TransferGuard),
@@ -368,7 +368,7 @@ fn end_part() -> ExportVolumePart {
 
 /// Runs a volume process's streaming `write` call concurrently with `forward`, which feeds it chunks. If the write ends
 /// early, returns at once: the next chunk may be long in coming while a client skips gigabytes of zeros.
-pub(super) async fn forward_and_write<T>(
+pub(crate) async fn forward_and_write<T>(
     forward: impl Future<Output = Result<(), Status>>,
     write: impl Future<Output = Result<T, MachineError>>,
 ) -> Result<(), Status> {

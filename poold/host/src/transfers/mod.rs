@@ -15,3 +15,5 @@ pub use downloads::{Download, DownloadEvent, Downloads};
 pub use exports::{PartStream, VolumeTransfers};
 pub use imports::{Imported, new_template};
 pub use uploads::{CompleteUpload, PIECE_BYTES_MAX, UploadError, Uploads};
+
+pub(crate) use exports::{CHUNK_QUEUE_LEN, forward_and_write};

@@ -1,0 +1,228 @@
+//! The settings in a backup's `vm.json`, and their translation into the pool that restores it.
+//!
+//! This is a stored format. It has the VM's spec as the pool state stores it, with the names behind its IDs.
+
+use super::process::unexpected_reply;
+use backup_protocol::{DISK_PREFIX, Description, Part, Reply};
+use pool_state::{
+    PoolState,
+    command::RestoredVm,
+    state::{Capture, ContentHash, FirmwareSupport, NicSpec, RestoreOptions, VmSpec, VolumeLimits},
+};
+use poold_core::status::{detailed, found};
+use proto::{ImageId, NetworkId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tonic::{Code, Status};
+
+/// The folder of the volume with the UEFI variables and the TPM.
+pub(super) const FIRMWARE_FOLDER: &str = "firmware-volume";
+
+/// Everything in a backup besides the data of its parts.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// `None` in the backup of a volume.
+    pub(super) spec: Option<Box<VmSpec>>,
+    /// The I/O limits of each disk.
+    pub(super) limits: Vec<VolumeLimits>,
+    networks: BTreeMap<NetworkId, String>,
+    cluster: String,
+    images: BTreeMap<ImageId, SavedImage>,
+    seed_texts: Vec<Vec<u8>>,
+}
+
+/// An image that the VM uses.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedImage {
+    pub(super) name: String,
+    pub(super) blake3: ContentHash,
+    pub(super) firmware: Option<FirmwareSupport>,
+}
+
+/// A backup's description and settings.
+pub struct Manifest {
+    pub description: Description,
+    pub settings: Settings,
+}
+
+/// A VM in the terms of the restoring pool.
+pub struct Translated {
+    pub vm: RestoredVm,
+    /// A sentence for each setting that differs from the backup.
+    pub notes: Vec<String>,
+}
+
+impl SavedImage {
+    pub(super) fn folder(&self) -> String {
+        format!("image-{}", self.blake3)
+    }
+
+    /// Returns the pool's image with the same content, preferring that of the same name.
+    pub(super) fn in_pool(&self, state: &PoolState) -> Option<ImageId> {
+        let same =
+            state.images.values().filter(|it| (it.blake3, it.firmware) == (self.blake3, self.firmware));
+        same.min_by_key(|image| image.name != self.name).map(|image| image.id)
+    }
+}
+
+impl Manifest {
+    /// Parses the reply to a `Manifest` request.
+    ///
+    /// # Errors
+    /// The settings are malformed, or have a field that this release doesn't know.
+    pub fn parse(reply: Reply) -> Result<Self, Status> {
+        let Reply::Manifest { description, settings } = reply else { return Err(unexpected_reply()) };
+        let mut unknown = None;
+        let parsed =
+            serde_ignored::deserialize(settings, |field| unknown = Some(format!("unknown field {field}")));
+        let settings = parsed.map_err(|error| error.to_string()).and_then(|it| unknown.map_or(Ok(it), Err));
+        let settings = settings.map_err(|problem| {
+            let (object, cause) =
+                (format!("backup of {}", description.name), format!("its settings can't be read: {problem}"));
+            let remedy = "upgrade poold, or restore its disks with restic";
+            detailed(Code::FailedPrecondition, "BACKUP_TOO_NEW", &object, remedy, &cause)
+        })?;
+        Ok(Self { description, settings })
+    }
+
+    /// Returns the guest's disks in order.
+    pub fn disks(&self) -> impl Iterator<Item = &Part> {
+        self.description.parts.iter().filter(|part| part.folder.starts_with(DISK_PREFIX))
+    }
+
+    pub(super) fn part(&self, folder: &str) -> Result<&Part, Status> {
+        let part = self.description.parts.iter().find(|part| part.folder == folder);
+        part.ok_or_else(|| Status::data_loss(format!("the backup has no folder {folder}")))
+    }
+}
+
+impl Settings {
+    pub(super) fn of(state: &PoolState, capture: &Capture) -> Result<Self, Status> {
+        let limits = capture.disks.iter().map(|disk| Ok(found(state.volume(disk.volume))?.limits));
+        let mut settings = Self { limits: limits.collect::<Result<_, Status>>()?, ..Self::default() };
+        let Some(spec) = &capture.spec else { return Ok(settings) };
+        let changed =
+            || Status::failed_precondition("the VM's boot settings changed during the run; run it again");
+        for id in spec.nics.iter().map(|nic| nic.network) {
+            settings
+                .networks
+                .insert(id, state.networks.get(&id).map_or_else(|| id.to_string(), |it| it.name.clone()));
+        }
+        for image in spec.images().filter_map(|id| state.images.get(&id)) {
+            let saved =
+                SavedImage { name: image.name.clone(), blake3: image.blake3, firmware: image.firmware };
+            settings.images.insert(image.id, saved);
+        }
+        if boot_images(spec).any(|id| !settings.images.contains_key(&id)) {
+            return Err(changed());
+        }
+        for hash in spec.seed.iter().flat_map(|seed| seed.texts()) {
+            settings.seed_texts.push(state.seed_texts.get(&hash).ok_or_else(changed)?.bytes().to_vec());
+        }
+        Ok(Self { spec: Some(spec.clone()), cluster: state.cluster_name(spec.cluster), ..settings })
+    }
+
+    /// Returns the images whose content is in the backup, which are all but the CDs.
+    pub(super) fn distinct_images(&self) -> Vec<&SavedImage> {
+        let mut seen = BTreeSet::new();
+        let images =
+            self.spec.iter().flat_map(|spec| boot_images(spec)).filter_map(|id| self.images.get(&id));
+        images.filter(|image| seen.insert(image.blake3)).collect()
+    }
+
+    /// Returns the names of the networks of the VM's NICs.
+    pub fn networks(&self) -> impl Iterator<Item = &String> {
+        self.networks.values()
+    }
+
+    /// Translates the VM, without its volumes. Images that the pool lacks are left out.
+    ///
+    /// # Errors
+    /// The backup has no VM, or a network is unknown.
+    pub fn translate(&self, state: &PoolState, options: &RestoreOptions) -> Result<Translated, Status> {
+        let old = self
+            .spec
+            .as_deref()
+            .ok_or_else(|| Status::failed_precondition("the backup is not that of a VM"))?;
+        let image = |id: Option<ImageId>| self.images.get(&id?)?.in_pool(state);
+        let mut notes = Vec::new();
+        let cluster = state.resolve_cluster(&self.cluster).unwrap_or_else(|_| {
+            notes.push(format!(
+                "the pool has no cluster {}, so the VM joins the default cluster",
+                self.cluster
+            ));
+            None
+        });
+        let mut spec = VmSpec {
+            disks: Vec::new(),
+            kernel: image(old.kernel),
+            initrd: image(old.initrd),
+            nics: self.translate_nics(state, &old.nics, &options.networks)?,
+            cluster: cluster.map(|cluster| cluster.id),
+            ..old.clone()
+        };
+        if let Some(bus) = &mut spec.pci {
+            bus.disks.clear();
+        }
+        if let Some(pc) = &mut spec.pc {
+            (pc.firmware_image, pc.firmware_volume) = (image(pc.firmware_image), None);
+            pc.disk_models.clear();
+            let absent =
+                pc.media().filter_map(|id| self.images.get(&id)).filter(|cd| cd.in_pool(state).is_none());
+            notes
+                .extend(absent.map(|cd| format!("the pool lacks the CD {}, so its drive is empty", cd.name)));
+            pc.cdroms.iter_mut().for_each(|drive| *drive = image(*drive));
+        }
+        let shares_mac =
+            |other: &VmSpec| other.nics.iter().any(|nic| spec.nics.iter().any(|own| own.mac == nic.mac));
+        if let Some(other) =
+            state.vms.values().find(|vm| Some(vm.id) != options.replace && shares_mac(&vm.spec))
+        {
+            notes.push(format!(
+                "the VM gets new network addresses, since vm {} has the original ones",
+                other.name
+            ));
+        }
+        let disk_models = old.disk_volumes().map(|disk| old.disk_model(disk)).collect();
+        let seed_texts = self.seed_texts.iter().cloned().map(Into::into).collect();
+        Ok(Translated { vm: RestoredVm { spec, disk_models, firmware: None, seed_texts }, notes })
+    }
+
+    fn translate_nics(
+        &self,
+        state: &PoolState,
+        nics: &[NicSpec],
+        map: &BTreeMap<String, String>,
+    ) -> Result<Vec<NicSpec>, Status> {
+        let unknown = |name: &str, cause: &str, remedy: &str| {
+            detailed(Code::NotFound, "NETWORK_NOT_FOUND", &format!("network {name}"), remedy, cause)
+        };
+        if let Some(name) = map.keys().find(|name| self.networks().all(|known| known != *name)) {
+            return Err(unknown(
+                name,
+                "the backup has no NIC on this network",
+                "`poolctl backup show` lists its networks",
+            ));
+        }
+        let mut translated = Vec::new();
+        for nic in nics {
+            let name = self.networks.get(&nic.network).map_or("", String::as_str);
+            let network = match map.get(name) {
+                Some(new) if new.is_empty() => continue,
+                Some(new) => found(state.resolve_network(new))?,
+                None => state.resolve_network(name).map_err(|_| {
+                    let remedy = format!("create it, or choose another one with `--net {name}=NETWORK`");
+                    unknown(name, "the VM has a NIC on this network, which the pool lacks", &remedy)
+                })?,
+            };
+            translated.push(NicSpec { network: network.id, ..nic.clone() });
+        }
+        Ok(translated)
+    }
+}
+
+/// Returns the images without which the VM can't start.
+fn boot_images(spec: &VmSpec) -> impl Iterator<Item = ImageId> {
+    [spec.kernel, spec.initrd, spec.pc.as_ref().and_then(|pc| pc.firmware_image)].into_iter().flatten()
+}
