@@ -17,6 +17,7 @@ use poold_api::admin::sessions::{self, SessionApi};
 use poold_api::admin::support::SupportApi;
 use poold_api::admin::users::UserApi;
 use poold_api::agent::{AgentApi, Agents, LocalFacts};
+use poold_api::backup::{agent::BackupAgentApi, service::BackupApi, targets::BackupTargetApi};
 use poold_api::certificates;
 use poold_api::diagnostics::Reporter;
 use poold_api::host::check::{self, CheckAgentApi, CheckApi};
@@ -54,11 +55,13 @@ use poold_host::supervisor::{Ability, Gate, Launch, Privilege, ProcessError, Sup
 use poold_host::time_series::Meter;
 use poold_host::transfers::{Uploads, VolumeTransfers};
 use poold_host::workloads::Executor;
-use poold_host::{evacuation, images, lease, replica, workloads};
+use poold_host::{backup, evacuation, images, lease, replica, workloads};
 use proto::{
     limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX},
     v1::{
         agent_service_server::AgentServiceServer, alert_service_server::AlertServiceServer,
+        backup_agent_service_server::BackupAgentServiceServer, backup_service_server::BackupServiceServer,
+        backup_target_service_server::BackupTargetServiceServer,
         check_agent_service_server::CheckAgentServiceServer, check_service_server::CheckServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         disk_service_server::DiskServiceServer, event_service_server::EventServiceServer,
@@ -184,11 +187,21 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     let reporter = Reporter::new(sources.clone());
     let uploads = Uploads::new(context.data_dir.join("uploads"));
     let copies = VolumeTransfers { context: context.clone(), supervisor: supervisor.clone() };
+    let targets = backup::Targets::new(context.clone());
+    let backups = backup::Runner {
+        targets: targets.clone(),
+        transfers: copies.clone(),
+        images: images.clone(),
+        lease: lease.clone(),
+    };
     let checks = check::Runs::default();
     let check = CheckApi::new(context.clone(), agents.clone(), images.clone(), checks.clone());
     let routes = routes(&context, &supervisor, &images, (&agents, &facts, &reporter), &leader)
         .add_service(CheckServiceServer::new(check).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
         .add_service(CheckAgentServiceServer::new(CheckAgentApi::new(context.clone())))
+        .add_service(BackupServiceServer::new(BackupApi(targets.clone())))
+        .add_service(BackupTargetServiceServer::new(BackupTargetApi(targets.clone())))
+        .add_service(BackupAgentServiceServer::new(BackupAgentApi(targets)))
         .add_service(UploadEndpoint::new(uploads.clone()))
         .add_service(UploadServiceServer::new(UploadApi::new(
             copies.clone(),
@@ -215,6 +228,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     if !context.witness {
         tasks.spawn(networks.run(supervisor.clone()));
         tasks.spawn(copies.clone().watch_damage());
+        tasks.spawn(backups.run());
         tasks.spawn(catalogue::keep_updated(copies));
         tasks.spawn(poold_host::facts::watch_ability(context.clone(), supervisor.clone(), ability));
         tasks.spawn(poold_host::facts::watch_qemu(context.clone()));

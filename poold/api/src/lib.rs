@@ -4,6 +4,7 @@
 pub mod access;
 pub mod admin;
 pub mod agent;
+pub mod backup;
 pub mod certificates;
 pub mod diagnostics;
 pub mod host;

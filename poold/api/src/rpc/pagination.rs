@@ -17,6 +17,10 @@ use proto::v1::{
     ListVmSnapshotsResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest, ListVolumesResponse,
     LostFound, Migration, Network, Session, Snapshot, Task, Template, User, Vm, VmSnapshot, Volume,
 };
+use proto::v1::{
+    Backup, BackupRepository, BackupTarget, ListBackupRepositoriesRequest, ListBackupRepositoriesResponse,
+    ListBackupTargetsRequest, ListBackupTargetsResponse, ListBackupsRequest, ListBackupsResponse,
+};
 use tonic::{Code, Response, Status};
 
 /// Sort key of an object in a list: a number, then a text.
@@ -64,6 +68,10 @@ lists! {
     ListAccessTokensRequest => ListAccessTokensResponse: tokens of AccessToken, |it| id(it.id);
     ListAlertsRequest => ListAlertsResponse: alerts of Alert, |it| (it.since_ms, format!("{} {}", it.alert, it.object));
     AuditRequest => AuditResponse: records of AuditRecord, |it| (it.revision, it.object.clone());
+    ListBackupRepositoriesRequest => ListBackupRepositoriesResponse: repositories of BackupRepository,
+        |it| (0, format!("{} {}", it.target, it.path));
+    ListBackupsRequest => ListBackupsResponse: backups of Backup, |it| (u64::MAX - it.created_ms, it.id.clone());
+    ListBackupTargetsRequest => ListBackupTargetsResponse: targets of BackupTarget, |it| id(it.id);
     ListClustersRequest => ListClustersResponse: clusters of Cluster, |it| id(it.id);
     ListDisksRequest => ListDisksResponse: disks of Disk, |it| id(it.id);
     // Zero-pad an event's ordinal, so that it sorts correctly as a string. A revision has fewer than 10,000 events.

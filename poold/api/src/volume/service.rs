@@ -113,8 +113,9 @@ impl VolumeService for VolumeApi {
         require_user(&request)?;
         let state = self.context.fresh().await;
         let volume = views::found(state.find_volume(&request.get_ref().r#ref))?;
-        let facts = self.facts(&state, std::iter::once(volume)).await;
-        Ok(Response::new(progress::volume(&state, volume, &facts)))
+        let held = poold_host::backup::held_bytes(&self.copies, &state, volume.id);
+        let (facts, backup_held_bytes) = tokio::join!(self.facts(&state, std::iter::once(volume)), held);
+        Ok(Response::new(Volume { backup_held_bytes, ..progress::volume(&state, volume, &facts) }))
     }
 
     async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Result<Response<Volume>, Status> {

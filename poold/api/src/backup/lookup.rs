@@ -1,0 +1,173 @@
+//! Finds repositories in the pool state, and backups on their targets.
+
+use super::{
+    messages::target_name,
+    reference::{self, Selector},
+};
+use crate::views::found;
+use backup_protocol::{BackupContent, BackupId, Listed, Request};
+use futures::{StreamExt as _, future::join_all, stream};
+use pool_state::{
+    PoolState,
+    state::{BackupRepository, BackupSource},
+};
+use poold_core::status::{detailed, sentence};
+use poold_host::backup::{Targets, expiry, settings::Manifest};
+use proto::BackupTargetId;
+use std::{cmp::Reverse, sync::Arc};
+use tonic::{Code, Status};
+
+/// Number of repositories that are read at once.
+const LIST_CONCURRENCY: usize = 4;
+
+/// A backup on a target.
+pub(super) struct Found {
+    pub(super) repository: Arc<BackupRepository>,
+    pub(super) backup: Listed,
+    pub(super) kept: Vec<&'static str>,
+}
+
+/// The backups of a source.
+#[derive(Default)]
+pub(super) struct Catalogue {
+    /// Newest first.
+    pub(super) backups: Vec<Found>,
+    /// Why the list may be incomplete.
+    pub(super) problems: Vec<String>,
+}
+
+impl Found {
+    pub(super) async fn manifest(&self, targets: &Targets) -> Result<Manifest, Status> {
+        let key = &self.repository.key;
+        let request = Request::Manifest { repository: key.path.clone(), backup: self.backup.id };
+        Manifest::parse(targets.ask(key.target, &request).await?)
+    }
+}
+
+/// Resolves a target's name; an empty one means all targets.
+pub(super) fn target(state: &PoolState, name: &str) -> Result<Option<BackupTargetId>, Status> {
+    (!name.is_empty()).then(|| Ok(found(state.resolve_backup_target(name))?.id)).transpose()
+}
+
+/// Resolves a source to the pool state, or to a VM or volume that exists.
+pub(super) fn live_source(state: &PoolState, text: &str) -> Result<BackupSource, Status> {
+    let (content, name) = reference::source(text);
+    let vm = found(state.resolve_vm(name)).map(|vm| BackupSource::Vm(vm.id));
+    let volume = found(state.resolve_volume(name)).map(|volume| BackupSource::Volume(volume.id));
+    match content {
+        Some(BackupContent::Pool) => Ok(BackupSource::Pool),
+        Some(BackupContent::Vm) => vm,
+        Some(BackupContent::Volume) => volume,
+        None => {
+            let by_path = || {
+                state.backup_repositories.values().filter(|it| it.key.path == text).find_map(|it| it.source)
+            };
+            vm.or_else(|status| volume.ok().or_else(by_path).ok_or(status))
+        }
+    }
+}
+
+/// Returns the repositories of a source, which include those of earlier VMs of its name. A VM hides a volume of the
+/// same name.
+fn matching(state: &PoolState, source: &str, target: Option<BackupTargetId>) -> Vec<BackupRepository> {
+    let ((content, name), live) = (reference::source(source), live_source(state, source).ok());
+    let is_meant = |it: &&BackupRepository| {
+        let is_named = it.name == name && it.content != BackupContent::Pool;
+        target.is_none_or(|target| it.key.target == target)
+            && content.is_none_or(|content| it.content == content)
+            && (is_named || it.key.path == name || (live.is_some() && it.source == live))
+    };
+    let mut all: Vec<_> = state.backup_repositories.values().filter(is_meant).cloned().collect();
+    let first = all.iter().map(|it| it.content as u8).min();
+    all.retain(|it| Some(it.content as u8) == first);
+    all
+}
+
+/// Returns the repositories of a source. The list is empty only for a VM or volume that was never backed up.
+pub(super) async fn repositories(
+    targets: &Targets,
+    source: &str,
+    on: &str,
+) -> Result<Vec<BackupRepository>, Status> {
+    let state = targets.context.fresh().await;
+    let on = target(&state, on)?;
+    let known = matching(&state, source, on);
+    if !known.is_empty() || live_source(&state, source).is_ok() {
+        return Ok(known);
+    }
+    // The owner of a target may have created the repository since the last scan.
+    let foreign = state
+        .backup_targets
+        .values()
+        .filter(|it| it.foreign_owner.is_some() && on.is_none_or(|on| on == it.id));
+    let scans = join_all(foreign.map(|target| targets.scan(target.id))).await;
+    let known = matching(&targets.context.consensus.local(), source, on);
+    if known.is_empty() {
+        return Err(scans.into_iter().find_map(Result::err).unwrap_or_else(|| no_backups(source)));
+    }
+    Ok(known)
+}
+
+pub(super) fn no_backups(source: &str) -> Status {
+    let remedy = "`poolctl backup list` shows the VMs and volumes that have backups";
+    detailed(Code::NotFound, "BACKUP_NOT_FOUND", &format!("backups of {source}"), remedy, "there are none")
+}
+
+/// Reads the backups of a source from its targets.
+pub(super) async fn catalogue(targets: &Targets, source: &str, on: &str) -> Result<Catalogue, Status> {
+    let read = |repository: BackupRepository| async move {
+        (targets.list(&repository.key).await, Arc::new(repository))
+    };
+    let mut listings =
+        stream::iter(repositories(targets, source, on).await?).map(read).buffered(LIST_CONCURRENCY);
+    let (mut problems, mut dated) = (Vec::new(), Vec::new());
+    while let Some((listing, repository)) = listings.next().await {
+        let state = targets.context.consensus.local();
+        let mut report = |text| problems.push(format!("target {}: {text}", target_name(&state, &repository)));
+        let Ok(listing) = listing.map_err(|status| report(sentence(&status))) else { continue };
+        let is_listed = |id: &BackupId| listing.backups.iter().any(|backup| backup.id == *id);
+        let mut lost = expected(&state, &repository);
+        lost.retain(|id| !is_listed(id) && !listing.unreadable.contains(id));
+        for (ids, what) in [(&lost, "missing"), (&listing.unreadable, "unreadable")] {
+            ids.iter().for_each(|id| report(format!("backup {id} is {what}")));
+        }
+        let (reasons, mut order_ms) = (expiry::reasons(&state, &repository, &listing.backups), 0);
+        // A repository's own order holds even if a clock was set back.
+        for (backup, kept) in listing.backups.into_iter().zip(reasons).rev() {
+            order_ms = backup.description.created_ms.max(u64::saturating_add(order_ms, 1));
+            dated.push((order_ms, Found { repository: repository.clone(), backup, kept }));
+        }
+    }
+    dated.sort_by_key(|(order_ms, _)| Reverse(*order_ms));
+    Ok(Catalogue { backups: dated.into_iter().map(|(_, found)| found).collect(), problems })
+}
+
+/// Returns the backups that an owned target had to list both `before` it was read, and now.
+pub(super) fn expected(state: &PoolState, before: &BackupRepository) -> Vec<BackupId> {
+    let is_owned = state.backup_targets.get(&before.key.target).is_some_and(|it| it.foreign_owner.is_none());
+    let now = state.backup_repositories.get(&before.key).filter(|_| is_owned);
+    now.into_iter().flat_map(|now| &now.backups).copied().filter(|id| before.backups.contains(id)).collect()
+}
+
+/// Finds one backup. An older one never silently stands in for one that can't be read.
+pub(super) async fn backup(targets: &Targets, text: &str, on: &str) -> Result<Found, Status> {
+    let (source, selector) = Selector::parse(text)?;
+    let Catalogue { backups, problems } = catalogue(targets, source, on).await?;
+    let best =
+        backups.into_iter().find(|it| selector.matches(it.backup.id, it.backup.description.created_ms));
+    let (object, list) =
+        (format!("backup {text}"), format!("`poolctl backup list {source}` shows the backups"));
+    match (best, problems.first()) {
+        (Some(best), None) => Ok(best),
+        (Some(best), Some(_)) if matches!(selector, Selector::Id(_)) => Ok(best),
+        (None, None) => {
+            Err(detailed(Code::NotFound, "BACKUP_NOT_FOUND", &object, &list, "there is no such backup"))
+        }
+        (best, Some(problem)) => {
+            let remedy = best.map_or(list, |best| {
+                format!("the newest one that can be read is {source}@{}", best.backup.id)
+            });
+            Err(detailed(Code::FailedPrecondition, "BACKUP_LIST_INCOMPLETE", &object, &remedy, problem))
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Backup targets, plans, backups and restores.
+
+pub mod agent;
+mod lookup;
+mod messages;
+mod reference;
+mod restore;
+pub mod service;
+pub mod targets;
+
+use pool_state::PoolState;
+use poold_core::auth::Principal;
+use tonic::Status;
+
+/// Checks that a caller may send the pool state, which has the CA's key, to a target whose key it may know.
+fn check_pool_state_access(state: &PoolState, principal: &Principal) -> Result<(), Status> {
+    crate::access::check_grant(state, principal, "/pool.v1.PoolService/Backup")
+}

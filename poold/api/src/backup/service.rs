@@ -1,0 +1,288 @@
+//! The gRPC service `BackupService`.
+
+use super::{
+    check_pool_state_access,
+    lookup::{self, Catalogue},
+    messages,
+    reference::Selector,
+    restore,
+};
+use crate::{
+    rpc::pagination,
+    views::{self, found},
+};
+use backup_protocol::{self as protocol, BackupId, FileQuery};
+use futures::{StreamExt as _, TryStreamExt as _, future, stream::BoxStream};
+use pool_state::{
+    PoolState,
+    command::BackupCommand,
+    limits::VERIFY_SLICES,
+    state::{BackupSource, BackupWork, RepositoryKey},
+};
+use poold_core::{
+    auth::{Principal, require_user},
+    status::{detailed, sentence},
+};
+use poold_host::backup::{Targets, descriptor};
+use proto::{
+    BackupTargetId,
+    v1::{self, RequestMeta, backup_service_server::BackupService},
+};
+use tonic::{Code, Request, Response, Status};
+
+/// gRPC service `BackupService`.
+pub struct BackupApi(pub Targets);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Returns the only target that the pool can write to.
+fn only_target(state: &PoolState) -> Result<BackupTargetId, Status> {
+    let owned: Vec<_> =
+        state.backup_targets.values().filter(|target| target.foreign_owner.is_none()).collect();
+    let (cause, remedy) = match owned[..] {
+        [only] => return Ok(only.id),
+        [] => ("the pool has none that it can write to", "use `poolctl backup target add` or `take-over`"),
+        _ => ("the pool has several", "name one with --target"),
+    };
+    Err(detailed(Code::FailedPrecondition, "BACKUP_TARGET_NEEDED", "backup target", remedy, cause))
+}
+
+impl BackupApi {
+    /// Returns the task that an earlier attempt of a request has started. `latest` may name another backup by now.
+    async fn begun(&self, meta: Option<&RequestMeta>) -> Result<Option<v1::Task>, Status> {
+        let state = self.0.context.read().await?;
+        views::answered(&state, meta).map(|outcome| views::task_begun(&state, outcome)).transpose()
+    }
+
+    async fn start(
+        &self,
+        principal: &Principal,
+        meta: Option<RequestMeta>,
+        repository: &RepositoryKey,
+        work: BackupWork,
+    ) -> Result<v1::Task, Status> {
+        if let Some(task) = self.begun(meta.as_ref()).await? {
+            return Ok(task);
+        }
+        let command = BackupCommand::StartJob { repository: repository.clone(), work };
+        let (outcome, state) = self.0.context.change(principal, meta, command.into()).await?;
+        views::task_begun(&state, outcome)
+    }
+
+    /// Starts a job on each repository of a source, or on all if `source` is empty.
+    async fn start_each(
+        &self,
+        (principal, meta): (Principal, Option<RequestMeta>),
+        source: &str,
+        on: &str,
+        work: BackupWork,
+    ) -> Answer<v1::BackupTasks> {
+        let state = self.0.context.read().await?;
+        let repositories = match (source, lookup::target(&state, on)?) {
+            ("", on) => state
+                .backup_repositories
+                .values()
+                .filter(|it| on.is_none_or(|on| it.key.target == on))
+                .cloned()
+                .collect(),
+            _ => lookup::repositories(&self.0, source, on).await?,
+        };
+        if repositories.is_empty() {
+            return Err(lookup::no_backups(if source.is_empty() { "the pool" } else { source }));
+        }
+        let mut started = v1::BackupTasks::default();
+        for repository in &repositories {
+            let RepositoryKey { target, path } = &repository.key;
+            let id = meta.as_ref().map(|meta| &meta.request_id).filter(|id| !id.is_empty());
+            let meta = id.map(|id| RequestMeta {
+                request_id: blake3::hash(format!("{id} {target} {path}").as_bytes()).to_string(),
+            });
+            match self.start(&principal, meta, &repository.key, work.clone()).await {
+                Ok(task) => started.tasks.push(task),
+                Err(status) if repositories.len() == 1 || status.code() != Code::FailedPrecondition => {
+                    return Err(status);
+                }
+                Err(status) => started.skipped.push(format!("{}: {}", repository.name, sentence(&status))),
+            }
+        }
+        Ok(Response::new(started))
+    }
+
+    /// Returns the repository and the backups that a deletion means.
+    async fn to_delete(&self, text: &str, on: &str) -> Result<(RepositoryKey, Vec<BackupId>), Status> {
+        let refused = |reason, cause: &str, remedy: &str| {
+            detailed(Code::FailedPrecondition, reason, &format!("backup {text}"), remedy, cause)
+        };
+        let pinned = |id| {
+            refused("BACKUP_PINNED", &format!("backup {id} is pinned"), "run `poolctl backup unpin` first")
+        };
+        let Some((source, which @ ("all" | "missing"))) = text.split_once('@') else {
+            let found = lookup::backup(&self.0, text, on).await?;
+            let id = found.backup.id;
+            return if found.backup.pinned {
+                Err(pinned(id))
+            } else {
+                Ok((found.repository.key.clone(), vec![id]))
+            };
+        };
+        let repository = match &lookup::repositories(&self.0, source, on).await?[..] {
+            [] => return Err(lookup::no_backups(source)),
+            [only] => only.clone(),
+            _ => {
+                let remedy = "name one by --target and its path, which `poolctl backup list -o wide` shows";
+                return Err(refused("BACKUP_AMBIGUOUS", "several repositories have this name", remedy));
+            }
+        };
+        let listing = self.0.list(&repository.key).await?;
+        let mut ids = lookup::expected(&self.0.context.consensus.local(), &repository);
+        ids.retain(|id| listing.backups.iter().all(|it| it.id != *id) && !listing.unreadable.contains(id));
+        ids.extend(listing.unreadable);
+        for backup in listing.backups.iter().filter(|_| which == "all") {
+            if backup.pinned {
+                return Err(pinned(backup.id));
+            }
+            ids.push(backup.id);
+        }
+        Ok((repository.key, ids))
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for BackupApi {
+    type FilesStream = BoxStream<'static, Result<v1::BackupFilesPart, Status>>;
+
+    async fn run(&self, request: Request<v1::RunBackupRequest>) -> Answer<v1::Task> {
+        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let state = self.0.context.read().await?;
+        let source = lookup::live_source(&state, &request.source)?;
+        if source == BackupSource::Pool {
+            check_pool_state_access(&state, &principal)?;
+        }
+        let target = lookup::target(&state, &request.target)?.map_or_else(|| only_target(&state), Ok)?;
+        let record = found(state.backup_target(target))?;
+        // The operator may just have repaired the target.
+        if record.hosts.values().all(Option::is_some) {
+            self.0.probe_everywhere(record).await;
+        }
+        let command =
+            BackupCommand::Run { source, target, read_all: request.full, freeze: !request.no_freeze };
+        let (outcome, state) = self.0.context.change(&principal, request.meta, command.into()).await?;
+        views::task_begun(&state, outcome).map(Response::new)
+    }
+
+    async fn list_repositories(
+        &self,
+        request: Request<v1::ListBackupRepositoriesRequest>,
+    ) -> Answer<v1::ListBackupRepositoriesResponse> {
+        require_user(&request)?;
+        let state = self.0.context.fresh().await;
+        let on = lookup::target(&state, &request.get_ref().target)?;
+        let all = state.backup_repositories.values().filter(|it| on.is_none_or(|on| it.key.target == on));
+        let repositories = all.map(|repository| messages::repository(&state, repository)).collect();
+        let list = v1::ListBackupRepositoriesResponse {
+            revision: state.revision,
+            repositories,
+            ..Default::default()
+        };
+        pagination::answer(request.get_ref(), list)
+    }
+
+    async fn list(&self, request: Request<v1::ListBackupsRequest>) -> Answer<v1::ListBackupsResponse> {
+        require_user(&request)?;
+        let request = request.into_inner();
+        let Catalogue { backups, problems } =
+            lookup::catalogue(&self.0, &request.source, &request.target).await?;
+        let state = self.0.context.consensus.local();
+        let backups = backups.into_iter().map(|found| messages::backup(&state, found)).collect();
+        pagination::answer(&request, v1::ListBackupsResponse { backups, problems, ..Default::default() })
+    }
+
+    async fn show(&self, request: Request<v1::BackupRef>) -> Answer<v1::Backup> {
+        require_user(&request)?;
+        let found = lookup::backup(&self.0, &request.get_ref().backup, &request.get_ref().target).await?;
+        let networks = found.manifest(&self.0).await?.settings.networks().cloned().collect();
+        Ok(Response::new(v1::Backup {
+            networks,
+            ..messages::backup(&self.0.context.consensus.local(), found)
+        }))
+    }
+
+    async fn restore(&self, request: Request<v1::RestoreBackupRequest>) -> Answer<v1::RestoreBackupResponse> {
+        let (principal, mut request) = (require_user(&request)?, request.into_inner());
+        let found = lookup::backup(&self.0, &request.backup, &request.target).await?;
+        let manifest = found.manifest(&self.0).await?;
+        if request.name.is_empty() {
+            request.name = restore::default_name(&found, &manifest, &request)?;
+        }
+        if let Some(task) = self.begun(request.meta.as_ref()).await? {
+            return Ok(Response::new(v1::RestoreBackupResponse {
+                task: Some(task),
+                name: request.name,
+                notes: Vec::new(),
+            }));
+        }
+        let (options, notes) = restore::plan(&self.0.context.consensus.local(), &manifest, &request)?;
+        let work = BackupWork::Restore { backup: found.backup.id, options: Box::new(options) };
+        let task = self.start(&principal, request.meta, &found.repository.key, work).await?;
+        Ok(Response::new(v1::RestoreBackupResponse { task: Some(task), name: request.name, notes }))
+    }
+
+    async fn test(&self, request: Request<v1::BackupRef>) -> Answer<v1::Task> {
+        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let found = lookup::backup(&self.0, &request.backup, &request.target).await?;
+        let work = BackupWork::Test { backup: Some(found.backup.id) };
+        self.start(&principal, request.meta, &found.repository.key, work).await.map(Response::new)
+    }
+
+    async fn pin(&self, request: Request<v1::PinBackupRequest>) -> Answer<v1::Backup> {
+        require_user(&request)?;
+        let v1::PinBackupRequest { backup: text, target, pinned, .. } = request.into_inner();
+        let found = lookup::backup(&self.0, &text, &target).await?;
+        let (key, backup) = (&found.repository.key, found.backup.id);
+        self.0
+            .ask(key.target, &protocol::Request::Pin { repository: key.path.clone(), backup, pinned })
+            .await?;
+        let found =
+            lookup::backup(&self.0, &format!("{}@{backup}", Selector::parse(&text)?.0), &target).await?;
+        Ok(Response::new(messages::backup(&self.0.context.consensus.local(), found)))
+    }
+
+    async fn delete(&self, request: Request<v1::BackupRef>) -> Answer<v1::BackupTasks> {
+        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let mut task = self.begun(request.meta.as_ref()).await?;
+        if task.is_none() {
+            let (repository, backups) = self.to_delete(&request.backup, &request.target).await?;
+            task = Some(
+                self.start(&principal, request.meta, &repository, BackupWork::Delete { backups }).await?,
+            );
+        }
+        Ok(Response::new(v1::BackupTasks { tasks: task.into_iter().collect(), skipped: Vec::new() }))
+    }
+
+    async fn verify(&self, request: Request<v1::VerifyBackupsRequest>) -> Answer<v1::BackupTasks> {
+        let principal = require_user(&request)?;
+        let v1::VerifyBackupsRequest { meta, source, target, all } = request.into_inner();
+        let slices = if all { 1 } else { VERIFY_SLICES };
+        let work = BackupWork::Verify { slice: 0, slices };
+        self.start_each((principal, meta), &source, &target, work).await
+    }
+
+    async fn prune(&self, request: Request<v1::PruneBackupsRequest>) -> Answer<v1::BackupTasks> {
+        let (principal, request) = (require_user(&request)?, request.into_inner());
+        self.start_each((principal, request.meta), &request.source, &request.target, BackupWork::Prune).await
+    }
+
+    async fn files(&self, request: Request<v1::BackupFilesRequest>) -> Answer<Self::FilesStream> {
+        require_user(&request)?;
+        let v1::BackupFilesRequest { backup, target, path, file_system, get } = request.into_inner();
+        let lookup::Found { repository, backup, .. } = lookup::backup(&self.0, &backup, &target).await?;
+        let state = self.0.context.consensus.local();
+        let target = found(state.backup_target(repository.key.target))?;
+        let host = self.0.hosts_for(target).first().copied().unwrap_or(self.0.context.host);
+        let query = FileQuery { path, file_system, get };
+        let request =
+            protocol::Request::Files { repository: repository.key.path.clone(), backup: backup.id, query };
+        let events = self.0.events(host, &descriptor(&state, target), &request).await?;
+        Ok(Response::new(events.try_filter_map(|event| future::ok(messages::files_part(event))).boxed()))
+    }
+}
