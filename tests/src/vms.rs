@@ -44,6 +44,44 @@ pub fn vm_number(vm: &Value) -> Option<u64> {
 }
 
 impl Pool {
+    /// Runs `poolctl` with the words of a line, and returns its JSON output.
+    ///
+    /// # Errors
+    /// Fails if `poolctl` fails.
+    pub fn run(&self, line: &str) -> Result<Value> {
+        self.json(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Runs `poolctl` with the words of a line, and expects it to fail with `reason`.
+    ///
+    /// # Errors
+    /// Fails if the command succeeds or names another reason.
+    pub fn refuses(&self, line: &str, reason: &str) -> Result<()> {
+        let output = self.poolctl(&line.split(' ').collect::<Vec<_>>())?;
+        anyhow::ensure!(
+            output.code != 0 && output.stderr.contains(reason),
+            "{line}: {}: {}",
+            output.code,
+            output.stderr
+        );
+        Ok(())
+    }
+
+    /// Kills the first host, and recovers the pool on it from a backup of the pool state. Returns the printed plan.
+    ///
+    /// # Errors
+    /// Fails if the recovery fails or the host does not come up.
+    pub fn recover_from(&self, backup: &std::path::Path) -> Result<String> {
+        let host = self.host(0);
+        host.kill9_host()?;
+        let (data, backup) = (host.data_dir().to_string_lossy(), backup.to_string_lossy());
+        let arguments = ["recover", "--data", &data, "--from", &backup, "--the-majority-is-gone"];
+        let plan = self.poold_at(0, &arguments)?.ok()?.stderr;
+        host.start_daemon()?;
+        self.wait_hosts_up()?;
+        Ok(plan)
+    }
+
     /// Creates and starts a probe VM with one volume that has a replica per host, up to three. Waits for the first
     /// heartbeat and acknowledged write.
     ///

@@ -2,6 +2,7 @@
 //! dependencies.
 
 mod admin;
+mod backup;
 mod host;
 mod migration;
 mod network;

@@ -6,16 +6,6 @@ use tests::vms::{BOOT_DEADLINE, PROBE_IMAGE, PROBE_LIGHT};
 use tests::wait::{PATIENCE, wait_for};
 use tests::{Accelerator, Pool, guest::probe::Summary, in_turn, pool::Timing};
 
-fn run(pool: &Pool, line: &str) -> Result<Value> {
-    pool.json(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn assert_refused(pool: &Pool, line: &str, reason: &str) -> Result<()> {
-    let output = pool.poolctl(&line.split(' ').collect::<Vec<_>>())?;
-    assert!(output.code != 0 && output.stderr.contains(reason), "{line}: {}", output.stderr);
-    Ok(())
-}
-
 /// Starts a pool with QEMU and the CDs `setup` and `drivers`.
 fn pool_with_cds(hosts: usize) -> Result<Pool> {
     let pool = Pool::builder().hosts(hosts).timing(Timing::Default).qemu(Accelerator::Tcg).start()?;
@@ -76,18 +66,18 @@ fn an_installation_gets_its_hardware_from_one_command() -> Result<()> {
         fields(pool.vm("desk")?, "firmware secure_boot tpm disk_model nic_model firmware_volume"),
         json!(["uefi", true, true, "sata", "e1000e", "desk-firmware"])
     );
-    assert_refused(&pool, "image delete setup", "--eject setup")?;
-    let desk = run(&pool, "vm set desk --eject setup --disk-model virtio --boot cdrom,disk")?;
+    pool.refuses("image delete setup", "--eject setup")?;
+    let desk = pool.run("vm set desk --eject setup --disk-model virtio --boot cdrom,disk")?;
     assert_eq!(fields(desk, "cdroms disk_model boot"), json!([["", "drivers"], "virtio", ["cdrom", "disk"]]));
     let bsd =
-        run(&pool, "vm create bsd --cdrom setup --firmware bios --disk-size 20GiB --vcpus 2 --memory 2GiB")?;
+        pool.run("vm create bsd --cdrom setup --firmware bios --disk-size 20GiB --vcpus 2 --memory 2GiB")?;
     assert_eq!(fields(bsd, "os disk_model firmware_volume"), json!(["other", "sata", ""]));
     assert_eq!(
-        run(&pool, "vm create web --os linux --disk-size 1GiB --vcpus 1 --memory 1GiB")?["machine"],
+        pool.run("vm create web --os linux --disk-size 1GiB --vcpus 1 --memory 1GiB")?["machine"],
         "builtin"
     );
-    assert_refused(&pool, "vm set web --cdrom setup", "--machine q35")?;
-    assert_refused(&pool, "volume delete desk-firmware", "UEFI variables")?;
+    pool.refuses("vm set web --cdrom setup", "--machine q35")?;
+    pool.refuses("volume delete desk-firmware", "UEFI variables")?;
     pool.poolctl(&["vm", "delete", "desk", "bsd", "web", "--disks"])?.ok()?;
     assert!(pool.items(&["volume", "list"])?.is_empty());
     Ok(())
@@ -98,26 +88,26 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
     let _turn = in_turn();
     let pool = pool_with_cds(2)?;
     start_web(&pool)?;
-    let changed = run(&pool, "vm set web --eject setup --cdrom drivers --disk-model sata")?;
+    let changed = pool.run("vm set web --eject setup --cdrom drivers --disk-model sata")?;
     assert_eq!(
         (&changed["pc"]["cdroms"], &changed["pending"]),
         (&json!(["drivers"]), &json!(["disk_model"]))
     );
-    assert_refused(&pool, "vm migrate web --policy post-copy", "q35")?;
-    run(&pool, "vm migrate web --to h2")?;
+    pool.refuses("vm migrate web --policy post-copy", "q35")?;
+    pool.run("vm migrate web --to h2")?;
     let before = writes(&pool, "web")?;
     assert_eq!((pool.vm_host("web")?.as_str(), pool.probe("web")?.boots), ("h2", 1));
-    run(&pool, "vm set web --disk-model virtio")?;
+    pool.run("vm set web --disk-model virtio")?;
     let (_, tpm_before) = tpm_counters(&pool, "web")?;
-    run(&pool, "vm snapshot web early")?;
+    pool.run("vm snapshot web early")?;
     writes(&pool, "web")?;
     let later = writes(&pool, "web")?;
     let (_, tpm_later) = tpm_counters(&pool, "web")?;
-    run(&pool, "vm stop web --force")?;
-    run(&pool, "vm revert web@early")?;
-    let twin = run(&pool, "vm clone web@early twin")?;
+    pool.run("vm stop web --force")?;
+    pool.run("vm revert web@early")?;
+    let twin = pool.run("vm clone web@early twin")?;
     assert_ne!(twin["pc"]["uuid"], changed["pc"]["uuid"]);
-    assert_eq!(run(&pool, "volume show twin-firmware")?["origin"], "web-firmware@early");
+    assert_eq!(pool.run("volume show twin-firmware")?["origin"], "web-firmware@early");
     for vm in ["web", "twin"] {
         pool.start_vm(vm, None)?;
         let booted = writes(&pool, vm)?;
@@ -135,20 +125,17 @@ fn a_vm_migrates_with_its_running_hardware_and_is_reverted_and_cloned() -> Resul
 fn the_tpm_survives_a_recovery_from_a_backup_and_the_deletion_of_its_vm() -> Result<()> {
     let _turn = in_turn();
     let pool = pool_with_cds(1)?;
-    let (host, backup) = (pool.host(0), pool.dir().join("backup").to_string_lossy().into_owned());
+    let backup = pool.dir().join("backup").to_string_lossy().into_owned();
     start_web(&pool)?;
     pool.poolctl(&["pool", "backup", &backup])?.ok()?;
     writes(&pool, "web")?;
     let (_, before) = tpm_counters(&pool, "web")?;
-    run(&pool, "vm stop web --force")?;
-    host.kill9_host()?;
-    let data = host.data_dir().to_string_lossy();
-    pool.poold_at(0, &["recover", "--data", &data, "--from", &backup, "--the-majority-is-gone"])?.ok()?;
-    host.start_daemon()?;
+    pool.run("vm stop web --force")?;
+    pool.recover_from(backup.as_ref())?;
     wait_for(BOOT_DEADLINE, "the guest boots with its TPM", || Ok(tpm_counters(&pool, "web")?.0 > before))?;
 
     let (_, before) = tpm_counters(&pool, "web")?;
-    run(&pool, "vm stop web --force")?;
+    pool.run("vm stop web --force")?;
     let said = pool.poolctl(&["vm", "delete", "web"])?.ok()?.stderr;
     assert!(said.contains("volume delete web-disk0 web-firmware"), "{said}");
     start_probe(&pool, "--disk web-disk0 --firmware-volume web-firmware")?;
@@ -167,18 +154,18 @@ fn a_vm_is_resumed_and_recovered_only_on_hosts_with_qemu() -> Result<()> {
     without.start_daemon()?;
     start_web(&pool)?;
     wait_for(PATIENCE, "h2 reports that it has no QEMU", || {
-        Ok(run(&pool, "vm explain web")?.to_string().contains("host h2 can't run q35 VMs"))
+        Ok(pool.run("vm explain web")?.to_string().contains("host h2 can't run q35 VMs"))
     })?;
-    assert_refused(&pool, "vm migrate web --to h2", "can't run q35 VMs")?;
-    run(&pool, "vm snapshot web live --memory")?;
-    run(&pool, "vm set web --eject setup")?;
-    run(&pool, "vm stop web --force")?;
-    run(&pool, "vm revert web@live")?;
-    run(&pool, "vm resume web --to h1")?;
+    pool.refuses("vm migrate web --to h2", "can't run q35 VMs")?;
+    pool.run("vm snapshot web live --memory")?;
+    pool.run("vm set web --eject setup")?;
+    pool.run("vm stop web --force")?;
+    pool.run("vm revert web@live")?;
+    pool.run("vm resume web --to h1")?;
     writes(&pool, "web")?;
-    run(&pool, "vm suspend web")?;
-    assert_refused(&pool, "vm resume web --to h2", "can't run q35 VMs")?;
-    run(&pool, "vm resume web --to h3")?;
+    pool.run("vm suspend web")?;
+    pool.refuses("vm resume web --to h2", "can't run q35 VMs")?;
+    pool.run("vm resume web --to h3")?;
     let last = writes(&pool, "web")?;
     assert_eq!(last.disk_counter, 0, "the guest has not booted again");
     let (_, tpm) = tpm_counters(&pool, "web")?;
@@ -189,9 +176,31 @@ fn a_vm_is_resumed_and_recovered_only_on_hosts_with_qemu() -> Result<()> {
     assert_eq!(pool.vm_host("web")?, "h1");
     assert!(tpm_counters(&pool, "web")?.0 > tpm, "the TPM has lost an acknowledged increment");
     // On the built-in machine, the same disk boots without QEMU.
-    run(&pool, "vm stop web --force")?;
+    pool.run("vm stop web --force")?;
     pool.json(&["vm", "set", "web", "--machine", "builtin", "--cmdline", PROBE_LIGHT])?;
     pool.start_vm("web", Some("h2"))?;
     assert!(writes(&pool, "web")?.disk_counter >= last.acked);
     Ok(())
+}
+
+#[test]
+fn a_backup_brings_the_tpm_and_the_firmware_into_another_pool() -> Result<()> {
+    let _turn = in_turn();
+    let old = pool_with_cds(1)?;
+    start_web(&old)?;
+    let target = crate::backup::Folder::add(&old)?;
+    let (_, before) = tpm_counters(&old, "web")?;
+    old.run("backup run web")?;
+    old.run("vm stop web --force")?;
+
+    let new = Pool::builder().hosts(1).timing(Timing::Default).qemu(Accelerator::Tcg).start()?;
+    target.add_existing(&new)?;
+    let said = new.poolctl(&["backup", "restore", "web@latest", "--start"])?.ok()?.stderr;
+    assert!(said.contains("lacks the CD setup"), "{said}");
+    assert!(writes(&new, "web")?.disk_counter > 0);
+    assert!(tpm_counters(&new, "web")?.0 > before);
+    let mut expected = old.vm("web")?["pc"].clone();
+    expected["cdroms"] = json!([""]);
+    assert_eq!(new.vm("web")?["pc"], expected);
+    new.refuses("backup restore web@latest --disk firmware-volume --name keys", "has no disk")
 }

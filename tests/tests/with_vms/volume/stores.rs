@@ -152,18 +152,6 @@ fn freed(pool: &Pool, id: &str) -> Result<bool> {
     Ok(log.lines().any(|line| line.contains("freed the data") && line.ends_with(id)))
 }
 
-/// Runs `poold recover` from a backup on the first host, restarts its daemon, and returns the command's messages.
-fn recover(pool: &Pool, backup: &Path) -> Result<String> {
-    let host = pool.host(0);
-    host.kill9_host()?;
-    let (data, backup) = (host.data_dir().to_string_lossy(), backup.to_string_lossy());
-    let arguments = ["recover", "--data", &data, "--from", &backup, "--the-majority-is-gone"];
-    let said = pool.poold_at(0, &arguments)?.ok()?.stderr;
-    host.start_daemon()?;
-    pool.wait_hosts_up()?;
-    Ok(said)
-}
-
 #[test]
 fn a_recovery_from_an_older_backup_keeps_newer_volumes_and_serves_no_deleted_one_as_zeros() -> Result<()> {
     let _turn = in_turn();
@@ -177,7 +165,7 @@ fn a_recovery_from_an_older_backup_keeps_newer_volumes_and_serves_no_deleted_one
     pool.poolctl(&["pool", "backup", &new.to_string_lossy()])?.ok()?;
     wait_for(PATIENCE, "its data is freed", || freed(&pool, &deleted))?;
 
-    let said = recover(&pool, &old)?;
+    let said = pool.recover_from(&old)?;
     assert!(said.contains("volume precious: newer than the backup") && said.contains(&id), "{said}");
     wait_for(PATIENCE, "the loss is noticed", || is_unavailable(&pool, "deleted"))?;
     refused(&pool, "deleted", "host h1")?;
@@ -191,7 +179,7 @@ fn a_recovery_from_an_older_backup_keeps_newer_volumes_and_serves_no_deleted_one
     wait_for(PATIENCE, "its data is freed", || freed(&pool, &passing))?;
     assert!(!freed(&pool, &id)?, "newer data was freed");
     // Recover the pool again, this time from the later backup, which lists the volume `precious`.
-    recover(&pool, &new)?;
+    pool.recover_from(&new)?;
     wait_for(PATIENCE, "it is there", || Ok(!is_unavailable(&pool, "precious")?))?;
     assert!(exported(&pool, "precious")? == content, "the newer volume is not what it was");
     Ok(())

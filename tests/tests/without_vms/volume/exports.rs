@@ -1,4 +1,4 @@
-//! Tests the nightly export script exactly as printed in the manual.
+//! Tests a nightly export script, as administrators of earlier releases run it from cron.
 
 use anyhow::{Context as _, Result};
 use std::fs;
@@ -7,16 +7,12 @@ use std::time::Duration;
 use tests::vms::PROBE_IMAGE;
 use tests::{Pool, binaries::target_dir, in_turn, output, pool::Timing};
 
-const MANUAL: &str = include_str!("../../../../docs/backup.md");
-
 #[test]
-fn the_script_of_the_manual_keeps_a_copy_of_each_volume_for_seven_days() -> Result<()> {
+fn an_export_script_keeps_a_copy_of_each_volume_for_seven_days() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
-    let begin = MANUAL.find("#!/bin/sh\n# pool-export").context("the script")?;
-    let text = MANUAL[begin..].split("```").next().unwrap_or_default();
     let (script, dir) = (pool.dir().join("pool-export"), pool.dir().join("exports"));
-    fs::write(&script, text)?;
+    fs::write(&script, include_str!("pool-export.sh"))?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
     for day in 1..=8 {
         fs::create_dir_all(dir.join(format!("2001-01-0{day}")))?;

@@ -1,0 +1,74 @@
+//! Restores that have only the target and its key.
+
+use super::support::{Folder, MIB, back_up, import, manual_block, names, noise, restored, text};
+use anyhow::Result;
+use std::fs;
+use tests::{
+    Pool,
+    contents::exported,
+    in_turn,
+    pool::Timing,
+    s3::S3Server,
+    vms::{BOOT_DEADLINE, PROBE_LIGHT},
+};
+
+fn one_host() -> Result<Pool> {
+    Pool::builder().hosts(1).timing(Timing::Fast).start()
+}
+
+#[test]
+fn a_new_pool_restores_from_s3_and_writes_only_after_a_take_over() -> Result<()> {
+    let _turn = in_turn();
+    let Some(server) = S3Server::garage() else { return Ok(()) };
+    let (old, new) = (one_host()?, one_host()?);
+    let (id, secret, region) = (server.access_key_id(), server.secret_access_key(), server.region());
+    fs::write(
+        old.dir().join("s3.toml"),
+        format!("access_key_id = '{id}'\nsecret_access_key = '{secret}'\nregion = '{region}'"),
+    )?;
+    fs::write(old.dir().join("wrong.key"), "0".repeat(64))?;
+    let dir = old.dir().display();
+    let add = format!("backup target add offsite --s3 {} --credentials {dir}/s3.toml", server.url());
+    old.run(&format!("{add} --key-out {dir}/s3.key"))?;
+    let before = old.start_probe("web", "64MiB", PROBE_LIGHT, None)?;
+    old.run("vm stop web --force")?;
+    back_up(&old, "web")?;
+
+    new.refuses(&format!("{add} --key {dir}/wrong.key"), "key")?;
+    assert_eq!(new.run(&format!("{add} --key {dir}/s3.key"))?["read_only"], true);
+    new.run("backup restore web@latest")?;
+    assert!(exported(&new, "web-disk0")? == exported(&old, "web-disk")?);
+    new.start_vm("web", None)?;
+    new.wait_probe("web", BOOT_DEADLINE, "finds its writes", |now| now.disk_counter >= before.acked)?;
+
+    new.refuses("backup run web --target offsite", "take-over")?;
+    new.refuses("backup delete web@latest --yes", "take-over")?;
+    new.run("backup target take-over offsite --yes")?;
+    back_up(&new, "web")?;
+    old.refuses("backup run web --target offsite", "pool")?;
+    assert_eq!(old.run("backup target show offsite")?["read_only"], true);
+    assert_eq!(new.items(&["backup", "list", "web"])?.len(), 2);
+    Ok(())
+}
+
+#[test]
+fn the_manual_recovers_the_pool_state_and_the_next_run_reads_everything() -> Result<()> {
+    let _turn = in_turn();
+    let pool = one_host()?;
+    let target = Folder::add(&pool)?;
+    let content = import(&pool, "data", noise("data", 4 * MIB))?;
+    let backup = back_up(&pool, "data")?;
+    back_up(&pool, "pool/")?;
+    pool.refuses("backup restore pool/@latest", "poold recover")?;
+    assert_eq!(back_up(&pool, "data")?["read_bytes"], 0);
+
+    let found =
+        target.bash(&manual_block("/vm.json")?.replace("vms/POOL-ID", text(&backup["repository"])))?;
+    assert!(found.contains(" data ") && found.contains("size_bytes"), "{found}");
+    target.bash(manual_block("/state")?)?;
+    pool.recover_from(&pool.dir().join("pool.backup"))?;
+    assert_eq!(names(&pool, "volume")?, ["data"]);
+    assert_eq!(back_up(&pool, "data")?["read_bytes"], 4 * MIB);
+    assert!(restored(&pool, "data@latest", 0)? == content);
+    Ok(())
+}

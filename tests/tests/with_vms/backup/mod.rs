@@ -1,0 +1,9 @@
+//! End-to-end tests of backups.
+
+mod faults;
+mod lost_pool;
+mod plans;
+mod runs;
+mod support;
+
+pub(crate) use support::Folder;
