@@ -18,6 +18,7 @@ use poold_api::admin::support::SupportApi;
 use poold_api::admin::users::UserApi;
 use poold_api::agent::{AgentApi, Agents, LocalFacts};
 use poold_api::backup::{agent::BackupAgentApi, service::BackupApi, targets::BackupTargetApi};
+use poold_api::backup::{plans::BackupPlanApi, scheduler};
 use poold_api::certificates;
 use poold_api::diagnostics::Reporter;
 use poold_api::host::check::{self, CheckAgentApi, CheckApi};
@@ -60,7 +61,8 @@ use proto::{
     limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX},
     v1::{
         agent_service_server::AgentServiceServer, alert_service_server::AlertServiceServer,
-        backup_agent_service_server::BackupAgentServiceServer, backup_service_server::BackupServiceServer,
+        backup_agent_service_server::BackupAgentServiceServer,
+        backup_plan_service_server::BackupPlanServiceServer, backup_service_server::BackupServiceServer,
         backup_target_service_server::BackupTargetServiceServer,
         check_agent_service_server::CheckAgentServiceServer, check_service_server::CheckServiceServer,
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
@@ -221,6 +223,7 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(evacuation::restore_after_boot(context.clone()));
     tasks.spawn(address_changes::forget(context.clone()));
     tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
+    tasks.spawn(scheduler::run(context.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
     tasks.spawn(meter.run(context.shutdown.clone()));
     // Start the background tasks for networks, volumes and images, except on a witness, which runs no VMs and stores no
@@ -271,6 +274,7 @@ fn routes(
             Board::new(context.clone(), agents.clone(), leader.clone()),
         )))
         .add_service(SnapshotServiceServer::new(SnapshotApi::new(context.clone())))
+        .add_service(BackupPlanServiceServer::new(BackupPlanApi::new(context.clone())))
         .add_service(GroupServiceServer::new(GroupApi::new(context.clone())))
         .add_service(RecoveryServiceServer::new(RecoveryApi::new(context.clone(), agents.clone())))
         .add_service(ClusterServiceServer::new(ClusterApi::new(context.clone())))

@@ -158,17 +158,10 @@ impl PoolState {
         if let Some(rewriting) = volume.rewriting {
             return Some(rewriting.work);
         }
-        let moves_memory = || {
-            volume
-                .attached_to
-                .and_then(|vm| self.vms.get(&vm))
-                .is_some_and(|vm| vm.placement.is_some() && vm.is_stored())
-        };
         self.snapshots_of(volume.id).find_map(|snapshot| match snapshot.state {
             SnapshotState::Taking { .. } if self.is_taken_with_others(snapshot) => None,
             SnapshotState::Taking { .. } => Some(VolumeWork::Snapshot { snapshot: snapshot.id }),
-            // A deletion would move the write position that the VM's saved memory depends on.
-            SnapshotState::Deleting { .. } if snapshot.purpose.is_held() && moves_memory() => None,
+            SnapshotState::Deleting { .. } if self.is_deletion_deferred(volume, snapshot) => None,
             SnapshotState::Deleting { .. } => Some(VolumeWork::DeleteSnapshot { snapshot: snapshot.id }),
             SnapshotState::Ready { .. } => None,
         })

@@ -3,8 +3,11 @@
 pub mod agent;
 mod lookup;
 mod messages;
+mod plan_spec;
+pub mod plans;
 mod reference;
 mod restore;
+pub mod scheduler;
 pub mod service;
 pub mod targets;
 

@@ -38,9 +38,25 @@ pub fn render(seen: &Observation) -> String {
     disks(&mut page, &seen.state);
     objects(&mut page, &seen.state);
     work(&mut page, &seen.state);
+    backups(&mut page, &seen.state);
     alerts(&mut page, seen);
     volumes::render(&mut page, &seen.state, &seen.facts, seen.nbd);
     page.into_text()
+}
+
+fn backups(page: &mut Page, state: &PoolState) {
+    let name = "pool_backup_last_seconds";
+    page.metric(
+        name,
+        "gauge",
+        "Unix time of the newest backup of each VM, volume and the pool state; 0 if there is none.",
+    );
+    // Other repositories have names that come from the target, and that may be neither valid nor unique.
+    for repository in state.backup_repositories.values().filter(|repository| repository.source.is_some()) {
+        let (target, kind) = (state.backup_target_name(repository.key.target), repository.content.as_str());
+        let labels = format!("{{target=\"{target}\",kind=\"{kind}\",name=\"{}\"}}", repository.name);
+        page.sample(name, &labels, repository.last_ms / 1000);
+    }
 }
 
 fn daemon(page: &mut Page, seen: &Observation) {

@@ -5,17 +5,18 @@
 
 use poold_core::status::detailed;
 use proto::v1::{
-    AccessToken, Alert, AuditRecord, AuditRequest, AuditResponse, Cluster, Disk, Event, Group, Host, Image,
-    JoinToken, ListAccessTokensRequest, ListAccessTokensResponse, ListAlertsRequest, ListAlertsResponse,
-    ListClustersRequest, ListClustersResponse, ListDisksRequest, ListDisksResponse, ListEventsRequest,
-    ListEventsResponse, ListGroupsRequest, ListGroupsResponse, ListHostsRequest, ListHostsResponse,
-    ListImagesRequest, ListImagesResponse, ListJoinTokensRequest, ListJoinTokensResponse,
-    ListLostFoundRequest, ListLostFoundResponse, ListMigrationsRequest, ListMigrationsResponse,
-    ListNetworksRequest, ListNetworksResponse, ListSessionsRequest, ListSessionsResponse,
-    ListSnapshotsRequest, ListSnapshotsResponse, ListTasksRequest, ListTasksResponse, ListTemplatesRequest,
-    ListTemplatesResponse, ListUsersRequest, ListUsersResponse, ListVmSnapshotsRequest,
-    ListVmSnapshotsResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest, ListVolumesResponse,
-    LostFound, Migration, Network, Session, Snapshot, Task, Template, User, Vm, VmSnapshot, Volume,
+    AccessToken, Alert, AuditRecord, AuditRequest, AuditResponse, BackupPlan, Cluster, Disk, Event, Group,
+    Host, Image, JoinToken, ListAccessTokensRequest, ListAccessTokensResponse, ListAlertsRequest,
+    ListAlertsResponse, ListBackupPlansRequest, ListBackupPlansResponse, ListClustersRequest,
+    ListClustersResponse, ListDisksRequest, ListDisksResponse, ListEventsRequest, ListEventsResponse,
+    ListGroupsRequest, ListGroupsResponse, ListHostsRequest, ListHostsResponse, ListImagesRequest,
+    ListImagesResponse, ListJoinTokensRequest, ListJoinTokensResponse, ListLostFoundRequest,
+    ListLostFoundResponse, ListMigrationsRequest, ListMigrationsResponse, ListNetworksRequest,
+    ListNetworksResponse, ListSessionsRequest, ListSessionsResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, ListTasksRequest, ListTasksResponse, ListTemplatesRequest, ListTemplatesResponse,
+    ListUsersRequest, ListUsersResponse, ListVmSnapshotsRequest, ListVmSnapshotsResponse, ListVmsRequest,
+    ListVmsResponse, ListVolumesRequest, ListVolumesResponse, LostFound, Migration, Network, Session,
+    Snapshot, Task, Template, User, Vm, VmSnapshot, Volume,
 };
 use proto::v1::{
     Backup, BackupRepository, BackupTarget, ListBackupRepositoriesRequest, ListBackupRepositoriesResponse,
@@ -72,6 +73,7 @@ lists! {
         |it| (0, format!("{} {}", it.target, it.path));
     ListBackupsRequest => ListBackupsResponse: backups of Backup, |it| (u64::MAX - it.created_ms, it.id.clone());
     ListBackupTargetsRequest => ListBackupTargetsResponse: targets of BackupTarget, |it| id(it.id);
+    ListBackupPlansRequest => ListBackupPlansResponse: plans of BackupPlan, |it| id(it.id);
     ListClustersRequest => ListClustersResponse: clusters of Cluster, |it| id(it.id);
     ListDisksRequest => ListDisksResponse: disks of Disk, |it| id(it.id);
     // Zero-pad an event's ordinal, so that it sorts correctly as a string. A revision has fewer than 10,000 events.

@@ -8,6 +8,7 @@
 //! An alert for a cause suppresses the alerts for its effects: a host that is down raises one alert, not another for
 //! each of its VMs and volumes.
 
+mod backups;
 mod damage;
 mod hosts;
 mod page;
@@ -77,7 +78,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 22] = [
+pub const RULES: [Rule; 25] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -232,6 +233,27 @@ pub const RULES: [Rule; 22] = [
         "volumes want fewer replicas than the pool's default, for example since the pool has grown",
         "`poolctl volume raise-replicas`, or confirm the number with `poolctl volume set NAME --replicas N`",
     ),
+    rule(
+        AlertKind::BackupFailed,
+        "backup-failed",
+        (Warning, 0),
+        "a backup, planned snapshot, verification, prune or test restore failed, or a target is unreachable or was taken over",
+        "`poolctl backup target check NAME`; remove the cause and repeat what failed, such as `poolctl backup run NAME`",
+    ),
+    rule(
+        AlertKind::BackupOld,
+        "backup-old",
+        (Warning, 0),
+        "a VM or volume has had no backup for two intervals of its plan",
+        "`poolctl task list` shows waiting and failed runs; remove the cause, then run `poolctl backup plan run NAME`",
+    ),
+    rule(
+        AlertKind::BackupDamaged,
+        "backup-damaged",
+        (Critical, 0),
+        "backups are damaged or missing from their target, or a full read found changes that incremental backups missed",
+        "`poolctl backup run NAME --full`, then `poolctl backup verify NAME --all`; remove what stays lost with `poolctl backup delete`",
+    ),
 ];
 
 impl AlertKind {
@@ -331,6 +353,7 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     found.extend(of_disks(state));
     found.extend(of_migrations(state, view.now_ms));
     found.extend(damage::conditions(state, view));
+    found.extend(backups::conditions(state, view.now_ms));
     found.retain(|it| it.kind.level().is_none_or(|level| level <= state.settings.feature_level));
     cap_per_kind(found)
 }
@@ -379,7 +402,7 @@ fn of_vm(state: &PoolState, vm: &Vm, now_ms: u64) -> Option<Condition> {
         Some(problem) => format!("the VM is {}: {problem}", word.as_str()),
         None => format!("the VM is {}", word.as_str()),
     };
-    (is_down && !is_covered)
+    (is_down && !is_covered && !state.temporary_vms.contains(&vm.id))
         .then(|| Condition::new(AlertKind::VmDown, vm.id, format!("vm {}", vm.name), message))
 }
 

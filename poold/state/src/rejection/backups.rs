@@ -27,6 +27,8 @@ pub enum BackupRejection {
     HeldSnapshot { snapshot: String },
     #[error("vm `{vm}` already exists")]
     VmExists { vm: String },
+    #[error("a snapshot of the suspended vm {vm} is being taken or deleted")]
+    SnapshotInProgress { vm: String },
     #[error("{object}: {rule}")]
     Invalid { object: String, rule: String },
     #[error("this attempt of {task} has ended")]
@@ -52,6 +54,7 @@ impl BackupRejection {
             Self::Invalid { .. } => "BAD_BACKUP_SETTING",
             Self::AttemptEnded { .. } => "BACKUP_ATTEMPT_ENDED",
             Self::VmExists { .. } => "NAME_TAKEN",
+            Self::SnapshotInProgress { .. } => "SNAPSHOT_IN_PROGRESS",
             Self::NotDue => "BACKUP_STEP_NOT_DUE",
         }
     }
@@ -81,7 +84,7 @@ impl BackupRejection {
             | Self::Busy { object, .. }
             | Self::Invalid { object, .. } => object.clone(),
             Self::HeldSnapshot { snapshot } => format!("snapshot {snapshot}"),
-            Self::VmExists { vm } => format!("vm {vm}"),
+            Self::VmExists { vm } | Self::SnapshotInProgress { vm } => format!("vm {vm}"),
             Self::AttemptEnded { task } => format!("task {task}"),
             Self::QueueFull { .. } | Self::NotDue => "pool".to_owned(),
         }
@@ -115,6 +118,7 @@ impl BackupRejection {
             Self::VmExists { .. } => {
                 "choose another name with `--name`, or take its place with `--replace`".into()
             }
+            Self::SnapshotInProgress { .. } => "try again in a few seconds".into(),
             Self::Invalid { .. } => "see `poolctl backup --help`".into(),
             Self::AttemptEnded { .. } | Self::NotDue => "no action is needed".into(),
         }

@@ -8,12 +8,13 @@
 
 use crate::{
     apply::{Change, find_mut},
+    features::Feature,
     limits::BACKUP_BASE_DEPTH_MAX,
     rejection::{BackupRejection, ObjectKind, Rejection},
     state::{
         BackedUpDisk, BackupBase, BackupJob, BackupRepository, BackupSource, BackupWork, Capture, GuestFiles,
-        PoolState, RepositoryKey, Snapshot, SnapshotPurpose, SnapshotState, TaskState, VmSnapshot, VmSpec,
-        Volume,
+        PoolState, RepositoryKey, Snapshot, SnapshotPurpose, SnapshotState, TaskState, Vm, VmSnapshot,
+        VmSpec, Volume,
     },
 };
 use types::{SnapshotId, TaskId, VmId, VmSnapshotId, VolumeId};
@@ -60,6 +61,29 @@ impl PoolState {
     pub(crate) fn check_not_held(&self, id: SnapshotId) -> Result<(), Rejection> {
         if self.snapshots.get(&id).is_some_and(|snapshot| snapshot.purpose.is_held()) {
             return Err(BackupRejection::HeldSnapshot { snapshot: self.snapshot_name(id) }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the deletion of a held snapshot must wait, because it would move the write position that a VM's saved
+    /// memory depends on. A suspended VM loses an old base together with its next snapshot, so that it can resume until then.
+    pub(crate) fn is_deletion_deferred(&self, volume: &Volume, snapshot: &Snapshot) -> bool {
+        let Some(vm) = volume.attached_to.and_then(|vm| self.vms.get(&vm)).filter(|vm| vm.is_stored()) else {
+            return false;
+        };
+        if vm.placement.is_some() {
+            return snapshot.purpose.is_held();
+        }
+        (snapshot.purpose, snapshot.state) == (SnapshotPurpose::Base, SnapshotState::Deleting { task: None })
+            && !self.snapshots_of(volume.id).any(|other| matches!(other.state, SnapshotState::Taking { .. }))
+    }
+
+    /// Checks that no owner is taking or deleting a snapshot of a suspended VM's disk. If the VM preempted it before its report,
+    /// the disk would no longer match the saved memory.
+    pub(crate) fn check_resumable(&self, vm: &Vm) -> Result<(), Rejection> {
+        let is_changing = |disk: &Volume| disk.service.is_some() && self.work_for(disk).is_some();
+        if vm.is_suspended() && self.has_feature(Feature::Backups) && self.disks_of(vm).any(is_changing) {
+            return Err(BackupRejection::SnapshotInProgress { vm: vm.name.clone() }.into());
         }
         Ok(())
     }

@@ -89,6 +89,7 @@ impl Change<'_> {
             self.check_not_served(disk)?;
             self.check_not_rewriting(disk)?;
         }
+        self.state.check_resumable(vm)?;
         match host {
             Some(host) => self.state.check_fits(vm, host).map(|()| host),
             None => self.state.host_for(vm),

@@ -55,6 +55,12 @@ pub enum AlertKind {
     TaskWaiting,
     /// Some volumes have a replica count below the pool's default that no operator chose explicitly.
     ReplicasBelowDefault,
+    /// A backup task or a planned snapshot failed, or a target is unusable.
+    BackupFailed,
+    /// A plan has not backed up a VM or volume for two intervals.
+    BackupOld,
+    /// Backups are damaged or missing.
+    BackupDamaged,
 }
 
 impl AlertKind {
