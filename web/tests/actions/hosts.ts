@@ -193,6 +193,8 @@ export function failures(): void {
           .map(each => each.name);
       const victims = [...names("learner"), ...names("voter").slice(-2)];
       await machine("kill", ...victims);
+      // The leases expire one by one, and each host that is declared down would set the hold again.
+      await until(() => victims.every(name => host(name)()?.state === "lost"));
       await press(Pool.resumeRecovery, pool);
       await until(() => !pool()?.haBraked);
       for (const name of victims) await machine("start", name);
