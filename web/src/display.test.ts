@@ -1,9 +1,10 @@
 import { expect, test } from "vitest";
 import { actionsFor, drain } from "./actions/host/host.ts";
+import { AlertSchema } from "./api/gen/pool/v1/alert_pb.ts";
 import { TaskSchema } from "./api/gen/pool/v1/common_pb.ts";
 import { HostSchema, PoolSchema } from "./api/gen/pool/v1/pool_pb.ts";
 import { create } from "./api/testing.ts";
-import { failedImport, hostTone, upgradeSentence } from "./display.ts";
+import { alertLink, failedImport, hostTone, upgradeSentence } from "./display.ts";
 
 test("an upgrade waits for the hosts that are behind", () => {
   const pool = create(PoolSchema, { featureLevel: 5 });
@@ -31,4 +32,11 @@ test("a failed import is named after its template, not after the generated volum
   expect(headline("volume.import", "volume iso-template-2086828506")).toBe("Import of template iso failed");
   expect(headline("volume.import", "volume data")).toBe("Import of volume data failed");
   expect(headline("vm.start", "vm web")).toBe("");
+});
+
+test("backup alerts link to the Backups page", () => {
+  const path = (alert: string, object: string) => alertLink(create(AlertSchema, { alert, object }))?.path;
+  expect(path("backup-damaged", "vm web")).toBe("/backups?find=web");
+  expect(path("backup-failed", "backup plan nightly")).toBe("/backups");
+  expect(path("vm-down", "vm web")).toBe("/vms/web");
 });

@@ -181,6 +181,12 @@ const TASKS: Record<string, string> = {
   "disk.remove": "Remove disk",
   "template.copy": "Replicate template",
   "template.create": "Create template",
+  "backup.run": "Back up",
+  "backup.restore": "Restore backup",
+  "backup.verify": "Verify backups",
+  "backup.prune": "Prune backups",
+  "backup.delete": "Delete backups",
+  "backup.test": "Test restore",
 };
 
 /** Splits an object name such as `vm web` into kind and name. */
@@ -213,9 +219,20 @@ export function pathOf(text: string): string {
   if (kind === "volume") return `/volumes/${part}`;
   if (kind === "snapshot") return `/volumes/${encodeURIComponent(name.split("@")[0] ?? "")}`;
   if (kind === "migration") return `/migrations/${encodeURIComponent(name.replace(/^mig-/, ""))}`;
+  // "backup target NAME" or "backup plan NAME".
+  if (kind === "backup") return "/backups";
   if (kind === "template") return "/templates";
   if (kind === "network") return "/networks";
   return "";
+}
+
+/** The link of an alert. A backup alert leads to the repositories, because its VM may have been deleted. */
+export function alertLink({ alert, object }: Alert): { path: string; text: string } | undefined {
+  const { kind, name } = objectOf(object);
+  if (alert.startsWith("backup-") && kind !== "backup")
+    return { path: `/backups?find=${encodeURIComponent(name)}`, text: "Open backups" };
+  const path = pathOf(object);
+  return path ? { path, text: `Open ${object.replace(/^vm /, "VM ")}` } : undefined;
 }
 
 /** Path of the Activity page, filtered by one object. */
@@ -224,5 +241,6 @@ export const activityPath = (object: string): string => `/activity?object=${enco
 /** `/vms/new` is the creation form, so a VM named "new" is linked by its first tab. */
 export const vmPath = (name: string): string =>
   `/vms/${encodeURIComponent(name)}${name === "new" ? "/overview" : ""}`;
+export const vmBackupsPath = (name: string): string => `/vms/${encodeURIComponent(name)}/backups`;
 export const hostPath = (name: string): string => `/hosts/${encodeURIComponent(name)}`;
 export const volumePath = (name: string): string => `/volumes/${encodeURIComponent(name)}`;

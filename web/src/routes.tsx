@@ -30,6 +30,8 @@ export const PAGES: readonly Page[] = [
     Component: lazy(() => import("./pages/Volumes.tsx")),
   },
   { path: "/volumes/:name", Component: lazy(() => import("./pages/Volume.tsx")) },
+  { path: "/backups", name: "Backups", Component: lazy(() => import("./pages/Backups.tsx")) },
+  { path: "/backups/:target/*", Component: lazy(() => import("./pages/BackupRepository.tsx")) },
   { path: "/templates", name: "Templates", Component: lazy(() => import("./pages/Templates.tsx")) },
   { path: "/networks", name: "Networks", Component: lazy(() => import("./pages/Networks.tsx")) },
   { path: "/activity", name: "Activity", Component: lazy(() => import("./pages/Activity.tsx")) },

@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
 import { access } from "./actions/access.ts";
+import { backups } from "./actions/backups.ts";
 import { failures, hosts } from "./actions/hosts.ts";
 import { q35 } from "./actions/q35.ts";
 import { storage } from "./actions/storage.ts";
@@ -8,12 +9,16 @@ import { IS_LONG } from "./browser.ts";
 import { ACTIONS, BROWSER_CALLS, changingCalls } from "./coverage.ts";
 import { CONTROL, called, closePool, openPool, ran } from "./operator.ts";
 
-/** Only the long check runs these actions, because they need seven hosts, a failed disk, lost data or a recovery from a backup. */
+/** Only the long check runs these actions, because they need seven hosts, a failed disk, lost data or several backups. */
 const SLOW = [
   ...["disk.replace", "disk.replace.alternative", "DiskService/Replace"],
   ...["backup.backup", "host.confirmDead", "pool.resumeRecovery", "PoolService/HaResume"],
   ...["recovery.recover", "recovery.remove", "recovery.restore", "recovery.restore.alternative"],
   ...["RecoveryService/Delete", "RecoveryService/Recover", "RecoveryService/Restore"],
+  ...["files.download", "files.listFiles", "restore.restore", "plan.runNow", "BackupPlanService/Run"],
+  ...["backUp", "backUpPool", "pin", "unpin", "verify", "testRestore"].map(name => `repository.${name}`),
+  ...["repository.prune", "repository.remove", "repository.removeAll"],
+  ...["Run", "Restore", "Pin", "Verify", "Test", "Prune", "Delete"].map(name => `BackupService/${name}`),
 ];
 
 // The tests share one pool, and each test starts from the state that the previous test left.
@@ -26,6 +31,7 @@ describe.runIf(CONTROL)("against real daemons", () => {
 
   hosts();
   storage();
+  backups();
   vms();
   q35();
   access();

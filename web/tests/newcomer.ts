@@ -27,6 +27,14 @@ export class Newcomer {
     await this.#page.getByText(/Memory (sample )?verified/).waitFor();
   }
 
+  /** Restores a VM's newest backup from the VM list, and waits until the restore ends. */
+  async restore(name: string): Promise<void> {
+    await this.#click(this.#labelled(".*\\d:\\d\\d", this.#page.getByRole("row").filter({ hasText: name })));
+    await this.#click(this.#labelled("Restore"));
+    await this.#click(this.#labelled("Restore", this.#page.getByRole("dialog")));
+    await this.#page.getByRole("heading", { name: `Restored ${name}` }).waitFor();
+  }
+
   /** Finds out, from any page, why a volume is degraded, and returns the explanation. */
   async whyDegraded(): Promise<string> {
     await this.#click(this.#labelled("Pool"));

@@ -2,6 +2,7 @@ import { execFileSync } from "node:child_process";
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { importsAnAppliance } from "./appliance.ts";
+import { restoresABackup } from "./backup.ts";
 import { accessibilityViolations, CALLS, launch } from "./browser.ts";
 import { BROWSER_CALLS } from "./coverage.ts";
 import { Newcomer } from "./newcomer.ts";
@@ -148,6 +149,8 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
   });
 
   test("imports an appliance completely or not at all", () => importsAnAppliance(page));
+
+  test("backs up a VM, and restores it in three clicks", () => restoresABackup(page));
 
   test("installs from an ISO, and keeps the screen during a migration", () => installsFromIso(page), 120_000);
 

@@ -1,5 +1,11 @@
 import { expect, test } from "vitest";
 import { commandOf as eventsOf } from "../activity/filter.ts";
+import {
+  BackupPlanSchema,
+  BackupRepositorySchema,
+  BackupSchema,
+  BackupTargetSchema,
+} from "../api/gen/pool/v1/backup_pb.ts";
 import { TaskSchema } from "../api/gen/pool/v1/common_pb.ts";
 import { NetworkSchema, NicSchema } from "../api/gen/pool/v1/network_pb.ts";
 import {
@@ -29,6 +35,11 @@ import * as ca from "./admin/ca.ts";
 import * as pool from "./admin/pool.ts";
 import * as poolSettings from "./admin/poolSettings.ts";
 import * as user from "./admin/user.ts";
+import { download } from "./backup/files.ts";
+import * as plan from "./backup/plan.ts";
+import * as repository from "./backup/repository.ts";
+import * as restore from "./backup/restore.ts";
+import * as target from "./backup/target.ts";
 import * as disk from "./host/disk.ts";
 import * as host from "./host/host.ts";
 import * as label from "./host/label.ts";
@@ -58,6 +69,35 @@ import * as volumeExport from "./volume/volumeExport.ts";
 import * as volumeSettings from "./volume/volumeSettings.ts";
 
 const KEY = `ssh-ed25519 ${"A".repeat(68)} ann@laptop`;
+
+function backupCommands(): string[][] {
+  const nas = create(BackupTargetSchema, { name: "nas" });
+  const nightly = create(BackupPlanSchema, { name: "nightly" });
+  const web = create(BackupRepositorySchema, { target: "nas", path: "vms/5f3a1c99-vm-17" });
+  const newest = create(BackupSchema, { target: "nas", repository: web.path, id: "3f9c41d07be2a865" });
+  const spec = { ...plan.defaultSpec("nas"), timezone: "Europe/Berlin" };
+  const weekend = { ...spec, days: ["sat", "sun"], except: ["scratch"], volumes: ["data"] };
+  const options = { name: "web", disk: "", replace: false, networks: {} };
+  const s3 = { storage: "s3", location: "https://s3.example.org/backups", bandwidth: "50 MiB/s" };
+  return [
+    target.addCommandOf({ ...target.EMPTY, name: "nas", location: "/mnt/backup" }),
+    target.addCommandOf({ ...target.EMPTY, ...s3, name: "old", origin: "existing" }),
+    target.setCommandOf("old", { bandwidth: "", secretAccessKey: "secret" }),
+    ...[target.check, target.takeOver, target.remove].map(action => action.command(nas)),
+    plan.commandOf("weekend", weekend),
+    plan.commandOf("weekend", { ...spec, all: false, vms: ["web", "dns"], groups: ["db"] }, weekend),
+    plan.commandOf("hourly", { ...spec, target: "", test: "", at: "", everyMs: 3_600_000n }),
+    ...[plan.pause, plan.resume, plan.runNow, plan.remove].map(action => action.command(nightly)),
+    repository.backUp.command({ source: "vm/web", target: "nas" }),
+    ...[repository.verify, repository.prune, repository.removeAll].map(action => action.command(web)),
+    ...[repository.pin, repository.unpin, repository.testRestore, repository.remove].map(action =>
+      action.command(newest),
+    ),
+    restore.commandOf(newest, { ...options, replace: true, networks: { lan: "lan", old: "lan", dmz: "" } }),
+    restore.commandOf(newest, { ...options, disk: "disk-0" }),
+    download.command({ backup: newest, fileSystem: "", path: "/etc/fstab", sizeBytes: 0n }),
+  ];
+}
 
 /** Writes tests/commands.md. The tests of `poolctl` parse the examples of every Markdown page, including that file. */
 test("all commands are on the page that poolctl parses", async () => {
@@ -277,6 +317,7 @@ test("all commands are on the page that poolctl parses", async () => {
     pc.startWithScreen.command(web),
     pc.insertCd.command(web, "win11"),
     pc.ejectCd.command({ vm: web, image: "win11" }),
+    ...backupCommands(),
   ];
   const lines = commands.map(words => `poolctl ${quoted(words)}`).join("\n");
   const page = `# Commands that the web console shows\n\n\`poolctl\` parses them in its own tests.\n\n\`\`\`sh\n${lines}\n\`\`\`\n`;

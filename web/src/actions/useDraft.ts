@@ -27,5 +27,8 @@ export function useDraft<Draft extends object>(
     onChange: (value: Draft[keyof Draft]) => setEdited(now => ({ ...now, [key]: value })),
   });
   const isReady = isChanged && Object.keys(fieldErrors).length === 0;
-  return { changes, fieldErrors, isChanged, isReady, field, undo: () => setEdited({}) };
+  return { draft, changes, fieldErrors, isChanged, isReady, field, undo: () => setEdited({}) };
 }
+
+/** Returns the properties that bind a form field to a draft. */
+export type Fields<Draft extends object> = ReturnType<typeof useDraft<Draft>>["field"];

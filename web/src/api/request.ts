@@ -16,7 +16,10 @@ export class RequestId {
   }
 }
 
-function random(): string {
-  const bytes = crypto.getRandomValues(new Uint8Array(LENGTH));
-  return `web-${Array.from(bytes, byte => byte.toString(16).padStart(2, "0")).join("")}`;
+const random = (): string => `web-${randomHex(LENGTH)}`;
+
+/** Returns `length` cryptographically random bytes in lower-case hexadecimal. */
+export function randomHex(length: number): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(length));
+  return Array.from(bytes, byte => byte.toString(16).padStart(2, "0")).join("");
 }

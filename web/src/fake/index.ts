@@ -1,5 +1,6 @@
 import { createRouterTransport } from "@connectrpc/connect";
 import { use } from "../api/client.ts";
+import { serveBackups } from "./backups.ts";
 import { serveClusters } from "./clusters.ts";
 import { serveDisks } from "./disks.ts";
 import { serveImages } from "./images.ts";
@@ -29,6 +30,7 @@ export async function install(): Promise<void> {
       serveUploads(router, world);
       serveImages(router, world);
       serveClusters(router, world);
+      serveBackups(router, world);
       serveDisks(router, world);
       serveVolumes(router, world);
       serveRecovery(router, world, scene);

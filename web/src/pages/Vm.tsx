@@ -19,6 +19,7 @@ import { Overview } from "./vm/Overview.tsx";
 const Console = lazy(() => import("./vm/Console.tsx"));
 const Screen = lazy(() => import("./vm/Screen.tsx"));
 const Snapshots = lazy(() => import("./vm/Snapshots.tsx"));
+const Backups = lazy(() => import("./vm/Backups.tsx"));
 const Settings = lazy(() => import("./vm/Settings.tsx"));
 
 const TABS = [
@@ -26,6 +27,7 @@ const TABS = [
   { path: "screen", name: "Screen" },
   { path: "console", name: "Console" },
   { path: "snapshots", name: "Snapshots" },
+  { path: "backups", name: "Backups" },
   { path: "settings", name: "Settings" },
 ];
 
@@ -57,6 +59,8 @@ export default function Vm() {
           <Screen vm={vm} key={String(vm.id)} />
         ) : tab === "snapshots" ? (
           <Snapshots vm={vm} />
+        ) : tab === "backups" ? (
+          <Backups vm={vm} key={vm.name} />
         ) : tab === "settings" ? (
           <Settings vm={vm} key={String(vm.id)} />
         ) : (

@@ -4,9 +4,9 @@ import { Button } from "../actions/ActionButton.tsx";
 import { BulkActionButton } from "../actions/BulkActionButton.tsx";
 import { forceOff, pause, reboot, remove, resume, start, stop, suspend } from "../actions/vm/vm.ts";
 import type { Vm, Volume } from "../api/model.ts";
-import { addressOf, vmPath, vmTone } from "../display.ts";
+import { addressOf, vmBackupsPath, vmPath, vmTone } from "../display.ts";
 import { now, useTitle, useVms } from "../live/index.ts";
-import { bytes } from "../ui/format.ts";
+import { bytes, moment } from "../ui/format.ts";
 import { Empty } from "../ui/Notice.tsx";
 import { State } from "../ui/State.tsx";
 import { type Column, type Filter, Table } from "../ui/Table.tsx";
@@ -39,7 +39,7 @@ const COLUMNS: readonly Column<Vm>[] = [
     width: "124px",
     isMain: true,
   },
-  { head: "Host", value: vm => vm.host, cell: vm => <Text>{vm.host}</Text>, width: "110px" },
+  { head: "Host", value: vm => vm.host, cell: vm => <Text>{vm.host}</Text>, width: "9%" },
   { head: "vCPUs", value: vm => vm.vcpus, isNumber: true, width: "72px" },
   {
     head: "Memory",
@@ -49,8 +49,28 @@ const COLUMNS: readonly Column<Vm>[] = [
     width: "92px",
   },
   { head: "Disks", value: diskBytes, cell: vm => bytes(diskBytes(vm)), isNumber: true, width: "92px" },
-  { head: "Address", value: addressOf, cell: vm => <Text>{addressOf(vm)}</Text>, width: "160px" },
+  { head: "Address", value: addressOf, cell: vm => <Text>{addressOf(vm)}</Text>, width: "13%" },
+  {
+    head: "Last backup",
+    value: vm => Number(vm.backup?.lastMs ?? 0n),
+    cell: vm => <LastBackup vm={vm} />,
+    width: "13%",
+  },
 ];
+
+function LastBackup({ vm: { name, backup } }: { vm: Vm }) {
+  if (!backup) return <span className="soft">none</span>;
+  const link = (
+    <Link
+      to={vmBackupsPath(name)}
+      title={backup.problem.replaceAll("`", "") || backup.target}
+      style={{ fontWeight: 400 }}
+    >
+      {backup.lastMs > 0n ? moment(backup.lastMs) : "none"}
+    </Link>
+  );
+  return backup.problem ? <State tone="warn">{link}</State> : link;
+}
 
 const FILTERS: readonly Filter<Vm>[] = [
   { label: "State", value: vm => vm.state },

@@ -59,6 +59,27 @@ export function TextField({ label, hint, why, value, onChange, lines, autoFocus,
   );
 }
 
+export function FileField({
+  label,
+  hint,
+  why,
+  onChange,
+}: Common & { onChange: (file: File | undefined) => void }) {
+  const id = useId();
+  return (
+    <div className="field">
+      <label htmlFor={id}>{label}</label>
+      <input id={id} type="file" onChange={event => onChange(event.target.files?.[0])} />
+      <div className="hint small">{hint}</div>
+      {why && (
+        <div className="why small" role="alert">
+          {why}
+        </div>
+      )}
+    </div>
+  );
+}
+
 interface SelectProperties extends Common {
   value: string;
   onChange: (value: string) => void;

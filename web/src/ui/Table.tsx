@@ -32,8 +32,10 @@ export interface Filter<Row> {
 }
 
 interface Properties<Row> {
-  /** Singular noun for the rows, such as "VM". The plural adds "s". */
+  /** Singular noun for the rows, such as "VM". */
   noun: string;
+  /** Defaults to the noun with an "s". */
+  plural?: string;
   /** `undefined` while the rows are loading. */
   rows: readonly Row[] | undefined;
   id: (row: Row) => string;
@@ -60,7 +62,7 @@ export function Table<Row>(properties: Properties<Row>) {
 }
 
 function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
-  const { noun, rows, id, columns, filters = [], actions } = table;
+  const { noun, plural = `${noun}s`, rows, id, columns, filters = [], actions } = table;
   const [search, set, showAll] = useQueryParams();
   const [chosenIds, setChosenIds] = useState<ReadonlySet<string>>(new Set());
   const find = search.get("find") ?? "";
@@ -142,8 +144,8 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
       <div className="tools">
         <Search
           value={find}
-          placeholder={`Search ${count(rows.length, noun)}`}
-          label={`Search ${noun}s`}
+          placeholder={`Search ${count(rows.length, noun, plural)}`}
+          label={`Search ${plural}`}
           onChange={value => set("find", value)}
         />
         {filters.map((filter, at) => (
@@ -164,8 +166,8 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
         {chosen.length > 0 && actions?.(chosen, () => setChosenIds(new Set()))}
         <span className="soft small" role="status">
           {chosen.length > 0
-            ? `${count(chosen.length, noun)} selected`
-            : shown.length < rows.length && `${count(shown.length, noun)} found`}
+            ? `${count(chosen.length, noun, plural)} selected`
+            : shown.length < rows.length && `${count(shown.length, noun, plural)} found`}
         </span>
       </div>
       <table className="table" aria-rowcount={shown.length + 1} onKeyDown={move}>
@@ -175,7 +177,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
               <th className="check">
                 <input
                   type="checkbox"
-                  aria-label={`Select all ${noun}s`}
+                  aria-label={`Select all ${plural}`}
                   checked={areAllChosen}
                   onChange={event => choose(shown.map(id), event.target.checked)}
                 />
@@ -208,7 +210,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
       </table>
       {shown.length === 0 && (
         <p className="soft" style={{ padding: "16px 0" }}>
-          No matches among {count(rows.length, noun)}.{" "}
+          No matches among {count(rows.length, noun, plural)}.{" "}
           <button type="button" className="link" onClick={showAll}>
             Show all
           </button>

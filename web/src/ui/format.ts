@@ -69,6 +69,11 @@ export function list(names: readonly string[], most = 6): string {
   return shown.length === 0 ? last : `${shown.join(", ")} and ${last}`;
 }
 
+/** Splits a list that is separated with spaces or commas. */
+export const words = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
+
+export const capitalized = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
+
 const BINARY: Record<string, number> = { "": 1024 ** 3, m: 1024 ** 2, g: 1024 ** 3, t: 1024 ** 4 };
 
 /** Parses `4`, `4 GiB`, `512M` or `1.5T`; a bare number is GiB. Returns `undefined` for invalid input. */

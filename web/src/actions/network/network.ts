@@ -1,7 +1,7 @@
 import { client } from "../../api/client.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../../api/model.ts";
-import { list } from "../../ui/format.ts";
+import { list, words } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 import { isWhole } from "../vm/settings.ts";
 
@@ -40,7 +40,6 @@ export interface NewNetwork {
 }
 
 const isSet = (network: NewNetwork, kind: Kind): boolean => network.kind === kind;
-const words = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
 
 const openOf = (network: NewNetwork): string[] => (isSet(network, "nat") ? words(network.open) : []);
 

@@ -2,7 +2,7 @@ import { client } from "../../api/client.ts";
 import { faultOf } from "../../api/errors.ts";
 import { type Group, GroupService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Task } from "../../api/model.ts";
-import { list } from "../../ui/format.ts";
+import { list, words } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 import { changesOf } from "../useDraft.ts";
 
@@ -125,8 +125,7 @@ export const EMPTY: NewGroup = {
   strength: "must",
 };
 
-const names = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
-const hostsOf = (group: NewGroup): string[] => (isAboutHosts(group.rule) ? names(group.hosts) : []);
+const hostsOf = (group: NewGroup): string[] => (isAboutHosts(group.rule) ? words(group.hosts) : []);
 const isOrdered = (group: NewGroup): boolean => group.rule === "in-order";
 const isPreferred = (group: NewGroup): boolean => group.strength === "should" && !isOrdered(group);
 
@@ -147,7 +146,7 @@ export async function create(group: NewGroup, meta: Meta): Promise<ActionResult>
     meta,
     name,
     rule,
-    vms: names(vms),
+    vms: words(vms),
     hosts: hostsOf(group),
     strength: isPreferred(group) ? "should" : "must",
     ...(delay && { delayS: Number(delay) }),
@@ -158,7 +157,7 @@ export async function create(group: NewGroup, meta: Meta): Promise<ActionResult>
 export const commandOf = (group: NewGroup): string[] => [
   ...["group", "create", group.name || "NAME", "--rule", group.rule],
   ...(isPreferred(group) ? ["--should"] : []),
-  ...names(group.vms).flatMap(vm => ["--vm", vm]),
+  ...words(group.vms).flatMap(vm => ["--vm", vm]),
   ...hostsOf(group).flatMap(host => ["--host", host]),
   ...(delayOf(group) ? ["--delay", `${delayOf(group)}s`] : []),
 ];
@@ -190,8 +189,8 @@ export async function change(group: Group, draft: NewGroup, meta: Meta): Promise
     ...(name !== undefined && { name }),
     ...(rule !== undefined && { rule }),
     ...(strength !== undefined && { strength }),
-    ...(vms?.trim() && { vms: { names: names(vms) } }),
-    ...(hosts?.trim() && { hosts: { names: names(hosts) } }),
+    ...(vms?.trim() && { vms: { names: words(vms) } }),
+    ...(hosts?.trim() && { hosts: { names: words(hosts) } }),
     ...(delay !== undefined && { delayS: Number(delay) }),
   });
   return {};
@@ -204,8 +203,8 @@ export function changeCommandOf(group: Group, draft: NewGroup): string[] {
     ...(name ? ["--name", name] : []),
     ...(rule ? ["--rule", rule] : []),
     ...(strength ? ["--strength", strength] : []),
-    ...names(vms).flatMap(vm => ["--vm", vm]),
-    ...names(hosts).flatMap(host => ["--host", host]),
+    ...words(vms).flatMap(vm => ["--vm", vm]),
+    ...words(hosts).flatMap(host => ["--host", host]),
     ...(delay ? ["--delay", `${delay}s`] : []),
   ];
   return options.length > 0 ? ["group", "set", group.name, ...options] : [];

@@ -1,13 +1,8 @@
-import { FaultText } from "../../actions/ActionButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
 import { ALL_OPEN, draftOf, fieldErrorsOf, set, setCommandOf } from "../../actions/network/network.ts";
 import { useDraft } from "../../actions/useDraft.ts";
-import { useRun } from "../../actions/useRun.ts";
 import type { Network } from "../../api/model.ts";
-import { Command } from "../../ui/Command.tsx";
-import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
-import { quoted } from "../../ui/shell.ts";
-import { Text } from "../../ui/Text.tsx";
 
 const KINDS = [
   { value: "bridge", label: "Bridge" },
@@ -25,68 +20,54 @@ export const OPEN_HINT =
 
 export function EditNetwork({ network, onClose }: { network: Network; onClose: () => void }) {
   const { changes, isReady, field } = useDraft(draftOf(network), fieldErrorsOf);
-  const run = useRun();
-  const canSave = isReady && !run.isBusy;
   const kind = field("kind");
   return (
-    <Dialog title={<Text>{`Edit ${network.name}`}</Text>} onClose={onClose}>
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (canSave && (await run.run(meta => set(network, changes, meta)))) onClose();
-        }}
-      >
-        <div className="body">
-          <p>
-            Running VMs get a changed gateway and DNS servers at their next boot. Changes that would
-            disconnect them are rejected.
-          </p>
-          <TextField label="Name" autoFocus {...field("name")} />
-          <Select label="Type" options={network.kind === "nat" ? [...KINDS, NAT] : KINDS} {...kind} />
-          {kind.value === "bridge" && <TextField label="Bridge" {...field("bridge")} />}
-          {kind.value === "vlan" && (
-            <div className="sizes">
-              <TextField label="Uplink" {...field("uplink")} />
-              <TextField label="VLAN" inputMode="numeric" {...field("vlan")} />
-            </div>
-          )}
-          <TextField
-            label="Subnet"
-            hint="For example, 10.20.0.0/24. Leave empty if the network has its own DHCP server."
-            {...field("subnet")}
-          />
-          <TextField label="Gateway" {...field("gateway")} />
-          <TextField label="DNS servers" hint="Separate with spaces." {...field("dns")} />
-          <TextField
-            label="Address range"
-            hint="For example, 10.20.0.100-10.20.0.199. Leave empty to use the whole subnet."
-            {...field("range")}
-          />
-          <TextField label="Excluded addresses" hint="Separate with spaces." {...field("excluded")} />
-          {kind.value === "nat" && (
-            <TextField
-              label="Allowed destinations"
-              hint={
-                network.isolated
-                  ? OPEN_HINT
-                  : `With “${ALL_OPEN}”, guests can reach all hosts. Otherwise: ${OPEN_HINT}`
-              }
-              {...field("open")}
-            />
-          )}
-          <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
-          {isReady && <Command line={quoted(["poolctl", ...setCommandOf(network, changes)])} />}
-          <FaultText fault={run.fault} />
+    <FormDialog
+      title={`Edit ${network.name}`}
+      verb="Save"
+      isReady={isReady}
+      command={isReady ? setCommandOf(network, changes) : []}
+      submit={meta => set(network, changes, meta)}
+      onClose={onClose}
+    >
+      <p>
+        Running VMs get a changed gateway and DNS servers at their next boot. Changes that would disconnect
+        them are rejected.
+      </p>
+      <TextField label="Name" autoFocus {...field("name")} />
+      <Select label="Type" options={network.kind === "nat" ? [...KINDS, NAT] : KINDS} {...kind} />
+      {kind.value === "bridge" && <TextField label="Bridge" {...field("bridge")} />}
+      {kind.value === "vlan" && (
+        <div className="sizes">
+          <TextField label="Uplink" {...field("uplink")} />
+          <TextField label="VLAN" inputMode="numeric" {...field("vlan")} />
         </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main" aria-disabled={!canSave || undefined}>
-            {run.fault ? "Try again" : "Save"}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+      )}
+      <TextField
+        label="Subnet"
+        hint="For example, 10.20.0.0/24. Leave empty if the network has its own DHCP server."
+        {...field("subnet")}
+      />
+      <TextField label="Gateway" {...field("gateway")} />
+      <TextField label="DNS servers" hint="Separate with spaces." {...field("dns")} />
+      <TextField
+        label="Address range"
+        hint="For example, 10.20.0.100-10.20.0.199. Leave empty to use the whole subnet."
+        {...field("range")}
+      />
+      <TextField label="Excluded addresses" hint="Separate with spaces." {...field("excluded")} />
+      {kind.value === "nat" && (
+        <TextField
+          label="Allowed destinations"
+          hint={
+            network.isolated
+              ? OPEN_HINT
+              : `With “${ALL_OPEN}”, guests can reach all hosts. Otherwise: ${OPEN_HINT}`
+          }
+          {...field("open")}
+        />
+      )}
+      <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
+    </FormDialog>
   );
 }

@@ -1,4 +1,4 @@
-import { useEffect, useId, useRef, useState } from "react";
+import { useEffect, useRef, useState } from "react";
 import { FaultText } from "../../actions/ActionButton.tsx";
 import {
   commandOf,
@@ -13,7 +13,7 @@ import { forbidden, useUser } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
-import { Choice, TextField } from "../../ui/Form.tsx";
+import { Choice, FileField, TextField } from "../../ui/Form.tsx";
 import { bytes } from "../../ui/format.ts";
 import { Bar } from "../../ui/State.tsx";
 import { quoted } from "../../ui/shell.ts";
@@ -113,7 +113,7 @@ export function Import({ kind, onImported, onClose }: Properties) {
             />
           )}
           {isFile ? (
-            <FileField onChange={setFile} />
+            <UploadField onChange={setFile} />
           ) : (
             <>
               <TextField
@@ -177,14 +177,13 @@ export function Import({ kind, onImported, onClose }: Properties) {
   );
 }
 
-export function FileField({ onChange }: { onChange: (file: File | undefined) => void }) {
-  const id = useId();
+export function UploadField({ onChange }: { onChange: (file: File | undefined) => void }) {
   return (
-    <div className="field">
-      <label htmlFor={id}>File</label>
-      <input id={id} type="file" onChange={event => onChange(event.target.files?.[0])} />
-      <div className="hint small">To resume an interrupted upload, choose the same file again.</div>
-    </div>
+    <FileField
+      label="File"
+      hint="To resume an interrupted upload, choose the same file again."
+      onChange={onChange}
+    />
   );
 }
 

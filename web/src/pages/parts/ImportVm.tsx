@@ -16,7 +16,7 @@ import { bytes, count } from "../../ui/format.ts";
 import { plain } from "../../ui/plain.ts";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
-import { FileField, type Progress, Sent } from "./Import.tsx";
+import { type Progress, Sent, UploadField } from "./Import.tsx";
 
 /** Returns the name field's label and hint, and whether the field is required. */
 function nameField({ summary }: Appliance): { label: string; hint?: string; isNeeded: boolean } {
@@ -119,7 +119,7 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
             Import an appliance (.ova) from VMware, VirtualBox or another hypervisor. The guests need virtio
             drivers.
           </p>
-          <FileField onChange={file => void choose(file)} />
+          <UploadField onChange={file => void choose(file)} />
           <FaultText fault={fault} />
           {found && field && (
             <>

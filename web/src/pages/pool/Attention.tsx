@@ -3,7 +3,7 @@ import { Link } from "react-router";
 import { ActionButton } from "../../actions/ActionButton.tsx";
 import { raiseReplicas } from "../../actions/volume/volume.ts";
 import type { Alert, Volume } from "../../api/model.ts";
-import { alertTone, pathOf, vmPath, volumePath } from "../../display.ts";
+import { alertLink, alertTone, vmPath, volumePath } from "../../display.ts";
 import { useLive } from "../../live/index.ts";
 import { count, duration, list, moment } from "../../ui/format.ts";
 import { Glyph, type Tone } from "../../ui/State.tsx";
@@ -85,19 +85,13 @@ export function Attention() {
 const isCritical = (alert: Alert): boolean => alert.severity === "critical";
 
 function AlertItem({ alert }: { alert: Alert }) {
-  const path = pathOf(alert.object);
   const rows: Row[] = [
     { name: "Since", text: `${moment(alert.sinceMs)} (${duration(Date.now() - Number(alert.sinceMs))})` },
   ];
   const remedy = remedyOf(alert);
   if (remedy) rows.push({ name: "Action", text: <Text>{remedy}</Text> });
   return (
-    <Item
-      tone={alertTone(alert)}
-      title={<Text>{alert.message}</Text>}
-      rows={rows}
-      link={path ? { path, text: `Open ${alert.object.replace(/^vm /, "VM ")}` } : undefined}
-    />
+    <Item tone={alertTone(alert)} title={<Text>{alert.message}</Text>} rows={rows} link={alertLink(alert)} />
   );
 }
 

@@ -1,5 +1,6 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
 import {
   change,
   changeCommandOf,
@@ -16,17 +17,13 @@ import {
   start,
   stop,
 } from "../../actions/placement/group.ts";
-import { useRun } from "../../actions/useRun.ts";
 import { client } from "../../api/client.ts";
 import { type Group, GroupService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
-import { Command } from "../../ui/Command.tsx";
-import { Dialog } from "../../ui/Dialog.tsx";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
 import { list } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
-import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 
 const vmsOf = (group: Group): string => (isInOrder(group) ? group.vms.join(", then ") : list(group.vms));
@@ -85,73 +82,58 @@ export function Groups() {
 /** Edits a group, or creates a group if `group` is undefined. */
 function Edit({ group, onClose }: { group: Group | undefined; onClose: () => void }) {
   const [draft, setDraft] = useState<NewGroup>(() => (group ? draftOf(group) : EMPTY));
-  const run = useRun();
   const isOrdered = draft.rule === "in-order";
   const fieldError = isOrdered ? delayError(draft) : "";
   const command = group ? changeCommandOf(group, draft) : commandOf(draft);
-  const isReady = !fieldError && command.length > 0 && !run.isBusy;
-  const save = () => run.run(meta => (group ? change(group, draft, meta) : create(draft, meta)));
   const field = (key: keyof NewGroup) => ({
     value: draft[key],
     onChange: (value: string) => setDraft(now => ({ ...now, [key]: value })),
   });
   return (
-    <Dialog title={group ? <Text>{`Edit ${group.name}`}</Text> : "Create group"} onClose={onClose}>
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (isReady && (await save())) onClose();
-        }}
-      >
-        <div className="body">
-          {group && !isOrdered && (
-            <p>Running VMs stay on their hosts until you choose “Rebalance” on the Pool page.</p>
-          )}
-          <TextField label="Name" required autoFocus {...field("name")} />
-          <Select
-            label="Rule"
-            options={Object.entries(RULES).map(([value, label]) => ({ value, label }))}
-            {...field("rule")}
-          />
-          {!isOrdered && (
-            <Check
-              label="Preferred only: may be violated if no other host fits"
-              value={draft.strength === "should"}
-              onChange={value => setDraft(now => ({ ...now, strength: value ? "should" : "must" }))}
-            />
-          )}
-          <TextField
-            label="VMs"
-            required={group !== undefined}
-            hint={
-              isOrdered
-                ? "In start order, separated with spaces. The VMs stop in reverse order."
-                : "Separate with spaces."
-            }
-            {...field("vms")}
-          />
-          {isOrdered && (
-            <TextField
-              label="Start delay"
-              hint="Seconds to wait after a VM that has no guest agent. With an agent, the next VM starts when the agent responds."
-              inputMode="numeric"
-              why={fieldError}
-              {...field("delay")}
-            />
-          )}
-          {isAboutHosts(draft.rule) && <TextField label="Hosts" required {...field("hosts")} />}
-          {command.length > 0 && <Command line={quoted(["poolctl", ...command])} />}
-          <FaultText fault={run.fault} />
-        </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main" aria-disabled={!isReady || undefined}>
-            {run.fault ? "Try again" : group ? "Save" : "Create"}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+    <FormDialog
+      title={group ? `Edit ${group.name}` : "Create group"}
+      verb={group ? "Save" : "Create"}
+      isReady={!fieldError && command.length > 0}
+      command={command}
+      submit={meta => (group ? change(group, draft, meta) : create(draft, meta))}
+      onClose={onClose}
+    >
+      {group && !isOrdered && (
+        <p>Running VMs stay on their hosts until you choose “Rebalance” on the Pool page.</p>
+      )}
+      <TextField label="Name" required autoFocus {...field("name")} />
+      <Select
+        label="Rule"
+        options={Object.entries(RULES).map(([value, label]) => ({ value, label }))}
+        {...field("rule")}
+      />
+      {!isOrdered && (
+        <Check
+          label="Preferred only: may be violated if no other host fits"
+          value={draft.strength === "should"}
+          onChange={value => setDraft(now => ({ ...now, strength: value ? "should" : "must" }))}
+        />
+      )}
+      <TextField
+        label="VMs"
+        required={group !== undefined}
+        hint={
+          isOrdered
+            ? "In start order, separated with spaces. The VMs stop in reverse order."
+            : "Separate with spaces."
+        }
+        {...field("vms")}
+      />
+      {isOrdered && (
+        <TextField
+          label="Start delay"
+          hint="Seconds to wait after a VM that has no guest agent. With an agent, the next VM starts when the agent responds."
+          inputMode="numeric"
+          why={fieldError}
+          {...field("delay")}
+        />
+      )}
+      {isAboutHosts(draft.rule) && <TextField label="Hosts" required {...field("hosts")} />}
+    </FormDialog>
   );
 }

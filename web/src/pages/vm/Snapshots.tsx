@@ -2,8 +2,8 @@ import { useState } from "react";
 import { Link } from "react-router";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
 import type { Meta } from "../../actions/action.ts";
+import { FormDialog } from "../../actions/FormDialog.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
-import { useRun } from "../../actions/useRun.ts";
 import {
   clone,
   commandOf,
@@ -19,12 +19,9 @@ import type { Vm, VmSnapshot } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { volumePath } from "../../display.ts";
 import { useLive } from "../../live/index.ts";
-import { Command } from "../../ui/Command.tsx";
-import { Dialog } from "../../ui/Dialog.tsx";
 import { Check, TextField } from "../../ui/Form.tsx";
 import { moment } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
-import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Export } from "./Export.tsx";
 
@@ -132,47 +129,26 @@ function SnapshotSummary({ snapshot }: { snapshot: VmSnapshot }) {
 function TakeSnapshot({ vm, onClose }: { vm: Vm; onClose: () => void }) {
   const [name, setName] = useState(nameNow);
   const [hasMemory, setMemory] = useState(false);
-  const run = useRun();
   const isRunning = vm.state === "running";
   const memory = hasMemory && isRunning;
-  const isReady = Boolean(name) && !run.isBusy;
   return (
-    <Dialog
-      title={
-        <>
-          Take a snapshot of <Text>{vm.name}</Text>
-        </>
-      }
+    <FormDialog
+      title={`Take a snapshot of ${vm.name}`}
+      verb="Take snapshot"
+      isReady={name !== ""}
+      command={commandOf(vm, name, memory)}
+      submit={meta => take(vm, name, memory, meta)}
       onClose={onClose}
     >
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (isReady && (await run.run(meta => take(vm, name, memory, meta)))) onClose();
-        }}
-      >
-        <div className="body">
-          <p>The snapshot captures all disks at the same instant. The VM keeps running.</p>
-          <TextField label="Name" value={name} onChange={setName} required autoFocus />
-          {isRunning && (
-            <Check
-              label="Include memory, so that the VM can resume instead of booting. The VM pauses briefly."
-              value={hasMemory}
-              onChange={setMemory}
-            />
-          )}
-          <Command line={quoted(["poolctl", ...commandOf(vm, name, memory)])} />
-          <FaultText fault={run.fault} />
-        </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main" aria-disabled={!isReady || undefined}>
-            {run.fault ? "Try again" : "Take snapshot"}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+      <p>The snapshot captures all disks at the same instant. The VM keeps running.</p>
+      <TextField label="Name" value={name} onChange={setName} required autoFocus />
+      {isRunning && (
+        <Check
+          label="Include memory, so that the VM can resume instead of booting. The VM pauses briefly."
+          value={hasMemory}
+          onChange={setMemory}
+        />
+      )}
+    </FormDialog>
   );
 }

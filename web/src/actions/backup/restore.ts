@@ -1,0 +1,37 @@
+import { client } from "../../api/client.ts";
+import { type Backup, BackupService } from "../../api/gen/pool/v1/backup_pb.ts";
+import type { Meta } from "../action.ts";
+import { backupCommand, refOf } from "./repository.ts";
+
+export interface RestoreOptions {
+  name: string;
+  /** The folder of the only disk to restore; empty for the whole backup. */
+  disk: string;
+  replace: boolean;
+  /** Maps networks of the backup to networks of the pool; "" omits the NICs. */
+  networks: Record<string, string>;
+}
+
+/** The pool's limit for names. */
+const NAME_LENGTH_MAX = 63;
+
+/** Returns the original name if it is free, or else a variant such as `web-restored-2`. */
+export function freeName(original: string, taken: ReadonlyMap<string, unknown>): string {
+  let name = original;
+  for (let number = 1; taken.has(name); number++) {
+    const suffix = number === 1 ? "-restored" : `-restored-${number}`;
+    name = original.slice(0, NAME_LENGTH_MAX - suffix.length) + suffix;
+  }
+  return name;
+}
+
+export const restore = (backup: Backup, options: RestoreOptions, meta: Meta) =>
+  client(BackupService).restore({ meta, ...refOf(backup), ...options });
+
+export const commandOf = (backup: Backup, { name, disk, replace, networks }: RestoreOptions): string[] => [
+  ...backupCommand("restore", backup),
+  ...["--name", name || "NAME"],
+  ...(disk ? ["--disk", disk] : []),
+  ...(replace ? ["--replace"] : []),
+  ...Object.entries(networks).flatMap(([from, to]) => (from === to ? [] : ["--net", `${from}=${to}`])),
+];
