@@ -104,7 +104,8 @@ impl Index {
                 blob,
             }));
         }
-        self.entries.sort_unstable_by_key(|entry| entry.prefix);
+        self.entries
+            .sort_unstable_by_key(|entry| (entry.prefix, !self.packs[entry.pack as usize].is_sound()));
         result
     }
 
@@ -117,7 +118,7 @@ impl Index {
         Ok(self)
     }
 
-    /// Returns all copies of a blob.
+    /// Returns all copies of a blob, those in sound packs first.
     pub fn find(&self, handle: Handle) -> impl Iterator<Item = (&Pack, &Blob)> {
         let prefix = handle.1.prefix();
         let first = self.entries.partition_point(|entry| entry.prefix < prefix);

@@ -92,6 +92,8 @@ fn overfill(server: &S3Server) {
     assert!(failure.kind == FailureKind::Unavailable && failure.remedy.contains("quota"), "{failure:?}");
     assert!(client.prune_twice(&[id]) < 17 << 20);
     client.restore(id, &old).unwrap();
+    // MinIO keeps removed objects for several minutes.
+    fs::remove_dir_all(server.data_directory().join(".minio.sys/tmp/.trash")).ok();
     wait_for(PATIENCE, "the space is free", || Ok(client.try_save(&fitting, fitting.full()).is_ok()))
         .unwrap();
 }
