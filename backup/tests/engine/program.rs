@@ -59,11 +59,12 @@ fn busy_process_has_a_low_priority_and_exits_with_its_socket() {
 }
 
 #[test]
-#[ignore = "writes 18 GiB: `cargo xtask test --long`"]
+#[ignore = "backs up 18 GiB: `cargo xtask test --long`"]
 fn memory_does_not_grow_with_the_disk() {
     let [small_kib, large_kib] = [410, 4096].map(|pieces| {
-        let (directory, vm) =
+        let (directory, mut vm) =
             (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), Vm::large(pieces, 1));
+        vm.0[0].zero_bytes = 768 << 10;
         let mut client = Client::program(folder(directory.path()));
         client.save(&vm, vm.full());
         let status =

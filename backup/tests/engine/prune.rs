@@ -65,7 +65,7 @@ fn removal_needs_a_permit_and_ownership() {
     assert_eq!(client.forget(&[kept]).unwrap_err().kind, FailureKind::Unavailable);
     assert_eq!(client.prune(&[kept]).unwrap_err().kind, FailureKind::Unavailable);
     let take_over = |memory: Memory| drop(memory.client("theirs").call(&Request::TakeOver).unwrap());
-    let failure = memory.interrupted(Call::List, "/snapshots", take_over).prune(&[kept]).unwrap_err();
+    let failure = memory.interrupted(Call::List, "/snapshots", take_over).forget(&[kept]).unwrap_err();
     assert_eq!((failure.kind, memory.paths("")), (FailureKind::NotOwner, before));
 }
 

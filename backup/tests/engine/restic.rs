@@ -1,6 +1,7 @@
 //! The real restic reads and changes the program's repositories.
 
 use crate::client::{Client, KEY, REPOSITORY, folder};
+use crate::damage::flip_large_files;
 use crate::source::Vm;
 use backup_protocol::PIECE_BYTES;
 use std::{fs, io::Write as _, os::unix::fs::FileExt as _, path::Path, process::Command};
@@ -33,10 +34,13 @@ fn start() -> Option<(tempfile::TempDir, Client)> {
 }
 
 #[test]
-fn restic_checks_and_restores_a_backup() {
+fn restic_checks_and_restores_a_repaired_backup() {
     let Some((directory, mut client)) = start() else { return };
     let vm = Vm::small(&[]).with_disk(300 * PIECE_BYTES + 512, [(8, 1), (300, 2)]).with_disk(PIECE_BYTES, []);
     let id = client.save(&vm, vm.full());
+    flip_large_files(directory.path());
+    assert_eq!(client.verify().unwrap().damaged, [id]);
+    client.save(&vm, vm.since(id, &vm));
     client.set_pinned(id, true).unwrap();
     let output = shell(directory.path(), "restic --no-lock check --read-data; restic --no-lock snapshots");
     assert!(output.contains(&format!("{}  2026-12-24 02:00:00  web", &id.to_string()[..8])), "{output}");

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub struct Disk {
     pub part: Part,
     pub seeds: BTreeMap<u32, u64>,
+    /// The number of bytes in each MiB that are zero.
+    pub zero_bytes: usize,
     /// Replaces the generated data.
     pub image: Option<Vec<u8>>,
 }
@@ -19,7 +21,7 @@ pub struct Disk {
 pub struct Vm(pub Vec<Disk>);
 
 impl Disk {
-    /// Returns incompressible data, or zeros for the seed 0.
+    /// Returns random data, or zeros for the seed 0.
     pub fn piece(&self, number: u32) -> Vec<u8> {
         let (range, seed) = (self.part.piece(number), self.seeds[&number]);
         if let Some(image) = &self.image {
@@ -34,6 +36,7 @@ impl Disk {
                 .seal_in_place_separate_tag(nonce, aead::Aad::empty(), &mut data)
                 .unwrap();
         }
+        data.chunks_mut(1 << 20).for_each(|chunk| chunk[..self.zero_bytes].fill(0));
         data
     }
 }
@@ -42,7 +45,7 @@ impl Vm {
     /// Adds a disk with these pairs of a piece's number and its seed.
     pub fn with_disk(mut self, size_bytes: u64, seeds: impl IntoIterator<Item = (u32, u64)>) -> Self {
         let part = Part { folder: format!("disk-{}", self.0.len()), name: "web-root".into(), size_bytes };
-        self.0.push(Disk { part, seeds: seeds.into_iter().collect(), image: None });
+        self.0.push(Disk { part, seeds: seeds.into_iter().collect(), zero_bytes: 0, image: None });
         self
     }
 
