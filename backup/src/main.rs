@@ -40,16 +40,17 @@ fn run() -> io::Result<()> {
         return Err(io::Error::other("the standard input is not a socket of poold; use `poolctl backup`"));
     }
     socket.set_nonblocking(false)?;
-    if let Err(error) = lower_priority() {
-        eprintln!("can't lower the priority of the backup process: {error}");
-    }
     tune_allocator();
     let (target, _) = frame::read::<Target>(&socket)?;
     alarm::set(OPEN_SECONDS_MAX);
     let store = backup_store::open(&target.location, Sandbox::Enter);
     alarm::cancel();
     std::thread::Builder::new().spawn(exit_on_hangup)?;
-    poold_backup::serve(socket, &target, store.map_err(Into::into))
+    poold_backup::serve(socket, &target, store.map_err(Into::into), || {
+        if let Err(error) = lower_priority() {
+            eprintln!("can't lower the priority of the backup process: {error}");
+        }
+    })
 }
 
 /// Ends the process when the daemon closes the socket, even if other threads are waiting for the target.
@@ -61,7 +62,8 @@ fn exit_on_hangup() {
     unsafe { libc::_exit(0) }
 }
 
-/// Gives guests precedence on processors and disks. The idle I/O class is avoided because it can starve a process.
+/// Gives guests precedence over this thread and those that it starts, on processors and disks. The idle I/O class is
+/// avoided because it can starve a process.
 fn lower_priority() -> nix::Result<()> {
     // From `linux/ioprio.h`.
     const IOPRIO_WHO_PROCESS: libc::c_long = 1;

@@ -21,17 +21,20 @@ enum Incoming {
 
 /// Serves requests until the daemon closes the socket. If the store could not be opened, each request fails.
 ///
+/// Saving, verifying and pruning run on a thread that first calls `lower_priority`. A user waits for the other requests.
+///
 /// # Errors
 /// The socket fails, or a frame is malformed.
 pub fn serve(
     socket: UnixStream,
     settings: &backup_protocol::Target,
     store: Result<Arc<dyn Store>, Failure>,
+    lower_priority: fn(),
 ) -> io::Result<()> {
     let target = store.map(|store| Arc::new(Target::new(store, settings)));
     let socket = Arc::new(socket);
     loop {
-        match serve_one(&socket, &target, &settings.key) {
+        match serve_one(&socket, &target, &settings.key, lower_priority) {
             Err(error) if matches!(error.kind(), UnexpectedEof | BrokenPipe | ConnectionReset) => {
                 return Ok(());
             }
@@ -44,6 +47,7 @@ fn serve_one(
     socket: &Arc<UnixStream>,
     target: &Result<Arc<Target>, Failure>,
     password: &SecretText,
+    lower_priority: fn(),
 ) -> io::Result<()> {
     let (incoming, _) = frame::read(&**socket)?;
     let daemon = &Arc::new(Daemon::new(socket.clone()));
@@ -51,7 +55,15 @@ fn serve_one(
         (Incoming::Late(_), _) => return Ok(()),
         (Incoming::Unknown(_), _) => Err(Error::invalid("this release does not know it")),
         (Incoming::Request(_), Err(failure)) => Err(Error::Reported(failure.clone())),
-        (Incoming::Request(request), Ok(target)) => Session { target, password, daemon }.handle(request),
+        (Incoming::Request(request), Ok(target)) => std::thread::scope(|scope| {
+            let handler = scope.spawn(|| {
+                if matches!(request, Request::Save { .. } | Request::Verify { .. } | Request::Prune { .. }) {
+                    lower_priority();
+                }
+                Session { target, password, daemon }.handle(request)
+            });
+            handler.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        }),
     };
     daemon.send(&result.map_or_else(|error| Event::Failed(error.into()), Event::Done), &[])
 }

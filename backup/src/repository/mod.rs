@@ -23,6 +23,8 @@ use std::{io, ops::Range, sync::Arc};
 
 /// A read or write that yields wrong data is repeated once, since the fault may have been in transit.
 const ATTEMPTS: usize = 2;
+/// A pack is read back in ranges of this size, so that it is not in memory twice.
+const COMPARE_BYTES: usize = 4608 << 10;
 const NAME_BYTES_MAX: usize = 255;
 /// The file with the [`Marks`], which restic ignores.
 const MARKS_FILE: &str = "unused";
@@ -149,12 +151,12 @@ impl Repository {
     }
 
     /// Writes a file, and reads it back.
-    pub fn write(&self, name: &str, data: Vec<u8>) -> Result<()> {
-        let (path, data) = (self.path(name), Bytes::from(data));
+    pub fn write(&self, name: &str, data: impl Into<Bytes>) -> Result<()> {
+        let (path, data) = (self.path(name), data.into());
         for _ in 0..ATTEMPTS {
             self.target.check_owned()?;
             self.target.store().write(&path, data.clone()).map_err(Error::Store)?;
-            if unless_damaged(self.read(name, None, |stored| (stored == data).then_some(())))?.is_some() {
+            if unless_damaged(self.compare(name, &data))?.is_some() {
                 return Ok(());
             }
             eprintln!("{path} differs from what was written");
@@ -162,8 +164,16 @@ impl Repository {
         Err(Error::NotStored { path })
     }
 
+    fn compare(&self, name: &str, data: &[u8]) -> Result<()> {
+        (0..).step_by(COMPARE_BYTES).zip(data.chunks(COMPARE_BYTES)).try_for_each(|(start, expected)| {
+            let range = (data.len() > COMPARE_BYTES).then_some(start..start + expected.len() as u64);
+            self.read(name, range, |stored| (stored == expected).then_some(()))
+        })
+    }
+
     /// Writes a file that is named after its hash.
-    pub fn add(&self, kind: FileKind, data: Vec<u8>) -> Result<Id> {
+    pub fn add(&self, kind: FileKind, data: impl Into<Bytes>) -> Result<Id> {
+        let data = data.into();
         let id = Id::of(&data);
         self.write(&kind.name(id), data).map(|()| id)
     }

@@ -4,8 +4,9 @@ use super::{Repository, index::Pack, inventory::FileKind};
 use crate::error::{Error, Result};
 use crate::format::{Blob, Handle, IndexFile, IndexedPack, pack};
 use crate::parallel::lock;
+use bytes::Bytes;
 use std::collections::HashSet;
-use std::mem::take;
+use std::mem::{swap, take};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
@@ -16,7 +17,7 @@ const PACK_SLACK_BYTES: usize = 2 << 20;
 /// Number of blobs after which an index file is written, and at most in one pack. The next attempt must download the
 /// packs that are in no index file before it can use them.
 const INDEX_BLOBS: usize = 2048;
-/// Number of packs that are written at the same time. Each is in memory twice while it is read back.
+/// Number of packs that are written at the same time.
 const UPLOADS: usize = 2;
 
 pub struct Packer<'a> {
@@ -24,7 +25,8 @@ pub struct Packer<'a> {
     seen: Mutex<HashSet<Handle>>,
     /// One for each kind of blob.
     open: [Mutex<OpenPack>; 2],
-    uploads: [Mutex<()>; UPLOADS],
+    /// These swap their buffers with the open packs in turn.
+    uploads: [Mutex<OpenPack>; UPLOADS],
     uploads_started: AtomicUsize,
     unindexed: Mutex<Vec<IndexedPack>>,
     added_bytes: AtomicU64,
@@ -77,7 +79,7 @@ impl<'a> Packer<'a> {
 
     /// Writes the remaining packs and index entries, and returns the size of all new packs.
     pub fn finish(self) -> Result<u64> {
-        self.open.iter().try_for_each(|open| self.write_pack(take(&mut lock(open))))?;
+        self.open.iter().try_for_each(|open| self.write_pack(&mut lock(open)))?;
         self.write_index(take(&mut lock(&self.unindexed)))?;
         Ok(self.added_bytes.into_inner())
     }
@@ -95,19 +97,25 @@ impl<'a> Packer<'a> {
             return Ok(());
         }
         // Waiting with the open pack locked stops the other threads too, which bounds memory on a slow target.
-        let _upload = lock(&self.uploads[self.uploads_started.fetch_add(1, Relaxed) % UPLOADS]);
-        let full = take(&mut *open);
+        let mut upload = lock(&self.uploads[self.uploads_started.fetch_add(1, Relaxed) % UPLOADS]);
+        swap(&mut *open, &mut *upload);
         drop(open);
-        self.write_pack(full)
+        self.write_pack(&mut upload)
     }
 
-    fn write_pack(&self, OpenPack { mut data, blobs }: OpenPack) -> Result<()> {
+    /// Writes a pack, and leaves it empty.
+    fn write_pack(&self, open: &mut OpenPack) -> Result<()> {
+        let OpenPack { mut data, blobs } = take(open);
         if blobs.is_empty() {
             return Ok(());
         }
         pack::append_header(&self.repository.key, &blobs, &mut data);
         self.added_bytes.fetch_add(data.len() as u64, Relaxed);
-        self.index(IndexedPack { id: self.repository.add(FileKind::Pack, data)?, blobs })
+        let data = Bytes::from(data);
+        let id = self.repository.add(FileKind::Pack, data.clone())?;
+        open.data = data.into();
+        open.data.clear();
+        self.index(IndexedPack { id, blobs })
     }
 
     fn index(&self, pack: IndexedPack) -> Result<()> {

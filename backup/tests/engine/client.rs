@@ -46,7 +46,7 @@ impl Client {
     pub fn in_process(store: Arc<dyn Store>, pool: &str) -> Self {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let settings = settings(folder(Path::new("/memory")), pool);
-        std::thread::spawn(move || poold_backup::serve(theirs, &settings, Ok(store)));
+        std::thread::spawn(move || poold_backup::serve(theirs, &settings, Ok(store), || {}));
         Self::new(ours, None)
     }
 

@@ -3,7 +3,7 @@
 use crate::client::{Client, REPOSITORY};
 use crate::memory::{Call, Fault, Memory};
 use crate::source::Vm;
-use backup_protocol::{BackupId, FailureKind};
+use backup_protocol::{BackupId, FailureKind, NewBackup};
 use std::{fs, path::Path};
 
 /// Flips a bit in the middle of each file of at least 1 MB below a path.
@@ -148,4 +148,13 @@ fn read_error_of_single_files_is_damage_until_it_ends() {
     assert_eq!(client.verify().unwrap().damaged, [id]);
     client.prune_twice(&[id]);
     assert_eq!(memory.client("ours").verify().unwrap().problem, "");
+}
+
+#[test]
+fn full_read_does_not_inherit_corruption() {
+    for permit_ms in [0, 60_000] {
+        let (_, mut client, vm, id) = damaged("data", Fault::Flip);
+        client.permit_ms = permit_ms;
+        client.save(&vm, NewBackup { read_all: true, ..vm.since(id, &vm) });
+    }
 }

@@ -52,8 +52,9 @@ fn busy_process_has_a_low_priority_and_exits_with_its_socket() {
     while !matches!(frame::read(&client.socket).unwrap().0, Event::Wanted { .. }) {}
     frame::write(&client.socket, &Answer::Piece { index: 1, bytes_per_s_max: 1 }, &vm.0[0].piece(1)).unwrap();
     let process = client.process.as_mut().unwrap();
-    let stat = fs::read_to_string(format!("/proc/{}/stat", process.id())).unwrap();
-    assert_eq!(stat.split(' ').nth(18), Some("19"));
+    let threads = fs::read_dir(format!("/proc/{}/task", process.id())).unwrap();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+    assert!(stats.any(|stat| stat.split(' ').nth(18) == Some("19")));
     client.socket.shutdown(Shutdown::Both).unwrap();
     assert!(process.wait().unwrap().success());
 }
@@ -72,6 +73,5 @@ fn memory_does_not_grow_with_the_disk() {
         status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).unwrap().parse::<u64>().unwrap()
     });
     eprintln!("peak memory: {small_kib} KiB for 1.6 GiB, {large_kib} KiB for 16 GiB");
-    // Up to two more packs may happen to be in memory at once.
-    assert!(large_kib < small_kib + (40 << 10));
+    assert!(large_kib < small_kib * 5 / 4);
 }

@@ -1,6 +1,6 @@
 //! Real S3 servers are killed, stalled and filled, and have bits changed.
 
-use crate::client::Client;
+use crate::client::{Client, REPOSITORY};
 use crate::damage::flip_large_files;
 use crate::source::Vm;
 use backup_protocol::{BackupId, FailureKind, Location, S3Credentials, SecretText};
@@ -59,14 +59,20 @@ fn run_fails_with_its_server_and_the_next_resends_less() {
 #[ignore = "waits for a slow server: `cargo xtask test --long`"]
 fn run_outlasts_a_stalling_server() {
     for server in servers() {
-        let (mut client, vm) = (Client::program(location(&server)), Vm::large(12, 1));
+        let (mut client, vm) = (Client::program(location(&server)), Vm::large(24, 1));
+        let store = backup_store::open(&location(&server), Sandbox::None).unwrap();
+        client.bytes_per_s_max = 16 << 20;
         thread::scope(|scope| {
             let run = scope.spawn(|| client.save(&vm, vm.full()));
-            while !run.is_finished() {
+            for packs in 1..=2 {
+                wait_for(PATIENCE, "a pack is stored", || {
+                    Ok(store.list(&format!("{REPOSITORY}/data"))?.len() >= packs)
+                })
+                .unwrap();
                 server.pause().unwrap();
-                thread::sleep(Duration::from_secs(2));
+                let ended = wait_for(Duration::from_secs(8), "the run ends", || Ok(run.is_finished()));
                 server.resume().unwrap();
-                thread::sleep(Duration::from_millis(200));
+                assert!(ended.is_err(), "the run did not wait for the server");
             }
         });
         assert_eq!(client.verify().unwrap().problem, "");

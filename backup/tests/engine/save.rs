@@ -122,3 +122,12 @@ fn bad_requests_are_refused() {
     }
     assert!(memory.paths("snapshots").is_empty());
 }
+
+#[test]
+fn large_pack_is_read_back_to_its_end() {
+    let (memory, vm) = (Memory::create().0, Vm::large(2, 1));
+    let mut client = memory.interrupted(Call::Read, "/data/", |memory| {
+        memory.damage(&memory.paths("data")[0], Fault::Truncate);
+    });
+    client.save(&vm, vm.full());
+}

@@ -10,12 +10,12 @@ use crate::layout::{self, FORMAT, Manifest, Root, Summary};
 use crate::repository::{Index, Repository, repair};
 use backup_protocol::{BackupId, NewBackup, Reply, Saved};
 use plan::PartPlan;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use writer::Writer;
 
 pub fn save(repository: &Repository, backup: &NewBackup) -> Result<Reply> {
     plan::validate(backup)?;
-    let index = prepare(repository)?;
+    let index = prepare(repository, backup)?;
     let plans = plan_parts(repository, &index, backup)?;
     let read_bytes = plans.iter().map(PartPlan::wanted_bytes).sum();
     repository.daemon.begin(read_bytes)?;
@@ -39,17 +39,24 @@ pub fn save(repository: &Repository, backup: &NewBackup) -> Result<Reply> {
 }
 
 /// Creates the repository or takes in the packs of failed attempts, and returns the blobs that need not be sent.
-fn prepare(repository: &Repository) -> Result<Index> {
+/// A run that reads all pieces also reads all packs, so that it can't inherit corruption.
+fn prepare(repository: &Repository, backup: &NewBackup) -> Result<Index> {
     let inventory = repository.inventory()?;
     repository.initialize(&inventory)?;
     let mut index = Index::load(repository, &inventory)?;
-    if index.damaged_files > 0 || index.packs().iter().any(|pack| !pack.is_sound()) {
+    if backup.read_all {
+        repair::examine(repository, &mut index, |_| true)?;
+    }
+    if index.damaged_files > 0 || index.packs().iter().any(|pack| !pack.is_sound() || !pack.indexed) {
         let examined = repair::examine(repository, &mut index, |_| false);
         // Without the repair, the backup only has to send more.
         if let Err(error) = examined.and_then(|()| repair::repair(repository, &index)) {
             eprintln!("can't repair the index: {error}");
         }
+        let unsound: HashSet<_> =
+            index.packs().iter().filter(|pack| !pack.is_sound()).map(|pack| pack.id).collect();
         index = Index::load(repository, &repository.inventory()?)?;
+        index.edit(|packs| packs.retain(|pack| !unsound.contains(&pack.id)));
     }
     index.into_reusable(repository)
 }
