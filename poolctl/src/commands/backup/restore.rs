@@ -11,7 +11,7 @@ use crate::{
     session::Session,
     wait,
 };
-use clap::Args;
+use clap::{Args, builder::NonEmptyStringValueParser};
 use ovf::Network;
 use proto::{
     TaskId,
@@ -34,7 +34,7 @@ pub struct RestoreArguments {
     #[arg(long, value_parser = reference::name)]
     pub name: Option<String>,
     /// Restore only this disk, as a volume: its number from 0, or the name of its volume
-    #[arg(long, value_name = "VOLUME", value_parser = reference::name, conflicts_with_all = ["replace", "nets", "start"])]
+    #[arg(long, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["replace", "nets", "start"])]
     pub disk: Option<String>,
     /// Rename the existing VM and leave it stopped; the restored VM takes over its name and addresses
     #[arg(long)]

@@ -46,7 +46,7 @@ enum FilesCommand {
     /// List a directory, or the file systems
     Ls {
         /// Absolute path in the guest [default: list the file systems]
-        #[arg(value_parser = reference::folder)]
+        #[arg(value_parser = guest_path)]
         path: Option<String>,
     },
     /// Copy a file or a directory to this machine
@@ -55,7 +55,7 @@ enum FilesCommand {
     /// be restored, the command continues with the others and then fails.
     Get {
         /// Absolute path in the guest
-        #[arg(value_parser = reference::folder)]
+        #[arg(value_parser = guest_path)]
         path: String,
         /// Path of the copy, or an existing directory to create it in
         #[arg(long, value_name = "DEST", value_hint = ValueHint::AnyPath)]
@@ -83,6 +83,11 @@ pub async fn run(arguments: FilesArguments, session: &mut Session) -> Result<(),
             get(request(path, true), root, session).await
         }
     }
+}
+
+/// Parses a path in the guest. It is not trimmed, because a file's name may end with a space.
+fn guest_path(text: &str) -> Result<String, &'static str> {
+    text.starts_with('/').then(|| text.to_owned()).ok_or("write an absolute path, such as /etc/nginx")
 }
 
 /// Returns the next message, or `None` at the end of a complete response.
@@ -173,6 +178,10 @@ async fn get(request: BackupFilesRequest, root: PathBuf, session: &mut Session) 
         })?;
     let Restored { files, size_bytes, missing, .. } = restored;
     let amount = format!("{files} {} ({})", if files == 1 { "file" } else { "files" }, bytes(size_bytes));
+    if !restored.problems.is_empty() {
+        let cause = format!("{amount} restored; {}", restored.problems.join("; "));
+        return Err(Failure::new(Exit::Failed, "FILES_INCOMPLETE", object, cause));
+    }
     if missing > 0 {
         let entries = if missing == 1 { "entry is" } else { "entries are" };
         let cause = format!("{amount} restored, but {missing} {entries} missing");

@@ -32,6 +32,9 @@ pub struct Restored {
     /// Number of entries that could not be restored.
     #[serde(skip)]
     pub missing: u64,
+    /// Problems of whole file systems, such as a log that was not replayed, by which the copy may lack recent changes.
+    #[serde(skip)]
+    pub problems: Vec<String>,
 }
 
 /// A copy in progress.
@@ -87,6 +90,10 @@ impl Tree {
     }
 
     fn create(&mut self, entry: &BackupFile) -> io::Result<()> {
+        if entry.file_type == "filesystem" {
+            self.restored.problems.push(printable(&format!("{}: {}", entry.path, entry.problem)));
+            return Ok(());
+        }
         if !entry.problem.is_empty() {
             return Err(io::Error::other(entry.problem.clone()));
         }

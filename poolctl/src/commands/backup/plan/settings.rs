@@ -15,7 +15,7 @@ pub struct Settings {
     /// Target that stores the backups
     #[arg(long, value_parser = reference::name)]
     target: Option<String>,
-    /// Take VM snapshots within the pool instead of backups
+    /// Take VM snapshots within the pool instead of backups; needs --keep
     #[arg(long, conflicts_with_all = ["target", "test"])]
     snapshots: bool,
     /// Select all VMs, including those that are created later

@@ -53,7 +53,8 @@ pub fn read_key(path: &Path) -> Result<String, Failure> {
 /// Reads S3 credentials. A relative `ca_file` starts at the directory of the credentials file.
 pub fn read_credentials(path: &Path) -> Result<S3Credentials, Failure> {
     let object = format!("credentials file {}", path.display());
-    let text = read(path, &object)?;
+    // Text that was copied from a web page may have no-break spaces.
+    let text = read(path, &object)?.replace('\u{a0}', " ");
     let refuse = |cause: &str| bad_file(&object, cause).with_remedy(CREDENTIALS_FORM);
     let refuse_at = |offset, cause| refuse(&format!("line {} {cause}", line_of(&text, offset)));
     let settings: BTreeMap<Spanned<String>, Value> = toml::from_str(&text)
