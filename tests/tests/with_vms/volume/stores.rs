@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, Result};
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use tests::contents::{exported, import};
 use tests::nbd::qemu_io;
