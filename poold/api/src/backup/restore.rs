@@ -76,7 +76,12 @@ pub(super) fn plan(
         found(state.check_restore(&options, None, &[ByteCount(disk.size_bytes)]))?;
         return Ok((options, Vec::new()));
     }
-    let Translated { vm, notes } = manifest.settings.translate(state, &options)?;
+    let Translated { vm, mut notes } = manifest.settings.translate(state, &options)?;
+    if options.replace.is_some() {
+        notes.push(format!(
+            "the present VM will be stopped, and kept as {name}-old, with a number if that is taken"
+        ));
+    }
     let sizes: Vec<_> = manifest.disks().map(|disk| ByteCount(disk.size_bytes)).collect();
     found(state.check_restore(&options, Some(&vm), &sizes))?;
     Ok((options, notes))

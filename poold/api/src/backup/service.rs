@@ -21,13 +21,14 @@ use pool_state::{
 };
 use poold_core::{
     auth::{Principal, require_user},
-    status::{detailed, sentence},
+    status::{detail, detailed, sentence},
 };
 use poold_host::backup::{Targets, descriptor};
 use proto::{
     BackupTargetId,
     v1::{self, RequestMeta, backup_service_server::BackupService},
 };
+use std::collections::BTreeSet;
 use tonic::{Code, Request, Response, Status};
 
 /// gRPC service `BackupService`.
@@ -54,6 +55,16 @@ impl BackupApi {
         views::answered(&state, meta).map(|outcome| views::task_begun(&state, outcome)).transpose()
     }
 
+    /// Tries a target again if no host is known to reach it, since the operator may just have repaired it.
+    async fn refresh_reach(&self, id: BackupTargetId) {
+        let state = self.0.context.consensus.local();
+        if let Some(target) = state.backup_targets.get(&id)
+            && self.0.hosts().iter().all(|host| target.hosts.get(host) != Some(&None))
+        {
+            self.0.probe_everywhere(target).await;
+        }
+    }
+
     async fn start(
         &self,
         principal: &Principal,
@@ -64,6 +75,7 @@ impl BackupApi {
         if let Some(task) = self.begun(meta.as_ref()).await? {
             return Ok(task);
         }
+
         let command = BackupCommand::StartJob { repository: repository.clone(), work };
         let (outcome, state) = self.0.context.change(principal, meta, command.into()).await?;
         views::task_begun(&state, outcome)
@@ -89,6 +101,9 @@ impl BackupApi {
         };
         if repositories.is_empty() {
             return Err(lookup::no_backups(if source.is_empty() { "the pool" } else { source }));
+        }
+        for target in repositories.iter().map(|it| it.key.target).collect::<BTreeSet<_>>() {
+            self.refresh_reach(target).await;
         }
         let mut started = v1::BackupTasks::default();
         for repository in &repositories {
@@ -159,11 +174,7 @@ impl BackupService for BackupApi {
             check_pool_state_access(&state, &principal)?;
         }
         let target = lookup::target(&state, &request.target)?.map_or_else(|| only_target(&state), Ok)?;
-        let record = found(state.backup_target(target))?;
-        // The operator may just have repaired the target.
-        if record.hosts.values().all(Option::is_some) {
-            self.0.probe_everywhere(record).await;
-        }
+        self.refresh_reach(target).await;
         let command =
             BackupCommand::Run { source, target, read_all: request.full, freeze: !request.no_freeze };
         let (outcome, state) = self.0.context.change(&principal, request.meta, command.into()).await?;
@@ -222,6 +233,7 @@ impl BackupService for BackupApi {
             }));
         }
         let (options, notes) = restore::plan(&self.0.context.consensus.local(), &manifest, &request)?;
+        self.refresh_reach(found.repository.key.target).await;
         let work = BackupWork::Restore { backup: found.backup.id, options: Box::new(options) };
         let task = self.start(&principal, request.meta, &found.repository.key, work).await?;
         Ok(Response::new(v1::RestoreBackupResponse { task: Some(task), name: request.name, notes }))
@@ -275,6 +287,7 @@ impl BackupService for BackupApi {
     async fn files(&self, request: Request<v1::BackupFilesRequest>) -> Answer<Self::FilesStream> {
         require_user(&request)?;
         let v1::BackupFilesRequest { backup, target, path, file_system, get } = request.into_inner();
+        let object = format!("backup {backup}");
         let lookup::Found { repository, backup, .. } = lookup::backup(&self.0, &backup, &target).await?;
         let state = self.0.context.consensus.local();
         let target = found(state.backup_target(repository.key.target))?;
@@ -283,6 +296,10 @@ impl BackupService for BackupApi {
         let request =
             protocol::Request::Files { repository: repository.key.path.clone(), backup: backup.id, query };
         let events = self.0.events(host, &descriptor(&state, target), &request).await?;
+        let events = events.map_err(move |status| {
+            let v1::ErrorDetail { reason, remedy, .. } = detail(&status);
+            detailed(status.code(), &reason, &object, &remedy, status.message())
+        });
         Ok(Response::new(events.try_filter_map(|event| future::ok(messages::files_part(event))).boxed()))
     }
 }

@@ -72,3 +72,30 @@ fn the_manual_recovers_the_pool_state_and_the_next_run_reads_everything() -> Res
     assert!(restored(&pool, "data@latest", 0)? == content);
     Ok(())
 }
+
+#[test]
+fn the_sample_target_of_format_1_is_restored() -> Result<()> {
+    let _turn = in_turn();
+    let pool = one_host()?;
+    let target = Folder(pool.dir().join("nas"));
+    fs::write(pool.dir().join("sample"), include_bytes!("../../../released/backup-target-1.tar.gz"))?;
+    target.bash("tar -xf sample")?;
+    target.add_existing(&pool)?;
+    assert_eq!(pool.run("backup show web@b8413ed6")?["pinned"], true);
+    pool.run("backup verify web --all")?;
+
+    pool.refuses("backup restore web@2026-12-29", "--net lan=")?;
+    let vm = pool.run("backup restore web@2026-12-29 --net lan=")?;
+    assert_eq!((text(&vm["kernel"]), text(&vm["spec"]["seed"]["user"])), ("kernel", "admin"));
+    assert_eq!(vm["spec"]["seed"]["user_data_bytes"], 28);
+    assert_eq!(pool.run("volume show web-disk1")?["iops_max"], 5000);
+    let data = [&vec![0; 9 * MIB], &b"tail\n".repeat(1000)[..4096]].concat();
+    assert!(exported(&pool, "web-disk1")? == data && restored(&pool, "data@latest", 0)? == data);
+    fs::write(pool.dir().join("root"), exported(&pool, "web-disk0")?)?;
+    assert!(target.bash("sha256sum root")?.starts_with("fe53658c1ff65697ee6f7a0e7acd53e1"));
+
+    let etc = pool.dir().join("etc");
+    pool.poolctl(&["backup", "files", "web@latest", "get", "/etc", "--to", &etc.to_string_lossy()])?.ok()?;
+    assert_eq!(fs::read_to_string(etc.join("hostname"))?, "sample\n");
+    Ok(())
+}

@@ -18,7 +18,7 @@ fn retention_spares_pinned_and_manual_backups_and_stops_when_one_vanishes() -> R
     import(&pool, "data", noise("data", MIB))?;
     let manual = back_up(&pool, "data")?;
     pool.run("backup plan create often --target nas --volume data --every 24h --keep last=1")?;
-    pool.run("backup plan set often --pause")?;
+    pool.run("backup plan pause often")?;
     let run = || pool.run("backup plan run often");
     let kept = || {
         let list = pool.poolctl(&["backup", "list", "data", "-o", "json"])?.json()?;
@@ -58,7 +58,7 @@ fn damage_is_found_refused_and_repaired_by_the_next_run() -> Result<()> {
     let pack = format!("$(ls -S {}/data/*/* | head -1)", target.repository(&backup).display());
     target.bash(&format!("dd if=/dev/zero of={pack} bs=16 seek=1000 count=1 conv=notrunc"))?;
 
-    pool.refuses("backup restore data@latest --name copy", "damaged")?;
+    pool.refuses("backup restore data@latest --name copy", "corrupt")?;
     assert_eq!(names(&pool, "volume")?, ["data"]);
     pool.refuses("backup verify data --all", &text(&backup["id"])[..8])?;
     assert_eq!(pool.run("backup show data@latest")?["damaged"], true);
