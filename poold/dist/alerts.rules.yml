@@ -178,3 +178,27 @@ groups:
         annotations:
           summary: 'volumes want fewer replicas than the pool''s default, for example since the pool has grown'
           description: '`poolctl volume raise-replicas`, or confirm the number with `poolctl volume set NAME --replicas N`'
+      - alert: PoolBackupFailed
+        expr: 'max by (alert) (pool_alerts{alert="backup-failed"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a backup, planned snapshot, verification, prune or test restore failed, or a target is unreachable or was taken over'
+          description: '`poolctl backup target check NAME`; remove the cause and repeat what failed, such as `poolctl backup run NAME`'
+      - alert: PoolBackupOld
+        expr: 'max by (alert) (pool_alerts{alert="backup-old"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a VM or volume has had no backup for two intervals of its plan'
+          description: '`poolctl task list` shows waiting and failed runs; remove the cause, then run `poolctl backup plan run NAME`'
+      - alert: PoolBackupDamaged
+        expr: 'max by (alert) (pool_alerts{alert="backup-damaged"}) > 0'
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'backups are damaged or missing from their target, or a full read found changes that incremental backups missed'
+          description: '`poolctl backup run NAME --full`, then `poolctl backup verify NAME --all`; remove what stays lost with `poolctl backup delete`'

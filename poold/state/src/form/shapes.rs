@@ -7,21 +7,22 @@
 use crate::{
     Command, PoolState,
     command::{
-        AlertCommand, CloneSource, ClusterCommand, DiskCommand, Govern, GroupCommand, HostCommand,
-        ImageCommand, MemoryStep, MigrationCommand, NetworkCommand, NewGateway, NewRange, NewSubnet,
-        PoolCommand, RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason, TemplateCommand,
+        AlertCommand, BackupCommand, CloneSource, ClusterCommand, DiskCommand, Govern, GroupCommand,
+        HostCommand, ImageCommand, MemoryStep, MigrationCommand, NetworkCommand, NewGateway, NewRange,
+        NewSubnet, PoolCommand, RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason, TemplateCommand,
         TransferEnd, UnclaimedCommand, UpdateStep, Updates, UserCommand, VmCommand, VolumeCommand,
     },
     named,
     outcome::Outcome,
     spec::NetworkConfig,
     state::{
-        AfterProvisioning, AlertKind, ClonedDisk, Copies, CopyCondition, Desired, DiskCloning,
-        DiskMaintenance, EventKind, Granted, GroupRule, GroupStrength, GuestFiles, HaPolicy, Holder,
-        HostMaintenance, HostState, Ipv6Mode, MemoryStage, MigrationCause, MigrationOutcome, MigrationPhase,
-        MigrationPolicy, NbdPolicy, NetworkFault, NetworkLink, Product, RewriteKind, Role, SeedUse,
-        ServiceWanted, SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState,
-        TransferPurpose, VmSnapshotState, VolumeWork,
+        AfterProvisioning, AlertKind, BackupSource, BackupTask, BackupWork, ClonedDisk, Copies,
+        CopyCondition, Desired, DiskCloning, DiskMaintenance, EventKind, Granted, GroupRule, GroupStrength,
+        GuestFiles, HaPolicy, Holder, HostMaintenance, HostState, Ipv6Mode, JobOrigin, MemoryStage,
+        MigrationCause, MigrationOutcome, MigrationPhase, MigrationPolicy, NbdPolicy, NetworkFault,
+        NetworkLink, Product, RewriteKind, Role, Schedule, SeedUse, ServiceWanted, SnapshotPurpose,
+        SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState, TransferPurpose,
+        VmSnapshotState, VolumeWork,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -30,7 +31,7 @@ use std::{
     any::type_name,
     net::{IpAddr, SocketAddr},
 };
-use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages, pc};
+use types::{CpuLevel, CpuProfile, ListenAddress, MemoryPages, backup, pc};
 
 /// Collects the serialisation formats of a set of types, and any values that fail to round-trip.
 pub struct Shapes {
@@ -191,6 +192,14 @@ fn shared() -> Shapes {
         pc::Firmware,
         pc::GuestOs,
         pc::NicModel,
+        BackupSource,
+        BackupTask,
+        BackupWork,
+        JobOrigin,
+        Schedule,
+        SnapshotPurpose,
+        backup::BackupContent,
+        backup::Location,
     );
     shapes
 }
@@ -208,6 +217,7 @@ pub fn of_entries() -> Shapes {
     add!(
         shapes,
         Command,
+        BackupCommand,
         PoolCommand,
         HostCommand,
         ImageCommand,

@@ -18,6 +18,7 @@ use types::{
     VolumeId,
 };
 
+mod backups;
 mod step;
 
 pub use step::check_step;
@@ -140,6 +141,9 @@ pub enum Violation {
     /// requires.
     #[error("writes to {volume} wait since a replica was added")]
     AddedReplicaStalls { volume: VolumeId },
+    /// A backup job, a repository or a held snapshot breaks a rule.
+    #[error("{object} must {rule}")]
+    BadBackup { object: String, rule: &'static str },
 }
 
 /// Checks the invariants of a single state.
@@ -159,6 +163,7 @@ pub fn check(state: &PoolState) -> Result<(), Violation> {
     check_listed(state)?;
     check_templates(state)?;
     check_bounds(state)?;
+    backups::check(state)?;
     // Bring the index up to date, in a copy of the state, before comparing it with a rebuilt one: a freshly decoded
     // state has no index yet.
     let caught_up = {

@@ -17,6 +17,7 @@
 //!
 //! `SIM_SEED=17` replays one history; `SIM_SEEDS=5000` runs many; `SIM_HOSTS` and `SIM_VMS` enlarge the pool.
 
+mod backups;
 mod clients;
 mod convergence;
 mod disks;

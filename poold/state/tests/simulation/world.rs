@@ -1,5 +1,6 @@
 //! The simulated world: clock, network, replicated log and leader election.
 
+use super::backups::Backups;
 use super::clients::{Clients, Delivery};
 use super::disks::{Disks, Owner};
 use super::host::{Host, Key};
@@ -93,6 +94,7 @@ pub struct World {
     newest_seen_revision: u64,
     /// The simulated clients, which create and delete objects.
     pub clients: Clients,
+    pub backups: Backups,
     /// Whether fault injection is active.
     pub has_faults: bool,
     violation: Option<String>,
@@ -119,6 +121,7 @@ impl World {
             owners: BTreeMap::new(),
             newest_seen_revision: 0,
             clients: Clients::new(seed),
+            backups: Backups::default(),
             has_faults: false,
             violation: None,
             trace: Vec::new(),
@@ -437,6 +440,7 @@ impl World {
             self.lease_commands(host, commands);
             self.follow(host);
             self.pass(host);
+            self.back_up(host);
         }
         self.write_disks();
         self.ask();

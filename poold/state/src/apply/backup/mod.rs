@@ -16,6 +16,8 @@ mod repositories;
 mod restore;
 mod snapshots;
 mod targets;
+#[cfg(test)]
+pub(super) mod tests;
 mod upkeep;
 
 use crate::rejection::{BackupRejection, Rejection};

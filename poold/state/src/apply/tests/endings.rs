@@ -50,6 +50,8 @@ fn expectation(kind: TaskKind) -> (&'static str, Cancel) {
         TaskKind::VmClone { .. } => ("clone-vm", Cancel::Ends),
         TaskKind::VmSnapshot { .. } => ("snapshot-vm", Cancel::Ends),
         TaskKind::VmRevert { .. } => ("revert-vm", Cancel::Ends),
+        // A backup task has no deadline, so the tests in `backup` cover its endings.
+        TaskKind::Backup { .. } => ("backup", Cancel::Ends),
         TaskKind::VmSuspend => ("suspend", Cancel::Ends),
         TaskKind::TemplateCreate => ("template", Cancel::Ends),
         TaskKind::TemplateCopy => ("copy-template", Cancel::Ends),

@@ -24,6 +24,7 @@ use types::{
     VmSnapshotId, VolumeId,
 };
 
+mod backups;
 mod disks;
 mod pc;
 mod settings;
@@ -384,6 +385,10 @@ fn run_out(pool: &mut Pool) {
     pool.accept(Command::Pool(PoolCommand::HaResume));
     for _ in 0..ROUNDS_MAX {
         pool.now_ms += pool.state.settings.timing.migration_copy_ms;
+        // A backup task has no deadline.
+        for &task in pool.state.backup_jobs.clone().keys() {
+            pool.accept(PoolCommand::CancelTask { task }.into());
+        }
         let view = LeaderView::at(pool.now_ms);
         let commands = plan(&pool.state, &view);
         // Keep advancing time while any task runs: a blocked task ends only when its deadline expires.
@@ -401,11 +406,12 @@ fn run_out(pool: &mut Pool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_comes_the_invariants_hold_and_replicas_agree(
         rolls in prop::collection::vec(any::<Roll>(), 1..250),
+        with_backups: bool,
     ) {
         let mut pool = with_qemu(4);
         windows(&mut pool, "desk");
@@ -437,7 +443,8 @@ proptest! {
                 log.push(entry);
                 continue;
             }
-            let mut entry = pool.entry(command(&pool, roll));
+            let generate = if with_backups && roll.0 >= 2 * KINDS { backups::command } else { command };
+            let mut entry = pool.entry(generate(&pool, roll));
             entry.request_id = (roll.1 < 64).then(|| format!("r{}", roll.2 % 32));
             let _ = pool.apply_entry(&entry);
             log.push(entry);

@@ -9,4 +9,4 @@ pub(crate) mod pc;
 mod settings;
 pub(crate) mod snapshots;
 mod supervision;
-mod suspend;
+pub(crate) mod suspend;

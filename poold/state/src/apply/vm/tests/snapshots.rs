@@ -27,7 +27,7 @@ pub(super) fn running(pool: &mut Pool, vm: VmId) {
     pool.runs(vm);
 }
 
-pub(super) fn stop(pool: &mut Pool, vm: VmId) {
+pub(crate) fn stop(pool: &mut Pool, vm: VmId) {
     pool.accept(VmCommand::StopVm { vm, mode: StopMode::Clean }.into());
     let epoch = pool.epoch(vm);
     pool.accept(VmCommand::VmStopped { vm, epoch, reason: StopReason::Requested }.into());

@@ -26,7 +26,7 @@ fn step(pool: &Pool, vm: VmId, step: MemoryStep) -> Command {
     VmCommand::VmMemoryMoved(VmMemoryMoved { vm, epoch: pool.epoch(vm), volume, step }).into()
 }
 
-pub(super) fn saved(pool: &Pool, vm: VmId) -> Command {
+pub(crate) fn saved(pool: &Pool, vm: VmId) -> Command {
     let disks = pool.vm(vm).running_spec().volumes();
     let disks = disks.map(|volume| StoredDisk { volume, last: Sequence(41) }).collect();
     step(pool, vm, MemoryStep::Saved { disks })

@@ -161,6 +161,9 @@ impl RecoveryReconciler<'_> {
     }
 
     fn note_snapshot(&mut self, id: SnapshotId, message: &str) {
+        if self.change.state.check_not_held(id).is_err() {
+            return;
+        }
         let object = format!("snapshot {}", self.change.state.snapshot_name(id));
         self.note(EventKind::Snapshot, object, message);
     }
@@ -322,6 +325,9 @@ impl RecoveryReconciler<'_> {
     }
 
     fn note_vm_snapshot(&mut self, id: VmSnapshotId, message: &str) {
+        if self.change.state.vm_snapshot(id).is_ok_and(|snapshot| snapshot.purpose.is_held()) {
+            return;
+        }
         let object = format!("snapshot {}", self.change.state.vm_snapshot_name(id));
         self.note(EventKind::Snapshot, object, message);
     }
