@@ -18,7 +18,9 @@ const SLOW = [
   ...["files.download", "files.listFiles", "restore.restore", "plan.runNow", "BackupPlanService/Run"],
   ...["backUp", "backUpPool", "pin", "unpin", "verify", "testRestore"].map(name => `repository.${name}`),
   ...["repository.prune", "repository.remove", "repository.removeAll"],
-  ...["Run", "Restore", "Pin", "Verify", "Test", "Prune", "Delete"].map(name => `BackupService/${name}`),
+  ...["Run", "Show", "Restore", "Pin", "Verify", "Test", "Prune", "Delete"].map(
+    name => `BackupService/${name}`,
+  ),
 ];
 
 // The tests share one pool, and each test starts from the state that the previous test left.

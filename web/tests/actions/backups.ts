@@ -125,7 +125,7 @@ function repositories(): void {
   });
 
   test("a file, a disk and a VM are restored", async () => {
-    const backup = await until(newest);
+    const backup = await client(BackupService).show(Repository.refOf(await until(newest)));
     const [system] = await counted(listFiles)({ backup, fileSystem: "", path: "" });
     const directory = { backup, fileSystem: system?.path ?? "", path: "/boot/extlinux/" };
     expect(await listFiles(directory)).toMatchObject([{ path: "extlinux.conf", fileType: "file" }]);
