@@ -87,6 +87,9 @@ impl Session<'_> {
                 paths.map(Reply::Repositories)
             }
             Request::List { repository } => self.read(repository, backups::list),
+            Request::Size { repository } => {
+                self.read(repository, |it| Ok(Reply::Size { stored_bytes: it.inventory()?.total_bytes() }))
+            }
             Request::Manifest { repository, backup } => {
                 self.read(repository, |it| restore::manifest(it, backup))
             }

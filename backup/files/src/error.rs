@@ -7,6 +7,11 @@ use bootdisk::browse::BrowseError;
 pub(crate) const ATTACH: &str =
     "restore the disk with `poolctl backup restore --disk`, and attach it to a VM";
 
+/// A disk's read error that concerns only the range read. In a tree, it fails one entry instead of the request.
+#[derive(Debug, thiserror::Error)]
+#[error("its data in the backup is missing or corrupt")]
+pub struct LostData;
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FilesError {
     #[error(transparent)]

@@ -18,3 +18,4 @@ mod namespace;
 mod walk;
 
 pub use confined::serve;
+pub use error::LostData;

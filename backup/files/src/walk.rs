@@ -1,11 +1,11 @@
 //! Answers a query: lists the file systems or a directory, or sends a tree.
 
-use crate::error::{ATTACH, FilesError, or_problem};
+use crate::error::{ATTACH, FilesError, LostData, or_problem};
 use crate::guest_root;
 use crate::namespace::{LastLink, Mounted, Namespace, Node, Resolved, escape, escape_name, file_type};
 use backup_protocol::{Event, FileEntry, FileQuery, FileType};
-use bootdisk::Disk;
 use bootdisk::browse::{BrowseError, Entries, GuestDisks, GuestFileSystem};
+use bootdisk::{Disk, DiskBootError};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -128,6 +128,11 @@ impl<'a> Walk<'a> {
         check_limit(entry.path.matches('/').count(), DEPTH_MAX, "levels")?;
         let problem = match node.map(|node| self.send_entry(path, &node, &mut entry, entered)) {
             Err(cause) | Ok(Err(FilesError::Browse(BrowseError::Unreadable { cause }))) => cause,
+            Ok(Err(FilesError::Browse(BrowseError::Disk(DiskBootError::Read { source, .. }))))
+                if source.is::<LostData>() =>
+            {
+                source.to_string()
+            }
             Ok(result) => return result,
         };
         if entry.path.is_empty() {

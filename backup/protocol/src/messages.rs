@@ -32,6 +32,8 @@ pub enum Request {
     Repositories,
     /// Yields `Reply::Listing`, which is empty if the repository does not exist.
     List { repository: String },
+    /// Yields `Reply::Size`.
+    Size { repository: String },
     /// Yields `Reply::Manifest`.
     Manifest { repository: String, backup: BackupId },
     /// Creates the repository if necessary, and stores a backup. Yields `Reply::Saved`.
@@ -123,6 +125,7 @@ pub enum Reply {
     Target { id: String, owner: Owner },
     Repositories(Vec<String>),
     Listing(Listing),
+    Size { stored_bytes: u64 },
     Manifest { description: Description, settings: serde_json::Value },
     Saved(Saved),
     Pruned { stored_bytes: u64 },

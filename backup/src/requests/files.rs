@@ -5,6 +5,7 @@ use crate::format::{BlobKind, Id};
 use crate::layout::{CHUNK_BYTES, PieceMap, Root};
 use crate::parallel::lock;
 use crate::repository::{Index, Repository};
+use backup_files::LostData;
 use backup_protocol::{BackupId, DISK_PREFIX, FileQuery, PIECE_BYTES, Reply};
 use bootdisk::{Disk, ReadDone, ReadError};
 use bytes::Bytes;
@@ -30,6 +31,8 @@ pub fn serve(repository: &Repository, backup: BackupId, query: &FileQuery) -> Re
     let result = backup_files::serve(disks, query, &mut |event, data| repository.daemon.send(&event, data));
     // A reader may have taken a failed read for a fault of the file system.
     match lock(&chunks.failure).take() {
+        // The affected entries have been sent with their problem.
+        Some(Error::Damaged { .. }) if result.is_ok() => Ok(Reply::Empty),
         Some(error) => Err(error),
         None => result.map(|()| Reply::Empty).map_err(Error::Reported),
     }
@@ -38,9 +41,9 @@ pub fn serve(repository: &Repository, backup: BackupId, query: &FileQuery) -> Re
 struct Chunks {
     repository: Repository,
     index: Index,
-    /// Most recently used first.
-    cache: Mutex<VecDeque<(Id, Bytes)>>,
-    /// The first error of a read.
+    /// Most recently used first; `None` for a damaged chunk.
+    cache: Mutex<VecDeque<(Id, Option<Bytes>)>>,
+    /// The last error of a read.
     failure: Mutex<Option<Error>>,
 }
 
@@ -51,17 +54,17 @@ impl Chunks {
             cache.iter().position(|(cached, _)| *cached == id).and_then(|position| cache.remove(position));
         let data = match cached {
             Some((_, data)) => data,
-            None => {
-                Bytes::from(self.index.read(&self.repository, (BlobKind::Data, id)).map_err(|error| {
-                    let message = error.to_string();
-                    lock(&self.failure).get_or_insert(error);
-                    message
-                })?)
-            }
+            None => match self.index.read(&self.repository, (BlobKind::Data, id)) {
+                Ok(data) => Some(data.into()),
+                Err(error) => match lock(&self.failure).insert(error) {
+                    Error::Damaged { .. } => None,
+                    error => return Err(error.to_string().into()),
+                },
+            },
         };
         cache.push_front((id, data.clone()));
         cache.truncate(CACHED_CHUNKS);
-        Ok(data)
+        Ok(data.ok_or(LostData)?)
     }
 }
 

@@ -95,6 +95,9 @@ fn another_pool_finds_the_backup_and_its_settings() {
     assert!(matches!(reply, Reply::Repositories(paths) if paths == ["pool", REPOSITORY]));
     let reply = other.call(&Request::Manifest { repository: REPOSITORY.into(), backup }).unwrap();
     assert!(matches!(reply, Reply::Manifest { settings, .. } if settings["vcpus"] == 2));
+    let reply = other.call(&Request::Size { repository: REPOSITORY.into() }).unwrap();
+    let bytes = memory.paths("").iter().map(|path| memory.files()[path].len() as u64).sum::<u64>();
+    assert!(matches!(reply, Reply::Size { stored_bytes } if stored_bytes == bytes));
     let listing = memory.failing(Call::Read, "/index/", Fault::Fail).list();
     assert_eq!(listing.backups[0].description, vm.full().description);
 }
