@@ -42,9 +42,18 @@ impl ProcessId {
     /// Returns the process, followed by its descendants. Those of a q35 VM are the keeper, QEMU and swtpm.
     #[must_use]
     pub fn family(self) -> Vec<Self> {
-        let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid)).unwrap_or_default();
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().flatten();
+        let listed: String =
+            threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok()).collect();
         let children = listed.split_whitespace().filter_map(|pid| Self::of(pid.parse().ok()?));
         std::iter::once(self).chain(children.flat_map(Self::family)).collect()
+    }
+
+    /// Returns the backup processes of this daemon.
+    pub fn backup_processes(self) -> impl Iterator<Item = Self> {
+        self.family()
+            .into_iter()
+            .filter(|it| it.arguments().first().is_some_and(|name| name.ends_with("poold-backup")))
     }
 
     /// Returns whether the process is still running.

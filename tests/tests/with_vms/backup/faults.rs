@@ -17,9 +17,7 @@ fn under_way(pool: &Pool, task: &Value) -> Result<(String, ProcessId)> {
         let task = pool.run(&format!("task show {}", text(&task["id"])))?;
         assert_eq!(task["state"], "running", "{task}");
         let host = pool.host_named(text(&task["executor"]))?;
-        let mut family = host.daemon().into_iter().flat_map(ProcessId::family);
-        let process =
-            family.find(|it| it.arguments().first().is_some_and(|name| name.ends_with("poold-backup")));
+        let process = host.daemon().and_then(|daemon| daemon.backup_processes().next());
         Ok(process
             .filter(|_| task["progress"]["done_bytes"].as_u64() > Some(0))
             .map(|it| (host.name().to_owned(), it)))

@@ -3,6 +3,7 @@
 mod faults;
 mod lost_pool;
 mod plans;
+mod random;
 mod runs;
 mod support;
 

@@ -41,7 +41,7 @@ fn retention_spares_pinned_and_manual_backups_and_stops_when_one_vanishes() -> R
     run()?;
     assert_eq!(kept()?, json!(["last", null, "pinned"]));
     pool.refuses("backup restore data@latest --name copy", "is missing")?;
-    pool.refuses("backup prune data", "missing")?;
+    pool.refuses("backup prune data", "nothing was pruned")?;
     pool.run("backup delete data@missing --yes")?;
     run()?;
     assert_eq!(kept()?, json!(["last", "pinned"]));

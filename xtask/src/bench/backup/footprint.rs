@@ -3,7 +3,6 @@
 use super::testbed::{self, MIB, TARGET, Testbed, VOLUME};
 use crate::bench::Environment;
 use crate::bench::report::Report;
-use ::tests::ProcessId;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use std::fs;
 use std::thread;
@@ -65,7 +64,7 @@ fn peak(testbed: &Testbed<'_>, work: impl FnOnce() -> Result<()> + Send) -> Resu
     thread::scope(|scope| {
         let worker = scope.spawn(work);
         while !worker.is_finished() {
-            backup = backup.max(backup_peak_bytes(daemon));
+            backup = backup.max(daemon.backup_processes().filter_map(|it| it.peak_rss_bytes().ok()).max());
             thread::sleep(POLL_INTERVAL);
         }
         worker.join().map_err(|_| anyhow!("the measured step panicked"))?
@@ -73,15 +72,4 @@ fn peak(testbed: &Testbed<'_>, work: impl FnOnce() -> Result<()> + Send) -> Resu
     let bytes = [backup.context("no poold-backup process was seen")?, before, daemon.peak_rss_bytes()?];
     let [backup, daemon_before, daemon] = bytes.map(|bytes| bytes as f64 / MIB as f64);
     Ok(Peak { backup, daemon_before, daemon })
-}
-
-/// Returns the highest peak among the backup processes that any thread of the daemon has started.
-fn backup_peak_bytes(daemon: ProcessId) -> Option<u64> {
-    let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid)).ok()?.flatten();
-    let pids: String = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok()).collect();
-    pids.split_whitespace()
-        .filter_map(|pid| ProcessId::of(pid.parse().ok()?))
-        .filter(|child| child.arguments().first().is_some_and(|name| name.ends_with("poold-backup")))
-        .filter_map(|child| child.peak_rss_bytes().ok())
-        .max()
 }
