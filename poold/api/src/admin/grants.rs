@@ -72,7 +72,11 @@ fn view(state: &PoolState, granted: &Granted) -> Grant {
             let remedy = "check the passwords and SSH keys in the guest".to_owned();
             ("guest-login", format!("a login in VM {name}"), remedy)
         }
-        Granted::Backup(_) => ("backup", "a backup of the pool".to_owned(), REPLACE_CA.to_owned()),
+        Granted::Backup(_) => (
+            "backup",
+            "a backup of the pool".to_owned(),
+            format!("remove any unknown backup target; {REPLACE_CA}"),
+        ),
     };
     Grant { access: access.to_owned(), object, remedy }
 }

@@ -1,9 +1,6 @@
 //! Finds repositories in the pool state, and backups on their targets.
 
-use super::{
-    messages::target_name,
-    reference::{self, Selector},
-};
+use super::reference::{self, Selector};
 use crate::views::found;
 use backup_protocol::{BackupContent, BackupId, Listed, Request};
 use futures::{StreamExt as _, future::join_all, stream};
@@ -123,7 +120,9 @@ pub(super) async fn catalogue(targets: &Targets, source: &str, on: &str) -> Resu
     let (mut problems, mut dated) = (Vec::new(), Vec::new());
     while let Some((listing, repository)) = listings.next().await {
         let state = targets.context.consensus.local();
-        let mut report = |text| problems.push(format!("target {}: {text}", target_name(&state, &repository)));
+        let mut report = |text| {
+            problems.push(format!("target {}: {text}", state.backup_target_name(repository.key.target)))
+        };
         let Ok(listing) = listing.map_err(|status| report(sentence(&status))) else { continue };
         let is_listed = |id: &BackupId| listing.backups.iter().any(|backup| backup.id == *id);
         let mut lost = expected(&state, &repository);

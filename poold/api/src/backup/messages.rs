@@ -37,13 +37,9 @@ pub(super) fn target(state: &PoolState, target: &BackupTarget) -> v1::BackupTarg
     }
 }
 
-pub(super) fn target_name(state: &PoolState, repository: &BackupRepository) -> String {
-    state.backup_targets.get(&repository.key.target).map(|target| target.name.clone()).unwrap_or_default()
-}
-
 pub(super) fn repository(state: &PoolState, repository: &BackupRepository) -> v1::BackupRepository {
     v1::BackupRepository {
-        target: target_name(state, repository),
+        target: state.backup_target_name(repository.key.target),
         path: repository.key.path.clone(),
         content: repository.content.as_str().to_owned(),
         name: repository.name.clone(),
@@ -63,7 +59,7 @@ pub(super) fn backup(state: &PoolState, Found { repository, backup, kept }: Foun
     let disks = description.parts.into_iter().filter(|part| part.folder.starts_with(DISK_PREFIX));
     v1::Backup {
         id: id.to_string(),
-        target: target_name(state, &repository),
+        target: state.backup_target_name(repository.key.target),
         repository: repository.key.path.clone(),
         content: description.content.as_str().to_owned(),
         name: description.name,

@@ -130,7 +130,8 @@ impl BackupTargetApi {
                 read_all: false,
                 freeze: false,
             };
-            self.0.context.report(run.into()).await;
+            // The caller proposes it, so that revoking its token tells that the CA's key has left the pool.
+            self.0.context.change(principal, None, run.into()).await?;
         }
         inspected.map_err(|status| {
             let cause = format!("the pool uses it now, but can't read all its backups: {}", status.message());

@@ -1,13 +1,14 @@
 //! Carries out the backup jobs that the pool state assigns to this host.
 //!
 //! ```text
-//!  state ─▶ runner ─▶ job ─┬─ save ◀── source ◀── the volume's owner, on any host
-//!                          ├─ restore ──▶ new volumes ──▶ one entry creates the VM ──▶ boot_test
-//!                          └─ delete, prune, verify
-//!                      process: `poold-backup`, the only program that touches a target
+//!  state ─▶ attempts ─▶ job ─┬─ save ◀── source ◀── the volume's owner, on any host
+//!                            ├─ restore ──▶ new volumes ──▶ one entry creates the VM ──▶ boot_test
+//!                            └─ delete, prune, verify
+//!                        process: `poold-backup`, the only program that touches a target
 //! ```
 //! `targets` makes the short requests of the API, and `monitor` reports which targets this host reaches.
 
+mod attempts;
 mod boot_test;
 pub mod expiry;
 mod job;

@@ -29,7 +29,11 @@ fn a_leaked_token_is_revoked_with_the_access_that_it_granted() -> Result<()> {
     let backup = format!("pool backup {}", pool.dir().join("backup").display());
     let (restricted, _) = create(&pool, &admin, "ci", "user token create admin --role admin --restricted")?;
     run_as(&pool, &restricted, "pool set cpu-overcommit=2")?.ok()?;
-    for line in ["user token create admin --role admin", "host token create", &backup] {
+    let target =
+        format!("backup target add nas --folder {0} --key-out {0}.key", pool.dir().join("nas").display());
+    for line in
+        ["user token create admin --role admin", "host token create", &backup, &target, "backup run pool/"]
+    {
         let refused = run_as(&pool, &restricted, line)?;
         ensure!(refused.code != 0 && refused.stderr.contains("restricted"), "{line}: {}", refused.stderr);
     }
