@@ -111,7 +111,8 @@ impl Targets {
             return Ok(());
         }
         let (content, name, last_ms) = (newest.content, newest.name.clone(), newest.created_ms);
-        let found = vec![FoundRepository { path: key.path, content, name, backups: ids, last_ms }];
+        let found =
+            vec![FoundRepository { path: key.path, content, name, backups: ids, last_ms, stored_bytes: 0 }];
         let report = BackupCommand::ReportRepositories { target: key.target, found };
         self.context.change(&Principal::Host(self.context.host), None, report.into()).await.map(drop)
     }

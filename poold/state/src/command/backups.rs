@@ -101,6 +101,7 @@ pub struct FoundRepository {
     pub name: String,
     pub backups: Vec<BackupId>,
     pub last_ms: u64,
+    pub stored_bytes: u64,
 }
 
 /// The VM in a backup, with the networks and images of this pool.

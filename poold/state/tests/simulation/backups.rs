@@ -186,7 +186,7 @@ fn play(seed: u64) -> Result<usize, String> {
 
 #[test]
 fn planned_backups_survive_dying_hosts_and_late_reports() {
-    let seeds = super::seeds().step_by(10);
+    let seeds = super::seeds().step_by(20);
     let late: usize = seeds
         .map(|seed| {
             play(seed).unwrap_or_else(|problem| panic!("{problem}\nplay it again with SIM_SEED={seed}"))

@@ -70,6 +70,7 @@ impl Change<'_> {
             if let (Some(seed), Some(later)) = (&mut restored.spec.seed, &retired.spec.seed) {
                 seed.replace_keys_as_in(later, index);
             }
+            restored.backed_up_as = retired.backed_up_as.replace(new).or(Some(old));
             restored.is_copy = retired.is_copy;
             self.vm_event(
                 EventKind::VmChanged,

@@ -146,6 +146,8 @@ impl Change<'_> {
             repository.verified_ms = now_ms;
             return self.complete_job(&job);
         }
+        // The reported problem names the damaged backups, but not the missing ones.
+        let says_all = repository.missing.is_empty();
         let damage = repository.damage().filter(|_| has_loss);
         // Old damage is reported again every day, and must not make every run a full one.
         if damage.is_none() || repository.base.as_ref().is_some_and(|base| damaged.contains(&base.backup)) {
@@ -153,7 +155,11 @@ impl Change<'_> {
         }
         let Some(damage) = damage else { return self.fail_job(job.task, problem) };
         self.record_result(&job, None)?;
-        let problem = if problem.is_empty() { damage } else { format!("{damage}: {problem}") };
+        let problem = match problem {
+            "" => damage,
+            _ if says_all => problem.to_owned(),
+            _ => format!("{damage}; {problem}"),
+        };
         self.end_job(job.task, TaskState::Failed { problem: truncate_text(&problem) })
     }
 

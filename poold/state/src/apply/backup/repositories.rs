@@ -63,9 +63,14 @@ impl PoolState {
 
     fn source_at(&self, path: &str) -> Option<BackupSource> {
         let id = path.strip_prefix(&self.path_prefix())?;
-        let source =
-            id.parse().map(BackupSource::Vm).ok().or_else(|| id.parse().map(BackupSource::Volume).ok());
-        source.filter(|source| self.source_name(*source).is_ok())
+        match id.parse() {
+            Ok(id) => self
+                .vms
+                .values()
+                .find(|vm| vm.backed_up_as.unwrap_or(vm.id) == id)
+                .map(|vm| BackupSource::Vm(vm.id)),
+            Err(_) => id.parse().ok().filter(|id| self.volumes.contains(id)).map(BackupSource::Volume),
+        }
     }
 }
 
@@ -83,12 +88,13 @@ impl Change<'_> {
         if let Some(known) = self.state.repository_of(source, target) {
             return Ok(known.key.clone());
         }
-        let prefix = if source == BackupSource::Pool { String::new() } else { self.state.path_prefix() };
-        let mut key = RepositoryKey { target, path: format!("{prefix}{source}") };
-        // A VM that was replaced by a restore has left its repository to its successor.
-        if source != BackupSource::Pool && self.state.backup_repositories.contains(&key) {
-            key.path = format!("{}-{}", key.path, self.index);
-        }
+        let prefix = self.state.path_prefix();
+        let path = match source {
+            BackupSource::Vm(id) => format!("{prefix}{}", self.state.vm(id)?.backed_up_as.unwrap_or(id)),
+            BackupSource::Volume(id) => format!("{prefix}{id}"),
+            BackupSource::Pool => source.to_string(),
+        };
+        let key = RepositoryKey { target, path };
         if !self.state.backup_repositories.contains(&key) {
             self.add_repository(BackupRepository::new(
                 key.clone(),
@@ -171,7 +177,7 @@ impl Change<'_> {
             // A scan may be older than the last job, and must not hide missing backups.
             Some(_) if !is_read_only => return Ok(()),
             Some(_) => {}
-            None if found.backups.is_empty() => return Ok(()),
+            None if found.backups.is_empty() && found.stored_bytes == 0 => return Ok(()),
             None => {
                 self.add_repository(BackupRepository::new(
                     key.clone(),
@@ -192,7 +198,7 @@ impl Change<'_> {
         repository.backups.clone_from(&found.backups);
         repository.missing.clear();
         repository.damaged.retain(|backup| found.backups.contains(backup));
-        repository.last_ms = found.last_ms;
+        (repository.last_ms, repository.stored_bytes) = (found.last_ms, found.stored_bytes);
         Ok(())
     }
 

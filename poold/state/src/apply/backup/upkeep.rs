@@ -117,7 +117,7 @@ impl PoolState {
         let is_sound = repository.missing.is_empty()
             && repository.damaged.is_empty()
             && (has_backups || repository.last_ms == 0);
-        let has_data = repository.stored_bytes > 0 || repository.is_abandoned();
+        let has_data = has_backups || repository.stored_bytes > 0 || repository.is_abandoned();
         if is_sound
             && has_data
             && is_due(times.prune_ms, if repository.is_abandoned() { DAY_MS } else { PRUNE_MS })

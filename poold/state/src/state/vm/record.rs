@@ -124,6 +124,9 @@ pub struct Vm {
     /// The epoch whose boot waits for a viewer of the screen.
     #[serde(default, skip_serializing_if = "is_default")]
     pub viewer_epoch: Option<Epoch>,
+    /// The ID in the paths of the VM's repositories, if it is not its own. A restored VM exchanges it with the VM that it replaces.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backed_up_as: Option<VmId>,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -288,6 +291,7 @@ impl Vm {
             firmware_volume: None,
             libtpms: None,
             viewer_epoch: None,
+            backed_up_as: None,
         }
     }
 

@@ -157,6 +157,7 @@ fn a_scan_links_repositories_to_their_vms_and_hides_no_loss() {
             name: "was".into(),
             backups: vec![BackupId(backup)],
             last_ms: 1,
+            stored_bytes: 1,
         };
         pool.settled(BackupCommand::ReportRepositories { target, found: vec![found] });
     }

@@ -7,7 +7,8 @@ use crate::{
         snapshots::stop,
     },
     command::{
-        CreateNetwork, ImportedDisk, NetworkCommand, PoolCommand, StopReason, VmCommand, VolumeCommand,
+        CreateNetwork, FoundRepository, ImportedDisk, NetworkCommand, PoolCommand, StopReason, VmCommand,
+        VolumeCommand,
     },
     spec::PciBus,
     state::{
@@ -127,6 +128,13 @@ fn a_replacement_takes_the_place_of_the_old_vm_once_that_has_stopped() {
     let counts: Vec<_> =
         pool.state.backup_repositories.values().map(|it| (it.name.as_str(), it.backups.len())).collect();
     assert_eq!(counts, [("web", 2), ("web-old-2", 1)]);
+    // A target that is added again gives the repository to the same VM.
+    let BackupRepository { key, content, name, backups, last_ms, stored_bytes, .. } =
+        pool.repository().clone();
+    let found = vec![FoundRepository { path: key.path, content, name, backups, last_ms, stored_bytes }];
+    pool.accept(pool.add_target("again"));
+    pool.settled(BackupCommand::ReportRepositories { target: pool.target(), found });
+    assert!(pool.state.repository_of(BackupSource::Vm(new), pool.target()).is_some());
 }
 
 #[test]

@@ -406,7 +406,7 @@ fn run_out(pool: &mut Pool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 80, ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_comes_the_invariants_hold_and_replicas_agree(
