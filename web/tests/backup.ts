@@ -10,7 +10,7 @@ export async function restoresABackup(page: Page): Promise<void> {
   // The directory of the configuration file is removed with the pool.
   const folder = join(dirname(process.env.POOL_CONFIG ?? ""), "nas");
   mkdirSync(folder);
-  await goTo(page, "/backups");
+  await page.getByRole("link", { name: "Backups" }).first().click();
   await page.getByRole("button", { name: "Add target" }).click();
   const dialog = page.getByRole("dialog");
   await dialog.getByLabel("Name").fill("nas");
