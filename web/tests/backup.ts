@@ -10,7 +10,8 @@ export async function restoresABackup(page: Page): Promise<void> {
   // The directory of the configuration file is removed with the pool.
   const folder = join(dirname(process.env.POOL_CONFIG ?? ""), "nas");
   mkdirSync(folder);
-  await page.getByRole("link", { name: "Backups" }).first().click();
+  await goTo(page, "/");
+  await page.getByRole("link", { name: "Backups", exact: true }).click();
   await page.getByRole("button", { name: "Add target" }).click();
   const dialog = page.getByRole("dialog");
   await dialog.getByLabel("Name").fill("nas");

@@ -56,13 +56,11 @@ function Running({ task, migration }: { task: Task; migration: Migration | undef
       <div className="row">
         <span>{title}</span>
         <span className="soft">
-          {left !== undefined ? (
-            `${duration(left)} left`
-          ) : permille !== undefined ? (
-            percent(permille)
-          ) : (
-            <Text>{task.phase}</Text>
-          )}
+          {left !== undefined
+            ? `${duration(left)} left`
+            : permille !== undefined
+              ? percent(permille)
+              : task.phase !== obstacle && <Text>{task.phase}</Text>}
         </span>
       </div>
       {permille !== undefined && <Bar permille={permille} moves label="Done" />}
