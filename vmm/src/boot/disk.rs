@@ -1,6 +1,6 @@
-//! Adapts a VM's block backend to the `bootdisk` kernel search.
+//! Writes to a VM's disks in place of their boot loader.
 
-use bootdisk::{Disk, DiskWrite, ReadDone};
+use bootdisk::DiskWrite;
 use guest_io::{BlockBackend, BlockCompletion};
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};
@@ -8,19 +8,6 @@ use std::time::Duration;
 
 /// Timeout of one write, equal to the read timeout in `bootdisk`.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
-
-/// Adapts a guest's block backend so that the boot loader can read it before the guest starts.
-pub struct GuestDisk(pub Arc<dyn BlockBackend>);
-
-impl Disk for GuestDisk {
-    fn bytes(&self) -> u64 {
-        self.0.capacity_bytes()
-    }
-
-    fn read(&self, offset: u64, len: usize, done: ReadDone) {
-        self.0.read(offset, len, Box::new(move |read| done(read.map_err(Into::into))));
-    }
-}
 
 /// Applies the writes that the disks' boot loader would have made, and flushes them.
 pub fn write_back(disks: &[Arc<dyn BlockBackend>], writes: Vec<DiskWrite>) -> Result<(), String> {

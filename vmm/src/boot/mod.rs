@@ -18,7 +18,7 @@ mod write;
 
 pub use crate::boot_error::BootError;
 pub use bootdisk::{DiskBoot, DiskBootError};
-pub(crate) use disk::{GuestDisk, write_back};
+pub(crate) use disk::write_back;
 pub use kernel::{BootConfig, KernelKind, kernel_kind, load, load_disk};
 pub use smbios::SERIAL as SMBIOS_SERIAL;
 

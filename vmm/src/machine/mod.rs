@@ -186,7 +186,7 @@ impl Machine {
     /// The disks have no bootable kernel, or the kernel can't be read or loaded.
     pub fn boot_disks(&self, disks: &[Arc<dyn BlockBackend>], cmdline: &str) -> Result<(), MachineError> {
         let read = |disk: &Arc<dyn BlockBackend>| -> Arc<dyn bootdisk::Disk> {
-            Arc::new(boot::GuestDisk(disk.clone()))
+            Arc::new(guest_io::GuestDisk(disk.clone()))
         };
         let mut found = bootdisk::find_among(&disks.iter().map(read).collect::<Vec<_>>(), cmdline)?;
         tracing::info!(kernel = found.description, cmdline = found.cmdline, "booting from disk");
