@@ -68,7 +68,13 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let of_admins = service.ends_with("UserService") && !own.contains(&method.as_str());
         let of_members = ["CreateJoinToken", "ListJoinTokens", "RevokeJoinToken", "Rekey", "Leave", "Retire"];
         let of_disks = service.ends_with("DiskService") && !["List", "Show"].contains(&method.as_str());
+        let of_backups = match service.trim_start_matches("pool.v1.") {
+            "BackupTargetService" | "BackupPlanService" => !["List", "Check"].contains(&method.as_str()),
+            "BackupService" => ["Pin", "Delete", "Prune"].contains(&method.as_str()),
+            _ => false,
+        };
         let admin = of_admins
+            || of_backups
             || of_disks
             || of_members.contains(&method.as_str())
             || ["Backup", "Audit", "RotateCa", "FinishCa"].contains(&method.as_str())
@@ -97,6 +103,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             "PlanDrain",
             "PlanCreate",
             "ListSnapshots",
+            "ListRepositories",
             "History",
         ];
         let own = own.contains(&method.as_str()) || service.ends_with("SessionService");

@@ -110,9 +110,14 @@ impl Targets {
         if known.is_some_and(|known| (known.last_ms, known.backups.len()) == (newest.created_ms, ids.len())) {
             return Ok(());
         }
+        let Reply::Size { stored_bytes } =
+            self.ask(key.target, &Request::Size { repository: key.path.clone() }).await?
+        else {
+            return Err(unexpected_reply());
+        };
         let (content, name, last_ms) = (newest.content, newest.name.clone(), newest.created_ms);
         let found =
-            vec![FoundRepository { path: key.path, content, name, backups: ids, last_ms, stored_bytes: 0 }];
+            vec![FoundRepository { path: key.path, content, name, backups: ids, last_ms, stored_bytes }];
         let report = BackupCommand::ReportRepositories { target: key.target, found };
         self.context.change(&Principal::Host(self.context.host), None, report.into()).await.map(drop)
     }

@@ -7,7 +7,9 @@ use backup_protocol::{DISK_PREFIX, Description, Part, Reply};
 use pool_state::{
     PoolState,
     command::RestoredVm,
-    state::{Capture, ContentHash, FirmwareSupport, NicSpec, RestoreOptions, VmSpec, VolumeLimits},
+    state::{
+        Capture, ContentHash, FirmwareSupport, LibtpmsRelease, NicSpec, RestoreOptions, VmSpec, VolumeLimits,
+    },
 };
 use poold_core::status::{detailed, found};
 use proto::{ImageId, NetworkId};
@@ -30,6 +32,7 @@ pub struct Settings {
     cluster: String,
     images: BTreeMap<ImageId, SavedImage>,
     seed_texts: Vec<Vec<u8>>,
+    libtpms: Option<LibtpmsRelease>,
 }
 
 /// An image that the VM uses.
@@ -120,6 +123,8 @@ impl Settings {
         for hash in spec.seed.iter().flat_map(|seed| seed.texts()) {
             settings.seed_texts.push(state.seed_texts.get(&hash).ok_or_else(changed)?.bytes().to_vec());
         }
+        let firmware = spec.firmware_volume().and_then(|id| state.volumes.get(&id));
+        settings.libtpms = firmware.and_then(|volume| state.vm_with_firmware_in(volume)?.libtpms);
         Ok(Self { spec: Some(spec.clone()), cluster: state.cluster_name(spec.cluster), ..settings })
     }
 
@@ -186,7 +191,10 @@ impl Settings {
         }
         let disk_models = old.disk_volumes().map(|disk| old.disk_model(disk)).collect();
         let seed_texts = self.seed_texts.iter().cloned().map(Into::into).collect();
-        Ok(Translated { vm: RestoredVm { spec, disk_models, firmware: None, seed_texts }, notes })
+        Ok(Translated {
+            vm: RestoredVm { spec, disk_models, firmware: None, seed_texts, libtpms: self.libtpms },
+            notes,
+        })
     }
 
     fn translate_nics(

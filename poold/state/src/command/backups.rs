@@ -2,7 +2,8 @@
 
 use super::vms::ImportedDisk;
 use crate::state::{
-    BackupSource, BackupWork, JobAttempt, RepositoryKey, Retention, Schedule, SeedText, Selection, VmSpec,
+    BackupSource, BackupWork, JobAttempt, LibtpmsRelease, RepositoryKey, Retention, Schedule, SeedText,
+    Selection, VmSpec,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -112,6 +113,8 @@ pub struct RestoredVm {
     pub disk_models: Vec<DiskModel>,
     pub firmware: Option<ImportedDisk>,
     pub seed_texts: Vec<SeedText>,
+    /// The newest libtpms that may have written the TPM's state.
+    pub libtpms: Option<LibtpmsRelease>,
 }
 
 /// The settings of a [`BackupPlan`](crate::state::BackupPlan). They hold no instant, so that a retry is the same command.

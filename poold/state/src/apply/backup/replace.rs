@@ -71,7 +71,6 @@ impl Change<'_> {
                 seed.replace_keys_as_in(later, index);
             }
             restored.backed_up_as = retired.backed_up_as.replace(new).or(Some(old));
-            restored.is_copy = retired.is_copy;
             self.vm_event(
                 EventKind::VmChanged,
                 old,

@@ -214,6 +214,7 @@ impl Change<'_> {
         self.mark_own_disks(spec.volumes())?;
         self.create_vm(&CreateVm { name, spec })?;
         self.prune_seed_texts();
+        self.vm_mut(id)?.libtpms = vm.libtpms;
         let spec = &mut self.vm_mut(id)?.spec;
         let mut nics = spec.nics.clone();
         for (position, ip) in kept.into_iter().enumerate().filter(|(_, ip)| ip.is_some()) {

@@ -45,7 +45,13 @@ pub(crate) fn hourly(target: Option<BackupTargetId>) -> Box<PlanSettings> {
 }
 
 pub(crate) fn restored_vm(spec: &VmSpec) -> RestoredVm {
-    RestoredVm { spec: spec.clone(), disk_models: Vec::new(), firmware: None, seed_texts: Vec::new() }
+    RestoredVm {
+        spec: spec.clone(),
+        disk_models: Vec::new(),
+        libtpms: None,
+        firmware: None,
+        seed_texts: Vec::new(),
+    }
 }
 
 impl Pool {

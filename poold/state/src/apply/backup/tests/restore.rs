@@ -144,13 +144,14 @@ fn a_restored_q35_vm_has_its_own_firmware_volume_and_a_unique_uuid() {
     let (old, _) = windows(&mut pool, "desk");
     pool.back_up(old);
     let spec = pool.vm(old).spec.clone();
+    let libtpms = Some(crate::state::LibtpmsRelease { major: 0, minor: 10 });
     for (name, replace) in [("copy", None), ("desk", Some(old))] {
         let task = pool.begin_job(restore(name, replace));
         let firmware = Some(import(&mut pool, task));
         let new = deliver(
             &mut pool,
             task,
-            RestoredVm { firmware, disk_models: vec![DiskModel::Virtio], ..restored_vm(&spec) },
+            RestoredVm { firmware, libtpms, disk_models: vec![DiskModel::Virtio], ..restored_vm(&spec) },
         );
         let pc = pool.vm(new).spec.pc.as_ref().unwrap();
         assert_eq!(pc.uuid == spec.pc.as_ref().unwrap().uuid, replace.is_some());
@@ -159,6 +160,7 @@ fn a_restored_q35_vm_has_its_own_firmware_volume_and_a_unique_uuid() {
             (firmware.map(|it| it.volume), DiskModel::Virtio)
         );
         assert_eq!(pool.state.own_disks(pool.vm(new)).count(), 2);
+        assert_eq!(pool.vm(new).libtpms, libtpms);
     }
 }
 
