@@ -255,6 +255,7 @@ impl VmService for VmApi {
             host => Some(views::found(state.resolve_host(host))?.id),
         };
         crate::vm::start_check::check(&state, &vm, meta.as_ref())?;
+        crate::vm::start_check::wait_for_snapshots(&self.context, &vm).await;
         let in_turn = in_turn && host.is_none() && state.has_feature(Feature::StartOrder);
         let waits = wait_for_viewer && state.resolve_vm(&vm).is_ok_and(|vm| vm.spec.pc.is_some());
         let command = |vm| match (waits, in_turn) {
@@ -304,10 +305,12 @@ impl VmService for VmApi {
     async fn wake(&self, request: Request<WakeVmRequest>) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
         let WakeVmRequest { meta, vm, host, discard_memory: discard } = request.into_inner();
+        let state = self.context.read().await?;
         let host = match host.as_str() {
             "" => None,
-            host => Some(views::found(self.context.read().await?.resolve_host(host))?.id),
+            host => Some(views::found(state.resolve_host(host))?.id),
         };
+        crate::vm::start_check::wait_for_snapshots(&self.context, &vm).await;
         let command = |vm| Command::Vm(VmCommand::WakeVm { vm, host, discard });
         self.task(&principal, meta, &vm, command).await
     }

@@ -1,14 +1,31 @@
-//! Explains why a VM whose host is down can't be started.
+//! What precedes the proposal to start a VM.
 //!
 //! The state rejects every VM that has a placement as "already running or starting". That is wrong if its host is down,
-//! but `apply` must give the same result as on older hosts, so this check runs first.
+//! but `apply` must give the same result as on older hosts, so [`check`] runs first.
 
 use crate::views;
 use pool_state::state::{HaPolicy, HostState, Vm};
 use pool_state::{PoolState, Rejection, explain::explain};
+use poold_core::context::NodeContext;
 use poold_core::status::{detailed, rejected};
 use proto::v1::RequestMeta;
+use std::time::Duration;
 use tonic::{Code, Status};
+
+/// How long a resume waits for snapshot operations; shorter than a client's timeout.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(4);
+
+/// Waits until no snapshot of a suspended VM is being taken or deleted, since the pool refuses to resume it meanwhile.
+pub async fn wait_for_snapshots(context: &NodeContext, vm: &str) {
+    let is_busy = |state: &PoolState| {
+        let suspended = state.resolve_vm(vm).ok().filter(|vm| vm.is_suspended());
+        let mut disks = suspended.iter().flat_map(|vm| vm.running_spec().volumes());
+        disks.any(|disk| state.volumes.get(&disk).is_some_and(|disk| state.work_for(disk).is_some()))
+    };
+    // After the timeout, the pool's rejection explains the cause.
+    let _ = tokio::time::timeout(SNAPSHOT_WAIT, context.consensus.watch().wait_for(|state| !is_busy(state)))
+        .await;
+}
 
 /// Refuses to start a VM that is placed on a host that is down. All other checks are left to the pool's state machine.
 pub fn check(state: &PoolState, vm: &str, meta: Option<&RequestMeta>) -> Result<(), Status> {

@@ -86,3 +86,19 @@ fn a_vm_is_tested_replaced_and_restored_after_its_deletion() -> Result<()> {
     assert_eq!(pool.vm("again")?["own_disks"], serde_json::json!(["again-disk0"]));
     Ok(())
 }
+
+#[test]
+fn a_suspended_vm_resumes_right_after_backups_and_the_deletion_of_a_snapshot() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
+    Folder::add(&pool)?;
+    pool.start_probe("web", "64MiB", PROBE_LIGHT, None)?;
+    pool.run("vm snapshot web early")?;
+    pool.run("vm suspend web")?;
+    assert_eq!(back_up(&pool, "web")?["frozen"], false);
+    assert_eq!(back_up(&pool, "web")?["read_bytes"], 0);
+    pool.run("vm delete-snapshot web@early")?;
+    pool.run("vm resume web")?;
+    assert_eq!(pool.wait_beats("web", 2, BOOT_DEADLINE)?.disk_counter, 0, "the guest has booted again");
+    Ok(())
+}
