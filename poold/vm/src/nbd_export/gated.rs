@@ -3,6 +3,7 @@
 use crate::frame::io_gate::IoGate;
 use crate::volumes::VolumeSet;
 use crate::volumes::barrier::SnapshotBarrier;
+use crate::volumes::pacing::PACER;
 use crate::volumes::rate_limit::SharedLimiter;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ impl<E: Export> Export for GatedExport<E> {
     }
 
     fn flush(&self) -> BoxFuture<'_, Result<(), ExportError>> {
+        PACER.note_flush();
         Box::pin(self.through(self.inner.flush()))
     }
 

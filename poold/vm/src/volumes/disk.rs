@@ -4,6 +4,7 @@
 //! completion. The device's queue depth bounds the number of tasks.
 
 use crate::volumes::barrier::SnapshotBarrier;
+use crate::volumes::pacing::PACER;
 use crate::volumes::rate_limit::SharedLimiter;
 use crate::volumes::thread::VolumeRuntime;
 use bytes::Bytes;
@@ -89,6 +90,7 @@ impl BlockBackend for VolumeDisk {
     }
 
     fn flush(&self, done: BlockCompletion<()>) {
+        PACER.note_flush();
         let volume = self.volume.clone();
         // Flushes bypass the I/O limits, because a limit must not make data less safe.
         self.runtime.spawn(async move { done(volume.flush().await.map_err(block_error)) });

@@ -5,7 +5,7 @@
 //! - [`content`]: import and export of a whole volume. [`inspect`]: whether a volume boots. [`snapshots`]: operations
 //!   ordered with the writes. [`scrub`]: replica checks.
 //! - [`damage`]: blocks that no replica can read. [`export_range`]: reads that can skip such blocks.
-//! - [`barrier`]: snapshots of all of a VM's volumes at one instant.
+//! - [`barrier`]: snapshots of all of a VM's volumes at one instant. [`pacing`]: reads that give way to the guest.
 
 pub mod attachment;
 pub mod barrier;
@@ -14,6 +14,7 @@ pub mod damage;
 mod disk;
 pub mod export_range;
 pub mod inspect;
+pub mod pacing;
 pub mod rate_limit;
 pub mod scrub;
 pub mod snapshots;

@@ -2,6 +2,7 @@
 
 use crate::volumes::content::{PART_BYTES, PIECES_MAX, next_part};
 use crate::volumes::export_range::{self, OnDamage};
+use crate::volumes::pacing::PACER;
 use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use proto::limits::CHUNK_BYTES;
 use proto::v1::{
@@ -154,7 +155,11 @@ pub async fn read_range(
     if length > CHUNK_BYTES {
         return Err(Status::invalid_argument("a chunk exceeds the limit of 1 MiB"));
     }
-    let data = volume.read_view(view, request.offset, length).await.map_err(|error| status(&error))?;
+    let range = request.offset..request.offset.saturating_add(length as u64);
+    let data = PACER
+        .read(range, |offset, length| volume.read_view(view, offset, length))
+        .await
+        .map_err(|error| status(&error))?;
     Ok(ReadRangeResponse { data })
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use testbed::{MIB, PATIENCE, TARGET, Testbed, VOLUME, timed};
 
 /// Duration of the measurement of flushed writes without a backup.
-const ALONE: Duration = Duration::from_secs(10);
+const ALONE: Duration = Duration::from_secs(60);
 
 /// Size of the range that receives the flushed writes.
 const FLUSHED_BYTES: u64 = 16 * MIB;
@@ -145,8 +145,9 @@ fn flush_latencies_ms(testbed: &Testbed<'_>, uri: &str) -> Result<(f64, f64)> {
     testbed.add_target("empty")?;
     nix::unistd::sync();
     let alone = fio::run(&volume, Pattern::WriteFlush, FLUSHED_BYTES, ALONE)?;
-    let (during, ()) =
-        fio::run_during(&volume, Pattern::WriteFlush, FLUSHED_BYTES, || testbed.back_up("empty"))?;
+    let (during, seconds) =
+        fio::run_during(&volume, Pattern::WriteFlush, FLUSHED_BYTES, || timed(|| testbed.back_up("empty")))?;
+    println!("first run beside these writes: {seconds:.0} s");
     Ok((during.p99_us / 1e3, alone.p99_us / 1e3))
 }
 
