@@ -82,7 +82,7 @@ pub enum BackupCommand {
     },
     /// Free the space of deleted backups
     ///
-    /// Unused data is first marked, and removed by a later prune. The pool prunes each repository weekly.
+    /// The pool also prunes each repository weekly, and then keeps unused data for one more week.
     Prune(Repositories),
     /// Restore a VM without NICs, wait until it has booted, and delete it
     Test {

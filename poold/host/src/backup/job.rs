@@ -10,14 +10,14 @@ use futures::TryStreamExt as _;
 use pool_state::{
     PoolState,
     command::BackupCommand,
-    state::{BackupJob, BackupWork},
+    state::{BackupJob, BackupWork, JobOrigin},
 };
 use poold_core::{clock::milliseconds, progress::Progress, status::found};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Time between the prune that marks a pack and the one that removes it. A process that was given up for dead has
+/// Time between the automatic prune that marks a pack and the one that removes it. A process that was given up for dead has
 /// long exited by then.
 const PRUNE_GRACE: Duration = Duration::from_secs(3600);
 /// Number of questions that the process may ask ahead of their answers.
@@ -83,8 +83,15 @@ impl<'a> Job<'a> {
         let state = self.state();
         let known = state.backup_repositories.get(&self.record.repository);
         let expected = known.map(|known| known.backups.clone()).unwrap_or_default();
-        let request =
-            Request::Prune { repository: self.repository(), expected, grace_ms: milliseconds(PRUNE_GRACE) };
+        // An admin who prunes needs the space now, so a second pass removes what the first has marked.
+        // That needs the list of expected backups, which a recovery clears.
+        let has_list = known.is_some_and(|known| known.last_ms == 0 || !known.backups.is_empty());
+        let is_urgent = self.record.origin == JobOrigin::User && has_list;
+        let grace_ms = if is_urgent { 0 } else { milliseconds(PRUNE_GRACE) };
+        let request = Request::Prune { repository: self.repository(), expected, grace_ms };
+        if is_urgent {
+            self.call(request.clone(), &[]).await?;
+        }
         let Reply::Pruned { stored_bytes } = self.call(request, &[]).await? else {
             return Err(unexpected_reply());
         };

@@ -1,11 +1,11 @@
 //! Starts `poold-backup` and exchanges frames with it.
 
 use crate::supervisor::own_paths;
-use backup_protocol::{Event, Failure, FailureKind, Owner, Target, frame};
+use backup_protocol::{Event, Failure, FailureKind, Location, Owner, Target, frame};
 use pool_state::{PoolState, state::BackupTarget};
 use poold_core::{context::NodeContext, status::detailed};
 use serde::Serialize;
-use std::{io, os::fd::OwnedFd, process::Stdio, time::Duration};
+use std::{io, os::fd::OwnedFd, path::Path, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{
@@ -61,6 +61,12 @@ impl Process {
         timeout: Duration,
     ) -> Result<Self, Status> {
         let object = format!("backup target {}", target.location);
+        if let Location::Folder { path } = &target.location
+            && Path::new(path).starts_with(&context.data_dir)
+        {
+            let (cause, remedy) = ("the folder is in a host's data directory", "use another disk or a share");
+            return Err(detailed(Code::FailedPrecondition, "BACKUP_REFUSED", &object, remedy, cause));
+        }
         let (child, socket) = spawn(context).map_err(|error| {
             let cause = format!("can't start {PROGRAM}: {error}");
             detailed(Code::Aborted, "BACKUP_PROGRAM_MISSING", &object, "install it next to poold", &cause)

@@ -82,7 +82,11 @@ impl Source {
 
 /// Names the part in the error of a read.
 pub(super) fn unreadable(part: &Part, status: &Status) -> Status {
-    Status::new(status.code(), format!("can't read {}: {}", part.name, status.message()))
+    let mut text = format!("can't read {}: {}", part.name, status.message());
+    if status.code() == Code::DataLoss {
+        text = format!("{text}; see `poolctl volume explain {}`", part.name);
+    }
+    Status::new(status.code(), text)
 }
 
 /// A client for the current owner of a volume.

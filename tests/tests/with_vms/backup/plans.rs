@@ -27,7 +27,7 @@ fn retention_spares_pinned_and_manual_backups_and_stops_when_one_vanishes() -> R
         )
     };
     run()?;
-    pool.run("backup pin data@latest")?;
+    let pinned = pool.run("backup pin data@latest")?;
     pool.refuses("backup delete data@all --yes", "pinned")?;
     run()?;
     run()?;
@@ -45,7 +45,18 @@ fn retention_spares_pinned_and_manual_backups_and_stops_when_one_vanishes() -> R
     pool.run("backup delete data@missing --yes")?;
     run()?;
     assert_eq!(kept()?, json!(["last", "pinned"]));
-    pool.run("backup prune data").map(drop)
+    pool.run("backup prune data")?;
+    assert!(restored(&pool, "data@latest", 0)? == noise("data", MIB));
+
+    pool.run(&format!("backup unpin data@{}", text(&pinned["id"])))?;
+    pool.run("backup delete data@all --yes")?;
+    pool.run("backup prune data")?;
+    assert_eq!(target.bash("find nas/vms -type f")?, "");
+    let data = pool.host(0).data_dir().display();
+    pool.refuses(
+        &format!("backup target add own --folder {data}/images --key-out {data}.key"),
+        "data directory",
+    )
 }
 
 #[test]
