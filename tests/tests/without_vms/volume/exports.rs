@@ -1,6 +1,6 @@
 //! Tests a nightly export script, as administrators of earlier releases run it from cron.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
