@@ -12,7 +12,7 @@ fn an_export_script_keeps_a_copy_of_each_volume_for_seven_days() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).timing(Timing::Fast).start()?;
     let (script, dir) = (pool.dir().join("pool-export"), pool.dir().join("exports"));
-    fs::write(&script, include_str!("pool-export.sh"))?;
+    fs::write(&script, include_str!("exports.sh"))?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
     for day in 1..=8 {
         fs::create_dir_all(dir.join(format!("2001-01-0{day}")))?;
