@@ -28,6 +28,11 @@ export default function Drain() {
   return <DrainDetails host={host} />;
 }
 
+const useDrainTask = (host: Host) =>
+  useLive(pool =>
+    pool.tasks.find(each => each.kind === "host.drain" && each.objects.includes(`host ${host.name}`)),
+  );
+
 function DrainDetails({ host }: { host: Host }) {
   const vms = useLive(pool => pool.vms).filter(vm => vm.host === host.name);
   const isActive = host.duty === "active" || host.duty === "cordoned" || !host.duty;
@@ -37,9 +42,14 @@ function DrainDetails({ host }: { host: Host }) {
   );
   // A partial drain ends with the host cordoned. Keep showing its result instead of the plan.
   const [isBegun, setBegun] = useState(false);
+  const taskId = useDrainTask(host)?.id;
+  const knownTaskId = useRef(taskId);
   useEffect(() => {
     if (host.duty !== "cordoned") setBegun(!isActive);
-  }, [host.duty, isActive]);
+    // A short drain can begin and end between two updates, so that only its task shows it.
+    else if (taskId !== undefined && taskId !== knownTaskId.current) setBegun(true);
+    knownTaskId.current = taskId;
+  }, [host.duty, isActive, taskId]);
   if (!plan.value) return plan.fault ? <FaultText fault={plan.fault} /> : <Loading />;
   return isActive && !isBegun ? (
     <Plan host={host} plan={plan.value} />
@@ -153,9 +163,7 @@ interface Item {
 
 function Progress({ host, plan, vms }: { host: Host; plan: DrainPlan; vms: readonly Vm[] }) {
   const migrations = useLive(pool => pool.migrations);
-  const task = useLive(pool =>
-    pool.tasks.find(each => each.kind === "host.drain" && each.objects.includes(`host ${host.name}`)),
-  );
+  const task = useDrainTask(host);
   const all = useLive(pool => pool.vmByName);
   const begun = task?.createdMs ?? 0n;
   const here = new Set(vms.map(vm => vm.name));
