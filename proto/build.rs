@@ -1,7 +1,7 @@
 //! Compiles the `.proto` files in pure Rust, so that no `protoc` is needed on the build machine.
 
 use prost::Message as _;
-use std::{env, error::Error, fs, path::PathBuf};
+use std::{env, error::Error, fs, io, path::PathBuf};
 
 /// Messages that `poolctl` prints as JSON. Scripts rely on their field names as keys, so a renamed field must keep its
 /// key through an entry in [`KEYS`].
@@ -32,17 +32,26 @@ const JSON_MESSAGES: &[&str] = &[
     "HaPlanResponse",
     "Host",
     "HostCheck",
-    "HostVerdict",
+    "HostInterface",
     "HostQemu",
+    "HostSystem",
+    "HostVerdict",
     "Image",
     "JoinToken",
     "LostFound",
+    "MailSpec",
+    "Metadata",
     "Migration",
     "MigrationPlan",
     "MigrationRecord",
     "Network",
     "NetworkAtHost",
     "Nic",
+    "NotificationChannel",
+    "NotificationChannelSpec",
+    "Oidc",
+    "OidcMapping",
+    "OidcSpec",
     "PageCounts",
     "PcSpec",
     "PlannedMove",
@@ -50,7 +59,9 @@ const JSON_MESSAGES: &[&str] = &[
     "Replica",
     "ReplicaSync",
     "RoundRecord",
+    "Silence",
     "Snapshot",
+    "SshKey",
     "Task",
     "TaskProgress",
     "Template",
@@ -71,6 +82,7 @@ const JSON_MESSAGES: &[&str] = &[
     "VolumeNbd",
     "VolumeRecovery",
     "VolumeScrub",
+    "WebhookSpec",
 ];
 
 /// Fields that need a custom JSON key or encoding, each with its serde attribute. The functions that the attributes
@@ -96,6 +108,7 @@ const KEYS: &[(&str, &str)] = &[
     ("Image.id", "serialize_with = \"crate::json::image\""),
     ("JoinToken.id", "serialize_with = \"crate::json::token\""),
     ("LostFound.id", "serialize_with = \"crate::json::volume\""),
+    ("MailSpec.password", "skip"),
     ("Migration.id", "serialize_with = \"crate::json::migration\""),
     ("Migration.task", "serialize_with = \"crate::json::task\""),
     ("Migration.revision", "skip"),
@@ -105,6 +118,7 @@ const KEYS: &[(&str, &str)] = &[
     ("MigrationRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("RoundRecord.pages", "serialize_with = \"crate::json::or_default\""),
     ("Network.id", "serialize_with = \"crate::json::network\""),
+    ("OidcSpec.client_secret", "skip"),
     // Leave the supported feature level out of the pool's JSON; only `poolctl upgrade status` shows it.
     ("Pool.feature_level_supported", "skip"),
     ("PcSpec.disk_models", "serialize_with = \"crate::json::ordered\""),
@@ -136,14 +150,15 @@ const KEYS: &[(&str, &str)] = &[
     ("Volume.operations_per_s_max", "rename = \"iops_max\""),
     ("VolumeScrub.task", "serialize_with = \"crate::json::task\""),
     ("VolumeScrub.permille", "rename = \"percent\", serialize_with = \"crate::json::percent\""),
+    ("WebhookSpec.token", "skip"),
+    ("WebhookSpec.url", "skip"),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let files = [
-        "alert", "backup", "common", "figures", "live", "network", "pool", "recovery", "session", "template",
-        "upload", "internal", "machine", "check",
-    ]
-    .map(|name| format!("proto/pool/v1/{name}.proto"));
+    let mut files: Vec<_> =
+        fs::read_dir("proto/pool/v1")?.map(|file| Ok(file?.path())).collect::<io::Result<_>>()?;
+    files.retain(|file| file.extension().is_some_and(|it| it == "proto"));
+    files.sort();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -160,6 +175,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.template");
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.vms");
     builder = builder.bytes(".pool.v1.ReadRangeResponse.data");
+    for message in ["Metadata", "SetMetadataRequest", "Template", "Vm", "Volume"] {
+        builder = builder.btree_map(format!(".pool.v1.{message}.labels"));
+    }
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -9,6 +9,7 @@
 //! - [`names`]: names that the pool generates.
 //! - [`net`]: MAC addresses, subnets and address ranges.
 //! - [`listen`]: addresses of NBD servers.
+//! - [`labels`]: labels of objects, and selectors.
 //! - [`limits`]: bounds that both ends of a connection rely on.
 //! - [`machine_version`]: versions of the device model that a guest sees.
 //! - [`pc`]: hardware choices of a q35 VM.
@@ -20,6 +21,7 @@ pub mod cpu;
 pub mod disk_faults;
 pub mod files;
 pub mod ids;
+pub mod labels;
 pub mod limits;
 pub mod listen;
 pub mod machine_version;
