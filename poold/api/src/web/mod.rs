@@ -61,8 +61,19 @@ fn policy(state: &PoolState) -> String {
 }
 
 /// First path segment of each page of the web console, as defined in `web/src/routes.tsx`.
-const SECTIONS: [&str; 9] =
-    ["activity", "backups", "hosts", "migrations", "networks", "settings", "templates", "vms", "volumes"];
+const SECTIONS: [&str; 11] = [
+    "activity",
+    "alerts",
+    "backups",
+    "hosts",
+    "migrations",
+    "networks",
+    "settings",
+    "storage",
+    "templates",
+    "vms",
+    "volumes",
+];
 
 /// Response body for a path that is neither a file nor a route; the client is probably looking for a REST API.
 const NOT_FOUND: &str = "There is no such page or file. The API on this port is gRPC and gRPC-Web, package pool.v1, not REST: see api.md \
