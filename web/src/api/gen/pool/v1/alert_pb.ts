@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/alert.proto.
  */
 export const file_pool_v1_alert: GenFile = /*@__PURE__*/
-  fileDesc("ChNwb29sL3YxL2FsZXJ0LnByb3RvEgdwb29sLnYxIjoKEUxpc3RBbGVydHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIl8KEkxpc3RBbGVydHNSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIeCgZhbGVydHMYAiADKAsyDi5wb29sLnYxLkFsZXJ0EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSKNAQoFQWxlcnQSDQoFYWxlcnQYASABKAkSEAoIc2V2ZXJpdHkYAiABKAkSDgoGb2JqZWN0GAMgASgJEg8KB21lc3NhZ2UYBCABKAkSDgoGcmVtZWR5GAUgASgJEg0KBXN0YXRlGAYgASgJEhAKCHNpbmNlX21zGAcgASgEEhEKCXJhaXNlZF9tcxgIIAEoBDJPCgxBbGVydFNlcnZpY2USPwoETGlzdBIaLnBvb2wudjEuTGlzdEFsZXJ0c1JlcXVlc3QaGy5wb29sLnYxLkxpc3RBbGVydHNSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChNwb29sL3YxL2FsZXJ0LnByb3RvEgdwb29sLnYxIjoKEUxpc3RBbGVydHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIl8KEkxpc3RBbGVydHNSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIeCgZhbGVydHMYAiADKAsyDi5wb29sLnYxLkFsZXJ0EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSKoAQoFQWxlcnQSDQoFYWxlcnQYASABKAkSEAoIc2V2ZXJpdHkYAiABKAkSDgoGb2JqZWN0GAMgASgJEg8KB21lc3NhZ2UYBCABKAkSDgoGcmVtZWR5GAUgASgJEg0KBXN0YXRlGAYgASgJEhAKCHNpbmNlX21zGAcgASgEEhEKCXJhaXNlZF9tcxgIIAEoBBIZChFzaWxlbmNlZF91bnRpbF9tcxgJIAEoBDJPCgxBbGVydFNlcnZpY2USPwoETGlzdBIaLnBvb2wudjEuTGlzdEFsZXJ0c1JlcXVlc3QaGy5wb29sLnYxLkxpc3RBbGVydHNSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message pool.v1.ListAlertsRequest
@@ -114,6 +114,13 @@ export type Alert = Message<"pool.v1.Alert"> & {
    * @generated from field: uint64 raised_ms = 8;
    */
   raisedMs: bigint;
+
+  /**
+   * Unix time until which a silence suppresses the alert's notifications; 0 if none does.
+   *
+   * @generated from field: uint64 silenced_until_ms = 9;
+   */
+  silencedUntilMs: bigint;
 };
 
 /**

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { RequestMeta, Task, TaskSchema } from "./common_pb.ts";
+import type { Metadata, RequestMeta, Task, TaskSchema } from "./common_pb.ts";
 import { file_pool_v1_common } from "./common_pb.ts";
 import type { ImportVolumePartSchema, NewTemplate, VmSpec } from "./pool_pb.ts";
 import { file_pool_v1_pool } from "./pool_pb.ts";
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file pool/v1/template.proto.
  */
 export const file_pool_v1_template: GenFile = /*@__PURE__*/
-  fileDesc("ChZwb29sL3YxL3RlbXBsYXRlLnByb3RvEgdwb29sLnYxIpcBChRGZXRjaFRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZzeXN0ZW0YAiABKAkSEQoJY2F0YWxvZ3VlGAMgASgJEiYKCHRlbXBsYXRlGAQgASgLMhQucG9vbC52MS5OZXdUZW1wbGF0ZRIQCghyZXBsaWNhcxgFIAEoDSJ+ChFGZXRjaFRlbXBsYXRlUGFydBIVCg1mZXRjaGVkX2J5dGVzGAEgASgEEhMKC2ltYWdlX2J5dGVzGAIgASgEEg0KBXByb29mGAMgASgJEhsKBHRhc2sYBCABKAsyDS5wb29sLnYxLlRhc2sSEQoJdW5jaGFuZ2VkGAUgASgIIk0KFVVwZGF0ZVRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIQCgh0ZW1wbGF0ZRgCIAEoCSJaChJTZXRUZW1wbGF0ZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESEAoIdGVtcGxhdGUYAiABKAkSDgoGdXBkYXRlGAMgASgJIm8KFUNyZWF0ZVRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIKCgJ2bRgCIAEoCRImCgh0ZW1wbGF0ZRgDIAEoCzIULnBvb2wudjEuTmV3VGVtcGxhdGUiPQoUTGlzdFRlbXBsYXRlc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiaAoVTGlzdFRlbXBsYXRlc1Jlc3BvbnNlEhAKCHJldmlzaW9uGAEgASgEEiQKCXRlbXBsYXRlcxgCIAMoCzIRLnBvb2wudjEuVGVtcGxhdGUSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIhoKC1RlbXBsYXRlUmVmEgsKA3JlZhgBIAEoCSJNChVEZWxldGVUZW1wbGF0ZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESEAoIdGVtcGxhdGUYAiABKAkifwoIVGVtcGxhdGUSCgoCaWQYASABKAQSDAoEbmFtZRgCIAEoCRIqCgh2ZXJzaW9ucxgDIAMoCzIYLnBvb2wudjEuVGVtcGxhdGVWZXJzaW9uEgsKA3ZtcxgEIAMoCRIQCghyZXZpc2lvbhgFIAEoBBIOCgZ1cGRhdGUYBiABKAkitAEKD1RlbXBsYXRlVmVyc2lvbhIOCgZudW1iZXIYASABKA0SEgoKY3JlYXRlZF9tcxgCIAEoBBIMCgR1c2VyGAMgASgJEh0KBHNwZWMYBCABKAsyDy5wb29sLnYxLlZtU3BlYxISCgpkaXNrX2J5dGVzGAUgAygEEgsKA3ZtcxgGIAMoCRINCgVob3N0cxgHIAMoCRIOCgZzeXN0ZW0YCCABKAkSEAoIY2hlY2tzdW0YCSABKAkikAIKG0NyZWF0ZVZtRnJvbVRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIMCgRuYW1lGAIgASgJEhAKCHRlbXBsYXRlGAMgASgJEh0KBHNwZWMYBCABKAsyDy5wb29sLnYxLlZtU3BlYxIXCg9kaXNrX3NpemVfYnl0ZXMYBSABKAQSEAoIbm9fc3RhcnQYBiABKAgSDAoEdXNlchgHIAEoCRIQCghzc2hfa2V5cxgIIAMoCRIRCgl1c2VyX2RhdGEYCSABKAwSFgoObmV0d29ya19jb25maWcYCiABKAwSGAoQcmVwbGFjZV9zc2hfa2V5cxhGIAEoCDK7BAoPVGVtcGxhdGVTZXJ2aWNlEjQKBkltcG9ydBIZLnBvb2wudjEuSW1wb3J0Vm9sdW1lUGFydBoNLnBvb2wudjEuVGFzaygBEkQKBUZldGNoEh0ucG9vbC52MS5GZXRjaFRlbXBsYXRlUmVxdWVzdBoaLnBvb2wudjEuRmV0Y2hUZW1wbGF0ZVBhcnQwARJGCgZVcGRhdGUSHi5wb29sLnYxLlVwZGF0ZVRlbXBsYXRlUmVxdWVzdBoaLnBvb2wudjEuRmV0Y2hUZW1wbGF0ZVBhcnQwARI1CgNTZXQSGy5wb29sLnYxLlNldFRlbXBsYXRlUmVxdWVzdBoRLnBvb2wudjEuVGVtcGxhdGUSNwoGQ3JlYXRlEh4ucG9vbC52MS5DcmVhdGVUZW1wbGF0ZVJlcXVlc3QaDS5wb29sLnYxLlRhc2sSRQoETGlzdBIdLnBvb2wudjEuTGlzdFRlbXBsYXRlc1JlcXVlc3QaHi5wb29sLnYxLkxpc3RUZW1wbGF0ZXNSZXNwb25zZRIvCgRTaG93EhQucG9vbC52MS5UZW1wbGF0ZVJlZhoRLnBvb2wudjEuVGVtcGxhdGUSOwoGRGVsZXRlEh4ucG9vbC52MS5EZWxldGVUZW1wbGF0ZVJlcXVlc3QaES5wb29sLnYxLlRlbXBsYXRlEj8KCENyZWF0ZVZtEiQucG9vbC52MS5DcmVhdGVWbUZyb21UZW1wbGF0ZVJlcXVlc3QaDS5wb29sLnYxLlRhc2tiBnByb3RvMw", [file_pool_v1_common, file_pool_v1_pool]);
+  fileDesc("ChZwb29sL3YxL3RlbXBsYXRlLnByb3RvEgdwb29sLnYxIpcBChRGZXRjaFRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIOCgZzeXN0ZW0YAiABKAkSEQoJY2F0YWxvZ3VlGAMgASgJEiYKCHRlbXBsYXRlGAQgASgLMhQucG9vbC52MS5OZXdUZW1wbGF0ZRIQCghyZXBsaWNhcxgFIAEoDSJ+ChFGZXRjaFRlbXBsYXRlUGFydBIVCg1mZXRjaGVkX2J5dGVzGAEgASgEEhMKC2ltYWdlX2J5dGVzGAIgASgEEg0KBXByb29mGAMgASgJEhsKBHRhc2sYBCABKAsyDS5wb29sLnYxLlRhc2sSEQoJdW5jaGFuZ2VkGAUgASgIIk0KFVVwZGF0ZVRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIQCgh0ZW1wbGF0ZRgCIAEoCSJaChJTZXRUZW1wbGF0ZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESEAoIdGVtcGxhdGUYAiABKAkSDgoGdXBkYXRlGAMgASgJIm8KFUNyZWF0ZVRlbXBsYXRlUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YRIKCgJ2bRgCIAEoCRImCgh0ZW1wbGF0ZRgDIAEoCzIULnBvb2wudjEuTmV3VGVtcGxhdGUiUAoUTGlzdFRlbXBsYXRlc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkSEQoIc2VsZWN0b3IYjAEgASgJImgKFUxpc3RUZW1wbGF0ZXNSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIkCgl0ZW1wbGF0ZXMYAiADKAsyES5wb29sLnYxLlRlbXBsYXRlEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSIaCgtUZW1wbGF0ZVJlZhILCgNyZWYYASABKAkiTQoVRGVsZXRlVGVtcGxhdGVSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEhAKCHRlbXBsYXRlGAIgASgJIogCCghUZW1wbGF0ZRIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEioKCHZlcnNpb25zGAMgAygLMhgucG9vbC52MS5UZW1wbGF0ZVZlcnNpb24SCwoDdm1zGAQgAygJEhAKCHJldmlzaW9uGAUgASgEEg4KBnVwZGF0ZRgGIAEoCRIuCgZsYWJlbHMYjAEgAygLMh0ucG9vbC52MS5UZW1wbGF0ZS5MYWJlbHNFbnRyeRIUCgtkZXNjcmlwdGlvbhiNASABKAkSEgoJcHJvdGVjdGVkGI4BIAEoCBotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIrQBCg9UZW1wbGF0ZVZlcnNpb24SDgoGbnVtYmVyGAEgASgNEhIKCmNyZWF0ZWRfbXMYAiABKAQSDAoEdXNlchgDIAEoCRIdCgRzcGVjGAQgASgLMg8ucG9vbC52MS5WbVNwZWMSEgoKZGlza19ieXRlcxgFIAMoBBILCgN2bXMYBiADKAkSDQoFaG9zdHMYByADKAkSDgoGc3lzdGVtGAggASgJEhAKCGNoZWNrc3VtGAkgASgJIvECChtDcmVhdGVWbUZyb21UZW1wbGF0ZVJlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESDAoEbmFtZRgCIAEoCRIQCgh0ZW1wbGF0ZRgDIAEoCRIdCgRzcGVjGAQgASgLMg8ucG9vbC52MS5WbVNwZWMSFwoPZGlza19zaXplX2J5dGVzGAUgASgEEhAKCG5vX3N0YXJ0GAYgASgIEgwKBHVzZXIYByABKAkSEAoIc3NoX2tleXMYCCADKAkSEQoJdXNlcl9kYXRhGAkgASgMEhYKDm5ldHdvcmtfY29uZmlnGAogASgMEhgKEHJlcGxhY2Vfc3NoX2tleXMYRiABKAgSJAoIbWV0YWRhdGEYjAEgASgLMhEucG9vbC52MS5NZXRhZGF0YRIXCg5uZXdfZGlza19ieXRlcxiNASADKAQSEQoIcGFzc3dvcmQYjgEgASgJEg0KBGhvc3QYjwEgASgJMrsECg9UZW1wbGF0ZVNlcnZpY2USNAoGSW1wb3J0EhkucG9vbC52MS5JbXBvcnRWb2x1bWVQYXJ0Gg0ucG9vbC52MS5UYXNrKAESRAoFRmV0Y2gSHS5wb29sLnYxLkZldGNoVGVtcGxhdGVSZXF1ZXN0GhoucG9vbC52MS5GZXRjaFRlbXBsYXRlUGFydDABEkYKBlVwZGF0ZRIeLnBvb2wudjEuVXBkYXRlVGVtcGxhdGVSZXF1ZXN0GhoucG9vbC52MS5GZXRjaFRlbXBsYXRlUGFydDABEjUKA1NldBIbLnBvb2wudjEuU2V0VGVtcGxhdGVSZXF1ZXN0GhEucG9vbC52MS5UZW1wbGF0ZRI3CgZDcmVhdGUSHi5wb29sLnYxLkNyZWF0ZVRlbXBsYXRlUmVxdWVzdBoNLnBvb2wudjEuVGFzaxJFCgRMaXN0Eh0ucG9vbC52MS5MaXN0VGVtcGxhdGVzUmVxdWVzdBoeLnBvb2wudjEuTGlzdFRlbXBsYXRlc1Jlc3BvbnNlEi8KBFNob3cSFC5wb29sLnYxLlRlbXBsYXRlUmVmGhEucG9vbC52MS5UZW1wbGF0ZRI7CgZEZWxldGUSHi5wb29sLnYxLkRlbGV0ZVRlbXBsYXRlUmVxdWVzdBoRLnBvb2wudjEuVGVtcGxhdGUSPwoIQ3JlYXRlVm0SJC5wb29sLnYxLkNyZWF0ZVZtRnJvbVRlbXBsYXRlUmVxdWVzdBoNLnBvb2wudjEuVGFza2IGcHJvdG8z", [file_pool_v1_common, file_pool_v1_pool]);
 
 /**
  * @generated from message pool.v1.FetchTemplateRequest
@@ -198,6 +198,13 @@ export type ListTemplatesRequest = Message<"pool.v1.ListTemplatesRequest"> & {
    * @generated from field: string page_token = 15;
    */
   pageToken: string;
+
+  /**
+   * Lists only the objects whose labels match; see MetadataService.
+   *
+   * @generated from field: string selector = 140;
+   */
+  selector: string;
 };
 
 /**
@@ -314,6 +321,23 @@ export type Template = Message<"pool.v1.Template"> & {
    * @generated from field: string update = 6;
    */
   update: string;
+
+  /**
+   * See Metadata.
+   *
+   * @generated from field: map<string, string> labels = 140;
+   */
+  labels: { [key: string]: string };
+
+  /**
+   * @generated from field: string description = 141;
+   */
+  description: string;
+
+  /**
+   * @generated from field: bool protected = 142;
+   */
+  protected: boolean;
 };
 
 /**
@@ -466,6 +490,34 @@ export type CreateVmFromTemplateRequest = Message<"pool.v1.CreateVmFromTemplateR
    * @generated from field: bool replace_ssh_keys = 70;
    */
   replaceSshKeys: boolean;
+
+  /**
+   * The new disks get the labels too.
+   *
+   * @generated from field: pool.v1.Metadata metadata = 140;
+   */
+  metadata?: Metadata | undefined;
+
+  /**
+   * Sizes of new, empty disks, which follow the template's.
+   *
+   * @generated from field: repeated uint64 new_disk_bytes = 141;
+   */
+  newDiskBytes: bigint[];
+
+  /**
+   * The login user's password; empty sets none. The pool stores only a hash.
+   *
+   * @generated from field: string password = 142;
+   */
+  password: string;
+
+  /**
+   * The host on which the VM starts; empty lets the pool choose.
+   *
+   * @generated from field: string host = 143;
+   */
+  host: string;
 };
 
 /**
