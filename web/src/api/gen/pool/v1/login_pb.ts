@@ -6,13 +6,82 @@ import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegen
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { RequestMeta } from "./common_pb.ts";
 import { file_pool_v1_common } from "./common_pb.ts";
+import type { SessionSchema } from "./session_pb.ts";
+import { file_pool_v1_session } from "./session_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file pool/v1/login.proto.
  */
 export const file_pool_v1_login: GenFile = /*@__PURE__*/
-  fileDesc("ChNwb29sL3YxL2xvZ2luLnByb3RvEgdwb29sLnYxIswBCghPaWRjU3BlYxIOCgZpc3N1ZXIYASABKAkSEQoJY2xpZW50X2lkGAIgASgJEhUKDWNsaWVudF9zZWNyZXQYAyABKAkSFAoMZGlzcGxheV9uYW1lGAQgASgJEhIKCnVzZXJfY2xhaW0YBSABKAkSFAoMZ3JvdXBzX2NsYWltGAYgASgJEg4KBnNjb3BlcxgHIAMoCRImCghtYXBwaW5ncxgIIAMoCzIULnBvb2wudjEuT2lkY01hcHBpbmcSDgoGY2FfcGVtGAkgASgJIjwKC09pZGNNYXBwaW5nEg0KBWdyb3VwGAEgASgJEgwKBHJvbGUYAiABKAkSEAoIc2VsZWN0b3IYAyABKAkiPgoET2lkYxIfCgRzcGVjGAEgASgLMhEucG9vbC52MS5PaWRjU3BlYxIVCg1yZWRpcmVjdF91cmxzGAIgAygJIiQKDE9pZGNQcm92aWRlchIUCgxkaXNwbGF5X25hbWUYASABKAkiVQoOU2V0T2lkY1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGESHwoEc3BlYxgCIAEoCzIRLnBvb2wudjEuT2lkY1NwZWMiEQoPU2hvd09pZGNSZXF1ZXN0IjgKEkRpc2FibGVPaWRjUmVxdWVzdBIiCgRtZXRhGAEgASgLMhQucG9vbC52MS5SZXF1ZXN0TWV0YSIwCg5Db25maXJtUmVxdWVzdBIQCghwYXNzd29yZBgBIAEoCRIMCgRjb2RlGAIgASgJIh8KDENvbmZpcm1hdGlvbhIPCgdlbmRzX21zGAEgASgEMuEBCgtPaWRjU2VydmljZRItCgNTZXQSFy5wb29sLnYxLlNldE9pZGNSZXF1ZXN0Gg0ucG9vbC52MS5PaWRjEi8KBFNob3cSGC5wb29sLnYxLlNob3dPaWRjUmVxdWVzdBoNLnBvb2wudjEuT2lkYxI1CgdEaXNhYmxlEhsucG9vbC52MS5EaXNhYmxlT2lkY1JlcXVlc3QaDS5wb29sLnYxLk9pZGMSOwoIUHJvdmlkZXISGC5wb29sLnYxLlNob3dPaWRjUmVxdWVzdBoVLnBvb2wudjEuT2lkY1Byb3ZpZGVyMlAKE0NvbmZpcm1hdGlvblNlcnZpY2USOQoHQ29uZmlybRIXLnBvb2wudjEuQ29uZmlybVJlcXVlc3QaFS5wb29sLnYxLkNvbmZpcm1hdGlvbmIGcHJvdG8z", [file_pool_v1_common]);
+  fileDesc("ChNwb29sL3YxL2xvZ2luLnByb3RvEgdwb29sLnYxIjMKEEJlZ2luT2lkY1JlcXVlc3QSDgoGb3JpZ2luGAEgASgJEg8KB2NvbmZpcm0YAiABKAgiIAoRQmVnaW5PaWRjUmVzcG9uc2USCwoDdXJsGAEgASgJIjIKEUZpbmlzaE9pZGNSZXF1ZXN0Eg4KBm9yaWdpbhgBIAEoCRINCgVxdWVyeRgCIAEoCSLMAQoIT2lkY1NwZWMSDgoGaXNzdWVyGAEgASgJEhEKCWNsaWVudF9pZBgCIAEoCRIVCg1jbGllbnRfc2VjcmV0GAMgASgJEhQKDGRpc3BsYXlfbmFtZRgEIAEoCRISCgp1c2VyX2NsYWltGAUgASgJEhQKDGdyb3Vwc19jbGFpbRgGIAEoCRIOCgZzY29wZXMYByADKAkSJgoIbWFwcGluZ3MYCCADKAsyFC5wb29sLnYxLk9pZGNNYXBwaW5nEg4KBmNhX3BlbRgJIAEoCSI8CgtPaWRjTWFwcGluZxINCgVncm91cBgBIAEoCRIMCgRyb2xlGAIgASgJEhAKCHNlbGVjdG9yGAMgASgJIj4KBE9pZGMSHwoEc3BlYxgBIAEoCzIRLnBvb2wudjEuT2lkY1NwZWMSFQoNcmVkaXJlY3RfdXJscxgCIAMoCSIkCgxPaWRjUHJvdmlkZXISFAoMZGlzcGxheV9uYW1lGAEgASgJIlUKDlNldE9pZGNSZXF1ZXN0EiIKBG1ldGEYASABKAsyFC5wb29sLnYxLlJlcXVlc3RNZXRhEh8KBHNwZWMYAiABKAsyES5wb29sLnYxLk9pZGNTcGVjIhEKD1Nob3dPaWRjUmVxdWVzdCI4ChJEaXNhYmxlT2lkY1JlcXVlc3QSIgoEbWV0YRgBIAEoCzIULnBvb2wudjEuUmVxdWVzdE1ldGEiMAoOQ29uZmlybVJlcXVlc3QSEAoIcGFzc3dvcmQYASABKAkSDAoEY29kZRgCIAEoCSIfCgxDb25maXJtYXRpb24SDwoHZW5kc19tcxgBIAEoBDLZAgoLT2lkY1NlcnZpY2USLQoDU2V0EhcucG9vbC52MS5TZXRPaWRjUmVxdWVzdBoNLnBvb2wudjEuT2lkYxIvCgRTaG93EhgucG9vbC52MS5TaG93T2lkY1JlcXVlc3QaDS5wb29sLnYxLk9pZGMSNQoHRGlzYWJsZRIbLnBvb2wudjEuRGlzYWJsZU9pZGNSZXF1ZXN0Gg0ucG9vbC52MS5PaWRjEjsKCFByb3ZpZGVyEhgucG9vbC52MS5TaG93T2lkY1JlcXVlc3QaFS5wb29sLnYxLk9pZGNQcm92aWRlchI+CgVCZWdpbhIZLnBvb2wudjEuQmVnaW5PaWRjUmVxdWVzdBoaLnBvb2wudjEuQmVnaW5PaWRjUmVzcG9uc2USNgoGRmluaXNoEhoucG9vbC52MS5GaW5pc2hPaWRjUmVxdWVzdBoQLnBvb2wudjEuU2Vzc2lvbjJQChNDb25maXJtYXRpb25TZXJ2aWNlEjkKB0NvbmZpcm0SFy5wb29sLnYxLkNvbmZpcm1SZXF1ZXN0GhUucG9vbC52MS5Db25maXJtYXRpb25iBnByb3RvMw", [file_pool_v1_common, file_pool_v1_session]);
+
+/**
+ * @generated from message pool.v1.BeginOidcRequest
+ */
+export type BeginOidcRequest = Message<"pool.v1.BeginOidcRequest"> & {
+  /**
+   * The origin of the page, such as https://192.0.2.1:7443.
+   *
+   * @generated from field: string origin = 1;
+   */
+  origin: string;
+
+  /**
+   * Whether the provider must authenticate the user again. The session is then confirmed; see ConfirmationService.
+   *
+   * @generated from field: bool confirm = 2;
+   */
+  confirm: boolean;
+};
+
+/**
+ * Describes the message pool.v1.BeginOidcRequest.
+ * Use `create(BeginOidcRequestSchema)` to create a new message.
+ */
+export const BeginOidcRequestSchema: GenMessage<BeginOidcRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_login, 0);
+
+/**
+ * @generated from message pool.v1.BeginOidcResponse
+ */
+export type BeginOidcResponse = Message<"pool.v1.BeginOidcResponse"> & {
+  /**
+   * @generated from field: string url = 1;
+   */
+  url: string;
+};
+
+/**
+ * Describes the message pool.v1.BeginOidcResponse.
+ * Use `create(BeginOidcResponseSchema)` to create a new message.
+ */
+export const BeginOidcResponseSchema: GenMessage<BeginOidcResponse> = /*@__PURE__*/
+  messageDesc(file_pool_v1_login, 1);
+
+/**
+ * `query` is the query string with which the provider has returned the browser.
+ *
+ * @generated from message pool.v1.FinishOidcRequest
+ */
+export type FinishOidcRequest = Message<"pool.v1.FinishOidcRequest"> & {
+  /**
+   * @generated from field: string origin = 1;
+   */
+  origin: string;
+
+  /**
+   * @generated from field: string query = 2;
+   */
+  query: string;
+};
+
+/**
+ * Describes the message pool.v1.FinishOidcRequest.
+ * Use `create(FinishOidcRequestSchema)` to create a new message.
+ */
+export const FinishOidcRequestSchema: GenMessage<FinishOidcRequest> = /*@__PURE__*/
+  messageDesc(file_pool_v1_login, 2);
 
 /**
  * @generated from message pool.v1.OidcSpec
@@ -81,7 +150,7 @@ export type OidcSpec = Message<"pool.v1.OidcSpec"> & {
  * Use `create(OidcSpecSchema)` to create a new message.
  */
 export const OidcSpecSchema: GenMessage<OidcSpec> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 0);
+  messageDesc(file_pool_v1_login, 3);
 
 /**
  * @generated from message pool.v1.OidcMapping
@@ -108,7 +177,7 @@ export type OidcMapping = Message<"pool.v1.OidcMapping"> & {
  * Use `create(OidcMappingSchema)` to create a new message.
  */
 export const OidcMappingSchema: GenMessage<OidcMapping> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 1);
+  messageDesc(file_pool_v1_login, 4);
 
 /**
  * `spec` is absent if the login is disabled. `redirect_urls` must be registered with the provider.
@@ -132,7 +201,7 @@ export type Oidc = Message<"pool.v1.Oidc"> & {
  * Use `create(OidcSchema)` to create a new message.
  */
 export const OidcSchema: GenMessage<Oidc> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 2);
+  messageDesc(file_pool_v1_login, 5);
 
 /**
  * The name is empty if the login is disabled.
@@ -151,7 +220,7 @@ export type OidcProvider = Message<"pool.v1.OidcProvider"> & {
  * Use `create(OidcProviderSchema)` to create a new message.
  */
 export const OidcProviderSchema: GenMessage<OidcProvider> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 3);
+  messageDesc(file_pool_v1_login, 6);
 
 /**
  * @generated from message pool.v1.SetOidcRequest
@@ -173,7 +242,7 @@ export type SetOidcRequest = Message<"pool.v1.SetOidcRequest"> & {
  * Use `create(SetOidcRequestSchema)` to create a new message.
  */
 export const SetOidcRequestSchema: GenMessage<SetOidcRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 4);
+  messageDesc(file_pool_v1_login, 7);
 
 /**
  * @generated from message pool.v1.ShowOidcRequest
@@ -186,7 +255,7 @@ export type ShowOidcRequest = Message<"pool.v1.ShowOidcRequest"> & {
  * Use `create(ShowOidcRequestSchema)` to create a new message.
  */
 export const ShowOidcRequestSchema: GenMessage<ShowOidcRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 5);
+  messageDesc(file_pool_v1_login, 8);
 
 /**
  * @generated from message pool.v1.DisableOidcRequest
@@ -203,7 +272,7 @@ export type DisableOidcRequest = Message<"pool.v1.DisableOidcRequest"> & {
  * Use `create(DisableOidcRequestSchema)` to create a new message.
  */
 export const DisableOidcRequestSchema: GenMessage<DisableOidcRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 6);
+  messageDesc(file_pool_v1_login, 9);
 
 /**
  * @generated from message pool.v1.ConfirmRequest
@@ -225,7 +294,7 @@ export type ConfirmRequest = Message<"pool.v1.ConfirmRequest"> & {
  * Use `create(ConfirmRequestSchema)` to create a new message.
  */
 export const ConfirmRequestSchema: GenMessage<ConfirmRequest> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 7);
+  messageDesc(file_pool_v1_login, 10);
 
 /**
  * @generated from message pool.v1.Confirmation
@@ -242,11 +311,11 @@ export type Confirmation = Message<"pool.v1.Confirmation"> & {
  * Use `create(ConfirmationSchema)` to create a new message.
  */
 export const ConfirmationSchema: GenMessage<Confirmation> = /*@__PURE__*/
-  messageDesc(file_pool_v1_login, 8);
+  messageDesc(file_pool_v1_login, 11);
 
 /**
- * Login to the web console by OpenID Connect. A browser starts it with `GET /oidc/login?next=PATH`, to which `&confirm=1`
- * adds a confirmation (see ConfirmationService). The provider returns it to `/oidc/callback`.
+ * Login to the web console by OpenID Connect. The page calls `Begin` and opens the provider's URL. The provider returns
+ * the browser to `/oidc/callback`, where the page calls `Finish`. Both calls need the same `pool-session-binding` header.
  *
  * @generated from service pool.v1.OidcService
  */
@@ -288,6 +357,26 @@ export const OidcService: GenService<{
     methodKind: "unary";
     input: typeof ShowOidcRequestSchema;
     output: typeof OidcProviderSchema;
+  },
+  /**
+   * Starts a login, which must finish within 10 minutes. Needs no credentials.
+   *
+   * @generated from rpc pool.v1.OidcService.Begin
+   */
+  begin: {
+    methodKind: "unary";
+    input: typeof BeginOidcRequestSchema;
+    output: typeof BeginOidcResponseSchema;
+  },
+  /**
+   * Opens a session and sets its cookie. Needs no credentials.
+   *
+   * @generated from rpc pool.v1.OidcService.Finish
+   */
+  finish: {
+    methodKind: "unary";
+    input: typeof FinishOidcRequestSchema;
+    output: typeof SessionSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_pool_v1_login, 0);
