@@ -1,5 +1,5 @@
 import { lazy, Suspense, useEffect, useState } from "react";
-import { Route, Routes } from "react-router";
+import { Route, Routes, useMatch } from "react-router";
 import { Frame } from "./frame/Frame.tsx";
 import { takePass } from "./live/failover.ts";
 import { begin, useConnection } from "./live/index.ts";
@@ -8,23 +8,35 @@ import { PAGES } from "./routes.tsx";
 import { Empty, Loading } from "./ui/Notice.tsx";
 
 const Login = lazy(() => import("./pages/Login.tsx"));
+const Oidc = lazy(() => import("./pages/Oidc.tsx"));
 const ContinueSession = lazy(() => import("./pages/ContinueSession.tsx"));
 
 /** The session pass in the URL after a failover from another host. Read before the first API call. */
 const PASS = takePass();
 
 export function App() {
+  return useMatch("/oidc/callback") ? (
+    <Suspense>
+      <Oidc />
+    </Suspense>
+  ) : (
+    <Console />
+  );
+}
+
+function Console() {
   const [pass, setPass] = useState(PASS);
   const connection = useConnection();
   const user = useUser();
+  const [hasUserFailed, setUserFailed] = useState(false);
   useEffect(() => {
     if (!pass) begin();
   }, [pass]);
   useEffect(() => {
     if (connection.state === "out") forgetUser();
     // If this call fails, buttons stay enabled and the server still rejects forbidden calls.
-    else if (connection.state === "live" && !user) loadUser().catch(() => undefined);
-  }, [connection.state, user]);
+    else if (!pass && !user) loadUser().catch(() => setUserFailed(connection.state === "live"));
+  }, [connection.state, user, pass]);
 
   if (pass) {
     return (
@@ -40,6 +52,13 @@ export function App() {
       </Suspense>
     );
   }
+  // Pages wait for the user, so that they make only the calls that the user may make.
+  if (!user && !hasUserFailed)
+    return (
+      <Frame>
+        <Loading />
+      </Frame>
+    );
   return (
     <Frame>
       <Suspense fallback={<Loading />}>

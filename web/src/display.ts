@@ -199,6 +199,9 @@ export function taskLabel(task: Task): string {
   return TASKS[task.kind] ?? task.kind.replace(".", ": ");
 }
 
+/** The name of the user or host that made a change. */
+export const principalName = (principal: string): string => principal.replace(/^user-/, "") || "system";
+
 /** The headline of a failed import. A template import's generated volume name is replaced by the template's name. */
 export function failedImport(task: Task): string {
   if (task.kind !== "volume.import") return "";
@@ -221,6 +224,7 @@ export function pathOf(text: string): string {
   if (kind === "migration") return `/migrations/${encodeURIComponent(name.replace(/^mig-/, ""))}`;
   // "backup target NAME" or "backup plan NAME".
   if (kind === "backup") return "/backups";
+  if (kind === "channel") return "/alerts";
   if (kind === "template") return "/templates";
   if (kind === "network") return "/networks";
   return "";

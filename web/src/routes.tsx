@@ -7,7 +7,11 @@ export interface Page {
   /** Label in the navigation. Pages without a label are reached through links. */
   name?: string;
   count?: (pool: Snapshot) => number;
+  /** The call that reads the page. The navigation omits the page for users who may not make it. */
+  call?: string;
 }
+
+const Settings = lazy(() => import("./pages/Settings.tsx"));
 
 /** Pages and navigation. Each page is loaded when it is opened. */
 export const PAGES: readonly Page[] = [
@@ -21,8 +25,20 @@ export const PAGES: readonly Page[] = [
   { path: "/vms/new", Component: lazy(() => import("./pages/NewVm.tsx")) },
   { path: "/vms/:name/:tab?", Component: lazy(() => import("./pages/Vm.tsx")) },
   { path: "/migrations/:id", Component: lazy(() => import("./pages/Migration.tsx")) },
+  {
+    path: "/hosts",
+    name: "Hosts",
+    count: pool => pool.hosts.length,
+    Component: lazy(() => import("./pages/Hosts.tsx")),
+  },
   { path: "/hosts/:name", Component: lazy(() => import("./pages/Host.tsx")) },
   { path: "/hosts/:name/drain", Component: lazy(() => import("./pages/Drain.tsx")) },
+  {
+    path: "/storage",
+    name: "Storage",
+    call: "DiskService/List",
+    Component: lazy(() => import("./pages/Storage.tsx")),
+  },
   {
     path: "/volumes",
     name: "Volumes",
@@ -30,11 +46,32 @@ export const PAGES: readonly Page[] = [
     Component: lazy(() => import("./pages/Volumes.tsx")),
   },
   { path: "/volumes/:name", Component: lazy(() => import("./pages/Volume.tsx")) },
-  { path: "/backups", name: "Backups", Component: lazy(() => import("./pages/Backups.tsx")) },
+  {
+    path: "/backups",
+    name: "Backups",
+    call: "BackupTargetService/List",
+    Component: lazy(() => import("./pages/Backups.tsx")),
+  },
   { path: "/backups/:target/*", Component: lazy(() => import("./pages/BackupRepository.tsx")) },
-  { path: "/templates", name: "Templates", Component: lazy(() => import("./pages/Templates.tsx")) },
-  { path: "/networks", name: "Networks", Component: lazy(() => import("./pages/Networks.tsx")) },
+  {
+    path: "/templates",
+    name: "Templates",
+    call: "TemplateService/List",
+    Component: lazy(() => import("./pages/Templates.tsx")),
+  },
+  {
+    path: "/networks",
+    name: "Networks",
+    call: "NetworkService/List",
+    Component: lazy(() => import("./pages/Networks.tsx")),
+  },
+  {
+    path: "/alerts",
+    name: "Alerts",
+    count: pool => pool.alerts.length,
+    Component: lazy(() => import("./pages/Alerts.tsx")),
+  },
   { path: "/activity", name: "Activity", Component: lazy(() => import("./pages/Activity.tsx")) },
-  { path: "/settings", name: "Settings", Component: lazy(() => import("./pages/Settings.tsx")) },
-  { path: "/settings/certificates", Component: lazy(() => import("./pages/Certificates.tsx")) },
+  { path: "/settings", name: "Settings", Component: Settings },
+  { path: "/settings/:tab", Component: Settings },
 ];

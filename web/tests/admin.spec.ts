@@ -1,6 +1,7 @@
 import { createPrivateKey } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { Browser } from "playwright-core";
+import decodeQR from "qr/decode.js";
 import { afterAll, beforeAll, type TestContext, test } from "vitest";
 import { launch, visit } from "./browser.ts";
 
@@ -15,11 +16,12 @@ afterAll(() => browser.close());
 const at = (context: TestContext, path: string) => visit(browser, context, path);
 
 test("an admin adds a user, whose key only the browser knows, and a token", async context => {
-  const { page, errors, expect } = await at(context, "/settings?pool=healthy");
+  const { page, errors, expect } = await at(context, "/settings/users?pool=healthy");
   const dialog = page.getByRole("dialog");
   await page.getByRole("button", { name: "Add user" }).click();
   await dialog.getByLabel("Name").fill("bob");
   await dialog.getByLabel("Role").selectOption("viewer");
+  await dialog.getByLabel("Save a key file").check();
   await dialog.getByText("poolctl user create bob --role viewer --out bob.toml").waitFor();
   const begun = page.waitForEvent("download");
   await dialog.getByRole("button", { name: "Add" }).click();
@@ -29,7 +31,7 @@ test("an admin adds a user, whose key only the browser knows, and a token", asyn
   const key = JSON.parse(/^key_pem = (.*)$/m.exec(text)?.[1] ?? "null");
   expect(createPrivateKey(key).asymmetricKeyDetails?.namedCurve).toBe("prime256v1");
 
-  const bob = page.getByRole("list", { name: "Users" }).getByRole("listitem").filter({ hasText: "bob" });
+  const bob = page.getByRole("table", { name: "Users" }).getByRole("row").filter({ hasText: "bob" });
   await bob.getByRole("button", { name: "Set password" }).click();
   await dialog.getByLabel("New password", { exact: true }).fill("correct horse");
   await dialog.getByLabel("Confirm password").fill("correct horse");
@@ -41,8 +43,9 @@ test("an admin adds a user, whose key only the browser knows, and a token", asyn
   await bob.getByRole("button", { name: "Set password" }).waitFor();
   await bob.getByRole("button", { name: "Change role" }).click();
   await dialog.getByLabel("Role").selectOption("operator");
+  await dialog.getByLabel("Limit to labels").fill("team=web");
   await dialog.getByRole("button", { name: "Change role" }).click();
-  await bob.getByText("bob, operator").waitFor();
+  await bob.filter({ hasText: "operator" }).getByText("team=web").waitFor();
 
   await page.getByRole("button", { name: "Create token" }).click();
   await dialog.getByLabel("User").selectOption("bob");
@@ -54,7 +57,7 @@ test("an admin adds a user, whose key only the browser knows, and a token", asyn
   await dialog.getByText("pooltoken-4f1c").waitFor();
   await dialog.getByRole("button", { name: "Copy" }).waitFor();
   await dialog.getByRole("button", { name: "Close" }).click();
-  await page.getByRole("list", { name: "Access tokens" }).getByText("of bob, viewer").waitFor();
+  await page.getByRole("table", { name: "Access tokens" }).getByRole("row", { name: "bob viewer" }).waitFor();
 
   await bob.getByRole("button", { name: "Delete" }).click();
   await dialog.getByRole("textbox").fill("bob");
@@ -66,7 +69,7 @@ test("an admin adds a user, whose key only the browser knows, and a token", asyn
 test("the certificate authority is replaced step by step", async context => {
   const { page, errors, expect } = await at(context, "/settings?pool=healthy");
   const dialog = page.getByRole("dialog");
-  await page.getByRole("link", { name: "Expiry dates" }).click();
+  await page.getByRole("link", { name: "Certificates" }).click();
   const finish = page.getByRole("button", { name: "Finish rotation" });
   expect(await finish.getAttribute("title")).toBe("Rotate the CA first");
   await page.getByText("ann and ops").waitFor();
@@ -110,11 +113,12 @@ test("a template is created from a VM, another is updated, and a kernel is delet
 });
 
 test("a group gets another VM, and a network is renamed", async context => {
-  const { page, errors, expect } = await at(context, "/settings?pool=healthy");
+  const { page, errors, expect } = await at(context, "/settings/placement?pool=healthy");
   const dialog = page.getByRole("dialog");
   const rule = page.getByRole("listitem").filter({ hasText: "ldap-1 and ldap-2" });
   await rule.getByRole("button", { name: "Edit" }).click();
-  await dialog.getByLabel("VMs").fill("ldap-1, ldap-2, dns-1");
+  await dialog.getByLabel("Search VMs").fill("dns");
+  await dialog.getByLabel("dns-1").check();
   await dialog.getByText("poolctl group set ldap --vm ldap-1 --vm ldap-2 --vm dns-1").waitFor();
   await dialog.getByLabel("Rule").selectOption("together");
   await dialog.getByLabel("Preferred only").check();
@@ -139,5 +143,42 @@ test("a group gets another VM, and a network is renamed", async context => {
   await page.getByText("VLAN 7 on eth1").waitFor();
   await page.getByRole("button", { name: "Edit" }).click();
   expect(await dialog.getByLabel("DNS servers").inputValue()).toBe("9.9.9.9 1.1.1.1");
+  expect(errors).toEqual([]);
+});
+
+test("the QR code of the second factor contains the key that is shown", async context => {
+  const { page, expect } = await at(context, "/settings/account");
+  await page.getByRole("button", { name: "Enable two-factor" }).click();
+  const { width, pixels } = await page.getByAltText("QR code").evaluate(async (image: HTMLImageElement) => {
+    await image.decode();
+    const { width } = image;
+    const canvas = new OffscreenCanvas(width, width).getContext("2d");
+    canvas?.drawImage(image, 0, 0);
+    return { width, pixels: new Uint8Array(canvas?.getImageData(0, 0, width, width).data ?? []) };
+  });
+  const key = (await page.locator("dialog code").innerText()).replaceAll(" ", "");
+  expect(decodeQR({ width, height: width, data: pixels })).toBe(
+    `otpauth://totp/lab%3Aann?secret=${key}&issuer=lab`,
+  );
+});
+
+test("an alert is silenced, and a channel is added and tested", async context => {
+  const { page, errors, expect } = await at(context, "/alerts");
+  const dialog = page.getByRole("dialog");
+  await page.getByRole("row", { name: "host-lost" }).getByRole("button", { name: "Silence" }).click();
+  await dialog.getByRole("button", { name: "Silence" }).click();
+  await page
+    .getByRole("table", { name: "Silences" })
+    .getByRole("row", { name: "host-lost host h4" })
+    .waitFor();
+  await page.getByRole("button", { name: "Add channel" }).click();
+  await dialog.getByLabel("Name").fill("chat");
+  await dialog.getByLabel("Type").selectOption("slack");
+  await dialog.getByLabel("URL").fill("https://chat.example.org/secret");
+  expect(await dialog.locator(".cmd").innerText()).not.toContain("secret");
+  await dialog.getByRole("button", { name: "Add" }).click();
+  const chat = page.getByRole("listitem").filter({ hasText: "Slack" });
+  await chat.getByRole("button", { name: "Send test" }).click();
+  await chat.getByText("The test message was accepted.").waitFor();
   expect(errors).toEqual([]);
 });

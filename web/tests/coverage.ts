@@ -40,13 +40,21 @@ for (const [path, exports] of Object.entries(MODULES)) {
 
 /** Calls that need a browser; `pool.spec.ts` makes them. */
 export const BROWSER_CALLS = [
+  "ConfirmationService/Confirm",
   "ConsoleService/ScreenInput",
   "ConsoleService/Type",
+  "OidcService/Begin",
+  "OidcService/Disable",
+  "OidcService/Finish",
+  "OidcService/Set",
   "SessionService/Continue",
   "SessionService/End",
   "SessionService/Login",
   "SessionService/Logout",
 ];
+
+/** Actions that `pool.spec.ts` runs, because its hosts can reach a provider on loopback. */
+export const BROWSER_ACTIONS = ["oidc.disable", "oidc.set"];
 
 /** Finds all mutating calls in the console, such as `VmService/Stop`. Their requests have a `meta` field. */
 export function changingCalls(): Set<string> {

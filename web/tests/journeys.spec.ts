@@ -232,7 +232,7 @@ test("a disk is hot-plugged, and force-unplugged while the guest still uses it",
 });
 
 test("the VMs of a group stop and start in order", async context => {
-  const { page, errors, expect } = await at(context, "/settings?pool=healthy");
+  const { page, errors, expect } = await at(context, "/settings/placement?pool=healthy");
   const dialog = page.getByRole("dialog");
   const group = page.getByRole("listitem").filter({ hasText: "lab-1, then lab-2" });
   await group.getByRole("button", { name: "Stop" }).click();
@@ -243,6 +243,7 @@ test("the VMs of a group stop and start in order", async context => {
   const off = page.locator("tbody tr").filter({ hasText: "stopped" });
   await expect.poll(() => off.count(), { timeout: 15_000 }).toBe(2);
   await page.getByRole("link", { name: "Settings" }).click();
+  await page.getByRole("link", { name: "Placement" }).click();
   await group.getByRole("button", { name: "Start" }).click();
   await dialog.getByText("poolctl group start lab").waitFor({ state: "attached" });
   await dialog.getByRole("button", { name: "Start" }).click();
@@ -299,9 +300,10 @@ test("an admin adds a host, a group and a cluster, and revokes tokens", async co
   await dialog.getByRole("button", { name: "Close" }).click();
 
   await page.getByRole("link", { name: "Settings" }).click();
+  await page.getByRole("link", { name: "Placement" }).click();
   await page.getByRole("button", { name: "Create group" }).click();
   await dialog.getByLabel("Name").fill("dns");
-  await dialog.getByLabel("VMs").fill("dns-1 dns-2");
+  for (const vm of ["dns-1", "dns-2"]) await dialog.getByLabel(vm).check();
   await dialog.getByText("poolctl group create dns --rule apart --vm dns-1 --vm dns-2").waitFor();
   await dialog.getByRole("button", { name: "Create" }).click();
   await page.getByRole("listitem").filter({ hasText: "dns-1 and dns-2" }).waitFor();
@@ -318,12 +320,17 @@ test("an admin adds a host, a group and a cluster, and revokes tokens", async co
   await cluster.getByText("1 VM").waitFor();
 
   const revoke = async (tokens: string, effect: string) => {
-    await page.getByRole("list", { name: tokens }).getByRole("button", { name: "Revoke" }).click();
+    await page.getByLabel(tokens).getByRole("button", { name: "Revoke" }).click();
     await dialog.getByText(effect).waitFor();
     await dialog.getByRole("button", { name: "Revoke" }).click();
   };
+  await page.getByRole("link", { name: /^Hosts/ }).click();
+  await page.getByLabel("Simultaneous failures").selectOption("3");
+  await page.getByText("If 3 more voters failed").waitFor();
   await revoke("Join tokens", "can no longer be used to join");
   await page.getByText("No unused join tokens.").waitFor();
+  await page.getByRole("link", { name: "Settings" }).click();
+  await page.getByRole("link", { name: "Users and tokens" }).click();
   await revoke("Access tokens", "Programs that use this token");
   await page.getByText("A token lets a program act as a user").waitFor();
   expect(errors).toEqual([]);

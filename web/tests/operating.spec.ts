@@ -102,6 +102,9 @@ test("a rebalance lists its migrations with reasons, and the task table shows th
     "Duration",
     "Result",
   ]);
+  await page.getByLabel("Result").selectOption("failed");
+  await tasks.getByText("Migrate VM").waitFor({ state: "detached" });
+  await tasks.getByText("no host has enough free memory").waitFor();
   expect(errors).toEqual([]);
 });
 

@@ -171,3 +171,13 @@ export const host = (name: string) => () => now().hostByName.get(name);
 export const vm = (name: string) => () => now().vmByName.get(name);
 export const volume = (name: string) => () => now().volumeByName.get(name);
 export const vmIn = (name: string, state: VmState) => until(() => vm(name)()?.state === state && vm(name)());
+
+/** The address at which the hosts reach this process. */
+export async function ownAddress(): Promise<string> {
+  const { hostname, port } = new URL(`https://${now().hosts[0]?.address}`);
+  const socket = connect(Number(port), hostname);
+  await once(socket, "connect");
+  const address = socket.localAddress ?? "";
+  socket.destroy();
+  return address;
+}

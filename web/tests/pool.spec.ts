@@ -5,6 +5,7 @@ import { importsAnAppliance } from "./appliance.ts";
 import { restoresABackup } from "./backup.ts";
 import { accessibilityViolations, CALLS, launch } from "./browser.ts";
 import { BROWSER_CALLS } from "./coverage.ts";
+import { confirmsByPassword, logsInAtAProvider, servesALimitedUser } from "./logins.ts";
 import { Newcomer } from "./newcomer.ts";
 import { ADDRESS, goTo, HOSTS, logIn, openHost, openPool, PROXY, type Server } from "./pool.ts";
 import { installsFromIso } from "./screen.ts";
@@ -155,10 +156,11 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
   test("installs from an ISO, and keeps the screen during a migration", () => installsFromIso(page), 120_000);
 
   test("creates a user whose configuration file works with poolctl", async () => {
-    await goTo(page, "/settings");
+    await goTo(page, "/settings/users");
     await page.getByRole("button", { name: "Add user" }).click();
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Name").fill("bob");
+    await dialog.getByLabel("Save a key file").check();
     const begun = page.waitForEvent("download");
     await dialog.getByRole("button", { name: "Add" }).click();
     const config = await (await begun).path();
@@ -210,10 +212,18 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     await own.getByRole("heading", RUNS).waitFor();
   });
 
+  test("asks for the password before it grants lasting access", () => confirmsByPassword(own));
+
+  test("shows a limited user only their VMs, and makes no call that is refused", () =>
+    servesALimitedUser(browser, own));
+
+  test("logs in and confirms by single sign-on", () => logsInAtAProvider(browser, own));
+
   test("logs out when the session is ended, and after a logout", async () => {
     const other = await openHost(browser, victim.url);
     await logIn(other);
     await other.getByRole("link", { name: "Settings" }).click();
+    await other.getByRole("link", { name: "Your account" }).click();
     const others = other.getByRole("listitem").filter({ hasText: "last used", hasNotText: "this session" });
     await others.getByRole("button", { name: "End session" }).click();
     // The page logs out without a click, because its stream ends.

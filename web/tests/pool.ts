@@ -41,8 +41,8 @@ export async function openHost(browser: Browser, url: string): Promise<Page> {
   return page;
 }
 
-export async function logIn(page: Page, password: string = PASSWORD): Promise<void> {
-  await page.getByLabel("User").fill("admin");
+export async function logIn(page: Page, password: string = PASSWORD, user = "admin"): Promise<void> {
+  await page.getByLabel("User").fill(user);
   await page.getByLabel("Password").fill(password);
   await page.getByRole("button", { name: "Log in" }).click();
 }

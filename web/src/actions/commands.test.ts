@@ -7,7 +7,9 @@ import {
   BackupTargetSchema,
 } from "../api/gen/pool/v1/backup_pb.ts";
 import { TaskSchema } from "../api/gen/pool/v1/common_pb.ts";
+import { OidcSpecSchema } from "../api/gen/pool/v1/login_pb.ts";
 import { NetworkSchema, NicSchema } from "../api/gen/pool/v1/network_pb.ts";
+import { NotificationChannelSchema, SilenceSchema } from "../api/gen/pool/v1/notification_pb.ts";
 import {
   AccessTokenSchema,
   ClusterSchema,
@@ -32,8 +34,10 @@ import { create } from "../api/testing.ts";
 import { quoted } from "../ui/shell.ts";
 import { backup } from "./admin/backup.ts";
 import * as ca from "./admin/ca.ts";
+import * as oidc from "./admin/oidc.ts";
 import * as pool from "./admin/pool.ts";
 import * as poolSettings from "./admin/poolSettings.ts";
+import { supportBundle } from "./admin/support.ts";
 import * as user from "./admin/user.ts";
 import { download } from "./backup/files.ts";
 import * as plan from "./backup/plan.ts";
@@ -44,6 +48,8 @@ import * as disk from "./host/disk.ts";
 import * as host from "./host/host.ts";
 import * as label from "./host/label.ts";
 import * as migration from "./migration/migration.ts";
+import * as channel from "./monitoring/channel.ts";
+import * as silence from "./monitoring/silence.ts";
 import { cancelTask } from "./monitoring/task.ts";
 import * as network from "./network/network.ts";
 import * as cluster from "./placement/cluster.ts";
@@ -69,6 +75,46 @@ import * as volumeExport from "./volume/volumeExport.ts";
 import * as volumeSettings from "./volume/volumeSettings.ts";
 
 const KEY = `ssh-ed25519 ${"A".repeat(68)} ann@laptop`;
+
+function administrationCommands(): string[][] {
+  const ops = create(NotificationChannelSchema, { name: "ops" });
+  const mail = {
+    ...channel.draftOf(ops),
+    server: "mail.example.org",
+    from: "pool@example.org",
+    to: "a@example.org, b@example.org",
+  };
+  const quiet = { alert: "", object: "", time: "2h", comment: "" };
+  const provider = { ...oidc.draftOf(), issuer: "https://login.example.org", clientId: "pool" };
+  const advanced = {
+    displayName: "SSO",
+    userClaim: "email",
+    groupsClaim: "roles",
+    scopes: "email",
+    caPem: "PEM",
+  };
+  const team = { role: "operator", selector: "team=web" };
+  return [
+    channel.commandOf("create", { ...mail, user: "pool", password: "secret", caPem: "PEM" }),
+    channel.commandOf("create", { ...mail, type: "ntfy", url: "secret", token: "secret" }),
+    channel.commandOf("set", mail),
+    channel.commandOf("set", { ...mail, type: "slack", severity: "critical" }),
+    channel.sendTest.command(ops),
+    channel.remove.command(ops),
+    silence.commandOf(quiet),
+    silence.commandOf({ ...quiet, alert: "host-lost", object: "host h2", comment: "new fan" }),
+    silence.remove.command(create(SilenceSchema, { id: 7n })),
+    poolSettings.commandOf({ balanceInterval: "1 hour", balanceThreshold: "25" }),
+    oidc.commandOf({ ...provider, ...advanced, clientSecret: "secret" }, [{ ...team, group: "web" }]),
+    oidc.commandOf(provider, [{ ...team, group: "it", role: "admin" }]),
+    oidc.disable.command(create(OidcSpecSchema, {})),
+    user.commandOf({ ...team, name: "ann", password: "secret", hasKey: false }),
+    user.roleCommandOf(create(UserSchema, { ...team, name: "ann" }), { ...team, role: "admin" }),
+    ["user", "session", "end", "3"],
+    ["host", "log", "h1"],
+    ["ha", "plan", "--fail", "2"],
+  ];
+}
 
 function backupCommands(): string[][] {
   const nas = create(BackupTargetSchema, { name: "nas" });
@@ -178,7 +224,7 @@ test("all commands are on the page that poolctl parses", async () => {
     open: "192.0.2.1 192.0.2.8-192.0.2.9",
   };
   const ssd = { disk: create(DiskSchema, { name: "h1:/mnt/ssd2" }), missing: [] };
-  const poolDraft: poolSettings.Draft = {
+  const poolDraft: Partial<poolSettings.Draft> = {
     name: "lab",
     replicas: "2",
     overcommit: "6",
@@ -248,10 +294,10 @@ test("all commands are on the page that poolctl parses", async () => {
     group.commandOf({ ...group.EMPTY, name: "licensed", rule: "on-hosts", vms: "erp", hosts: "h1 h2" }),
     group.commandOf({ ...group.EMPTY, name: "shop", rule: "in-order", vms: "db app", delay: "60" }),
     ...[group.start, group.stop, group.remove].map(action => action.command(db)),
-    user.setRole.command(create(UserSchema, { name: "ann" }), "operator"),
+    user.roleCommandOf(create(UserSchema, { name: "ann" }), { role: "operator", selector: "team=web" }),
     user.remove.command(create(UserSchema, { name: "ann" })),
     user.revoke.command(create(AccessTokenSchema, { id: 9n })),
-    cluster.create.command(undefined, "new"),
+    cluster.commandOf({ name: "new", cpuProfile: "x86-64-v3" }),
     cluster.addHost.command(newer, "h4"),
     cluster.addVm.command(newer, "web"),
     cluster.remove.command(newer),
@@ -273,7 +319,7 @@ test("all commands are on the page that poolctl parses", async () => {
     recovery.restore.alternative?.by.command(unclaimed, "data") ?? [],
     recovery.remove.command(unclaimed),
     eventsOf({ kind: "vm", object: "vm web", find: "" }),
-    ["support", "bundle", "pool.json"],
+    supportBundle.command(undefined),
     ["upgrade", "status"],
     user.passwordCommandOf("", false),
     user.passwordCommandOf("ann", false),
@@ -281,10 +327,11 @@ test("all commands are on the page that poolctl parses", async () => {
     ["web"],
     ["console", "log", "web", "--previous"],
     ["user", "renew"],
-    user.commandOf({ name: "ann", role: "operator" }),
+    ...administrationCommands(),
+    user.commandOf({ name: "ann", role: "operator", selector: "", password: "", hasKey: true }),
     user.replaceKey.command(create(UserSchema, { name: "ann" })),
-    user.tokenCommandOf({ user: "ann", role: "viewer", time: "12 hours" }),
-    user.tokenCommandOf({ user: "ann", role: "admin", time: "12 hours", restricted: true }),
+    user.tokenCommandOf({ user: "ann", role: "viewer", selector: "team=web", time: "12 hours" }),
+    user.tokenCommandOf({ user: "ann", role: "admin", selector: "", time: "12 hours", restricted: true }),
     user.revokeWithGrants.command(create(AccessTokenSchema, { id: 9n })),
     host.revokeToken.command(create(JoinTokenSchema, { id: 9n })),
     host.rekeyCommandOf("h2"),

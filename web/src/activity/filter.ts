@@ -18,6 +18,7 @@ export const KINDS: Readonly<Record<string, string>> = {
   migration: "Migrations",
   volume: "Volumes",
   snapshot: "Snapshots",
+  backup: "Backups",
   host: "Hosts",
   disk: "Disks",
   network: "Networks",

@@ -2,6 +2,7 @@ import type { DescService } from "@bufbuild/protobuf";
 import { type Client, createClient, type Interceptor, type Transport } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import { BINDING, binding } from "./binding.ts";
+import { withConfirmation } from "./confirmation.ts";
 import type { Typed } from "./model.ts";
 
 const bind: Interceptor = next => request => {
@@ -37,7 +38,7 @@ export function client<Service extends DescService>(service: Service): TypedClie
   let found = clients.get(service.typeName);
   if (!found) {
     transport ??= createGrpcWebTransport({ baseUrl: location.origin, interceptors: [bind] });
-    found = createClient(service, transport);
+    found = createClient(service, withConfirmation(transport));
     clients.set(service.typeName, found);
   }
   return found as TypedClient<Client<Service>>;

@@ -4,6 +4,7 @@ import { serveBackups } from "./backups.ts";
 import { serveClusters } from "./clusters.ts";
 import { serveDisks } from "./disks.ts";
 import { serveImages } from "./images.ts";
+import { serveMonitoring } from "./monitoring.ts";
 import { servePool } from "./pool.ts";
 import { serveRecovery } from "./recovery.ts";
 import { fill, type Scene } from "./sample.ts";
@@ -32,6 +33,7 @@ export async function install(): Promise<void> {
       serveClusters(router, world);
       serveBackups(router, world);
       serveDisks(router, world);
+      serveMonitoring(router, world);
       serveVolumes(router, world);
       serveRecovery(router, world, scene);
     }),

@@ -52,7 +52,8 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
     },
     haResume: () => world.setPool({ haBraked: false }),
     haArm: ({ mode }) => world.setPool({ haDisarmed: mode === "disarmed" }),
-    haPlan: () => {
+    haPlan: ({ fail }) => {
+      if (2 * fail >= world.hosts.all.size) return { losesQuorum: true };
       const names = [...world.vms.all.values()].slice(0, 9).map(vm => vm.name);
       return scene === "healthy" || scene === "empty"
         ? { vms: 12, worst: ["h1"] }
@@ -82,6 +83,8 @@ export function servePool(router: ConnectRouter, world: World, scene: Scene): vo
         scrubBytesPerS: change.scrubBytesPerS || pool.scrubBytesPerS,
         unclaimedKeepMs: keepMs,
         nbdListen: change.nbdListen || pool.nbdListen,
+        balanceIntervalMs: change.balanceIntervalMs ?? pool.balanceIntervalMs,
+        balanceThresholdPercent: change.balanceThresholdPercent ?? pool.balanceThresholdPercent,
       });
     },
     async *backup() {

@@ -1,5 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { ConnectRouter } from "@connectrpc/connect";
+import type { OidcSpec } from "../api/gen/pool/v1/login_pb.ts";
+import { OidcService } from "../api/gen/pool/v1/login_pb.ts";
 import {
   type AccessToken,
   AccessTokenSchema,
@@ -41,16 +43,33 @@ export function serveUsers(router: ConnectRouter, world: World, scene: Scene): v
     addresses: addresses(),
   });
 
+  let spec: OidcSpec | undefined;
+  router.service(OidcService, {
+    show: () => ({ spec, redirectUrls: addresses().map(address => `https://${address}/oidc/callback`) }),
+    set: request => {
+      spec = request.spec;
+      return {};
+    },
+    disable: () => {
+      spec = undefined;
+      return {};
+    },
+    provider: () => ({ displayName: "Example SSO" }),
+  });
+
   router.service(UserService, {
     whoAmI: () => found(me.name),
     list: () => ({ users: [...users.values()] }),
-    create: ({ name, role }) => {
+    create: ({ name, role, selector, password }) => {
       if (users.has(name))
         refuse("USER_EXISTS", `user ${name}`, `there is a user ${name} already`, "choose another name");
-      return certificateOf(put(create(UserSchema, { name, role }), "created by ann"));
+      return certificateOf(
+        put(create(UserSchema, { name, role, selector, hasPassword: password !== "" }), "created by ann"),
+      );
     },
     rotate: ({ name }) => certificateOf(put(found(name), "has another key, by ann")),
-    setRole: ({ name, role }) => put({ ...found(name), role }, `is ${role} now, by ann`),
+    setRole: ({ name, role, selector = "" }) =>
+      put({ ...found(name), role, selector }, `is ${role} now, by ann`),
     delete: ({ name }) => {
       const user = found(name);
       users.delete(name);
@@ -61,9 +80,16 @@ export function serveUsers(router: ConnectRouter, world: World, scene: Scene): v
       put({ ...found(user || me.name), hasPassword: password !== "" }, "has another password, or none"),
     setTotp: () => found(me.name),
     listTokens: () => ({ tokens }),
-    createToken: ({ user, role, ttlSeconds }) => {
+    createToken: ({ user, role, selector, ttlSeconds }) => {
       const expiresMs = BigInt(Date.now()) + ttlSeconds * 1000n;
-      const token = create(AccessTokenSchema, { id: world.id(), user, role, state: "valid", expiresMs });
+      const token = create(AccessTokenSchema, {
+        id: world.id(),
+        user,
+        role,
+        selector,
+        state: "valid",
+        expiresMs,
+      });
       tokens.push(token);
       return { ...token, token: "pooltoken-4f1c", caPem: CA, addresses: addresses() };
     },

@@ -115,6 +115,7 @@ export function serveVms(router: ConnectRouter, world: World): void {
   });
 
   router.service(MigrationService, {
+    list: () => ({ migrations: [...world.migrations.all.values()] }),
     plan: ({ vm, target }) => {
       const row = found(vm);
       const why = verdicts(world, row.memoryBytes, row.host).find(each => each.host === target);

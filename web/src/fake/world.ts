@@ -66,6 +66,7 @@ export class World {
     leader: "h1",
     voters: ["h1", "h2", "h3"],
     replicasDefault: 3,
+    balanceThresholdPercent: 20,
     cpuOvercommit: 4,
     featureLevel: 5,
     cpuProfile: "host-common",
@@ -174,8 +175,9 @@ export class World {
     for (const host of this.hosts.all.values()) {
       const vms = [...this.vms.all.values()].filter(vm => vm.host === host.name);
       const reserved = vms.reduce((sum, vm) => sum + vm.memoryBytes, 0n);
+      const vcpusReserved = vms.reduce((sum, vm) => sum + vm.vcpus, 0);
       if (reserved !== host.vmMemoryReservedBytes)
-        this.hosts.put({ ...host, vmMemoryReservedBytes: reserved });
+        this.hosts.put({ ...host, vmMemoryReservedBytes: reserved, vcpusReserved });
     }
   }
 

@@ -1,9 +1,10 @@
 import { type ReactNode, useEffect, useRef, useState } from "react";
 import { Link, useLocation, useNavigate, useNavigationType } from "react-router";
 import { useConnection, useLive } from "../live/index.ts";
-import { forbidden, useUser } from "../live/session.ts";
+import { forbidden, useMay, useUser } from "../live/session.ts";
 import { PAGES } from "../routes.tsx";
 import { Text } from "../ui/Text.tsx";
+import { ConfirmLogin } from "./ConfirmLogin.tsx";
 import { GlobalSearch } from "./GlobalSearch.tsx";
 import { Notices } from "./Notices.tsx";
 import { Shortcuts, useShortcuts } from "./Shortcuts.tsx";
@@ -55,6 +56,7 @@ export function Frame({ children }: { children: ReactNode }) {
         <Notices />
         {children}
       </main>
+      <ConfirmLogin />
       {hasKeys && <Shortcuts onClose={() => setKeys(false)} />}
     </div>
   );
@@ -65,6 +67,7 @@ function Side() {
   const pool = useLive(snapshot => snapshot.pool?.name ?? "");
   const host = useLive(snapshot => snapshot.host);
   const connection = useConnection();
+  const may = useMay();
   const user = useUser();
   return (
     <nav className="side" aria-label="Pages">
@@ -75,9 +78,8 @@ function Side() {
         </svg>
         <Text>{pool || "Pool"}</Text>
       </Link>
-      {PAGES.filter(page => page.name).map(page => {
-        const at = page.path === "/" ? "/hosts" : page.path;
-        const isHere = pathname === page.path || pathname === at || pathname.startsWith(`${at}/`);
+      {PAGES.filter(page => page.name && (!page.call || may(page.call))).map(page => {
+        const isHere = pathname === page.path || pathname.startsWith(`${page.path}/`);
         return (
           <Link key={page.path} to={page.path} aria-current={isHere ? "page" : undefined}>
             {page.name}
@@ -90,6 +92,11 @@ function Side() {
           <>
             <Text>{user.name}</Text> ({user.role})
             <br />
+            {user.selector && (
+              <div>
+                Limited to <Text>{user.selector}</Text>
+              </div>
+            )}
           </>
         )}
         {connection.state === "live"

@@ -34,8 +34,12 @@ export function useUser(): User | undefined {
 /** Returns why the user may not make a call such as `VmService/Start`, or "". The server enforces access regardless. */
 export function forbidden(call: string, role: Role, who: User | undefined): string {
   if (!who || who.calls.length === 0 || who.calls.includes(`pool.v1.${call}`)) return "";
-  // A password session can never grant persistent access, whatever the user's role.
-  return ROLES.indexOf(who.role) < ROLES.indexOf(role)
-    ? `Requires the ${role} role`
-    : "Requires your certificate: open the console with “poolctl web”";
+  if (ROLES.indexOf(who.role) < ROLES.indexOf(role)) return `Requires the ${role} role`;
+  return who.selector ? `Your role is limited to ${who.selector}` : "Not allowed with a restricted token";
+}
+
+/** Returns a function that tells whether the user may make a call. Pages omit the parts that the user can't read. */
+export function useMay(): (call: string) => boolean {
+  const who = useUser();
+  return call => !forbidden(call, "viewer", who);
 }

@@ -3,6 +3,7 @@ import { Button, FaultText } from "../actions/ActionButton.tsx";
 import { commandOf, type Filter, fits, KINDS, read } from "../activity/filter.ts";
 import { client } from "../api/client.ts";
 import { type AuditRecord, EventService } from "../api/gen/pool/v1/pool_pb.ts";
+import type { TaskState } from "../api/model.ts";
 import { useQuery } from "../api/useQuery.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { forbidden, useUser } from "../live/session.ts";
@@ -13,18 +14,21 @@ import { Search } from "../ui/Search.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
 import { useQueryParams } from "../ui/useQueryParams.ts";
+import { MigrationTable } from "./activity/MigrationTable.tsx";
+import { TaskTable } from "./activity/TaskTable.tsx";
 import { Events } from "./parts/Events.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
-import { TaskTable } from "./parts/TaskTable.tsx";
 
 const PAGE = 50;
 const CHANGES_MAX = 500;
+const RESULTS: readonly TaskState[] = ["running", "done", "failed", "cancelled"];
 
 export default function Activity() {
   useTitle("Activity");
   const [search, set] = useQueryParams();
   const user = useUser();
   const tab = search.get("of") ?? "events";
+  const result = search.get("result") ?? "";
   const filter: Filter = {
     kind: search.get("kind") ?? "",
     object: search.get("object") ?? "",
@@ -39,6 +43,7 @@ export default function Activity() {
         {[
           ["events", "Events"],
           ["tasks", "Tasks"],
+          ["migrations", "Migrations"],
           ["audit", "Audit log"],
         ].map(([of = "", name]) => {
           const why = of === "audit" ? forbidden("EventService/Audit", "admin", user) : "";
@@ -58,9 +63,11 @@ export default function Activity() {
           );
         })}
       </div>
-      {tab !== "tasks" && <Filters filter={filter} set={set} />}
+      <Filters tab={tab} filter={filter} result={result} set={set} />
       {tab === "tasks" ? (
-        <TaskTable />
+        <TaskTable filter={filter} result={result} />
+      ) : tab === "migrations" ? (
+        <MigrationTable filter={filter} result={result} />
       ) : tab === "audit" ? (
         <Audit filter={filter} />
       ) : (
@@ -72,10 +79,12 @@ export default function Activity() {
 
 interface FiltersProperties {
   filter: Filter;
-  set: (key: keyof Filter, value: string) => void;
+  tab: string;
+  result: string;
+  set: (key: keyof Filter | "result", value: string) => void;
 }
 
-function Filters({ filter, set }: FiltersProperties) {
+function Filters({ tab, filter, result, set }: FiltersProperties) {
   return (
     <div className="tools">
       <Search
@@ -84,14 +93,24 @@ function Filters({ filter, set }: FiltersProperties) {
         label="Search activity"
         onChange={value => set("find", value)}
       />
-      <select aria-label="Type" value={filter.kind} onChange={event => set("kind", event.target.value)}>
-        <option value="">Type: all</option>
-        {Object.entries(KINDS).map(([value, label]) => (
-          <option key={value} value={value}>
-            {label}
-          </option>
-        ))}
-      </select>
+      {tab !== "migrations" && (
+        <select aria-label="Type" value={filter.kind} onChange={event => set("kind", event.target.value)}>
+          <option value="">Type: all</option>
+          {Object.entries(KINDS).map(([value, label]) => (
+            <option key={value} value={value}>
+              {label}
+            </option>
+          ))}
+        </select>
+      )}
+      {(tab === "tasks" || tab === "migrations") && (
+        <select aria-label="Result" value={result} onChange={event => set("result", event.target.value)}>
+          <option value="">Result: all</option>
+          {RESULTS.map(value => (
+            <option key={value}>{value}</option>
+          ))}
+        </select>
+      )}
       {filter.object && (
         <span>
           Filtered by <ObjectLink object={filter.object} text={filter.object} />{" "}

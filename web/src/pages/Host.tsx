@@ -1,3 +1,4 @@
+import { useState } from "react";
 import { Link, useNavigate, useParams } from "react-router";
 import { ActionButton, Button } from "../actions/ActionButton.tsx";
 import { actionsFor, drain } from "../actions/host/host.ts";
@@ -18,19 +19,22 @@ import {
   volumePath,
 } from "../display.ts";
 import { useHost, useIsReady, useLive, useTitle } from "../live/index.ts";
+import { useMay, useUser } from "../live/session.ts";
 import { bytes, count, moment, percent } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Glyph, State } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
 import { Disks } from "./host/Disks.tsx";
 import { Labels } from "./host/Labels.tsx";
+import { LogDialog } from "./host/Log.tsx";
 import { Rekey } from "./host/Rekey.tsx";
+import { HostSystemFacts } from "./host/System.tsx";
 import { Events } from "./parts/Events.tsx";
 import { Facts } from "./parts/Facts.tsx";
 import { History } from "./parts/History.tsx";
 import { NotFound } from "./parts/NotFound.tsx";
 
-const SHOWN_MAX = 60;
+const SHOWN_MAX = 12;
 const EVENTS_SHOWN = 12;
 
 /** Merges the newest events of several objects. */
@@ -50,20 +54,19 @@ export default function Host() {
   const isReady = useIsReady();
   useTitle(name);
   if (!isReady) return <Loading />;
-  if (!host) return <NotFound object={`host ${name}`} noun="host" list="/" />;
-  return <HostDetails host={host} />;
+  if (!host) return <NotFound object={`host ${name}`} noun="host" list="/hosts" />;
+  return <HostDetails key={host.name} host={host} />;
 }
 
 function HostDetails({ host }: { host: HostRow }) {
-  const navigate = useNavigate();
   const vms = useLive(pool => pool.vms).filter(vm => vm.host === host.name);
   const volumes = useLive(pool => pool.volumes).filter(volume =>
     volume.replicas.some(each => each.host === host.name),
   );
   const object = `host ${host.name}`;
-  const objects = [object, ...host.disks.map(disk => `disk ${disk}`)];
-  const newest = useLive(pool => pool.events.find(event => objects.includes(event.object))?.revision);
-  const events = useQuery(signal => latestEvents(objects, signal), [objects, newest]);
+  const may = useMay();
+  // A user who is limited to a selector gets neither the metrics nor the events of hosts.
+  const isLimited = Boolean(useUser()?.selector);
   return (
     <>
       <div className="head">
@@ -76,26 +79,9 @@ function HostDetails({ host }: { host: HostRow }) {
             {host.state === "lost" && host.sinceMs > 0n && ` Last seen: ${moment(host.sinceMs)}.`}
           </p>
         </div>
-        <div className="acts">
-          {!host.witness && !drain(false).disabledReason(host) && host.duty !== "maintenance" && (
-            <Button
-              name="Drain"
-              call="HostService/Drain"
-              needs="operator"
-              onClick={() => navigate(`${hostPath(host.name)}/drain`)}
-            />
-          )}
-          {host.duty === "draining" && (
-            <Link className="btn" to={`${hostPath(host.name)}/drain`}>
-              View drain progress
-            </Link>
-          )}
-          {actionsFor(host).map(action => (
-            <ActionButton key={action.name} action={action} target={host} />
-          ))}
-        </div>
+        <HostActions host={host} />
       </div>
-      {isUp(host) && !host.witness && (
+      {isUp(host) && !host.witness && !isLimited && (
         <section>
           <h2>Last hour</h2>
           <History object={object} memoryBytes={Number(host.vmMemoryBytes)} />
@@ -103,6 +89,12 @@ function HostDetails({ host }: { host: HostRow }) {
       )}
       <div className="two">
         <div>
+          {isUp(host) && may("HostSystemService/Show") && (
+            <section>
+              <h2>System</h2>
+              <HostSystemFacts host={host.name} />
+            </section>
+          )}
           <section>
             <h2>{count(vms.length, "VM")}</h2>
             <VmList vms={vms} />
@@ -120,24 +112,69 @@ function HostDetails({ host }: { host: HostRow }) {
               <Rekey host={host.name} />
             </div>
           </section>
-          <section>
-            <h2>Disks</h2>
-            <Disks host={host} />
-          </section>
+          {may("DiskService/List") && (
+            <section>
+              <h2>Disks</h2>
+              <Disks host={host} />
+            </section>
+          )}
           <section>
             <h2>Labels</h2>
             <Labels host={host} />
           </section>
-          <section>
-            <div className="row">
-              <h2>Recent events</h2>
-              <Link to={activityPath(object)}>View all events</Link>
-            </div>
-            <Events events={events.value ?? []} about={object} />
-          </section>
+          {!isLimited && <RecentEvents host={host} />}
         </div>
       </div>
     </>
+  );
+}
+
+function HostActions({ host }: { host: HostRow }) {
+  const navigate = useNavigate();
+  const may = useMay();
+  const [hasLog, setLog] = useState(false);
+  return (
+    <div className="acts">
+      {/* Not a `Button`, because the log can be read without quorum. */}
+      {may("HostSystemService/Log") && host.state !== "lost" && (
+        <button type="button" className="btn" onClick={() => setLog(true)}>
+          View log
+        </button>
+      )}
+      {hasLog && <LogDialog host={host.name} onClose={() => setLog(false)} />}
+      {!host.witness && !drain(false).disabledReason(host) && host.duty !== "maintenance" && (
+        <Button
+          name="Drain"
+          call="HostService/Drain"
+          needs="operator"
+          onClick={() => navigate(`${hostPath(host.name)}/drain`)}
+        />
+      )}
+      {host.duty === "draining" && (
+        <Link className="btn" to={`${hostPath(host.name)}/drain`}>
+          View drain progress
+        </Link>
+      )}
+      {actionsFor(host).map(action => (
+        <ActionButton key={action.name} action={action} target={host} />
+      ))}
+    </div>
+  );
+}
+
+function RecentEvents({ host }: { host: HostRow }) {
+  const object = `host ${host.name}`;
+  const objects = [object, ...host.disks.map(disk => `disk ${disk}`)];
+  const newest = useLive(pool => pool.events.find(event => objects.includes(event.object))?.revision);
+  const events = useQuery(signal => latestEvents(objects, signal), [objects, newest]);
+  return (
+    <section>
+      <div className="row">
+        <h2>Recent events</h2>
+        <Link to={activityPath(object)}>View all events</Link>
+      </div>
+      <Events events={events.value ?? []} about={object} />
+    </section>
   );
 }
 
@@ -179,7 +216,7 @@ function VmList({ vms }: { vms: readonly Vm[] }) {
       ))}
       {vms.length > SHOWN_MAX && (
         <li>
-          <Link to="/vms">View all {vms.length} VMs</Link>
+          <Link to={`/vms?host=${encodeURIComponent(vms[0]?.host ?? "")}`}>View all {vms.length} VMs</Link>
         </li>
       )}
     </ul>

@@ -2,9 +2,13 @@ import { useState } from "react";
 import { FaultText } from "../actions/ActionButton.tsx";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf } from "../api/errors.ts";
+import { OidcService } from "../api/gen/pool/v1/login_pb.ts";
 import { SessionService } from "../api/gen/pool/v1/session_pb.ts";
+import { beginOidc } from "../api/oidc.ts";
+import { useQuery } from "../api/useQuery.ts";
 import { restartStream, useTitle } from "../live/index.ts";
 import { TextField } from "../ui/Form.tsx";
+import { Text } from "../ui/Text.tsx";
 
 /** The login page. The session is stored in a cookie and is valid on every host. */
 export default function Login() {
@@ -36,6 +40,7 @@ export default function Login() {
   return (
     <main className="login">
       <h1>Log in</h1>
+      <ProviderLogin />
       <form
         className="form"
         style={{ margin: "24px 0" }}
@@ -86,5 +91,24 @@ export default function Login() {
         your own computer to open this console with your certificate.
       </p>
     </main>
+  );
+}
+
+/** The button for single sign-on, if the pool has an identity provider. */
+function ProviderLogin() {
+  const name = useQuery(signal => client(OidcService).provider({}, { signal }), []).value?.displayName;
+  const [fault, setFault] = useState<Fault>();
+  if (!name) return null;
+  return (
+    <div className="provider">
+      <button
+        type="button"
+        className="btn main"
+        onClick={() => beginOidc().catch(error => setFault(faultOf(error)))}
+      >
+        Continue with <Text>{name}</Text>
+      </button>
+      <FaultText fault={fault} />
+    </div>
   );
 }

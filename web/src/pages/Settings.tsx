@@ -1,35 +1,41 @@
 import { useState } from "react";
-import { Link } from "react-router";
-import { FaultText } from "../actions/ActionButton.tsx";
+import { Link, useParams } from "react-router";
+import { ActionButton, FaultText } from "../actions/ActionButton.tsx";
+import { supportBundle } from "../actions/admin/support.ts";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf } from "../api/errors.ts";
 import { SessionService } from "../api/gen/pool/v1/session_pb.ts";
 import { currentPass, restartStream, useTitle } from "../live/index.ts";
-import { forbidden, forgetUser, useUser } from "../live/session.ts";
-import { Command } from "../ui/Command.tsx";
-import { Select } from "../ui/Form.tsx";
+import { forgetUser, useMay, useUser } from "../live/session.ts";
 import { Text } from "../ui/Text.tsx";
-import { setTheme, type Theme, theme } from "../ui/theme.ts";
+import { Account } from "./settings/Account.tsx";
+import { Balancing } from "./settings/Balancing.tsx";
+import { Certificates } from "./settings/Certificates.tsx";
 import { Clusters } from "./settings/Clusters.tsx";
 import { Groups } from "./settings/Groups.tsx";
-import { JoinTokens } from "./settings/JoinTokens.tsx";
-import { Password, SecondFactor } from "./settings/Login.tsx";
 import { Pool } from "./settings/Pool.tsx";
-import { Sessions } from "./settings/Sessions.tsx";
+import { SingleSignOn } from "./settings/SingleSignOn.tsx";
 import { Tokens } from "./settings/Tokens.tsx";
 import { Users } from "./settings/Users.tsx";
 import { Versions } from "./settings/Versions.tsx";
 
-const THEMES = [
-  { value: "", label: "System default" },
-  { value: "light", label: "Light" },
-  { value: "dark", label: "Dark" },
+/** A tab with a call is shown only to the users who may make it. */
+const TABS = [
+  { path: "", name: "General", call: "", Content: General },
+  { path: "placement", name: "Placement", call: "GroupService/List", Content: Placement },
+  { path: "users", name: "Users and tokens", call: "UserService/List", Content: Access },
+  { path: "sso", name: "Single sign-on", call: "OidcService/Show", Content: SingleSignOn },
+  { path: "certificates", name: "Certificates", call: "", Content: Certificates },
+  { path: "account", name: "Your account", call: "", Content: Account },
 ];
 
 export default function Settings() {
   useTitle("Settings");
   const user = useUser();
-  const [look, setLook] = useState<Theme>(theme);
+  const may = useMay();
+  const { tab = "" } = useParams();
+  const tabs = TABS.filter(({ path, call }) => (user?.selector ? path === "account" : !call || may(call)));
+  const current = tabs.find(each => each.path === tab) ?? tabs[0];
   const [fault, setFault] = useState<Fault>();
   const logout = async () => {
     setFault(undefined);
@@ -53,7 +59,8 @@ export default function Settings() {
           <h1>Settings</h1>
           {user && (
             <p>
-              Logged in as <Text>{user.name}</Text> (role: {user.role}).
+              Logged in as <Text>{user.name}</Text> (role: {user.role}
+              {user.selector && <Text>{`, limited to ${user.selector}`}</Text>}).
             </p>
           )}
         </div>
@@ -66,83 +73,78 @@ export default function Settings() {
         )}
       </div>
       <FaultText fault={fault} />
-      <div className="two">
-        <div>
-          {user && (
-            <section>
-              <h2>Your account</h2>
-              <div className="acts">
-                <Password user={user} />
-                <SecondFactor user={user} />
-              </div>
-            </section>
-          )}
-          <section>
-            <h2>Groups</h2>
-            <Groups />
-          </section>
-          <section>
-            <h2>Clusters</h2>
-            <Clusters />
-          </section>
-          <section>
-            <h2>Login sessions</h2>
-            <Sessions />
-          </section>
-          {!forbidden("UserService/List", "admin", user) && (
-            <section>
-              <h2>Users</h2>
-              <Users />
-            </section>
-          )}
-          {!forbidden("UserService/ListTokens", "admin", user) && (
-            <section>
-              <h2>Access tokens</h2>
-              <Tokens />
-            </section>
-          )}
-          {!forbidden("HostService/ListJoinTokens", "admin", user) && (
-            <section>
-              <h2>Join tokens</h2>
-              <JoinTokens />
-            </section>
-          )}
-        </div>
-        <div>
-          <section>
-            <Select
-              label="Theme"
-              options={THEMES}
-              value={look}
-              onChange={value => {
-                setTheme(value as Theme);
-                setLook(value as Theme);
-              }}
-            />
-          </section>
-          <section>
-            <h2>Pool</h2>
-            <Pool />
-          </section>
-          <section>
-            <h2>Versions</h2>
-            <Versions />
-          </section>
-          <section>
-            <h2>Certificates</h2>
-            <p>
-              <Link to="/settings/certificates">Expiry dates and CA rotation</Link>
-            </p>
-          </section>
-          <section>
-            <h2>Support bundle</h2>
-            <p style={{ marginBottom: 8 }}>
-              Collect diagnostics for a bug report. Keys and console output are not included.
-            </p>
-            <Command line="poolctl support bundle pool.json" />
-          </section>
-        </div>
+      <nav className="tabs" aria-label="Sections">
+        {tabs.map(each => (
+          <Link
+            key={each.path}
+            to={each.path ? `/settings/${each.path}` : "/settings"}
+            aria-current={each === current ? "page" : undefined}
+          >
+            {each.name}
+          </Link>
+        ))}
+      </nav>
+      {current && <current.Content />}
+    </>
+  );
+}
+
+function General() {
+  return (
+    <div className="two">
+      <section>
+        <h2>Pool</h2>
+        <Pool />
+      </section>
+      <div>
+        <section>
+          <h2>Versions</h2>
+          <Versions />
+        </section>
+        <section>
+          <h2>Support bundle</h2>
+          <p style={{ marginBottom: 8 }}>
+            Collect diagnostics for a bug report. Keys and console output are not included.
+          </p>
+          <ActionButton action={supportBundle} target={undefined} />
+        </section>
       </div>
+    </div>
+  );
+}
+
+function Placement() {
+  return (
+    <div className="two">
+      <div>
+        <section>
+          <h2>Groups</h2>
+          <Groups />
+        </section>
+        <section>
+          <h2>Clusters</h2>
+          <Clusters />
+        </section>
+      </div>
+      <section>
+        <h2>Automatic balancing</h2>
+        <Balancing />
+      </section>
+    </div>
+  );
+}
+
+function Access() {
+  return (
+    <>
+      <section>
+        <h2>Users</h2>
+        <Users />
+      </section>
+      <section>
+        <h2>Access tokens</h2>
+        <Tokens />
+      </section>
     </>
   );
 }

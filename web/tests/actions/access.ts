@@ -4,7 +4,7 @@ import * as Ca from "../../src/actions/admin/ca.ts";
 import * as User from "../../src/actions/admin/user.ts";
 import { client } from "../../src/api/client.ts";
 import { UserService } from "../../src/api/gen/pool/v1/pool_pb.ts";
-import { answer, counted, meta, openPool, other, pool, poolctl, press, until } from "../operator.ts";
+import { counted, meta, openPool, other, pool, poolctl, press, until } from "../operator.ts";
 import { savedBy } from "./files.ts";
 
 const user = (name: string) => async () =>
@@ -22,13 +22,21 @@ function codeOf(secret: Uint8Array): string {
 
 export function access(): void {
   test("a user is added, gets another role, a key and tokens, and is deleted", async () => {
-    const first = await savedBy(() => counted(User.create)({ name: "bob", role: "viewer" }, meta()));
-    await answer(User.setRole, user("bob"), "operator");
+    const first = await savedBy(() =>
+      counted(User.create)({ name: "bob", role: "viewer", selector: "", password: "", hasKey: true }, meta()),
+    );
+    const rights = { role: "operator", selector: "team=web" };
+    await counted(User.setRole)(await until(user("bob")), rights, meta());
+    expect(await user("bob")()).toMatchObject(rights);
     const second = await savedBy(() => press(User.replaceKey, user("bob")));
     expect(second.toString()).toContain("BEGIN CERTIFICATE");
     expect(second.equals(first)).toBe(false);
     for (const revoke of [User.revoke, other(User.revoke)]) {
-      const { id } = await counted(User.createToken)({ user: "bob", role: "operator", time: "1d" }, meta());
+      const { id, selector } = await counted(User.createToken)(
+        { ...rights, user: "bob", selector: "env=test", time: "1d" },
+        meta(),
+      );
+      expect(selector).toContain("env=test");
       await press(revoke, async () => (await tokens()).find(each => each.id === id));
     }
     expect(await tokens()).toEqual([]);

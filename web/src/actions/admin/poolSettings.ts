@@ -19,11 +19,16 @@ export interface Draft {
   unclaimedKeep: string;
   /** Where operators may serve NBD: `any`, `none`, or a directory, a port range or both. */
   nbdListen: string;
+  /** Interval of automatic balancing: a duration, or `never`. */
+  balanceInterval: string;
+  /** In percentage points. */
+  balanceThreshold: string;
 }
 
 const NEVER = "never";
 const REPLICAS_MAX = 5;
 const OVERCOMMIT_MAX = 64;
+const THRESHOLD_MIN = 10;
 
 const timeText = (ms: number | bigint): string => (Number(ms) === 0 ? NEVER : span(ms));
 const timeOf = (text: string): number | undefined => (text.trim() === NEVER ? 0 : parseSpan(text));
@@ -37,6 +42,8 @@ export const draftOf = (pool: Pool): Draft => ({
   scrubRate: rate(pool.scrubBytesPerS),
   unclaimedKeep: timeText(pool.unclaimedKeepMs),
   nbdListen: pool.nbdListen,
+  balanceInterval: timeText(pool.balanceIntervalMs),
+  balanceThreshold: String(pool.balanceThresholdPercent),
 });
 
 /** Returns validation errors by field. The server checks the ranges of durations and rates. */
@@ -55,11 +62,17 @@ export function fieldErrorsOf(changes: Partial<Draft>): Partial<Draft> {
   if (unclaimedKeep !== undefined && timeOf(unclaimedKeep) === undefined) fieldErrors.unclaimedKeep = time;
   if (changes.nbdListen?.trim() === "")
     fieldErrors.nbdListen = "Enter “any”, “none”, or a directory, a port range or both";
+  const { balanceInterval, balanceThreshold } = changes;
+  if (balanceInterval !== undefined && timeOf(balanceInterval) === undefined)
+    fieldErrors.balanceInterval = time;
+  if (balanceThreshold !== undefined && !isWhole(balanceThreshold, THRESHOLD_MIN, 100))
+    fieldErrors.balanceThreshold = `Enter a whole number from ${THRESHOLD_MIN} to 100`;
   return fieldErrors;
 }
 
 export async function set(changes: Partial<Draft>, meta: Meta): Promise<ActionResult> {
   const { name, replicas, overcommit, cpuProfile, scrubInterval, scrubRate, unclaimedKeep } = changes;
+  const { balanceInterval, balanceThreshold } = changes;
   await client(PoolService).set({
     meta,
     ...(name !== undefined && { name }),
@@ -70,6 +83,8 @@ export async function set(changes: Partial<Draft>, meta: Meta): Promise<ActionRe
     ...(scrubInterval !== undefined && { scrubIntervalMs: BigInt(timeOf(scrubInterval) ?? 0) }),
     ...(scrubRate !== undefined && { scrubBytesPerS: parseRate(scrubRate) ?? 0n }),
     ...(unclaimedKeep !== undefined && { unclaimedKeepMs: BigInt(timeOf(unclaimedKeep) ?? 0) }),
+    ...(balanceInterval !== undefined && { balanceIntervalMs: BigInt(timeOf(balanceInterval) ?? 0) }),
+    ...(balanceThreshold !== undefined && { balanceThresholdPercent: Number(balanceThreshold) }),
   });
   return {};
 }
@@ -83,6 +98,8 @@ const KEYS: Record<keyof Draft, string> = {
   scrubRate: "scrub-rate",
   unclaimedKeep: "unclaimed-keep",
   nbdListen: "nbd-listen",
+  balanceInterval: "balance-interval",
+  balanceThreshold: "balance-threshold",
 };
 
 export function commandOf(changes: Partial<Draft>): string[] {
@@ -92,6 +109,7 @@ export function commandOf(changes: Partial<Draft>): string[] {
 
 function word(key: keyof Draft, value: string): string {
   if (key === "scrubRate") return mib(parseRate(value) ?? 0n);
-  if (key === "scrubInterval" || key === "unclaimedKeep") return timeText(timeOf(value) ?? 0);
+  if (key === "scrubInterval" || key === "unclaimedKeep" || key === "balanceInterval")
+    return timeText(timeOf(value) ?? 0);
   return value;
 }

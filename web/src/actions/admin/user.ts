@@ -3,46 +3,55 @@ import { client } from "../../api/client.ts";
 import { type User, UserService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { AccessToken } from "../../api/model.ts";
 import { parseSpan, span } from "../../ui/format.ts";
-import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import { option } from "../../ui/shell.ts";
+import type { Action, ActionResult, Meta } from "../action.ts";
 import { saveCertificate } from "./configuration.ts";
 
 /** Name of the file that holds a user's key and certificate. */
 const fileOf = (name: string): string => `${name || "NAME"}.toml`;
 
-/** Form values for a new user. */
-export interface NewUser {
-  name: string;
+export const PASSWORD_MIN = 10;
+
+/** A role, and the labels that it is limited to. */
+export interface Rights {
   role: string;
+  selector: string;
 }
 
-export async function create({ name, role }: NewUser, meta: Meta): Promise<ActionResult> {
-  await saveCertificate(fileOf(name), meta, publicKey =>
-    client(UserService).create({ meta, name, role, publicKey }),
-  );
+/** An admin can't be limited, so the form hides that field and its text is ignored. */
+export const limitOf = ({ role, selector }: Rights): string => (role === "admin" ? "" : selector.trim());
+
+/** Form values for a new user, who needs a password, a key file or both. */
+export interface NewUser extends Rights {
+  name: string;
+  password: string;
+  hasKey: boolean;
+}
+
+export async function create(user: NewUser, meta: Meta): Promise<ActionResult> {
+  const { name, role, password } = user;
+  const send = (publicKey: Uint8Array) =>
+    client(UserService).create({ meta, name, role, selector: limitOf(user), password, publicKey });
+  await (user.hasKey ? saveCertificate(fileOf(name), meta, send) : send(new Uint8Array()));
   return {};
 }
 
-export const commandOf = ({ name, role }: NewUser): string[] => [
-  ...["user", "create", name || "NAME"],
-  ...["--role", role, "--out", fileOf(name)],
+export const commandOf = (user: NewUser): string[] => [
+  ...["user", "create", user.name || "NAME", "--role", user.role],
+  ...option("--selector", limitOf(user)),
+  ...(user.password || !user.hasKey ? ["--password-file", "-"] : []),
+  ...(user.hasKey ? ["--out", fileOf(user.name)] : []),
 ];
 
-export const setRole: Prompt<User> = {
-  name: "Change role",
-  call: "UserService/SetRole",
-  role: "admin",
-  disabledReason: () => "",
-  title: user => `Change the role of ${user.name}`,
-  label: "Role",
-  effect:
-    "A viewer has read-only access. An operator manages VMs and volumes. An admin also manages hosts and users.",
-  first: user => user.role,
-  run: async (user, role, meta) => {
-    await client(UserService).setRole({ meta, name: user.name, role });
-    return {};
-  },
-  command: (user, role) => ["user", "role", user.name, role],
-};
+export async function setRole({ name }: User, rights: Rights, meta: Meta): Promise<ActionResult> {
+  await client(UserService).setRole({ meta, name, role: rights.role, selector: limitOf(rights) });
+  return {};
+}
+
+export const roleCommandOf = (user: User, rights: Rights): string[] => [
+  ...["user", "role", user.name, rights.role],
+  ...(user.selector && !limitOf(rights) ? ["--no-selector"] : option("--selector", limitOf(rights))),
+];
 
 export const replaceKey: Action<User> = {
   name: "Rotate key",
@@ -101,7 +110,11 @@ export const remove: Action<User> = {
   disabledReason: () => "",
   confirm: user => ({
     title: `Delete user ${user.name}?`,
-    effects: ["The user's certificate, password and tokens stop working immediately."],
+    effects: [
+      user.oidc
+        ? "The user's sessions end. To prevent another login, remove the user from the groups at the identity provider."
+        : "The user's certificate, password and tokens stop working immediately.",
+    ],
     typed: user.name,
   }),
   run: async (user, meta) => {
@@ -159,9 +172,8 @@ export const revoke: Action<AccessToken> = {
 };
 
 /** Form values for a new access token. */
-export interface NewToken {
+export interface NewToken extends Rights {
   user: string;
-  role: string;
   /** Validity period, such as 30d. */
   time: string;
   /** A restricted token cannot grant persistent access. */
@@ -172,13 +184,22 @@ export const timeError = ({ time }: NewToken): string =>
   parseSpan(time) ? "" : "Enter a duration, such as 30d or 12h";
 
 /** Resolves with the new token, whose secret is returned only once. */
-export function createToken({ user, role, time, restricted }: NewToken, meta: Meta): Promise<AccessToken> {
+export function createToken(token: NewToken, meta: Meta): Promise<AccessToken> {
+  const { user, role, time, restricted } = token;
   const ttlSeconds = BigInt((parseSpan(time) ?? 0) / 1000);
-  return client(UserService).createToken({ meta, user, role, ttlSeconds, restricted });
+  return client(UserService).createToken({
+    meta,
+    user,
+    role,
+    ttlSeconds,
+    restricted,
+    selector: limitOf(token),
+  });
 }
 
-export const tokenCommandOf = ({ user, role, time, restricted }: NewToken): string[] => [
+export const tokenCommandOf = ({ user, role, selector, time, restricted }: NewToken): string[] => [
   ...["user", "token", "create", user || "USER"],
   ...["--role", role, "--ttl", span(parseSpan(time) ?? 0)],
+  ...option("--selector", limitOf({ role, selector })),
   ...(restricted ? ["--restricted"] : []),
 ];

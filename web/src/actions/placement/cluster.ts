@@ -2,25 +2,28 @@ import { client } from "../../api/client.ts";
 import { type Cluster, ClusterService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
 
-/** Default CPU profile: the features that all hosts of the cluster share. */
-const CPU_PROFILE = "host-common";
+export const CPU_PROFILES = [
+  { value: "host-common", label: "host-common (features common to all hosts)" },
+  { value: "x86-64-v2", label: "x86-64-v2" },
+  { value: "x86-64-v2-aes", label: "x86-64-v2 with AES" },
+  { value: "x86-64-v3", label: "x86-64-v3" },
+  { value: "host", label: "host (all features of the VM's host)" },
+];
 
-/** Creates a cluster. This action has no target object. */
-export const create: Prompt<undefined> = {
-  name: "Create cluster",
-  call: "ClusterService/Create",
-  role: "admin",
-  disabledReason: () => "",
-  title: () => "Create cluster",
-  label: "Name",
-  effect: "VMs in a cluster run only on its hosts, so they can use the CPU features of those hosts.",
-  first: () => "",
-  run: async (_, name, meta) => {
-    await client(ClusterService).create({ meta, name, cpuProfile: CPU_PROFILE });
-    return {};
-  },
-  command: (_, name) => ["cluster", "create", name],
-};
+export interface NewCluster {
+  name: string;
+  cpuProfile: string;
+}
+
+export async function create(cluster: NewCluster, meta: Meta): Promise<ActionResult> {
+  await client(ClusterService).create({ meta, ...cluster });
+  return {};
+}
+
+export const commandOf = ({ name, cpuProfile }: NewCluster): string[] => [
+  ...["cluster", "create", name || "NAME"],
+  ...["--cpu-profile", cpuProfile],
+];
 
 type Member = { case: "host"; value: string } | { case: "vm"; value: string };
 

@@ -37,17 +37,19 @@ export function Disks({ host }: { host: Host }) {
   );
 }
 
-function DiskRow({ disk }: { disk: Disk }) {
+export function DiskActions({ disk }: { disk: Disk }) {
   const volumes = useLive(pool => pool.volumes);
   const isHere = (replica: { disk: string }) => replica.disk === disk.name;
   const missing = volumes.filter(each => each.health === "unavailable" && each.replicas.some(isHere));
   const stored = { disk, missing: missing.map(volume => volume.name) };
+  return actionsFor(stored).map(action => <ActionButton key={action.name} action={action} target={stored} />);
+}
+
+function DiskRow({ disk }: { disk: Disk }) {
   return (
     <>
       <div className="row">
-        <span>
-          <State tone={diskTone(disk)}>{disk.state}</State> <Text>{disk.path || "Data directory"}</Text>
-        </span>
+        <Text>{disk.path || "Data directory"}</Text>
         <span className="soft">
           {bytes(disk.usedBytes)} of {bytes(disk.capacityBytes)}
         </span>
@@ -59,11 +61,11 @@ function DiskRow({ disk }: { disk: Disk }) {
         </p>
       )}
       <div className="row" style={{ marginTop: 4 }}>
-        <span className="soft">{count(disk.replicas, "replica")}</span>
+        <span className="soft">
+          <State tone={diskTone(disk)}>{disk.state}</State>, {count(disk.replicas, "replica")}
+        </span>
         <span className="acts">
-          {actionsFor(stored).map(action => (
-            <ActionButton key={action.name} action={action} target={stored} />
-          ))}
+          <DiskActions disk={disk} />
         </span>
       </div>
     </>

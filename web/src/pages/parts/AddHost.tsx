@@ -9,12 +9,14 @@ import { moment } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 
 /** Creates a join token and shows the commands to run on the new host. */
-export function AddHost() {
+export function AddHost({ onCreated }: { onCreated?: (token: bigint) => void }) {
   const [token, setToken] = useState<JoinToken>();
   const run = useRun();
   const make = () =>
     run.run(async meta => {
-      setToken(await createJoinToken(meta));
+      const created = await createJoinToken(meta);
+      setToken(created);
+      onCreated?.(created.id);
       return {};
     });
   return (

@@ -57,7 +57,11 @@ export function Attention() {
       {sorted.slice(0, ALERTS_MAX).map(alert => (
         <AlertItem key={`${alert.alert} ${alert.object}`} alert={alert} />
       ))}
-      {sorted.length > ALERTS_MAX && <p>{count(sorted.length - ALERTS_MAX, "more alert")} not shown.</p>}
+      {sorted.length > ALERTS_MAX && (
+        <p>
+          <Link to="/alerts">View all {alerts.length} alerts</Link>
+        </p>
+      )}
       {short.length > 0 && <DegradedVolumes volumes={short} />}
       {volatile.length > 0 && (
         <Item
@@ -88,6 +92,8 @@ function AlertItem({ alert }: { alert: Alert }) {
   const rows: Row[] = [
     { name: "Since", text: `${moment(alert.sinceMs)} (${duration(Date.now() - Number(alert.sinceMs))})` },
   ];
+  if (alert.silencedUntilMs > 0n)
+    rows.push({ name: "Silenced", text: `until ${moment(alert.silencedUntilMs)}` });
   const remedy = remedyOf(alert);
   if (remedy) rows.push({ name: "Action", text: <Text>{remedy}</Text> });
   return (

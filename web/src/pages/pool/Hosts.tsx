@@ -1,4 +1,4 @@
-import { type DragEvent, type KeyboardEvent, memo, useEffect, useMemo, useRef, useState } from "react";
+import { type DragEvent, useEffect, useMemo, useRef, useState } from "react";
 import { Link } from "react-router";
 import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { MigrateDialog } from "../../actions/migration/MigrateDialog.tsx";
@@ -11,15 +11,8 @@ import { useLive } from "../../live/index.ts";
 import { copiedPermille } from "../../migration/progress.ts";
 import { bytes, moment, percent } from "../../ui/format.ts";
 import { Text } from "../../ui/Text.tsx";
-
-/** A VM in its host's memory bar. */
-interface Segment {
-  vm: Vm;
-  load: number;
-  /** Set if the VM is migrating from (`go`) or to (`come`) this host. */
-  move?: "go" | "come";
-  permille: number;
-}
+import type { Segment } from "./MemoryBar.tsx";
+import { MemoryBar, SmallVms } from "./MemoryBar.tsx";
 
 interface Dragged {
   vm: Vm;
@@ -192,7 +185,7 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
           </span>
         </div>
       ) : (
-        <Memory {...{ host, segments, widthPx, chosen, onChoose, onHold, memory, say }} />
+        <MemoryBar {...{ host, segments, widthPx, chosen, onChoose, onHold, memory, say }} />
       )}
       <span className="num free">{!isLost && !host.witness && bytes(free)}</span>
       <span className="num disk">
@@ -200,111 +193,10 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
           ? `${Math.round((100 * Number(host.storeUsedBytes)) / Number(host.storeCapacityBytes))} %`
           : ""}
       </span>
+      {!isLost && <SmallVms {...{ host, segments, widthPx, chosen, onChoose, onHold, memory }} />}
     </div>
   );
 }
-
-interface MemoryProperties
-  extends Pick<RowProperties, "host" | "segments" | "widthPx" | "chosen" | "onChoose" | "onHold"> {
-  memory: number;
-  say: string | undefined;
-}
-
-/** A host's memory bar. It is one tab stop, and the arrow keys select a VM. */
-function Memory({ host, segments, widthPx, chosen, onChoose, onHold, memory, say }: MemoryProperties) {
-  const [at, setAt] = useState(0);
-  const blocks = (bar: HTMLElement) => [...bar.querySelectorAll<HTMLElement>("[role=button]")];
-  const press = (event: KeyboardEvent<HTMLDivElement>) => {
-    const step = { ArrowRight: 1, ArrowLeft: -1, Home: -segments.length, End: segments.length }[event.key];
-    if (!step) return;
-    event.preventDefault();
-    const all = blocks(event.currentTarget);
-    const next = all.indexOf(event.target as HTMLElement) + step;
-    all[Math.min(all.length - 1, Math.max(0, next))]?.focus();
-  };
-  return (
-    <div
-      className="mem"
-      role="toolbar"
-      aria-label={`VMs on ${host.name}`}
-      onKeyDown={press}
-      // Remember the focused VM, so that Tab returns to it.
-      onFocus={event => setAt(Math.max(0, blocks(event.currentTarget).indexOf(event.target)))}
-    >
-      {segments.map((segment, index) => (
-        <Block
-          key={`${segment.vm.id}${segment.move ?? ""}`}
-          vm={segment.vm}
-          load={segment.load}
-          move={segment.move ?? ""}
-          got={Math.round(segment.permille / 10)}
-          share={memory > 0 ? Number(segment.vm.memoryBytes) / memory : 0}
-          widthPx={widthPx}
-          isChosen={segment.vm.name === chosen}
-          isStop={index === Math.min(at, segments.length - 1)}
-          onChoose={onChoose}
-          onHold={onHold}
-        />
-      ))}
-      {say && (
-        <span className="say">
-          <Text>{say}</Text>
-        </span>
-      )}
-    </div>
-  );
-}
-
-interface BlockProperties {
-  vm: Vm;
-  load: number;
-  move: "" | "go" | "come";
-  got: number;
-  share: number;
-  widthPx: number;
-  isChosen: boolean;
-  isStop: boolean;
-  onChoose: (vm: string) => void;
-  onHold: (vm: Vm | undefined) => void;
-}
-
-/** Character width and padding, used to decide whether a VM's name fits. */
-const LETTER_PX = 6.7;
-const EDGES_PX = 9;
-
-const Block = memo(function Block(properties: BlockProperties) {
-  const { vm, load, move, got, share, widthPx, isChosen, isStop, onChoose, onHold } = properties;
-  const hasRoom = vm.name.length * LETTER_PX + EDGES_PX <= share * widthPx;
-  const choose = () => onChoose(isChosen ? "" : vm.name);
-  const state = move === "come" ? `arriving, ${got} %` : move === "go" ? "migrating away" : `CPU ${load} %`;
-  return (
-    // biome-ignore lint/a11y/useSemanticElements: some browsers cannot drag a button element
-    <div
-      role="button"
-      className={`vm ${move}`}
-      draggable={vm.state === "running" && !move}
-      tabIndex={isStop ? 0 : -1}
-      aria-pressed={isChosen}
-      aria-label={`${vm.name}, ${bytes(vm.memoryBytes)}, ${state}`}
-      title={`${vm.name}, ${bytes(vm.memoryBytes)}`}
-      style={{ width: `${share * 100}%`, "--load": load, "--got": `${got}%` }}
-      onClick={choose}
-      onKeyDown={event => {
-        if (event.key !== "Enter" && event.key !== " ") return;
-        event.preventDefault();
-        choose();
-      }}
-      onDragStart={event => {
-        event.dataTransfer.setData("text/plain", vm.name);
-        event.dataTransfer.effectAllowed = "move";
-        onHold(vm);
-      }}
-      onDragEnd={() => onHold(undefined)}
-    >
-      <span>{hasRoom ? vm.name : move ? "→" : ""}</span>
-    </div>
-  );
-});
 
 /** Measures the width of the memory bars, which decides which VM names are shown. */
 function useBarWidth() {

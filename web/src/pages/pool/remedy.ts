@@ -5,6 +5,7 @@ const REMEDIES: Readonly<Record<string, string>> = {
   "host-lost": "Check the host's power and network. If it will not return, choose “Forget host” on its page.",
   "recovery-held": "Check the hosts, then choose “Resume HA”.",
   "majority-at-risk": "Bring the missing host back, or choose “Add host”.",
+  "notification-failed": "Correct the channel on the Alerts page, then choose “Send test”.",
   "vm-down": "The VM's page shows the cause.",
   "volume-down": "The volume's page shows which hosts and disks are missing.",
   "disk-failed": "Mount a new disk, then choose “Replace” on the host's page.",

@@ -1,10 +1,14 @@
 import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
-import { addHost, addVm, create, remove } from "../../actions/placement/cluster.ts";
+import { addHost, addVm, CPU_PROFILES, commandOf, create, remove } from "../../actions/placement/cluster.ts";
+import { useDraft } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
 import { ClusterService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
+import { Select, TextField } from "../../ui/Form.tsx";
 import { count, list } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
 import { Text } from "../../ui/Text.tsx";
@@ -51,8 +55,33 @@ export function Clusters() {
         ))}
       </ul>
       <div className="acts" style={{ marginTop: 12 }}>
-        <PromptButton prompt={create} target={undefined} />
+        <DialogButton name="Create cluster" call="ClusterService/Create" needs="admin">
+          {close => <Create onClose={close} />}
+        </DialogButton>
       </div>
     </>
+  );
+}
+
+function Create({ onClose }: { onClose: () => void }) {
+  const { draft, field } = useDraft({ name: "", cpuProfile: "host-common" }, () => ({}));
+  return (
+    <FormDialog
+      title="Create cluster"
+      verb="Create cluster"
+      isReady={draft.name !== ""}
+      command={commandOf(draft)}
+      submit={meta => create(draft, meta)}
+      onClose={onClose}
+    >
+      <p>VMs in a cluster run only on its hosts, so they can use the CPU features of those hosts.</p>
+      <TextField label="Name" required autoFocus {...field("name")} />
+      <Select
+        label="CPU profile"
+        hint="Only hosts that support the profile can be added."
+        options={CPU_PROFILES}
+        {...field("cpuProfile")}
+      />
+    </FormDialog>
   );
 }

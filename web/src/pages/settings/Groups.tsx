@@ -23,6 +23,7 @@ import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
 import { list } from "../../ui/format.ts";
+import { NamePicker } from "../../ui/NamePicker.tsx";
 import { Loading } from "../../ui/Notice.tsx";
 import { Text } from "../../ui/Text.tsx";
 
@@ -82,6 +83,10 @@ export function Groups() {
 /** Edits a group, or creates a group if `group` is undefined. */
 function Edit({ group, onClose }: { group: Group | undefined; onClose: () => void }) {
   const [draft, setDraft] = useState<NewGroup>(() => (group ? draftOf(group) : EMPTY));
+  const vms = useLive(pool => pool.vms).map(vm => vm.name);
+  const hosts = useLive(pool => pool.hosts).flatMap(host => (host.witness ? [] : host.name));
+  const hasMembers =
+    (!group?.vms.length || draft.vms !== "") && (!isAboutHosts(draft.rule) || draft.hosts !== "");
   const isOrdered = draft.rule === "in-order";
   const fieldError = isOrdered ? delayError(draft) : "";
   const command = group ? changeCommandOf(group, draft) : commandOf(draft);
@@ -93,7 +98,7 @@ function Edit({ group, onClose }: { group: Group | undefined; onClose: () => voi
     <FormDialog
       title={group ? `Edit ${group.name}` : "Create group"}
       verb={group ? "Save" : "Create"}
-      isReady={!fieldError && command.length > 0}
+      isReady={hasMembers && !fieldError && command.length > 0}
       command={command}
       submit={meta => (group ? change(group, draft, meta) : create(draft, meta))}
       onClose={onClose}
@@ -114,16 +119,8 @@ function Edit({ group, onClose }: { group: Group | undefined; onClose: () => voi
           onChange={value => setDraft(now => ({ ...now, strength: value ? "should" : "must" }))}
         />
       )}
-      <TextField
-        label="VMs"
-        required={group !== undefined}
-        hint={
-          isOrdered
-            ? "In start order, separated with spaces. The VMs stop in reverse order."
-            : "Separate with spaces."
-        }
-        {...field("vms")}
-      />
+      {isOrdered && <p>The VMs start in the order in which you select them, and stop in reverse order.</p>}
+      <NamePicker label="VMs" names={vms} {...field("vms")} />
       {isOrdered && (
         <TextField
           label="Start delay"
@@ -133,7 +130,7 @@ function Edit({ group, onClose }: { group: Group | undefined; onClose: () => voi
           {...field("delay")}
         />
       )}
-      {isAboutHosts(draft.rule) && <TextField label="Hosts" required {...field("hosts")} />}
+      {isAboutHosts(draft.rule) && <NamePicker label="Hosts" names={hosts} {...field("hosts")} />}
     </FormDialog>
   );
 }

@@ -1,6 +1,11 @@
-import { useState } from "react";
+import { lazy, Suspense, useState } from "react";
 import { FaultText } from "../../actions/ActionButton.tsx";
-import { passwordCommandOf as commandOf, savePassword, saveTotp } from "../../actions/admin/user.ts";
+import {
+  passwordCommandOf as commandOf,
+  PASSWORD_MIN,
+  savePassword,
+  saveTotp,
+} from "../../actions/admin/user.ts";
 import { useRun } from "../../actions/useRun.ts";
 import type { User } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useLive } from "../../live/index.ts";
@@ -9,9 +14,11 @@ import { base32 } from "../../ui/base32.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Check, TextField } from "../../ui/Form.tsx";
+import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
 
-const PASSWORD_MIN = 10;
+const QrCode = lazy(() => import("../../ui/QrCode.tsx"));
+
 const SECRET_BYTES = 20;
 
 /** Sets or removes a password. An admin passes `who` to change another user's password. */
@@ -155,9 +162,12 @@ function SetSecondFactor({ user, onClose }: { user: User; onClose: () => void })
           ) : (
             <>
               <p>
-                Add an entry to your authenticator app with this key, or{" "}
+                Scan the code with your authenticator app, enter the key below, or{" "}
                 <a href={uri}>open it in an app on this device</a>.
               </p>
+              <Suspense fallback={<Loading rows={5} />}>
+                <QrCode text={uri} />
+              </Suspense>
               <p>
                 <code className="wrap">{key.match(/.{4}/g)?.join(" ")}</code>
               </p>

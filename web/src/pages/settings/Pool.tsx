@@ -3,6 +3,7 @@ import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx"
 import { backup } from "../../actions/admin/backup.ts";
 import { arm, disarm } from "../../actions/admin/pool.ts";
 import { commandOf, draftOf, fieldErrorsOf, set } from "../../actions/admin/poolSettings.ts";
+import { CPU_PROFILES } from "../../actions/placement/cluster.ts";
 import { useDraft } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import type { Pool as PoolRow } from "../../api/gen/pool/v1/pool_pb.ts";
@@ -53,14 +54,6 @@ export function Pool() {
   );
 }
 
-const PROFILES = [
-  { value: "host-common", label: "host-common (features common to all hosts)" },
-  { value: "x86-64-v2", label: "x86-64-v2" },
-  { value: "x86-64-v2-aes", label: "x86-64-v2 with AES" },
-  { value: "x86-64-v3", label: "x86-64-v3" },
-  { value: "host", label: "host (all features of the VM's host)" },
-];
-
 function EditDialog({ pool, onClose }: { pool: PoolRow; onClose: () => void }) {
   const { changes, isReady, field } = useDraft(draftOf(pool), fieldErrorsOf);
   const run = useRun();
@@ -82,7 +75,7 @@ function EditDialog({ pool, onClose }: { pool: PoolRow; onClose: () => void }) {
           <Select
             label="CPU profile"
             hint="Applies at a VM's next boot, unless the VM or its cluster has its own profile."
-            options={PROFILES}
+            options={CPU_PROFILES}
             {...field("cpuProfile")}
           />
           <div className="sizes">

@@ -11,8 +11,7 @@ export function Sessions() {
   const answer = useQuery(signal => client(SessionService).list({}, { signal }), []);
   const sessions = answer.value?.sessions;
   if (!sessions) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading rows={2} />;
-  if (sessions.length === 0) return <p className="soft">No password sessions.</p>;
-  // `poolctl` has no command that ends a session, so this action shows none.
+  if (sessions.length === 0) return <p className="soft">No login sessions.</p>;
   const end: Action<Session> = {
     name: "End session",
     call: "SessionService/End",
@@ -23,7 +22,7 @@ export function Sessions() {
       answer.again();
       return {};
     },
-    command: () => [],
+    command: session => ["user", "session", "end", String(session.id)],
   };
   return (
     <ul className="list">

@@ -8,6 +8,7 @@ import { client } from "../../api/client.ts";
 import { UserService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { AccessToken } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
+import { useLive } from "../../live/index.ts";
 import { ROLES } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command, Secret } from "../../ui/Command.tsx";
@@ -15,33 +16,37 @@ import { Dialog } from "../../ui/Dialog.tsx";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
 import { moment } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
+import type { Field } from "../../ui/Records.tsx";
+import { Records } from "../../ui/Records.tsx";
 import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
+import { RIGHTS, RightsFields } from "./RightsFields.tsx";
+
+const FIELDS: readonly Field<AccessToken>[] = [
+  { head: "Token", cell: token => `token-${token.id}${token.restricted ? " (restricted)" : ""}` },
+  { head: "User", cell: token => <Text>{token.user}</Text> },
+  ...RIGHTS,
+  { head: "Valid until", cell: token => (token.state === "expired" ? "expired" : moment(token.expiresMs)) },
+];
 
 /** Lists, creates and revokes access tokens. */
 export function Tokens() {
-  const answer = useQuery(signal => client(UserService).listTokens({}, { signal }), []);
+  const newest = useLive(pool => pool.events.find(event => event.kind === "user.changed")?.revision);
+  const answer = useQuery(signal => client(UserService).listTokens({}, { signal }), [newest]);
   const [isOpen, setOpen] = useState(false);
   const tokens = answer.value?.tokens;
   if (!tokens) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading rows={1} />;
   const revocation = andThen(revoke, answer.again);
   return (
     <>
-      {tokens.length === 0 && <p className="soft">No access tokens. A token lets a program act as a user.</p>}
-      <ul className="list" aria-label="Access tokens">
-        {tokens.map(token => (
-          <li key={String(token.id)} className="row">
-            <span>
-              token-{String(token.id)} of <Text>{token.user}</Text>, {token.role}
-              {token.restricted && ", restricted"}{" "}
-              <span className="soft">
-                {token.state === "expired" ? "expired" : `until ${moment(token.expiresMs)}`}
-              </span>
-            </span>
-            <ActionButton action={revocation} target={token} />
-          </li>
-        ))}
-      </ul>
+      <Records
+        label="Access tokens"
+        rows={tokens}
+        id={token => token.id}
+        fields={FIELDS}
+        actions={token => <ActionButton action={revocation} target={token} />}
+        empty="No access tokens. A token lets a program act as a user."
+      />
       <div className="acts" style={{ marginTop: 12 }}>
         <Button
           name="Create token"
@@ -64,17 +69,17 @@ export function Tokens() {
 
 function Create({ onClose }: { onClose: () => void }) {
   const answer = useQuery(signal => client(UserService).list({}, { signal }), []);
-  const [chosen, setChosen] = useState({ user: "", role: "viewer", time: "30d" });
+  const [chosen, setChosen] = useState({ user: "", role: "viewer", selector: "", time: "30d" });
   const [restricted, setRestricted] = useState(false);
   const [made, setMade] = useState<AccessToken>();
   const run = useRun();
   if (made) return <CreatedToken token={made} onClose={onClose} />;
-  const users = answer.value?.users ?? [];
+  const users = answer.value?.users.filter(each => !each.oidc) ?? [];
   const user = users.find(each => each.name === chosen.user) ?? users[0];
   // A token's role cannot exceed its user's role.
   const roles = ROLES.slice(0, ROLES.indexOf(user?.role ?? "viewer") + 1);
   const role = roles.includes(chosen.role) ? chosen.role : "viewer";
-  const draft = { user: user?.name ?? "", role, time: chosen.time, restricted };
+  const draft = { ...chosen, user: user?.name ?? "", role, restricted };
   const fieldError = timeError(draft);
   const isReady = user !== undefined && !fieldError && !run.isBusy;
   const field = (key: keyof typeof chosen) => ({
@@ -101,7 +106,16 @@ function Create({ onClose }: { onClose: () => void }) {
             options={users.map(({ name }) => ({ value: name, label: name }))}
             {...field("user")}
           />
-          <Select label="Role" options={roles.map(value => ({ value, label: value }))} {...field("role")} />
+          <RightsFields
+            roles={roles}
+            value={draft}
+            onChange={rights => setChosen({ ...chosen, ...rights })}
+          />
+          {user?.selector && (
+            <p>
+              <Text>{`The token also has the limit of its user, ${user.selector}.`}</Text>
+            </p>
+          )}
           <TextField label="Valid for" why={fieldError || undefined} {...field("time")} />
           <Check
             label="Restricted: cannot grant persistent access"

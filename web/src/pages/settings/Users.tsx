@@ -1,28 +1,52 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
-import { commandOf, create, remove, replaceKey, setRole } from "../../actions/admin/user.ts";
-import { PromptButton } from "../../actions/PromptButton.tsx";
-import { useRun } from "../../actions/useRun.ts";
+import type { Rights } from "../../actions/admin/user.ts";
+import {
+  commandOf,
+  create,
+  PASSWORD_MIN,
+  remove,
+  replaceKey,
+  roleCommandOf,
+  setRole,
+} from "../../actions/admin/user.ts";
+import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
+import { useDraft } from "../../actions/useDraft.ts";
 import { client } from "../../api/client.ts";
 import { type User, UserService } from "../../api/gen/pool/v1/pool_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
-import { ROLES, useUser } from "../../live/session.ts";
-import { Command } from "../../ui/Command.tsx";
-import { Dialog } from "../../ui/Dialog.tsx";
-import { Select, TextField } from "../../ui/Form.tsx";
+import { useUser } from "../../live/session.ts";
+import { Check, TextField } from "../../ui/Form.tsx";
 import { moment } from "../../ui/format.ts";
 import { Loading } from "../../ui/Notice.tsx";
-import { quoted } from "../../ui/shell.ts";
+import type { Field } from "../../ui/Records.tsx";
+import { Note, Records } from "../../ui/Records.tsx";
 import { Text } from "../../ui/Text.tsx";
 import { Password } from "./Login.tsx";
+import { RIGHTS, RightsFields } from "./RightsFields.tsx";
 
-/** Describes a user's credentials and the certificate's expiry. */
-function credentialsOf({ certificateEndsMs, hasPassword }: User): string {
-  const certificate =
-    certificateEndsMs > 0n ? `certificate valid until ${moment(certificateEndsMs)}` : "certificate";
-  return hasPassword ? `${certificate}, password` : certificate;
+function loginOf({ oidc, hasPassword, hasTotp }: User): string {
+  if (oidc) return "single sign-on";
+  return hasPassword ? (hasTotp ? "password and second factor" : "password") : "certificate only";
 }
+
+const FIELDS: readonly Field<User>[] = [
+  { head: "Name", cell: user => <Text>{user.name}</Text> },
+  ...RIGHTS,
+  {
+    head: "Login",
+    cell: user => (
+      <>
+        {loginOf(user)}
+        {user.certificateEndsMs > 0n && (
+          <Note text={`certificate valid until ${moment(user.certificateEndsMs)}`} />
+        )}
+      </>
+    ),
+  },
+];
 
 export function Users() {
   const me = useUser();
@@ -33,24 +57,14 @@ export function Users() {
   if (!users) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading rows={3} />;
   return (
     <>
-      <ul className="list" aria-label="Users">
-        {users.map(user => (
-          <li key={user.name} className="row" style={{ flexWrap: "wrap" }}>
-            <span>
-              <Text>{user.name}</Text>, {user.role}
-              <span className="soft">, {credentialsOf(user)}</span>
-            </span>
-            {user.name !== me?.name && (
-              <span className="acts">
-                <Password user={user} who={user.name} />
-                <PromptButton prompt={setRole} target={user} options={ROLES} />
-                <ActionButton action={replaceKey} target={user} />
-                <ActionButton action={remove} target={user} />
-              </span>
-            )}
-          </li>
-        ))}
-      </ul>
+      <Records
+        label="Users"
+        rows={users}
+        id={user => user.name}
+        fields={FIELDS}
+        actions={user => user.name !== me?.name && <UserActions user={user} />}
+        empty="No users."
+      />
       <div className="acts" style={{ marginTop: 12 }}>
         <Button name="Add user" call="UserService/Create" needs="admin" onClick={() => setOpen(true)} />
       </div>
@@ -59,43 +73,75 @@ export function Users() {
   );
 }
 
-function Create({ onClose }: { onClose: () => void }) {
-  const [name, setName] = useState("");
-  const [role, setRole] = useState("operator");
-  const run = useRun();
+function UserActions({ user }: { user: User }) {
   return (
-    <Dialog title="Add user" onClose={onClose}>
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (!run.isBusy && (await run.run(meta => create({ name, role }, meta)))) onClose();
-        }}
-      >
-        <div className="body">
-          <TextField label="Name" required autoFocus value={name} onChange={setName} />
-          <Select
-            label="Role"
-            hint="A viewer has read-only access. An operator manages VMs and volumes. An admin also manages hosts and users."
-            options={ROLES.map(value => ({ value, label: value }))}
-            value={role}
-            onChange={setRole}
-          />
-          <p>
-            Your browser generates a key for poolctl and saves it as a file. Give this file only to the user.
-            To let the user log in here, set a password afterwards.
-          </p>
-          <Command line={quoted(["poolctl", ...commandOf({ name, role })])} />
-          <FaultText fault={run.fault} />
-        </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main" aria-disabled={run.isBusy || undefined}>
-            {run.fault ? "Try again" : "Add"}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+    <>
+      {!user.oidc && (
+        <>
+          <Password user={user} who={user.name} />
+          <DialogButton name="Change role" call="UserService/SetRole" needs="admin">
+            {close => <ChangeRole user={user} onClose={close} />}
+          </DialogButton>
+          <ActionButton action={replaceKey} target={user} />
+        </>
+      )}
+      <ActionButton action={remove} target={user} />
+    </>
+  );
+}
+
+function ChangeRole({ user, onClose }: { user: User; onClose: () => void }) {
+  const [rights, setRights] = useState<Rights>(user);
+  return (
+    <FormDialog
+      title={`Change the role of ${user.name}`}
+      verb="Change role"
+      isReady
+      command={roleCommandOf(user, rights)}
+      submit={meta => setRole(user, rights, meta)}
+      onClose={onClose}
+    >
+      <RightsFields value={rights} onChange={setRights} />
+    </FormDialog>
+  );
+}
+
+function Create({ onClose }: { onClose: () => void }) {
+  const [rights, setRights] = useState<Rights>({ role: "operator", selector: "" });
+  const [hasKey, setKey] = useState(false);
+  const { draft, field, isReady } = useDraft(
+    { name: "", password: "", again: "" },
+    (_, { password, again }) => ({
+      ...(password &&
+        [...password].length < PASSWORD_MIN && { password: `At least ${PASSWORD_MIN} characters` }),
+      ...(again && again !== password && { again: "The passwords do not match" }),
+    }),
+  );
+  const user = { ...draft, ...rights, hasKey };
+  const secret = {
+    type: "password",
+    autoComplete: "new-password",
+    required: !hasKey || draft.password !== "",
+  } as const;
+  return (
+    <FormDialog
+      title="Add user"
+      verb="Add"
+      isReady={isReady}
+      command={commandOf(user)}
+      submit={meta => create(user, meta)}
+      onClose={onClose}
+    >
+      <TextField label="Name" required autoFocus autoComplete="off" {...field("name")} />
+      <RightsFields value={rights} onChange={setRights} />
+      <div className="sizes">
+        <TextField label="Password" {...secret} {...field("password")} />
+        <TextField label="Confirm password" {...secret} {...field("again")} />
+      </div>
+      <Check label="Save a key file for poolctl" value={hasKey} onChange={setKey} />
+      {hasKey && (
+        <p>Your browser generates the key. Give the file only to the user. The password is now optional.</p>
+      )}
+    </FormDialog>
   );
 }

@@ -12,8 +12,7 @@ export function JoinTokens() {
   const answer = useQuery(signal => client(HostService).listJoinTokens({}, { signal }), []);
   const tokens = answer.value?.tokens.filter(token => token.state === "unused");
   if (!tokens) return answer.fault ? <FaultText fault={answer.fault} /> : <Loading rows={1} />;
-  if (tokens.length === 0)
-    return <p className="soft">No unused join tokens. “Add host” on the Pool page creates one.</p>;
+  if (tokens.length === 0) return <p className="soft">No unused join tokens. “Add host” creates one.</p>;
   const revocation = andThen(revokeToken, answer.again);
   return (
     <ul className="list" aria-label="Join tokens">
