@@ -162,6 +162,8 @@ pub enum Feature {
     Q35,
     /// The pool has backup targets, plans and jobs.
     Backups,
+    /// Objects have labels, descriptions and protection, and roles can be limited to labels.
+    Labels,
 }
 
 impl Feature {
@@ -221,6 +223,7 @@ impl Feature {
             | Self::StandardWording
             | Self::MemoryIsNoDisk
             | Self::Q35
+            | Self::Labels
             | Self::Backups => 6,
         }
     }

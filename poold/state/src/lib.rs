@@ -54,6 +54,7 @@ pub mod redundancy;
 mod rehearsal;
 pub mod rejection;
 pub mod safety;
+pub mod scope;
 pub mod spec;
 pub mod state;
 pub mod stored;

@@ -3,16 +3,13 @@
 use crate::{
     command::Command,
     features::Feature,
+    scope::USER_PREFIX,
     state::{AuditRecord, PoolState},
 };
 use types::{HostId, SnapshotId, TaskId, VmId, VolumeId};
 
 /// An audit action, such as `vm.start`, and the name of its object.
 pub type Action = (&'static str, String);
-
-/// Prefix of the principals whose changes are audited. Changes by hosts are status reports, which appear as events
-/// instead.
-pub(super) const USER_PREFIX: &str = "user-";
 
 /// Returns whether the entry is a user's request rather than a host's report.
 pub(super) fn is_user_request(entry: &crate::Entry) -> bool {

@@ -1,7 +1,8 @@
 //! Routes each family of commands to the module that defines its handlers, required features and audit actions.
 
 use super::{
-    Applied, Change, admin, audit::Action, backup, host, migration, network, placement, template, vm, volume,
+    Applied, Change, admin, audit::Action, backup, host, metadata, migration, network, placement, template,
+    vm, volume,
 };
 use crate::{
     command::{AlertCommand, Command, ImageCommand, PoolCommand},
@@ -36,6 +37,7 @@ impl Change<'_> {
             Command::Template(command) => self.dispatch_template(command),
             Command::Alert(AlertCommand::SetAlerts { alerts }) => self.set_alerts(alerts),
             Command::Backup(command) => self.dispatch_backup(command),
+            Command::Metadata(command) => self.dispatch_metadata(command),
         }
     }
 }
@@ -51,6 +53,7 @@ impl Command {
             Self::Govern(command) => admin::commands::governance_feature(command),
             Self::Alert(_) => Feature::Alerts,
             Self::Backup(_) => Feature::Backups,
+            Self::Metadata(_) => Feature::Labels,
             Self::Host(command) => host::commands::host_feature(command),
             Self::Disk(_) => Feature::Disks,
             Self::Template(_) => Feature::Templates,
@@ -79,6 +82,7 @@ impl PoolState {
             Command::Backup(command) => backup::commands::describe_backup(self, command),
             Command::Host(command) => host::commands::describe_host(self, command),
             Command::Disk(_) => None,
+            Command::Metadata(command) => metadata::describe(self, command),
             Command::Template(command) => template::commands::describe_template(self, command),
             Command::Image(command) => template::commands::describe_image(self, command),
             Command::Volume(command) => volume::commands::describe_volume(self, command),

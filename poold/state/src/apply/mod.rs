@@ -11,6 +11,7 @@
 //!
 //! - `dispatch` routes each family of commands to its subject.
 //! - `ownership` changes placements and epochs, which always change together.
+//! - `metadata` passes on labels, and enforces protection and scopes.
 //! - `tasks` starts and ends long-running operations.
 //! - `requests` makes retried requests idempotent.
 //! - `audit` and `principal` record who changed what.
@@ -20,6 +21,7 @@ mod audit;
 pub(crate) mod backup;
 mod dispatch;
 mod host;
+mod metadata;
 mod migration;
 mod network;
 mod ownership;
@@ -114,7 +116,7 @@ impl PoolState {
             ordinal: 0,
         };
         let grant = change.prepare_grant(&entry.command)?;
-        let outcome = change.dispatch(&entry.command)?;
+        let outcome = change.dispatch_with_metadata(&entry.principal, &entry.command)?;
         if let Some(grant) = grant {
             change.record_grant(grant);
         }
@@ -155,6 +157,7 @@ impl Change<'_> {
             kind,
             object,
             message,
+            labels: Default::default(),
         };
         self.ordinal += 1;
         self.state.events.push(event);

@@ -4,13 +4,19 @@ use crate::{
     command::{BackupCommand, Command, TemplateCommand, VmCommand},
     entry::Entry,
     features::Feature,
-    state::PoolState,
+    state::{PoolState, Task},
 };
 
 /// Returns the principal on whose behalf an entry acts: its proposer or, for a task step proposed by the leader, the
 /// user who started the task.
 pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
-    let task = match &entry.command {
+    let task = continued_task(state, &entry.command).filter(|_| state.has_feature(Feature::AccurateStatus));
+    task.map_or(&entry.principal, |task| &task.principal).clone()
+}
+
+/// Returns the task of which a command is a step.
+pub(super) fn continued_task<'a>(state: &'a PoolState, command: &Command) -> Option<&'a Task> {
+    match command {
         Command::Template(TemplateCommand::StepProvisioning { task })
         | Command::Vm(VmCommand::StepVmClone { task } | VmCommand::StepVmSnapshot { task }) => {
             state.tasks.get(task)
@@ -18,7 +24,5 @@ pub(super) fn acting(state: &PoolState, entry: &Entry) -> String {
         Command::Backup(BackupCommand::StepJob { task }) => state.tasks.get(task),
         Command::Backup(BackupCommand::Restored { attempt, .. }) => state.tasks.get(&attempt.task),
         _ => None,
-    };
-    let task = task.filter(|_| state.has_feature(Feature::AccurateStatus));
-    task.map_or(&entry.principal, |task| &task.principal).clone()
+    }
 }

@@ -65,6 +65,7 @@ impl Change<'_> {
             created_ms: self.time_ms,
             deadline_ms: self.time_ms.saturating_add(duration_ms),
             ended_ms: None,
+            metadata: Default::default(),
         };
         self.state.tasks.insert(id, task);
         id

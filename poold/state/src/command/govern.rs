@@ -5,6 +5,7 @@ use crate::{
     state::{NbdPolicy, Role},
 };
 use serde::{Deserialize, Serialize};
+use types::labels::Labels;
 use types::{CpuProfile, HostId, TokenId};
 
 /// A command for pool administration.
@@ -49,6 +50,8 @@ pub enum Govern {
         /// Whether the access token is barred from API calls that would grant access beyond its own lifetime.
         #[serde(default, skip_serializing_if = "is_default")]
         restricted: bool,
+        #[serde(default, skip_serializing_if = "is_default")]
+        scope: Labels,
     },
     /// Revokes an access token.
     DeleteAccessToken { token: TokenId },

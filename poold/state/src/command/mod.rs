@@ -16,6 +16,7 @@ mod groups;
 mod hosts;
 mod images;
 mod inventory;
+mod metadata;
 mod migrations;
 mod networks;
 mod pool;
@@ -34,6 +35,7 @@ pub use groups::{ChangeGroup, CreateGroup, GroupCommand, SetGroup};
 pub use hosts::{HostCommand, HostFacts, JoinHost, RemoveMode, UpdateHost};
 pub use images::ImageCommand;
 pub use inventory::{ReportInventory, ReportedReplica};
+pub use metadata::{Creation, MetadataChange, MetadataCommand};
 pub use migrations::{LastSequence, MigrationCommand};
 pub use networks::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork};
 pub use pool::{InitPool, PoolCommand};
@@ -100,4 +102,33 @@ families! {
     Alert(AlertCommand),
     /// Commands for backups.
     Backup(BackupCommand),
+    /// Labels, descriptions and protection.
+    Metadata(MetadataCommand),
+}
+
+impl Command {
+    /// Gives metadata to the object that this command creates. Empty metadata leaves the command as older hosts know it.
+    #[must_use]
+    pub fn with_metadata(self, metadata: crate::state::Metadata) -> Self {
+        let creation = match self {
+            _ if crate::form::is_default(&metadata) => return self,
+            Self::Vm(command) => Creation::Vm(command),
+            Self::Volume(command) => Creation::Volume(command),
+            Self::Template(command) => Creation::Template(command),
+            Self::Backup(command) => Creation::Backup(command),
+            other => return other,
+        };
+        MetadataCommand::CreateWith { metadata, creation: Box::new(creation) }.into()
+    }
+}
+
+impl From<&Creation> for Command {
+    fn from(creation: &Creation) -> Self {
+        match creation.clone() {
+            Creation::Vm(command) => command.into(),
+            Creation::Volume(command) => command.into(),
+            Creation::Template(command) => command.into(),
+            Creation::Backup(command) => command.into(),
+        }
+    }
 }

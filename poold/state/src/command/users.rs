@@ -1,8 +1,10 @@
 //! Commands for users, passwords and login sessions.
 
+use crate::form::is_default;
 use crate::state::Role;
 use serde::{Deserialize, Serialize};
 use types::TokenId;
+use types::labels::Labels;
 
 /// A change to a user or to a user's login session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -13,9 +15,17 @@ pub enum UserCommand {
         role: Role,
         /// BLAKE3 hash of the user's public key.
         key_hash: [u8; 32],
+        #[serde(default, skip_serializing_if = "is_default")]
+        scope: Labels,
     },
     /// Changes a user's role.
-    SetUserRole { name: String, role: Role },
+    SetUserRole {
+        name: String,
+        role: Role,
+        /// `None` leaves the scope unchanged.
+        #[serde(default, skip_serializing_if = "is_default")]
+        scope: Option<Labels>,
+    },
     /// Replaces a user's key.
     RotateUser {
         name: String,

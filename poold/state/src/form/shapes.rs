@@ -7,10 +7,11 @@
 use crate::{
     Command, PoolState,
     command::{
-        AlertCommand, BackupCommand, CloneSource, ClusterCommand, DiskCommand, Govern, GroupCommand,
-        HostCommand, ImageCommand, MemoryStep, MigrationCommand, NetworkCommand, NewGateway, NewRange,
-        NewSubnet, PoolCommand, RemoveMode, RestartCause, ScrubEnd, ServiceEnd, StopReason, TemplateCommand,
-        TransferEnd, UnclaimedCommand, UpdateStep, Updates, UserCommand, VmCommand, VolumeCommand,
+        AlertCommand, BackupCommand, CloneSource, ClusterCommand, Creation, DiskCommand, Govern,
+        GroupCommand, HostCommand, ImageCommand, MemoryStep, MetadataCommand, MigrationCommand,
+        NetworkCommand, NewGateway, NewRange, NewSubnet, PoolCommand, RemoveMode, RestartCause, ScrubEnd,
+        ServiceEnd, StopReason, TemplateCommand, TransferEnd, UnclaimedCommand, UpdateStep, Updates,
+        UserCommand, VmCommand, VolumeCommand,
     },
     named,
     outcome::Outcome,
@@ -18,7 +19,7 @@ use crate::{
     state::{
         AfterProvisioning, AlertKind, BackupSource, BackupTask, BackupWork, ClonedDisk, Copies,
         CopyCondition, Desired, DiskCloning, DiskMaintenance, EventKind, Granted, GroupRule, GroupStrength,
-        GuestFiles, HaPolicy, Holder, HostMaintenance, HostState, Ipv6Mode, JobOrigin, MemoryStage,
+        GuestFiles, HaPolicy, Holder, HostMaintenance, HostState, Ipv6Mode, JobOrigin, Labelled, MemoryStage,
         MigrationCause, MigrationOutcome, MigrationPhase, MigrationPolicy, NbdPolicy, NetworkFault,
         NetworkLink, Product, RewriteKind, Role, Schedule, SeedUse, ServiceWanted, SnapshotPurpose,
         SnapshotState, StartCause, StopMode, TargetChoice, TaskKind, TaskState, TokenState, TransferPurpose,
@@ -217,6 +218,9 @@ pub fn of_entries() -> Shapes {
     add!(
         shapes,
         Command,
+        MetadataCommand,
+        Creation,
+        Labelled,
         BackupCommand,
         PoolCommand,
         HostCommand,

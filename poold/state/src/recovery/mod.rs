@@ -478,8 +478,7 @@ impl RecoveryRun<'_> {
             object: format!("pool {}", self.state.settings.name),
             message: "recovered after the loss of its quorum; hosts keep the data that the recovered state does not \
                       list: `poolctl volume health`"
-                .to_owned(),
-        };
+                .to_owned(),labels: Default::default()};
         self.state.events.push(event);
     }
 }

@@ -237,6 +237,7 @@ impl RecoveryRun<'_> {
                 message: format!(
                     "newer than the recovered state, which does not know it; its data stays: {place}"
                 ),
+                labels: Default::default(),
             });
         }
     }

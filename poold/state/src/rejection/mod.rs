@@ -10,6 +10,7 @@ mod disks;
 mod govern;
 mod guidance;
 mod memory;
+mod metadata;
 mod network;
 mod pc;
 mod placement;
@@ -26,6 +27,7 @@ pub use disks::DiskRejection;
 pub use govern::GovernRejection;
 pub use guidance::RejectionClass;
 pub use memory::MemoryRejection;
+pub use metadata::MetadataRejection;
 pub use network::NetworkRejection;
 pub use pc::PcRejection;
 pub use placement::PlacementRejection;
@@ -413,4 +415,7 @@ pub enum Rejection {
     /// A rejection concerning backups.
     #[error(transparent)]
     Backup(#[from] BackupRejection),
+    /// A rejection concerning labels, protection or a scope.
+    #[error(transparent)]
+    Metadata(#[from] MetadataRejection),
 }

@@ -13,6 +13,7 @@ mod suggestions;
 mod tests;
 
 use crate::rejection::{ObjectKind, Rejection, RejectionClass};
+use crate::scope::HIDDEN;
 use crate::state::{
     BackupPlan, BackupTarget, Cluster, DEFAULT_CLUSTER, Group, Host, Image, Network, PoolState, Snapshot,
     Store, Table, Template, TemplateVersion, User, Vm, VmSnapshot, Volume,
@@ -304,7 +305,8 @@ impl PoolState {
     pub fn resolve_vm_snapshot(&self, text: &str) -> Result<&VmSnapshot, Unresolved> {
         let list = |vm: &str| format!("see `poolctl vm snapshots{vm}`, and write VM@SNAPSHOT");
         let Some((vm, name)) = text.split_once('@') else {
-            let found = text.parse().ok().and_then(|id| self.vm_snapshots.get(&id));
+            let found =
+                text.parse().ok().and_then(|id| self.vm_snapshots.get(&id)).filter(|it| it.name != HIDDEN);
             let text = suggestions::shown(text);
             let none = Rejection::NotFound { kind: ObjectKind::Snapshot, text };
             return found.ok_or_else(|| Unresolved::from(none).with_remedy(list("")));
@@ -384,7 +386,11 @@ fn named<'a, K: Ord + Clone + fmt::Display, V: Clone>(
     table: &'a Table<K, V>,
     name: impl Fn(&'a V) -> &'a str,
 ) -> Vec<Candidate<'a, V>> {
-    table.iter().map(|(id, value)| Candidate { id: id.to_string(), name: name(value), value }).collect()
+    table
+        .iter()
+        .filter(|(_, value)| name(value) != HIDDEN)
+        .map(|(id, value)| Candidate { id: id.to_string(), name: name(value), value })
+        .collect()
 }
 
 /// Selects the candidate that `text` refers to. An exact match wins over prefixes. If one object's name is another's

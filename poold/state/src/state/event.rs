@@ -1,8 +1,10 @@
 //! The bounded event log, which clients can watch.
 
+use crate::form::is_default;
 use crate::limits::EVENTS_MAX;
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
+use types::labels::Labels;
 
 /// An event caused by a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +20,9 @@ pub struct Event {
     pub object: String,
     /// One-sentence description of the event, for operators.
     pub message: String,
+    /// The access labels that the object had.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub labels: Labels,
 }
 
 /// The kind of change that an event reports.
@@ -196,5 +201,21 @@ impl EventLog {
             }
             self.oldest_revision = oldest + 1;
         }
+    }
+
+    /// Sets the labels of the newest events, those of `revision`, from their objects.
+    pub(crate) fn label_revision(&mut self, revision: u64, labels: impl Fn(&str) -> Option<Labels>) {
+        let count = self.events.iter().rev().take_while(|event| event.revision == revision).count();
+        for position in self.events.len() - count..self.events.len() {
+            let event = &mut self.events[position];
+            event.labels = labels(&event.object).unwrap_or_default();
+        }
+    }
+
+    /// Returns a log with edited copies of some events.
+    pub(crate) fn filtered(&self, keep: impl Fn(&Event) -> bool, edit: impl Fn(&mut Event)) -> Self {
+        let mut events: Vec<Event> = self.events.iter().filter(|event| keep(event)).cloned().collect();
+        events.iter_mut().for_each(edit);
+        Self { events: events.into(), oldest_revision: self.oldest_revision }
     }
 }

@@ -10,6 +10,7 @@ pub mod damage;
 pub mod event;
 pub mod host;
 mod index;
+mod metadata;
 pub mod migration;
 pub mod network;
 pub mod placement;
@@ -42,6 +43,7 @@ pub use host::record::{
     Token, TokenState, ZONE_LABEL,
 };
 pub use index::Index;
+pub use metadata::{Labelled, Metadata};
 pub use migration::record::{
     HandedVolume, Migration, MigrationCause, MigrationOptions, MigrationOutcome, MigrationPolicy,
     TargetChoice, TargetEndpoint,
@@ -82,6 +84,7 @@ pub use crate::spec::{DiskSpec, GuestSeed, HaPolicy, NicSpec, SeedText, VmSpec};
 use crate::form::is_default;
 use crate::timing::Timing;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use types::{
     BackupPlanId, BackupTargetId, ClusterId, CpuProfile, GroupId, HostId, ImageId, MigrationId, NetworkId,
     SnapshotId, StoreId, TaskId, TemplateId, TokenId, VmId, VmSnapshotId, VolumeId,
@@ -242,6 +245,9 @@ pub struct Settings {
     /// The ports and directories at which operators may serve volumes over NBD.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nbd_policy: NbdPolicy,
+    /// The label keys that any [scope](crate::scope) has used. They stay, so that deleting a user shares no template.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access_keys: BTreeSet<String>,
 }
 
 /// A CA that is still trusted but no longer signs.

@@ -36,6 +36,26 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.0.remove(id)
     }
 
+    /// Removes the objects that `keep` rejects.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&V) -> bool) {
+        for (id, value) in &self.0.clone() {
+            if !keep(value) {
+                self.0.remove(id);
+            }
+        }
+    }
+
+    /// Edits the objects that `select` accepts.
+    pub(crate) fn update(&mut self, select: impl Fn(&V) -> bool, edit: impl Fn(&mut V)) {
+        for (id, value) in &self.0.clone() {
+            if select(value)
+                && let Some(value) = self.get_mut(id)
+            {
+                edit(value);
+            }
+        }
+    }
+
     /// Returns the number of objects.
     #[must_use]
     pub fn len(&self) -> usize {

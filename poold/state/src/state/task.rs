@@ -1,5 +1,7 @@
 //! Tasks: long-running operations. Every task ends as done, failed or cancelled, whichever process or host fails.
 
+use crate::form::is_default;
+use crate::state::metadata::Metadata;
 use serde::{Deserialize, Serialize};
 use types::{HostId, MigrationId, SnapshotId, StoreId, TaskId, VmId, VmSnapshotId, VolumeId};
 
@@ -27,6 +29,9 @@ pub struct Task {
     pub deadline_ms: u64,
     /// Unix time at which the task ended.
     pub ended_ms: Option<u64>,
+    /// The metadata for the object that the task creates, or else the access labels of the task's object.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metadata: Metadata,
 }
 
 /// The operation that a task performs.

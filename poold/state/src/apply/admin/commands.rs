@@ -31,8 +31,10 @@ impl Change<'_> {
 
     pub(crate) fn dispatch_user(&mut self, command: &UserCommand) -> Applied {
         match command {
-            UserCommand::CreateUser { name, role, key_hash } => self.create_user(name, *role, *key_hash),
-            UserCommand::SetUserRole { name, role } => self.set_user_role(name, *role),
+            UserCommand::CreateUser { name, role, key_hash, scope } => {
+                self.create_user(name, *role, *key_hash, scope)
+            }
+            UserCommand::SetUserRole { name, role, scope } => self.set_user_role(name, *role, scope.as_ref()),
             UserCommand::RotateUser { name, key_hash } => self.rotate_user(name, *key_hash),
             UserCommand::DeleteUser { name } => self.delete_user(name),
             UserCommand::UserCertificate { name, ends_ms } => self.user_certificate(name, *ends_ms),
@@ -75,6 +77,8 @@ pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<
 /// Returns the feature that the pool must have enabled before it accepts this user command.
 pub(crate) fn user_feature(command: &UserCommand) -> Feature {
     match command {
+        UserCommand::CreateUser { scope, .. } if !scope.is_empty() => Feature::Labels,
+        UserCommand::SetUserRole { scope: Some(_), .. } => Feature::Labels,
         UserCommand::UserCertificate { .. } => Feature::CertificateEnds,
         UserCommand::SetPassword { .. }
         | UserCommand::SetTotp { .. }
@@ -102,6 +106,7 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
 /// Returns the pool feature that introduced a `Govern` command.
 pub(crate) fn governance_feature(command: &Govern) -> Feature {
     match command {
+        Govern::CreateAccessToken { scope, .. } if !scope.is_empty() => Feature::Labels,
         Govern::WarnOfExpiry { .. } => Feature::CertificateEnds,
         Govern::RevokeWithGrants { .. } | Govern::RecordBackup => Feature::TokenOrigins,
         _ => Feature::Base,

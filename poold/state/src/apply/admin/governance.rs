@@ -15,9 +15,10 @@ use crate::{
         UNCLAIMED_KEEP_MS_MIN, VERSION_BYTES_MAX,
     },
     outcome::Outcome,
-    rejection::{Field, GovernRejection, ObjectKind, Rejection},
+    rejection::{Field, GovernRejection, MetadataRejection, ObjectKind, Rejection},
     state::{AccessToken, EventKind, Host, HostState, OldCa, PoolState, Role},
 };
+use types::labels::format_pairs;
 use types::{ByteCount, HostId, TokenId};
 
 impl PoolState {
@@ -65,7 +66,7 @@ impl Change<'_> {
             Govern::RotateCa(ca) => self.rotate_ca(ca),
             Govern::HostTrusts { host, ca } => self.host_trusts(*host, *ca),
             Govern::FinishCaRotation => self.finish_ca_rotation(),
-            Govern::CreateAccessToken { user, role, secret_hash, ttl_ms, restricted } => {
+            Govern::CreateAccessToken { user, role, secret_hash, ttl_ms, restricted, scope } => {
                 let token = AccessToken {
                     id: TokenId(self.index),
                     user: user.clone(),
@@ -75,6 +76,7 @@ impl Change<'_> {
                     expires_ms: self.time_ms.saturating_add(*ttl_ms),
                     session_ends_ms: None,
                     restricted: *restricted,
+                    scope: scope.clone(),
                 };
                 self.create_access_token(token, *ttl_ms)
             }
@@ -238,11 +240,20 @@ impl Change<'_> {
             let (user, role) = (user.name, most.as_str().to_owned());
             return Err(GovernRejection::RoleTooHigh { user, role }.into());
         }
+        if token.scope.iter().any(|(key, value)| user.scope.get(key).is_some_and(|other| other != value)) {
+            return Err(MetadataRejection::ScopeConflict {
+                user: user.name,
+                selector: format_pairs(&user.scope),
+            }
+            .into());
+        }
+        self.admit_scope(&user.name, role, &token.scope)?;
+        let role = super::users::limited(role, &token.scope);
         let now_ms = self.time_ms;
         self.forget_access_tokens(|token| token.expires_ms <= now_ms);
         self.check_token_limit()?;
         self.state.access_tokens.insert(id, token);
-        let message = format!("made for user {} as {}, by {}", user.name, role.as_str(), self.principal);
+        let message = format!("made for user {} as {role}, by {}", user.name, self.principal);
         self.event(EventKind::Token, format!("access token {id}"), message);
         Ok(Outcome::Token(id))
     }

@@ -7,11 +7,12 @@
 //! revoked with its grants. There is one grant for each access, and it is dropped with its object; this bounds the table.
 
 use crate::{
-    apply::{Applied, Change, audit::USER_PREFIX},
+    apply::{Applied, Change},
     command::{BackupCommand, Command, Govern, PoolCommand, UserCommand, VmCommand, VolumeCommand},
     features::Feature,
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
+    scope::{covers, parse_principal},
     state::{BackupSource, EventKind, Grant, Granted, PoolState, ServiceWanted, TokenState, User},
 };
 use std::{collections::BTreeSet, mem::discriminant};
@@ -23,15 +24,6 @@ const ORIGINS_MAX: usize = 32;
 
 /// A hash that matches no key: a user with this hash can't authenticate with any certificate.
 const NO_KEY: [u8; 32] = [0; 32];
-
-/// Extracts the user and the token from a principal such as `user-ann` or `user-ann/token-7`. Returns `None` for hosts.
-fn parse_principal(principal: &str) -> Option<(&str, Option<TokenId>)> {
-    let rest = principal.strip_prefix(USER_PREFIX)?;
-    Some(match rest.split_once("/token-") {
-        Some((user, token)) => (user, token.parse().ok().map(TokenId)),
-        None => (rest, None),
-    })
-}
 
 /// Returns whether two grants give the same access. Grants of the same kind to the same user count as equal, whatever
 /// role the user had before.
@@ -66,7 +58,9 @@ impl PoolState {
     fn is_in_force(&self, granted: &Granted, now_ms: u64) -> bool {
         match granted {
             Granted::User(name) | Granted::Key(name) => self.user(name).is_ok(),
-            Granted::Role { user, before } => self.user(user).is_ok_and(|user| user.role > Some(*before)),
+            Granted::Role { user, before, scope } => {
+                self.user(user).is_ok_and(|user| user.role > Some(*before) || !covers(scope, &user.scope))
+            }
             Granted::Password(name) => self.user(name).is_ok_and(|user| user.login.is_some()),
             Granted::AccessToken(id) => self.access_tokens.get(id).is_some_and(|it| now_ms < it.expires_ms),
             Granted::JoinToken(id) => self.tokens.get(id).is_some_and(|token| match token.state {
@@ -104,10 +98,13 @@ impl Change<'_> {
                 Granted::User(name.clone())
             }
             Command::User(UserCommand::RotateUser { name, .. }) => Granted::Key(name.clone()),
-            Command::User(UserCommand::SetUserRole { name, role }) => {
-                let before = state.user(name)?.role.filter(|before| before < role);
-                let Some(before) = before else { return Ok(None) };
-                Granted::Role { user: name.clone(), before }
+            Command::User(UserCommand::SetUserRole { name, role, scope }) => {
+                let user = state.user(name)?;
+                let widens = scope.as_ref().is_some_and(|scope| !covers(&user.scope, scope));
+                let Some(before) = user.role.filter(|before| before < role || widens) else {
+                    return Ok(None);
+                };
+                Granted::Role { user: name.clone(), before, scope: user.scope }
             }
             Command::User(UserCommand::SetPassword { name, hash: Some(_), .. }) => {
                 Granted::Password(name.clone())
@@ -198,7 +195,7 @@ impl Change<'_> {
                 let user = User { key_hash: Some(NO_KEY), ..self.state.user(name)? };
                 self.put_user(user, "has no valid key any more")
             }
-            Granted::Role { user, before } => self.set_user_role(user, *before),
+            Granted::Role { user, before, scope } => self.set_user_role(user, *before, Some(scope)),
             Granted::Password(name) => self.set_password(name, None, None),
             Granted::AccessToken(id) => self.delete_access_token(*id),
             Granted::JoinToken(id)

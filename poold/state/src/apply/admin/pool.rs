@@ -43,6 +43,7 @@ impl Change<'_> {
             ca_end_warned_ms: None,
             predates_pci: false,
             nbd_policy: NbdPolicy::Any,
+            access_keys: Default::default(),
         };
         self.event(EventKind::PoolCreated, format!("pool {}", init.name), "the pool was founded".into());
         self.add_host(FIRST_HOST, &init.first_host)?;

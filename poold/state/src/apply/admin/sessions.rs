@@ -85,6 +85,7 @@ impl Change<'_> {
             expires_ms: now_ms.saturating_add(SESSION_IDLE_MS),
             session_ends_ms: Some(now_ms.saturating_add(SESSION_LIFE_MS)),
             restricted: false,
+            scope: Default::default(),
         };
         self.state.access_tokens.insert(id, session);
         self.event(EventKind::User, format!("user {name}"), "has logged in".to_owned());

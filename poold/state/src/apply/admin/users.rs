@@ -13,6 +13,7 @@ use crate::{
     rejection::{ObjectKind, Rejection},
     state::{EventKind, FOUNDER, PoolState, Role, User},
 };
+use types::labels::{Labels, format_pairs};
 
 impl PoolState {
     /// Returns the role of a user who presents a certificate with `key_hash` (BLAKE3 of its SubjectPublicKeyInfo), or
@@ -63,13 +64,29 @@ fn founder() -> User {
         certificate_ends_ms: None,
         end_warned_ms: None,
         login: None,
+        scope: Default::default(),
+    }
+}
+
+/// Names a role with its scope, for events.
+pub(super) fn limited(role: Role, scope: &Labels) -> String {
+    if scope.is_empty() {
+        role.as_str().to_owned()
+    } else {
+        format!("{} of {}", role.as_str(), format_pairs(scope))
     }
 }
 
 impl Change<'_> {
-    pub(crate) fn create_user(&mut self, name: &str, role: Role, key_hash: [u8; 32]) -> Applied {
+    pub(crate) fn create_user(
+        &mut self,
+        name: &str,
+        role: Role,
+        key_hash: [u8; 32],
+        scope: &Labels,
+    ) -> Applied {
         if let Ok(user) = self.state.user(name) {
-            return if user.key_hash == Some(key_hash) && user.role == Some(role) {
+            return if user.key_hash == Some(key_hash) && user.role == Some(role) && user.scope == *scope {
                 Ok(Outcome::Done)
             } else {
                 Err(Rejection::NameTaken { kind: ObjectKind::User, name: name.to_owned() })
@@ -83,17 +100,20 @@ impl Change<'_> {
             role: Some(role),
             key_hash: Some(key_hash),
             created_ms: self.time_ms,
+            scope: scope.clone(),
             certificate_ends_ms: None,
             end_warned_ms: None,
             login: None,
         };
-        self.put_user(user, &format!("created as {}", role.as_str()))
+        self.put_user(user, &format!("created as {}", limited(role, scope)))
     }
 
-    pub(crate) fn set_user_role(&mut self, name: &str, role: Role) -> Applied {
+    pub(crate) fn set_user_role(&mut self, name: &str, role: Role, scope: Option<&Labels>) -> Applied {
         let user = self.state.user(name)?;
         self.check_admin_stays(name, Some(role))?;
-        self.put_user(User { role: Some(role), ..user }, &format!("is {} now", role.as_str()))
+        let scope = scope.unwrap_or(&user.scope).clone();
+        let message = format!("is {} now", limited(role, &scope));
+        self.put_user(User { role: Some(role), scope, ..user }, &message)
     }
 
     pub(crate) fn rotate_user(&mut self, name: &str, key_hash: [u8; 32]) -> Applied {
@@ -166,6 +186,9 @@ impl Change<'_> {
 
     pub(crate) fn put_user(&mut self, user: User, message: &str) -> Applied {
         let name = user.name.clone();
+        if let Some(role) = user.role {
+            self.admit_scope(&name, role, &user.scope)?;
+        }
         self.state.users.insert(name.clone(), user);
         self.event(EventKind::User, format!("user {name}"), format!("{message}, by {}", self.principal));
         Ok(Outcome::Done)

@@ -10,8 +10,8 @@ use crate::{
     },
     rejection::{BackupRejection, ObjectKind, Rejection},
     state::{
-        BackupJob, BackupPlan, BackupSource, EventKind, JobOrigin, PoolState, Schedule, Selection, TaskState,
-        backup::plan::DAY_MS,
+        BackupJob, BackupPlan, BackupSource, EventKind, JobOrigin, Metadata, PoolState, Schedule, Selection,
+        TaskState, Volume, backup::plan::DAY_MS,
     },
 };
 use std::{collections::BTreeSet, ops::RangeInclusive};
@@ -24,7 +24,8 @@ impl PoolState {
     /// Returns whether a plan selects a source now.
     #[must_use]
     pub fn plan_selects(&self, plan: &BackupPlan, source: BackupSource) -> bool {
-        let Selection { all, vms, groups, volumes, except } = &plan.selection;
+        let Selection { all, vms, groups, volumes, except, selector } = &plan.selection;
+        let matches = |metadata: &Metadata| !selector.is_empty() && selector.matches(&metadata.labels);
         match source {
             BackupSource::Vm(id) => {
                 let in_group = || {
@@ -33,13 +34,17 @@ impl PoolState {
                         .filter_map(|group| self.groups.get(group))
                         .any(|group| group.vms.contains(&id))
                 };
-                (vms.contains(&id) || (!except.contains(&id) && (*all || in_group())))
+                (vms.contains(&id)
+                    || (!except.contains(&id)
+                        && (*all || in_group() || self.vms.get(&id).is_some_and(|vm| matches(&vm.metadata)))))
                     && !self.temporary_vms.contains(&id)
                     && self.vms.get(&id).is_some_and(|vm| {
                         plan.target.is_some() || vm.running_spec().volumes().next().is_some()
                     })
             }
-            BackupSource::Volume(id) => volumes.contains(&id) && self.volumes.contains(&id),
+            BackupSource::Volume(id) => self.volumes.get(&id).is_some_and(|volume| {
+                volumes.contains(&id) || (matches(&volume.metadata) && self.is_backed_up_alone(plan, volume))
+            }),
             BackupSource::Pool => false,
         }
     }
@@ -47,15 +52,20 @@ impl PoolState {
     /// Returns the sources that a plan selects now.
     #[must_use]
     pub fn plan_sources(&self, plan: &BackupPlan) -> Vec<BackupSource> {
-        let Selection { all, vms, groups, volumes, .. } = &plan.selection;
+        let Selection { all, vms, groups, volumes, selector, .. } = &plan.selection;
+        let volumes: Vec<_> =
+            if selector.is_empty() { volumes.iter().collect() } else { self.volumes.keys().collect() };
         let of_groups = groups.iter().filter_map(|group| self.groups.get(group)).flat_map(|group| &group.vms);
-        let vms: BTreeSet<&VmId> =
-            if *all { self.vms.keys().collect() } else { vms.iter().chain(of_groups).collect() };
+        let vms: BTreeSet<&VmId> = if *all || !selector.is_empty() {
+            self.vms.keys().collect()
+        } else {
+            vms.iter().chain(of_groups).collect()
+        };
         let sources = vms
             .into_iter()
             .copied()
             .map(BackupSource::Vm)
-            .chain(volumes.iter().copied().map(BackupSource::Volume));
+            .chain(volumes.into_iter().copied().map(BackupSource::Volume));
         sources.filter(|source| self.plan_selects(plan, *source)).collect()
     }
 
@@ -81,6 +91,19 @@ impl PoolState {
             require(targets.len() < BACKUP_TARGETS_PER_SOURCE_MAX, &self.source_object(source), &rule)?;
         }
         Ok(())
+    }
+
+    /// Returns whether a volume that matches a plan's selector holds a user's data that the plan has not dealt with as part of a VM.
+    fn is_backed_up_alone(&self, plan: &BackupPlan, volume: &Volume) -> bool {
+        let goes_with = |vm| {
+            plan.selection.except.contains(&vm)
+                || self.temporary_vms.contains(&vm)
+                || self.plan_selects(plan, BackupSource::Vm(vm))
+        };
+        let is_internal = self.template_disks.contains(&volume.id)
+            || self.holds_memory(volume)
+            || self.vm_with_firmware_in(volume).is_some();
+        !(is_internal || volume.is_being_filled() || volume.attached_to.is_some_and(goes_with))
     }
 }
 
@@ -203,9 +226,13 @@ impl Change<'_> {
     }
 
     fn check_selection(&self, object: &str, selection: &Selection) -> Result<(), Rejection> {
-        let Selection { all, vms, groups, volumes, except } = selection;
+        let Selection { all, vms, groups, volumes, except, selector } = selection;
         let named = vms.len() + groups.len() + volumes.len();
-        require(*all || named > 0, object, "it must select all VMs, or some VMs, groups or volumes")?;
+        require(
+            *all || named > 0 || !selector.is_empty(),
+            object,
+            "it must select all VMs, or some VMs, groups or volumes",
+        )?;
         let rule = format!("it can name at most {BACKUP_PLAN_MEMBERS_MAX} objects");
         require(named + except.len() <= BACKUP_PLAN_MEMBERS_MAX, object, &rule)?;
         require(vms.is_disjoint(except), object, "a VM can't be both selected and left out")?;

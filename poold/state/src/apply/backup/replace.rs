@@ -61,12 +61,16 @@ impl Change<'_> {
         }
         let retired_name = self.state.free_vm_name(&name, "old");
         let index = self.index;
+        let owners =
+            before.as_ref().map(|vm| self.state.access_labels(&vm.metadata.labels)).unwrap_or_default();
         let restored = self.vm_mut(new)?;
         restored.name = name;
         if let Some(mut retired) = before {
             let own_macs: Vec<_> = retired.spec.nics.iter().map(|nic| nic.mac).collect();
             exchange_addresses(&mut retired.spec, &mut restored.spec, &macs);
             note_new_macs(&mut retired, &own_macs);
+            // The retired VM keeps only its owners, so that plans and bulk actions no longer select it.
+            restored.metadata = std::mem::replace(&mut retired.metadata, owners.into());
             if let (Some(seed), Some(later)) = (&mut restored.spec.seed, &retired.spec.seed) {
                 seed.replace_keys_as_in(later, index);
             }

@@ -244,7 +244,13 @@ impl Change<'_> {
             None => {
                 check_object_limit(ObjectKind::Template, self.state.templates.len(), TEMPLATES_MAX)?;
                 let (id, name) = (TemplateId(self.index), new.name.clone());
-                let template = Template { id, name, versions: vec![version], update_at_ms: None };
+                let template = Template {
+                    id,
+                    name,
+                    versions: vec![version],
+                    update_at_ms: None,
+                    metadata: Default::default(),
+                };
                 self.state.templates.insert(id, template);
             }
         }

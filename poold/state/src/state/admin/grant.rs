@@ -1,8 +1,10 @@
 //! Tracks credentials and other lasting access created by means of an access token, so that they can be revoked along
 //! with that token if it leaks.
 
+use crate::form::is_default;
 use crate::state::Role;
 use serde::{Deserialize, Serialize};
+use types::labels::Labels;
 use types::{TokenId, VmId, VolumeId};
 
 /// Lasting access that was set up with an access token, or with a credential that such a token created.
@@ -25,6 +27,9 @@ pub enum Granted {
         user: String,
         /// The user's previous role.
         before: Role,
+        /// The scope that the user had.
+        #[serde(default, skip_serializing_if = "is_default")]
+        scope: Labels,
     },
     /// A user's password was set.
     Password(String),

@@ -4,6 +4,7 @@ use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use types::TokenId;
+use types::labels::Labels;
 
 /// Name of the administrator that is created with the pool. The pool state has no `User` record for this user until the
 /// user is first modified.
@@ -31,6 +32,9 @@ pub struct User {
     /// Credentials for the web console; `None` if the user has no password.
     #[serde(default, skip_serializing_if = "is_default")]
     pub login: Option<Box<Login>>,
+    /// The labels to which the role is limited; empty for the whole pool.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scope: Labels,
 }
 
 /// A user's credentials for password login.
@@ -87,6 +91,9 @@ pub struct AccessToken {
     /// Whether the token is barred from calls that grant lasting access, regardless of its role.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restricted: bool,
+    /// The labels to which the token is limited, in addition to its user's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scope: Labels,
 }
 
 impl AccessToken {

@@ -1,8 +1,10 @@
 //! Plans: backups or snapshots on a schedule. The leader computes all instants, so `apply` needs no time zone data.
 
 use super::repository::BackupSource;
+use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use types::labels::Selector;
 use types::{BackupPlanId, BackupTargetId, GroupId, VmId, VolumeId};
 
 pub(crate) const DAY_MS: u64 = 24 * 3_600_000;
@@ -46,8 +48,11 @@ pub struct Selection {
     pub vms: BTreeSet<VmId>,
     pub groups: BTreeSet<GroupId>,
     pub volumes: BTreeSet<VolumeId>,
-    /// VMs that `all` and `groups` leave out.
+    /// VMs that `all`, `groups` and `selector` leave out.
     pub except: BTreeSet<VmId>,
+    /// Selects VMs and volumes by their labels; empty selects none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub selector: Selector,
 }
 
 /// When a plan runs.

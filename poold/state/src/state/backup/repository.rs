@@ -1,8 +1,10 @@
 //! Repositories: what the pool knows about the backups of one source on one target.
 
+use crate::form::is_default;
 use crate::{plural::counted, state::task::BackupTask};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use types::labels::Labels;
 use types::{
     BackupTargetId, SnapshotId, VmId, VolumeId,
     backup::{BackupContent, BackupId},
@@ -52,6 +54,9 @@ pub struct BackupRepository {
     /// The problem of each kind of task whose last run failed.
     pub failures: Vec<(BackupTask, String)>,
     pub upkeep: UpkeepTimes,
+    /// The labels that the source had when it was deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_labels: Option<Labels>,
 }
 
 /// The times from which the intervals of a repository's automatic jobs count. 0 makes a job due.
@@ -100,6 +105,7 @@ impl BackupRepository {
             next_slice: 0,
             failures: Vec::new(),
             upkeep: UpkeepTimes { save_ms: now_ms, verify_ms: now_ms, prune_ms: now_ms, test_ms: 0 },
+            last_labels: None,
         }
     }
 

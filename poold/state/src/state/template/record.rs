@@ -11,6 +11,7 @@
 
 use crate::form::is_default;
 use crate::state::VmSpec;
+use crate::state::metadata::Metadata;
 use serde::{Deserialize, Serialize};
 use types::{ByteCount, SnapshotId, TaskId, TemplateId, VolumeId};
 
@@ -26,6 +27,8 @@ pub struct Template {
     /// Unix time of the leader's next check for a newer image; `None` if updates are manual.
     #[serde(default, skip_serializing_if = "is_default")]
     pub update_at_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metadata: Metadata,
 }
 
 /// An immutable version of a template.

@@ -18,6 +18,7 @@
 //!                        └ migration retains both  ┘
 //! ```
 
+use crate::state::metadata::Metadata;
 use crate::{
     form::is_default,
     spec::{HaPolicy, Setting, TakesEffect, VmSpec},
@@ -127,6 +128,8 @@ pub struct Vm {
     /// The ID in the paths of the VM's repositories, if it is not its own. A restored VM exchanges it with the VM that it replaces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backed_up_as: Option<VmId>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metadata: Metadata,
 }
 
 /// Whether a guest has read its seed disk, which only cloud-init does.
@@ -292,6 +295,7 @@ impl Vm {
             libtpms: None,
             viewer_epoch: None,
             backed_up_as: None,
+            metadata: Default::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Volumes: replica sets, in-sync sets and epochs.
 
+use crate::state::metadata::Metadata;
 use crate::state::{DamageRecord, Rewriting, Scrub, ScrubRecord, VolumeService};
 use crate::{form::is_default, limits::EPOCH_HISTORY_MAX};
 use serde::{Deserialize, Serialize};
@@ -99,6 +100,8 @@ pub struct Volume {
     /// Result of the last check for blocks that no replica can read; `None` if no such block is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub damage: Option<Box<DamageRecord>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metadata: Metadata,
 }
 
 impl Volume {
@@ -144,6 +147,7 @@ impl Volume {
             scrub_from_ms: 0,
             created_ms: 0,
             damage: None,
+            metadata: Default::default(),
         }
     }
 

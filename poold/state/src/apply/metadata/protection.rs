@@ -1,0 +1,47 @@
+//! Rejects requests that would delete or revert a protected object. A VM's protection includes its disks.
+
+use crate::{
+    command::{BackupCommand, Command, TemplateCommand, VmCommand, VolumeCommand},
+    rejection::{MetadataRejection, Rejection},
+    state::{BackupWork, Labelled, PoolState},
+};
+use types::VolumeId;
+
+pub(super) fn check(state: &PoolState, command: &Command) -> Result<(), Rejection> {
+    let at_risk = at_risk(state, command).unwrap_or_default();
+    match at_risk.into_iter().flat_map(|object| state.metadata_of(object)).find(|(it, _)| it.protected) {
+        Some((_, object)) => Err(MetadataRejection::Protected { object }.into()),
+        None => Ok(()),
+    }
+}
+
+/// Returns the objects whose protection forbids a command.
+fn at_risk(state: &PoolState, command: &Command) -> Option<Vec<Labelled>> {
+    let (vm, volumes): (_, Vec<VolumeId>) = match command {
+        Command::Vm(VmCommand::DeleteVm { vm }) => (Some(*vm), Vec::new()),
+        Command::Vm(VmCommand::DeleteVmWithDisks { vm }) => {
+            (Some(*vm), state.own_disks(state.vms.get(vm)?).map(|disk| disk.id).collect())
+        }
+        Command::Vm(VmCommand::RevertVm { snapshot, .. }) => {
+            let snapshot = state.vm_snapshots.get(snapshot)?;
+            let attached = state.vms.get(&snapshot.vm)?.attached();
+            (
+                Some(snapshot.vm),
+                snapshot.disks.iter().map(|disk| disk.volume).filter(|it| attached.contains(it)).collect(),
+            )
+        }
+        Command::Volume(VolumeCommand::DeleteVolume { volume }) => (None, vec![*volume]),
+        Command::Volume(VolumeCommand::RevertVolume { snapshot }) => {
+            let volume = state.volumes.get(&state.snapshots.get(snapshot)?.volume)?;
+            (volume.attached_to, vec![volume.id])
+        }
+        Command::Backup(BackupCommand::StartJob { work: BackupWork::Restore { options, .. }, .. }) => {
+            (options.replace, Vec::new())
+        }
+        Command::Template(TemplateCommand::DeleteTemplate { template, .. }) => {
+            return Some(vec![Labelled::Template(*template)]);
+        }
+        _ => return None,
+    };
+    Some(vm.map(Labelled::Vm).into_iter().chain(volumes.into_iter().map(Labelled::Volume)).collect())
+}

@@ -1,0 +1,97 @@
+//! Changes an object's metadata, and validates metadata and scopes.
+
+use crate::{
+    apply::{Applied, Change, find_mut, truncate_text},
+    command::MetadataChange,
+    outcome::Outcome,
+    rejection::{MetadataRejection, ObjectKind, Rejection},
+    state::{EventKind, Labelled, Metadata, Role},
+};
+use types::labels::{Labels, check_description, check_labels};
+
+pub(super) fn check_metadata(metadata: &Metadata, object: impl FnOnce() -> String) -> Result<(), Rejection> {
+    check_labels(&metadata.labels)
+        .and_then(|()| check_description(&metadata.description))
+        .map_err(|error| MetadataRejection::Invalid { object: object(), problem: error.to_string() }.into())
+}
+
+fn relabel<'a>(labels: &mut Labels, changes: impl Iterator<Item = (&'a String, &'a Option<String>)>) {
+    for (key, value) in changes {
+        match value {
+            Some(value) => labels.insert(key.clone(), value.clone()),
+            None => labels.remove(key),
+        };
+    }
+}
+
+fn summary(change: &MetadataChange) -> String {
+    let labels = change.labels.iter().map(|(key, value)| match value {
+        Some(value) => format!("label {key}={value} set"),
+        None => format!("label {} removed", key.escape_debug()),
+    });
+    let protection = change.protected.map(|on| if on { "protection enabled" } else { "protection disabled" });
+    let others = [protection, change.description.as_ref().map(|_| "description changed")];
+    others.into_iter().flatten().map(str::to_owned).chain(labels).collect::<Vec<_>>().join(", ")
+}
+
+impl Change<'_> {
+    pub(super) fn metadata_mut(&mut self, object: Labelled) -> Result<&mut Metadata, Rejection> {
+        Ok(match object {
+            Labelled::Vm(id) => &mut self.vm_mut(id)?.metadata,
+            Labelled::Volume(id) => &mut self.volume_mut(id)?.metadata,
+            Labelled::Template(id) => {
+                &mut find_mut(&mut self.state.templates, &id, ObjectKind::Template)?.metadata
+            }
+        })
+    }
+
+    pub(super) fn set_metadata(&mut self, object: Labelled, change: &MetadataChange) -> Applied {
+        let (old, name) = self.state.metadata_of(object)?;
+        let mut new = Metadata {
+            labels: old.labels.clone(),
+            description: change.description.as_ref().unwrap_or(&old.description).clone(),
+            protected: change.protected.unwrap_or(old.protected),
+        };
+        relabel(&mut new.labels, change.labels.iter());
+        if new == *old {
+            return Ok(Outcome::Done);
+        }
+        check_metadata(&new, || name.clone())?;
+        let old = std::mem::replace(self.metadata_mut(object)?, new);
+        let kind = match object {
+            Labelled::Template(_) => EventKind::Template,
+            Labelled::Volume(id) => {
+                // The pool deletes these volumes by itself, and they are governed by their template or VM.
+                self.check_not_template_disk(id)?;
+                self.state.check_no_memory(id)?;
+                EventKind::VolumeChanged
+            }
+            Labelled::Vm(id) => {
+                // Access labels follow on all disks. Other labels follow on the VM's own disks, unless these differ.
+                let access_keys = self.state.settings.access_keys.clone();
+                for disk in self.state.vm(id)?.attached() {
+                    let disk = self.volume_mut(disk)?;
+                    let (is_own, had) = (disk.created_with == Some(id), disk.metadata.labels.clone());
+                    let follows = |key: &String| {
+                        access_keys.contains(key) || (is_own && had.get(key) == old.labels.get(key))
+                    };
+                    relabel(&mut disk.metadata.labels, change.labels.iter().filter(|(key, _)| follows(key)));
+                    check_metadata(&disk.metadata, || format!("volume {}", disk.name))?;
+                }
+                EventKind::VmChanged
+            }
+        };
+        self.event(kind, name, format!("{} by {}", truncate_text(&summary(change)), self.principal));
+        Ok(Outcome::Done)
+    }
+
+    /// Checks that a role of `user` can be limited to `scope`, and records the scope's keys as those of access labels.
+    pub(crate) fn admit_scope(&mut self, user: &str, role: Role, scope: &Labels) -> Result<(), Rejection> {
+        if role == Role::Admin && !scope.is_empty() {
+            return Err(MetadataRejection::ScopedAdmin { user: user.to_owned() }.into());
+        }
+        check_metadata(&scope.clone().into(), || format!("user {user}"))?;
+        self.state.settings.access_keys.extend(scope.keys().cloned());
+        Ok(())
+    }
+}
