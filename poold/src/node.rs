@@ -24,6 +24,7 @@ use poold_api::diagnostics::Reporter;
 use poold_api::host::check::{self, CheckAgentApi, CheckApi};
 use poold_api::host::disks::DiskApi;
 use poold_api::live::{Board, LiveApi};
+use poold_api::metadata::MetadataApi;
 use poold_api::metrics;
 use poold_api::metrics::Sources;
 use poold_api::migration::MigrationApi;
@@ -69,13 +70,13 @@ use proto::{
         disk_service_server::DiskServiceServer, event_service_server::EventServiceServer,
         figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
         image_service_server::ImageServiceServer, lease_service_server::LeaseServiceServer,
-        live_service_server::LiveServiceServer, migration_service_server::MigrationServiceServer,
-        network_service_server::NetworkServiceServer, recovery_service_server::RecoveryServiceServer,
-        session_service_server::SessionServiceServer, snapshot_service_server::SnapshotServiceServer,
-        support_service_server::SupportServiceServer, task_service_server::TaskServiceServer,
-        template_service_server::TemplateServiceServer, upload_service_server::UploadServiceServer,
-        user_service_server::UserServiceServer, vm_service_server::VmServiceServer,
-        volume_service_server::VolumeServiceServer,
+        live_service_server::LiveServiceServer, metadata_service_server::MetadataServiceServer,
+        migration_service_server::MigrationServiceServer, network_service_server::NetworkServiceServer,
+        recovery_service_server::RecoveryServiceServer, session_service_server::SessionServiceServer,
+        snapshot_service_server::SnapshotServiceServer, support_service_server::SupportServiceServer,
+        task_service_server::TaskServiceServer, template_service_server::TemplateServiceServer,
+        upload_service_server::UploadServiceServer, user_service_server::UserServiceServer,
+        vm_service_server::VmServiceServer, volume_service_server::VolumeServiceServer,
     },
 };
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
@@ -275,6 +276,7 @@ fn routes(
         )))
         .add_service(SnapshotServiceServer::new(SnapshotApi::new(context.clone())))
         .add_service(BackupPlanServiceServer::new(BackupPlanApi::new(context.clone())))
+        .add_service(MetadataServiceServer::new(MetadataApi(context.clone())))
         .add_service(GroupServiceServer::new(GroupApi::new(context.clone())))
         .add_service(RecoveryServiceServer::new(RecoveryApi::new(context.clone(), agents.clone())))
         .add_service(ClusterServiceServer::new(ClusterApi::new(context.clone())))

@@ -10,6 +10,7 @@ pub mod diagnostics;
 pub mod host;
 pub mod live;
 mod local_facts;
+pub mod metadata;
 pub mod metrics;
 pub mod migration;
 pub mod monitoring;

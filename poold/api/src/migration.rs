@@ -10,6 +10,7 @@ use pool_state::{
 };
 use poold_core::auth::require_user;
 use poold_core::context::NodeContext;
+use poold_core::scope;
 use proto::{
     HostId, MigrationId, VmId,
     v1::{
@@ -116,6 +117,7 @@ async fn watch(
     let mut changes = context.consensus.watch();
     loop {
         let state = changes.borrow_and_update().clone();
+        let state = scope::visible(state);
         let migration = match views::found(state.migration(id)) {
             Ok(migration) => migration,
             Err(status) => {
@@ -221,7 +223,7 @@ impl MigrationService for MigrationApi {
         // Look the migration up in an up-to-date pool state, since it may have just been created through another host.
         views::found(self.context.fresh().await.migration(id))?;
         let (sender, receiver) = mpsc::channel(QUEUED_UPDATES);
-        tokio::spawn(watch(self.context.clone(), self.agents.clone(), id, sender));
+        scope::spawn(watch(self.context.clone(), self.agents.clone(), id, sender));
         Ok(Response::new(watched(&self.context.consensus, ReceiverStream::new(receiver))))
     }
 

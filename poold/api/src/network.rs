@@ -1,6 +1,7 @@
 //! The gRPC service `NetworkService`: bridge, VLAN and NAT networks for VMs.
 
 use crate::{rpc::pagination, views};
+use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork},
@@ -150,7 +151,7 @@ fn mtu_warning(state: &PoolState, network: &Network) -> Option<String> {
 }
 
 fn names<'a>(vms: impl Iterator<Item = &'a Vm>) -> Vec<String> {
-    vms.map(|vm| vm.name.clone()).collect()
+    vms.map(|vm| vm.name.clone()).filter(|name| name != HIDDEN).collect()
 }
 
 fn parse<T: FromStr<Err: Display>>(what: &str, text: &str) -> Result<T, Status> {

@@ -142,11 +142,17 @@ impl NodeContext {
         let request_id = meta.map(|meta| meta.request_id).filter(|id| !id.is_empty());
         let meta = ProposeMeta { request_id, principal: principal.to_string() };
         await_store_reports(self.consensus.watch()).await;
-        let (index, outcome) = self.consensus.propose(command, meta).await?;
+        let request_id = meta.request_id.clone().unwrap_or_default();
+        let proposed = self.consensus.propose(command, meta).await;
+        let (index, outcome) =
+            proposed.map_err(|error| crate::scope::redact(&self.consensus.unfiltered(), error.into()))?;
         let applied = self.applied(index).await;
         let state = applied.map_err(|error| {
             Status::unavailable(format!("the change was made, but its result can't be shown: {error}"))
         })?;
+        if state.hides(outcome) {
+            return Err(crate::status::rejected(&pool_state::Rejection::RequestIdReused { request_id }));
+        }
         Ok((outcome, state))
     }
 
@@ -188,10 +194,11 @@ impl NodeContext {
     pub async fn applied(&self, index: u64) -> Result<Arc<PoolState>, ReportError> {
         let mut states = self.consensus.watch();
         let seen = states.wait_for(|state| state.revision >= index);
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, seen).await {
+        let applied = match tokio::time::timeout(CATCH_UP_TIMEOUT, seen).await {
             Ok(Ok(state)) => Ok(state.clone()),
             Ok(Err(_)) | Err(_) => Err(ReportError::Lagging { index }),
-        }
+        };
+        applied.map(crate::scope::visible)
     }
 }
 

@@ -30,6 +30,7 @@ pub mod polling;
 pub mod progress;
 pub mod reach;
 pub mod record;
+pub mod scope;
 pub mod sessions;
 pub mod starts;
 pub mod status;

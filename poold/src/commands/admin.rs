@@ -107,13 +107,20 @@ async fn make(
 ) -> Result<UserCertificate, Status> {
     let (name, public_key) = (args.name.clone(), public_key.to_vec());
     let role = ADMIN.to_owned();
-    let create = CreateUserRequest { meta: None, name, role, public_key: public_key.clone() };
+    let create = CreateUserRequest {
+        meta: None,
+        name,
+        role,
+        public_key: public_key.clone(),
+        password: String::new(),
+        selector: String::new(),
+    };
     match users.create(create).await {
         Err(status) if args.replace && reason(&status) == "NAME_TAKEN" => {}
         made => return made.map(tonic::Response::into_inner),
     }
     let (name, role) = (args.name.clone(), ADMIN.to_owned());
-    users.set_role(SetUserRoleRequest { meta: None, name: name.clone(), role }).await?;
+    users.set_role(SetUserRoleRequest { meta: None, name: name.clone(), role, selector: None }).await?;
     Ok(users.rotate(RotateUserRequest { meta: None, name, public_key }).await?.into_inner())
 }
 

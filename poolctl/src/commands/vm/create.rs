@@ -115,6 +115,8 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         huge_pages: hugepages,
         spec: Some(spec),
         disk_size_bytes: from.disk_size.map_or(0, |size| sizes::whole("disk size", size)),
+        metadata: None,
+        new_disk_bytes: Vec::new(),
     };
     send(request, session).await
 }

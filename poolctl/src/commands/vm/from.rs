@@ -162,6 +162,10 @@ impl FromArguments {
             user_data,
             network_config: network_config.unwrap_or_default(),
             replace_ssh_keys: replace_keys,
+            host: String::new(),
+            metadata: None,
+            new_disk_bytes: Vec::new(),
+            password: String::new(),
         })
     }
 }

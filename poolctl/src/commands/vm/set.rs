@@ -132,6 +132,7 @@ impl TryFrom<SetArguments> for SetVmRequest {
             change_nics,
             seed,
             eject,
+            new_disk_bytes: Vec::new(),
         })
     }
 }
@@ -149,6 +150,7 @@ fn changes(request: &SetVmRequest) -> bool {
         change_nics,
         seed,
         eject,
+        new_disk_bytes: _,
     } = request;
     let is_same = spec.as_ref().is_none_or(|spec| *spec == v1::VmSpec::default());
     let is_same = is_same && change_nics.is_empty() && seed.is_none() && eject.is_empty();

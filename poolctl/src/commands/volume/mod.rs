@@ -256,6 +256,7 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
                 size_bytes: sizes::whole("size", size),
                 // A replica count of 0 tells the pool to use its default.
                 replicas: replicas.unwrap_or(0),
+                metadata: None,
             };
             let volume = call!(session.client, VolumeServiceClient, create, request).await?;
             let size = ByteCount(volume.size_bytes);

@@ -14,7 +14,9 @@ use poold_core::identity::CertificateName;
 use poold_core::sessions::{bearer_of, has_cookie, session_in};
 use poold_core::status::detailed;
 use proto::TokenId;
+use scoped::AdmittedScope;
 use std::future::ready;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use table::{OPERATE, PUBLIC, UNIFORM};
 use tonic::body::Body;
@@ -24,11 +26,13 @@ use tower::{Layer, Service};
 
 mod granting;
 mod revocation;
+mod scoped;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use granting::check_grant;
+pub use scoped::check_scope;
 
 /// Returns the names of all gRPC services in the access table.
 pub fn services() -> impl Iterator<Item = &'static str> {
@@ -142,7 +146,8 @@ fn check<A>(
     shown: &CredentialTracker,
     request: &mut http::Request<A>,
 ) -> Result<Option<AuthorizedCall>, Status> {
-    let path = request.uri().path();
+    let uri = request.uri().clone();
+    let path = uri.path();
     let Some(access) = access_of(path) else {
         return Err(Status::unimplemented(format!("unknown method {path}")));
     };
@@ -201,6 +206,9 @@ fn check<A>(
     if !permits(access, caller) {
         return Err(refusal(access, caller, &object));
     }
+    if !is_upload(path) {
+        check_scope(&state, &object, path)?;
+    }
     let holder =
         if caller == Caller::Host { Authenticated::Host } else { Authenticated::User(object.clone()) };
     request.extensions_mut().insert(holder);
@@ -210,6 +218,7 @@ fn check<A>(
         Caller::Host => Ok(None),
         _ => Ok(StreamCredential::of(request.extensions()).map(|admitted| AuthorizedCall {
             credential: admitted,
+            scope: AdmittedScope::new(&state, &object, path),
             access,
             object,
         })),
@@ -302,6 +311,7 @@ impl StreamCredential {
 #[derive(Debug, Clone)]
 struct AuthorizedCall {
     credential: StreamCredential,
+    scope: AdmittedScope,
     /// The access rights that the caller needs for this call.
     access: Access,
     /// The caller's name, for use in error messages.
@@ -310,9 +320,13 @@ struct AuthorizedCall {
 
 impl AuthorizedCall {
     /// Fails if the user is no longer authorized for the call.
-    fn check(&self, state: &PoolState, now_ms: u64) -> Result<(), Status> {
+    fn check(&mut self, state: &Arc<PoolState>, now_ms: u64) -> Result<(), Status> {
         let caller = self.credential.caller(state, now_ms);
-        if permits(self.access, caller) { Ok(()) } else { Err(refusal(self.access, caller, &self.object)) }
+        if permits(self.access, caller) {
+            self.scope.recheck(state, &self.object)
+        } else {
+            Err(refusal(self.access, caller, &self.object))
+        }
     }
 }
 
@@ -366,11 +380,13 @@ where
             Ok(reader) => reader,
             Err(status) => return Either::Right(Box::pin(ready(Ok(status.into_http())))),
         };
-        let Some(reader) = reader else { return Either::Left(self.inner.call(request)) };
+        let Some(mut reader) = reader else { return Either::Left(self.inner.call(request)) };
         let consensus = self.consensus.clone();
-        let look = move || reader.check(&consensus.local(), pool_ms());
+        let scope = reader.scope.labels.clone();
+        let look = move || reader.check(&consensus.unfiltered(), pool_ms());
         // Check for revoked access on the request body too: an import sends no response until its upload has ended.
         let answer = self.inner.call(request.map(|body| revocation::request(body, look.clone())));
+        let answer = poold_core::scope::within(scope, answer);
         Either::Right(Box::pin(async move { Ok(answer.await?.map(|body| revocation::answer(body, look))) }))
     }
 }

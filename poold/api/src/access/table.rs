@@ -169,6 +169,7 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
             ("Plan", VIEW),
         ],
     ),
+    ("pool.v1.MetadataService", &[("Set", OPERATE)]),
     ("pool.v1.TaskService", &[("List", VIEW), ("Show", VIEW), ("Cancel", OPERATE), ("Watch", VIEW)]),
     ("pool.v1.EventService", &[("Watch", VIEW), ("List", VIEW), ("Audit", ADMIN)]),
     // Even reading a console requires `OPERATE`, because a guest's output may contain secrets.

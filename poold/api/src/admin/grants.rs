@@ -49,7 +49,7 @@ fn view(state: &PoolState, granted: &Granted) -> Grant {
     let (access, object, remedy) = match granted {
         Granted::User(name) => ("user", format!("user {name}"), none()),
         Granted::Key(name) => ("key", format!("the key of user {name}"), none()),
-        Granted::Role { user, before } => {
+        Granted::Role { user, before, .. } => {
             ("role", format!("the role of user {user}, which was {}", before.as_str()), none())
         }
         Granted::Password(name) => ("password", format!("the password of user {name}"), none()),

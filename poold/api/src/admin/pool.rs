@@ -79,6 +79,8 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         replica_shortage: pool_state::redundancy::shortage(state).unwrap_or_default(),
         ca_ends_ms: end_of_pem(&state.settings.ca_cert_pem).unwrap_or_default(),
         nbd_listen: state.settings.nbd_policy.to_string(),
+        balance_interval_ms: Default::default(),
+        balance_threshold_percent: Default::default(),
     }
 }
 
@@ -206,6 +208,7 @@ impl PoolService for PoolApi {
             cpu_profile,
             unclaimed_keep_ms,
             nbd_listen,
+            ..
         } = request.into_inner();
         let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
         let nbd_policy =

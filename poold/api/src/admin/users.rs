@@ -1,7 +1,7 @@
 //! The gRPC service `UserService`: users, roles, certificates, passwords and access tokens. Clients generate their own
 //! keys; the pool sees and signs only public keys.
 
-use crate::access::{Caller, calls_of, check_grant};
+use crate::access::{Caller, calls_of, check_grant, check_scope};
 use crate::admin::rate_limit::{Attempts, WRONG_MAX};
 use crate::token_secret;
 use crate::{
@@ -19,8 +19,10 @@ use poold_core::auth::{Bearer, Principal, require_user};
 use poold_core::auth::{TOKEN_PREFIX, principal_in, principal_of};
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
+use poold_core::convert::metadata;
 use poold_core::identity::{CertificateAuthority, CertificateName};
 use poold_core::status::detailed;
+use proto::labels::format_pairs;
 use proto::limits::{NAME_BYTES_MAX, is_valid_name};
 use proto::v1::{
     self, CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, RotateUserRequest,
@@ -57,6 +59,7 @@ fn view(user: &state::User) -> User {
         role,
         created_ms: user.created_ms,
         certificate_ends_ms,
+        selector: format_pairs(&user.scope),
         has_password: user.login.is_some(),
         has_totp: user.login.as_ref().is_some_and(|login| login.totp.is_some()),
         ..User::default()
@@ -82,6 +85,7 @@ fn token_view(token: &AccessToken) -> v1::AccessToken {
         expires_ms: token.expires_ms,
         state,
         restricted: token.restricted,
+        selector: format_pairs(&token.scope),
         ..v1::AccessToken::default()
     }
 }
@@ -122,7 +126,7 @@ fn certificate(state: &PoolState, name: &str, certificate_pem: String) -> Result
 impl UserService for UserApi {
     async fn create(&self, request: Request<CreateUserRequest>) -> Result<Response<UserCertificate>, Status> {
         let principal = require_user(&request)?;
-        let CreateUserRequest { meta, name, role: word, public_key } = request.into_inner();
+        let CreateUserRequest { meta, name, role: word, public_key, selector, .. } = request.into_inner();
         let state = self.context.read().await?;
         if !is_valid_name(&name) {
             // Truncate the invalid name before quoting it in the error, since an error response has a limited size.
@@ -132,8 +136,12 @@ impl UserService for UserApi {
         // Sign the certificate first, so that an invalid public key creates no user.
         let pem = sign(&state, &name, &public_key)?;
         let key_hash = *blake3::hash(&public_key).as_bytes();
-        let command =
-            Command::User(UserCommand::CreateUser { name: name.clone(), role: role(&word)?, key_hash });
+        let command = Command::User(UserCommand::CreateUser {
+            name: name.clone(),
+            role: role(&word)?,
+            key_hash,
+            scope: metadata::scope(&selector)?,
+        });
         let (_, state) = self.context.change(&principal, meta, command).await?;
         certificates::signed(&self.context.consensus, &name, &pem).await;
         Ok(Response::new(certificate(&state, &name, pem)?))
@@ -164,9 +172,11 @@ impl UserService for UserApi {
 
     async fn set_role(&self, request: Request<SetUserRoleRequest>) -> Result<Response<User>, Status> {
         let principal = require_user(&request)?;
-        let SetUserRoleRequest { meta, name, role: word } = request.into_inner();
+        let SetUserRoleRequest { meta, name, role: word, selector } = request.into_inner();
+        let scope = selector.as_deref().map(metadata::scope).transpose()?;
         views::found(self.context.read().await?.resolve_user(&name))?;
-        let command = Command::User(UserCommand::SetUserRole { name: name.clone(), role: role(&word)? });
+        let command =
+            Command::User(UserCommand::SetUserRole { name: name.clone(), role: role(&word)?, scope });
         let (_, state) = self.context.change(&principal, meta, command).await?;
         Ok(Response::new(view(&views::found(state.user(&name))?)))
     }
@@ -198,7 +208,9 @@ impl UserService for UserApi {
         };
         let mut calls = calls_of(caller);
         calls.retain(|call| check_grant(&state, &principal, &format!("/{call}")).is_ok());
-        Ok(Response::new(User { calls, ..user }))
+        calls.retain(|call| check_scope(&state, &principal.to_string(), &format!("/{call}")).is_ok());
+        let selector = format_pairs(&poold_core::scope::current());
+        Ok(Response::new(User { calls, selector, ..user }))
     }
 
     async fn set_password(&self, request: Request<SetPasswordRequest>) -> Result<Response<User>, Status> {
@@ -250,7 +262,7 @@ impl UserService for UserApi {
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> Result<Response<v1::AccessToken>, Status> {
         let principal = require_user(&request)?;
-        let v1::CreateAccessTokenRequest { meta, user, role: word, ttl_seconds, restricted } =
+        let v1::CreateAccessTokenRequest { meta, user, role: word, ttl_seconds, restricted, selector } =
             request.into_inner();
         let request_id = meta.map(|meta| meta.request_id).filter(|id| !id.is_empty());
         let request_id = request_id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
@@ -263,6 +275,7 @@ impl UserService for UserApi {
             secret_hash: *blake3::hash(&secret).as_bytes(),
             ttl_ms: ttl_seconds.saturating_mul(1000),
             restricted,
+            scope: metadata::scope(&selector)?,
         });
         let meta = v1::RequestMeta { request_id };
         let (outcome, state) = self.context.change(&principal, Some(meta), command).await?;

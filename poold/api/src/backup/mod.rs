@@ -17,5 +17,7 @@ use tonic::Status;
 
 /// Checks that a caller may send the pool state, which has the CA's key, to a target whose key it may know.
 fn check_pool_state_access(state: &PoolState, principal: &Principal) -> Result<(), Status> {
-    crate::access::check_grant(state, principal, "/pool.v1.PoolService/Backup")
+    const CALL: &str = "/pool.v1.PoolService/Backup";
+    crate::access::check_scope(state, &principal.to_string(), CALL)?;
+    crate::access::check_grant(state, principal, CALL)
 }

@@ -8,6 +8,7 @@ use pool_state::{
     command::PlanSettings,
     state::{BackupPlan, Retention, Schedule, Selection},
 };
+use poold_core::convert::metadata;
 use poold_core::status::detailed;
 use poold_host::retention::time_zone;
 use proto::{VmId, v1};
@@ -71,6 +72,7 @@ pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<B
         target: target.map(|target| target.id),
         selection: Selection {
             all: spec.all,
+            selector: metadata::selector(&spec.selector)?,
             vms: ids(&spec.vms, vm)?,
             groups: ids(&spec.groups, |name| Ok(found(state.resolve_group(name))?.id))?,
             volumes: ids(&spec.volumes, |name| Ok(found(state.resolve_volume(name))?.id))?,
@@ -86,7 +88,7 @@ pub(super) fn settings(state: &PoolState, spec: &v1::BackupPlanSpec) -> Result<B
 
 /// Builds the API message for a plan.
 pub(super) fn view(state: &PoolState, plan: &BackupPlan) -> v1::BackupPlan {
-    let Selection { all, vms, groups, volumes, except } = &plan.selection;
+    let Selection { all, vms, groups, volumes, except, selector } = &plan.selection;
     let Retention { last, hourly, daily, weekly, monthly, yearly } = plan.keep;
     let names =
         |vms: &BTreeSet<VmId>| vms.iter().filter_map(|id| Some(state.vms.get(id)?.name.clone())).collect();
@@ -101,6 +103,7 @@ pub(super) fn view(state: &PoolState, plan: &BackupPlan) -> v1::BackupPlan {
     let spec = v1::BackupPlanSpec {
         target: plan.target.map(|target| state.backup_target_name(target)).unwrap_or_default(),
         all: *all,
+        selector: selector.to_string(),
         vms: names(vms),
         groups: groups.iter().filter_map(|id| Some(state.groups.get(id)?.name.clone())).collect(),
         volumes: volumes.iter().filter_map(|id| Some(state.volumes.get(id)?.name.clone())).collect(),

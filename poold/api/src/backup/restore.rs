@@ -61,7 +61,11 @@ pub(super) fn plan(
     let options = RestoreOptions {
         name: name.clone(),
         folder: disk.map(|disk| disk.folder.clone()),
-        replace: state.vms.values().find(|vm| request.replace && vm.name == *name).map(|vm| vm.id),
+        replace: state
+            .vms
+            .values()
+            .find(|vm| request.replace && vm.name == *name && name != pool_state::scope::HIDDEN)
+            .map(|vm| vm.id),
         networks: request.networks.clone().into_iter().collect(),
         replicas: (request.replicas > 0).then_some(request.replicas),
     };

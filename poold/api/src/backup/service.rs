@@ -235,7 +235,16 @@ impl BackupService for BackupApi {
         let (options, notes) = restore::plan(&self.0.context.consensus.local(), &manifest, &request)?;
         self.refresh_reach(found.repository.key.target).await;
         let work = BackupWork::Restore { backup: found.backup.id, options: Box::new(options) };
-        let task = self.start(&principal, request.meta, &found.repository.key, work).await?;
+        let command = pool_state::Command::from(BackupCommand::StartJob {
+            repository: found.repository.key.clone(),
+            work,
+        });
+        // A single disk of a VM gets only the VM's labels.
+        let saved = manifest.settings.metadata;
+        let metadata = if request.disk.is_empty() { saved } else { saved.labels.into() };
+        let (outcome, state) =
+            self.0.context.change(&principal, request.meta, command.with_metadata(metadata)).await?;
+        let task = views::task_begun(&state, outcome)?;
         Ok(Response::new(v1::RestoreBackupResponse { task: Some(task), name: request.name, notes }))
     }
 

@@ -15,6 +15,7 @@ use poold_core::clock::pool_ms;
 use poold_core::consensus::Consensus;
 use poold_core::identity::token::{JoinToken, from_hex};
 use poold_core::identity::{CertificateAuthority, fingerprint_of_pem, is_public_key, presented_chain};
+use poold_core::scope;
 use poold_core::status;
 use poold_core::status::detailed;
 use poold_host::lease::LeaderHandle;
@@ -513,7 +514,9 @@ impl HostService for HostApi {
         // header.
         self.consensus.fresh().await;
         let views = self.views.clone();
-        let lists = WatchStream::new(self.consensus.watch()).map(move |state| views.list(&state));
+        let scope = scope::current();
+        let lists = WatchStream::new(self.consensus.watch())
+            .map(move |state| views.list(&scope::view(&scope, state)));
         // Send the host list only if a host has changed in something other than its lease age.
         let mut last = None;
         let changes = lists.filter(move |list| {

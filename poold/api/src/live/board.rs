@@ -17,11 +17,14 @@ use crate::{
     vm::guest_info,
 };
 use pool_state::PoolState;
+use pool_state::scope::HIDDEN;
 use pool_state::state::{Host, Migration, Task};
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
+use poold_core::scope;
 use poold_host::lease::LeaderHandle;
 use proto::HostId;
+use proto::labels::Labels;
 use proto::v1::{self, AgentFigures, MigrationRecord, VmFigures};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -72,6 +75,8 @@ struct Shared {
     rows: watch::Sender<Option<Arc<Rows>>>,
     /// Whether the background task that keeps `rows` up to date is running.
     is_running: Mutex<bool>,
+    /// The latest answers of the hosts.
+    polled: watch::Sender<Arc<PolledData>>,
 }
 
 impl Board {
@@ -80,7 +85,16 @@ impl Board {
     pub fn new(context: NodeContext, agents: Agents, leader: LeaderHandle) -> Self {
         let hosts = HostViews::new(context.consensus.clone(), leader);
         let (rows, is_at_work) = (watch::Sender::new(None), Mutex::new(false));
-        Self { shared: Arc::new(Shared { context, agents, hosts, rows, is_running: is_at_work }) }
+        Self {
+            shared: Arc::new(Shared {
+                context,
+                agents,
+                hosts,
+                rows,
+                is_running: is_at_work,
+                polled: watch::Sender::default(),
+            }),
+        }
     }
 
     /// Subscribes to the rows of the live view, and starts the task that builds them if it is not running.
@@ -93,15 +107,24 @@ impl Board {
         if !std::mem::replace(&mut *is_at_work, true) {
             let shared = self.shared.clone();
             tokio::spawn(async move {
-                let known = watch::Sender::new(Arc::<PolledData>::default());
+                let known = &shared.polled;
                 tokio::select! {
                     () = shared.build_rows(known.subscribe()) => {}
-                    () = shared.poll_hosts(&known) => {}
+                    () = shared.poll_hosts(known) => {}
                     () = shared.context.shutdown.cancelled() => {}
                 }
             });
         }
         rows
+    }
+
+    /// Returns the rows as `scope` sees them. `before` is the previous result for the same watcher.
+    pub(super) fn limited(&self, rows: Arc<Rows>, scope: &Labels, before: Option<&Rows>) -> Arc<Rows> {
+        if scope.is_empty() {
+            return rows;
+        }
+        let polled = self.shared.polled.borrow().clone();
+        Arc::new(self.shared.rows(scope::view(scope, rows.state.clone()), &polled, before))
     }
 }
 
@@ -122,6 +145,7 @@ impl Shared {
                 if self.rows.receiver_count() == 0 {
                     *is_at_work = false;
                     self.rows.send_replace(None);
+                    self.polled.send_replace(Arc::default());
                     return;
                 }
             }
@@ -181,7 +205,7 @@ impl Shared {
             host.lease_age_ms = 0;
             (host.id, host)
         });
-        let vms = state.vms.values().map(|vm| {
+        let vms = state.vms.values().filter(|it| it.name != HIDDEN).map(|vm| {
             let mut row = views::vm(&state, vm);
             guest_info::add_known(&known.facts, vm, &mut row);
             (row.spec, row.revision) = (None, 0);
@@ -190,7 +214,7 @@ impl Shared {
             }
             (row.id, row)
         });
-        let volumes = state.volumes.values().map(|volume| {
+        let volumes = state.volumes.values().filter(|it| it.name != HIDDEN).map(|volume| {
             let mut row = progress::volume(&state, volume, &known.facts);
             (row.io, row.revision) = (None, 0);
             let replicas = row.replicas.iter_mut().map(|replica| &mut replica.used_bytes);
@@ -219,6 +243,8 @@ impl Shared {
             true => Vec::new(),
             false => state.members().filter(silent).map(|host| host.name.clone()).collect(),
         };
+        let mut figures = vm_metrics(&known.figures);
+        figures.retain(|it| state.vms.get(&proto::VmId(it.vm_id)).is_some_and(|vm| vm.name != HIDDEN));
         let pool = v1::Pool { revision: 0, ..pool::view(consensus, &state) };
         Rows {
             missing_hosts,
@@ -229,7 +255,7 @@ impl Shared {
             tasks: table(tasks, before.map(|it| &it.tasks)),
             migrations: table(migrations, before.map(|it| &it.migrations)),
             alerts: reuse_if_equal(alerts::active_alerts(&self.context, &state), before.map(|it| &it.alerts)),
-            figures: reuse_if_equal(vm_metrics(&known.figures), before.map(|it| &it.figures)),
+            figures: reuse_if_equal(figures, before.map(|it| &it.figures)),
             state: state.clone(),
         }
     }

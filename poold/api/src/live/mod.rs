@@ -15,6 +15,7 @@ use poold_core::auth::require_user;
 use poold_core::clock::{milliseconds, pool_ms, unix_ms};
 use poold_core::context::NodeContext;
 use poold_core::sessions::pass_of;
+use proto::labels::Labels;
 use proto::v1::{LiveRequest, LiveUpdate, live_service_server::LiveService};
 use rows::{Rows, updates};
 use std::collections::VecDeque;
@@ -49,6 +50,8 @@ impl LiveApi {
 struct Watcher {
     context: NodeContext,
     caller: Option<StreamCredential>,
+    scope: Labels,
+    board: Board,
     rows: watch::Receiver<Option<Arc<Rows>>>,
     /// The rows of the live view that were last sent to the client.
     sent: Option<Arc<Rows>>,
@@ -68,6 +71,7 @@ impl Watcher {
                 changed = self.rows.changed() => {
                     changed.ok()?;
                     let Some(now) = self.rows.borrow_and_update().clone() else { continue };
+                    let now = self.board.limited(now, &self.scope, self.sent.as_deref());
                     self.queue.extend(updates(&now, self.sent.as_deref()));
                     self.sent = Some(now);
                 }
@@ -126,6 +130,8 @@ impl LiveService for LiveApi {
             caller: StreamCredential::of(request.extensions()),
             rows: self.board.watch(),
             sent: None,
+            scope: poold_core::scope::current(),
+            board: self.board.clone(),
             queue: VecDeque::new(),
             pass_due: Instant::now(),
             is_over: false,

@@ -5,6 +5,7 @@ use crate::{rpc::pagination, views};
 use pool_state::PoolState;
 use poold_core::auth::require_user;
 use poold_core::context::NodeContext;
+use poold_core::scope;
 use proto::v1::{
     AuditRequest, AuditResponse, Event, ListEventsRequest, ListEventsResponse, WatchEventsRequest,
     event_service_server::EventService,
@@ -63,6 +64,7 @@ async fn watch(context: NodeContext, mut next: u64, sender: mpsc::Sender<Result<
     let mut changes = context.consensus.watch();
     loop {
         let state = changes.borrow_and_update().clone();
+        let state = scope::visible(state);
         // Send nothing until this host's pool state has reached revision `next`.
         if state.revision >= next {
             match events_since(&state, next) {
@@ -102,7 +104,7 @@ impl EventService for EventApi {
         // events.
         self.context.fresh().await;
         let (sender, receiver) = mpsc::channel(QUEUED_EVENTS);
-        tokio::spawn(watch(self.context.clone(), from, sender));
+        scope::spawn(watch(self.context.clone(), from, sender));
         Ok(Response::new(watched(&self.context.consensus, ReceiverStream::new(receiver))))
     }
 

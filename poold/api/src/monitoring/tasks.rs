@@ -10,6 +10,7 @@ use pool_state::Command;
 use pool_state::command::PoolCommand;
 use poold_core::auth::require_user;
 use poold_core::context::NodeContext;
+use poold_core::scope;
 use proto::{
     HostId, TaskId,
     v1::{
@@ -53,6 +54,7 @@ async fn watch(
     let mut next_question = Instant::now() + PROGRESS_INTERVAL;
     loop {
         let state = changes.borrow_and_update().clone();
+        let state = scope::visible(state);
         let task = match views::found(state.task(id)) {
             Ok(task) => task,
             Err(status) => {
@@ -123,7 +125,7 @@ impl TaskService for TaskApi {
         // host a moment ago.
         views::found(self.context.fresh().await.task(task))?;
         let (sender, receiver) = mpsc::channel(QUEUED_UPDATES);
-        tokio::spawn(watch((self.context.clone(), self.agents.clone()), task, sender));
+        scope::spawn(watch((self.context.clone(), self.agents.clone()), task, sender));
         Ok(Response::new(watched(&self.context.consensus, ReceiverStream::new(receiver))))
     }
 }

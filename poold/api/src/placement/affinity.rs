@@ -1,6 +1,7 @@
 //! The gRPC service `GroupService`: affinity, anti-affinity, host placement and start order groups.
 
 use crate::{rpc::pagination, views};
+use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState,
     command::{ChangeGroup, CreateGroup, GroupCommand, SetGroup},
@@ -105,7 +106,12 @@ impl GroupService for GroupApi {
     ) -> Result<Response<ListGroupsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let groups = state.groups.values().map(|group| views::group(&state, group)).collect();
+        let groups = state
+            .groups
+            .values()
+            .filter(|it| it.name != HIDDEN)
+            .map(|group| views::group(&state, group))
+            .collect();
         pagination::answer(
             request.get_ref(),
             ListGroupsResponse { revision: state.revision, groups, ..Default::default() },

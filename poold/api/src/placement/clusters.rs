@@ -1,6 +1,7 @@
 //! The gRPC service `ClusterService`: clusters of hosts that share a CPU profile.
 
 use crate::{rpc::pagination, views};
+use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::ClusterCommand,
@@ -38,7 +39,13 @@ fn view(state: &PoolState, cluster: Option<&KnownCluster>) -> Cluster {
         name: cluster.map_or(DEFAULT_CLUSTER, |cluster| cluster.name.as_str()).to_owned(),
         cpu_profile: state.cluster_profile(id).to_string(),
         hosts: state.members().filter(|host| host.cluster == id).map(|host| host.name.clone()).collect(),
-        vms: state.vms.values().filter(|vm| vm.spec.cluster == id).map(|vm| vm.name.clone()).collect(),
+        vms: state
+            .vms
+            .values()
+            .filter(|vm| vm.spec.cluster == id)
+            .map(|vm| vm.name.clone())
+            .filter(|name| name != HIDDEN)
+            .collect(),
         revision: state.revision,
         created_ms: cluster.map_or(0, |cluster| cluster.created_ms),
     }

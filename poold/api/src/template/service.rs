@@ -2,12 +2,14 @@
 
 use crate::template::catalogue::{self, FetchStream};
 use crate::{rpc::pagination, views};
+use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, PoolState,
     command::{TemplateCommand, Updates},
     spec::{GuestSeed, UserKeys},
     state::{self, AfterProvisioning, NewVm, TemplateVersion},
 };
+use poold_core::convert::metadata;
 use poold_core::{
     auth::{Principal, require_user},
     context::NodeContext,
@@ -56,7 +58,9 @@ impl TemplateApi {
 }
 
 fn view(state: &PoolState, template: &state::Template) -> Template {
-    let names = |version| state.vms_of(template, version).map(|vm| vm.name.clone()).collect();
+    let names = |version| {
+        state.vms_of(template, version).map(|vm| vm.name.clone()).filter(|name| name != HIDDEN).collect()
+    };
     let version = |version: &TemplateVersion| v1::TemplateVersion {
         number: version.number,
         created_ms: version.created_ms,
@@ -71,6 +75,9 @@ fn view(state: &PoolState, template: &state::Template) -> Template {
     Template {
         id: template.id.0,
         name: template.name.clone(),
+        labels: template.metadata.labels.clone(),
+        description: template.metadata.description.clone(),
+        protected: template.metadata.protected,
         versions: template.versions.iter().rev().map(version).collect(),
         vms: names(None),
         revision: state.revision,
@@ -103,6 +110,7 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         user_data,
         network_config,
         replace_ssh_keys,
+        ..
     } = request;
     let (template, version) = views::found(state.resolve_version(&template))?;
     let mut spec = spec::with_changes(state, version.spec.clone(), named.unwrap_or_default())?;
@@ -204,7 +212,13 @@ impl TemplateService for TemplateApi {
     ) -> Result<Response<ListTemplatesResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let templates = state.templates.values().map(|template| view(&state, template)).collect();
+        let selector = metadata::selector(&request.get_ref().selector)?;
+        let templates = state
+            .templates
+            .values()
+            .filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels))
+            .map(|template| view(&state, template))
+            .collect();
         pagination::answer(
             request.get_ref(),
             ListTemplatesResponse { revision: state.revision, templates, ..Default::default() },
@@ -257,11 +271,12 @@ impl TemplateService for TemplateApi {
         if let Some(outcome) = views::answered(&before, meta.as_ref()) {
             return Ok(Response::new(views::task_begun(&before, outcome)?));
         }
+        let metadata = metadata::requested(request.metadata.take());
         let command = create_command(&before, request)?;
         if let Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) = &command {
             firmware::ensure(&self.context, &principal, &vm.spec).await?;
         }
-        let (outcome, state) = self.context.change(&principal, meta, command).await?;
+        let (outcome, state) = self.context.change(&principal, meta, command.with_metadata(metadata)).await?;
         Ok(Response::new(views::task_begun(&state, outcome)?))
     }
 }

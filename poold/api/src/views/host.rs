@@ -1,6 +1,7 @@
 //! Converts hosts in the pool state to messages of the public API.
 
 use crate::web;
+use pool_state::scope::HIDDEN;
 use pool_state::state::{Host, HostState, QemuSupport};
 use pool_state::{PoolState, Reserved};
 use poold_core::consensus::Consensus;
@@ -52,7 +53,7 @@ impl HostViews {
             vm_memory_bytes: host.vm_memory.0,
             vm_memory_reserved_bytes: reserved.memory.0,
             lease_age_ms: self.leader.ages_ms().get(&host.id).copied().unwrap_or(0),
-            vms: state.vms_on(host.id).map(|vm| vm.name.clone()).collect(),
+            vms: state.vms_on(host.id).map(|vm| vm.name.clone()).filter(|name| name != HIDDEN).collect(),
             labels: host.operator_labels().map(|(label, value)| (label.clone(), value.clone())).collect(),
             duty: host.duty.as_str().to_owned(),
             cpus: host.cpus,

@@ -1,7 +1,8 @@
 //! Creates a VM without a template.
 
 use crate::views;
-use pool_state::{Outcome, PoolState, command::CreateVm, state::TaskState};
+use pool_state::{Command, Outcome, PoolState, command::CreateVm, state::TaskState};
+use poold_core::convert::metadata;
 use poold_core::{auth::Principal, context::NodeContext, convert::spec, status::detailed};
 use poold_host::{images::firmware, transfers::VolumeTransfers};
 use proto::{
@@ -35,7 +36,8 @@ pub async fn create(
     let spec = spec::from_create_request(&state, &request)?;
     firmware::ensure(context, principal, &spec).await?;
     let command = CreateVm { name: request.name.clone(), spec }.command(ByteCount(request.disk_size_bytes));
-    match context.change(principal, request.meta, command.into()).await? {
+    let command = Command::from(command).with_metadata(metadata::requested(request.metadata));
+    match context.change(principal, request.meta, command).await? {
         (Outcome::Vm(vm), state) => Ok(v1::Vm { notes, ..views::vm(&state, views::found(state.vm(vm))?) }),
         (Outcome::Task(task), _) => {
             let state = provisioned(context, task, &request.name).await?;

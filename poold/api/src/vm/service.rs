@@ -7,6 +7,7 @@ use crate::{
     views,
     vm::{create, guest_info, snapshots, stats},
 };
+use pool_state::scope::HIDDEN;
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{CloneSource, SetVm, VmCommand},
@@ -17,6 +18,7 @@ use pool_state::{
 };
 use poold_core::auth::{Principal, require_user};
 use poold_core::context::NodeContext;
+use poold_core::convert::metadata;
 use poold_core::convert::{guest, pc, spec};
 use poold_core::status::{reason, rejected};
 use poold_host::images::firmware;
@@ -117,6 +119,7 @@ fn set_command(state: &PoolState, request: &SetVmRequest) -> Result<Command, Sta
         change_nics,
         seed,
         eject,
+        new_disk_bytes: _,
     } = request;
     let vm = views::found(state.resolve_vm(vm))?;
     let kept = spec::without_devices(state, vm, remove_disks, remove_nics)?;
@@ -326,7 +329,10 @@ impl VmService for VmApi {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
         require_user(&request)?;
         let state = self.context.fresh().await;
-        let page = pagination::candidates(request.get_ref(), state.vms.values(), |vm| vm.id.0);
+        let selector = metadata::selector(&request.get_ref().selector)?;
+        let selected =
+            state.vms.values().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
+        let page = pagination::candidates(request.get_ref(), selected, |vm| vm.id.0);
         let mut vms: Vec<Vm> = page.map(|vm| views::vm(&state, vm)).collect();
         guest_info::add_addresses(&self.agents, &state, &mut vms).await;
         pagination::answer(

@@ -1,6 +1,7 @@
 //! The VM snapshot calls of `VmService`. A VM snapshot captures all disks at one instant.
 
 use crate::views;
+use pool_state::scope::HIDDEN;
 use pool_state::{Command, PoolState, command::VmCommand, state::GuestFiles};
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
@@ -37,7 +38,7 @@ pub fn list(state: &PoolState, vm: Option<VmId>) -> Vec<v1::VmSnapshot> {
         .vm_snapshots
         .values()
         .filter(is_meant)
-        .filter(|it| !it.purpose.is_held())
+        .filter(|it| !it.purpose.is_held() && it.name != HIDDEN)
         .map(|snapshot| view(state, snapshot))
         .collect()
 }

@@ -6,9 +6,11 @@ use crate::{
     views::{self, progress},
     volume::{nbd, snapshots},
 };
+use pool_state::scope::HIDDEN;
 use poold_core::auth::require_user;
 use poold_core::clock::pool_ms;
 use poold_core::context::NodeContext;
+use poold_core::convert::metadata;
 use poold_host::supervisor::Supervisor;
 
 use pool_state::{
@@ -83,10 +85,11 @@ impl VolumeService for VolumeApi {
 
     async fn create(&self, request: Request<CreateVolumeRequest>) -> Result<Response<Volume>, Status> {
         let principal = require_user(&request)?;
-        let CreateVolumeRequest { meta, name, size_bytes, replicas } = request.into_inner();
+        let CreateVolumeRequest { meta, name, size_bytes, replicas, metadata } = request.into_inner();
         let replicas = (replicas > 0).then_some(replicas);
         let command =
-            Command::Volume(VolumeCommand::CreateVolume { name, size: ByteCount(size_bytes), replicas });
+            Command::Volume(VolumeCommand::CreateVolume { name, size: ByteCount(size_bytes), replicas })
+                .with_metadata(metadata::requested(metadata));
         changed(self.context.change(&principal, meta, command).await?)
     }
 
@@ -100,9 +103,16 @@ impl VolumeService for VolumeApi {
         let up = state.members().filter(|host| host.is_up()).map(|host| host.id);
         let facts = self.agents.facts_of(up).await;
         let view = |volume| progress::volume(&state, volume, &facts);
-        let page = pagination::candidates(request.get_ref(), state.volumes.values(), |volume| volume.id.0);
+        let selector = metadata::selector(&request.get_ref().selector)?;
+        let selected =
+            state.volumes.values().filter(|it| it.name != HIDDEN && selector.matches(&it.metadata.labels));
+        let page = pagination::candidates(request.get_ref(), selected, |volume| volume.id.0);
         let volumes = page.map(view).collect();
-        let unclaimed = progress::unclaimed(&state, &facts);
+        let unclaimed = if poold_core::scope::current().is_empty() {
+            progress::unclaimed(&state, &facts)
+        } else {
+            Vec::new()
+        };
         pagination::answer(
             request.get_ref(),
             ListVolumesResponse { revision: state.revision, volumes, unclaimed, ..Default::default() },

@@ -1,6 +1,7 @@
 //! The gRPC service `SnapshotService`, and the revert and clone calls of `VolumeService`.
 
 use crate::{rpc::pagination, views};
+use pool_state::scope::HIDDEN;
 use pool_state::{Command, command::VolumeCommand};
 use poold_core::auth::Principal;
 use poold_core::auth::require_user;
@@ -91,7 +92,9 @@ impl SnapshotService for SnapshotApi {
             name => Some(views::found(state.find_volume(name))?.id),
         };
         let is_meant = |snapshot: &&pool_state::state::Snapshot| {
-            volume.is_none_or(|id| snapshot.volume == id) && state.is_whole(snapshot)
+            volume.is_none_or(|id| snapshot.volume == id)
+                && state.is_whole(snapshot)
+                && snapshot.name != HIDDEN
         };
         let snapshots = state.snapshots.values().filter(is_meant);
         let page = pagination::candidates(request.get_ref(), snapshots, |snapshot| snapshot.id.0);

@@ -217,6 +217,12 @@ impl Consensus {
     /// Returns the pool state as last applied on this host; it may be stale.
     #[must_use]
     pub fn local(&self) -> Arc<PoolState> {
+        crate::scope::visible(self.unfiltered())
+    }
+
+    /// Like [`local`](Self::local), but not limited to the [scope](crate::scope) of the current API call.
+    #[must_use]
+    pub fn unfiltered(&self) -> Arc<PoolState> {
         self.state.borrow().clone()
     }
 

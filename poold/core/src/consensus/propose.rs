@@ -107,7 +107,7 @@ impl Consensus {
     /// Looks up a proposal's outcome in the local state, in case it committed after the attempt timed out. With slow
     /// disks, every attempt may time out.
     fn answer_to(&self, entry: &Entry) -> Option<(u64, Outcome)> {
-        let state = self.local();
+        let state = self.unfiltered();
         let answer = state.requests.get(entry.request_id.as_deref()?)?;
         entry.repeats(&answer.command_hash).then_some((state.revision, answer.outcome))
     }
@@ -123,7 +123,7 @@ impl Consensus {
         command: Command,
         meta: ProposeMeta,
     ) -> Result<(u64, Outcome), ProposeError> {
-        let entry = stamp(command, meta, &self.local())?;
+        let entry = stamp(command, meta, &self.unfiltered())?;
         // Confirm the quorum before checking the term, because this host may lose and regain leadership during the
         // confirmation.
         if !self.is_followed().await || self.term() != term {
@@ -139,7 +139,7 @@ impl Consensus {
     /// Checks that the pool's feature level supports `command`, and returns the pool state used for the check. `apply`
     /// checks this too, but by then the entry is in the Raft log, where it would stop any daemon that can't decode it.
     async fn check_feature_level(&self, command: &Command) -> Result<Arc<PoolState>, ProposeError> {
-        let local = self.local();
+        let local = self.unfiltered();
         if local.check_level(command).is_ok() {
             return Ok(local);
         }
@@ -203,7 +203,7 @@ impl Consensus {
     async fn write(&self, mut entry: Entry) -> Result<Attempt, ProposeError> {
         // Check the command against the pool's feature level. The check in the proposer doesn't cover the leader's own
         // commands or forwarded ones.
-        self.local().check_level(&entry.command)?;
+        self.unfiltered().check_level(&entry.command)?;
         // Set the entry's timestamp from the leader's clock, because the leader later compares it with that same clock.
         entry.time_ms = pool_ms();
         match self.raft().client_write(entry).await {

@@ -53,11 +53,12 @@ impl Consensus {
 
     async fn applied_by(&self, index: u64, deadline: Instant) -> Result<Arc<PoolState>, ReadError> {
         let mut state = self.watch();
-        match timeout_at(deadline, state.wait_for(|state| state.revision >= index)).await {
+        let applied = match timeout_at(deadline, state.wait_for(|state| state.revision >= index)).await {
             Ok(Ok(state)) => Ok(state.clone()),
             Ok(Err(_)) => Err(ReadError::Stopped { cause: "the state store is closed".to_owned() }),
             Err(_) => Err(ReadError::NoQuorum),
-        }
+        };
+        applied.map(crate::scope::visible)
     }
 
     async fn read_index(&self) -> Result<u64, NoIndex> {

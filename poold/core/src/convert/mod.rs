@@ -4,6 +4,7 @@
 //!   of VM processes.
 
 pub mod guest;
+pub mod metadata;
 mod names;
 pub mod pc;
 pub mod spec;

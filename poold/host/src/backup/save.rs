@@ -36,7 +36,8 @@ impl Job<'_> {
                 (Settings::default(), vec![pool_state(state.clone()).await?], expiry::pool_state_plan(&state))
             }
             Some(capture) => {
-                let settings = Settings::of(&state, capture)?;
+                let source = state.backup_repositories.get(&self.record.repository).and_then(|it| it.source);
+                let settings = Settings::of(&state, source, capture)?;
                 let mut parts = self.disks(&state, capture, parent).await?;
                 for image in settings.distinct_images() {
                     parts.push(self.image(image).await?);

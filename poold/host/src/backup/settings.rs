@@ -8,7 +8,8 @@ use pool_state::{
     PoolState,
     command::RestoredVm,
     state::{
-        Capture, ContentHash, FirmwareSupport, LibtpmsRelease, NicSpec, RestoreOptions, VmSpec, VolumeLimits,
+        BackupSource, Capture, ContentHash, FirmwareSupport, LibtpmsRelease, Metadata, NicSpec,
+        RestoreOptions, VmSpec, VolumeLimits,
     },
 };
 use poold_core::status::{detailed, found};
@@ -33,6 +34,8 @@ pub struct Settings {
     images: BTreeMap<ImageId, SavedImage>,
     seed_texts: Vec<Vec<u8>>,
     libtpms: Option<LibtpmsRelease>,
+    /// The metadata of the VM or volume.
+    pub metadata: Metadata,
 }
 
 /// An image that the VM uses.
@@ -101,9 +104,19 @@ impl Manifest {
 }
 
 impl Settings {
-    pub(super) fn of(state: &PoolState, capture: &Capture) -> Result<Self, Status> {
+    pub(super) fn of(
+        state: &PoolState,
+        source: Option<BackupSource>,
+        capture: &Capture,
+    ) -> Result<Self, Status> {
         let limits = capture.disks.iter().map(|disk| Ok(found(state.volume(disk.volume))?.limits));
-        let mut settings = Self { limits: limits.collect::<Result<_, Status>>()?, ..Self::default() };
+        let metadata = match source {
+            Some(BackupSource::Vm(id)) => found(state.vm(id))?.metadata.clone(),
+            Some(BackupSource::Volume(id)) => found(state.volume(id))?.metadata.clone(),
+            Some(BackupSource::Pool) | None => Metadata::default(),
+        };
+        let mut settings =
+            Self { metadata, limits: limits.collect::<Result<_, Status>>()?, ..Self::default() };
         let Some(spec) = &capture.spec else { return Ok(settings) };
         let changed =
             || Status::failed_precondition("the VM's boot settings changed during the run; run it again");

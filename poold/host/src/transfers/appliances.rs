@@ -17,6 +17,7 @@ use pool_state::{
     command::{CreateGroup, CreateVm, GroupCommand, ImportedDisk, VmCommand, VolumeCommand},
     state::{GroupRule, GroupStrength},
 };
+use poold_core::scope;
 use poold_core::{
     auth::Principal,
     clock::pool_ms,
@@ -64,7 +65,7 @@ impl VolumeTransfers {
         // Run in a separate task: the request's future is dropped with its connection, but the import must still record
         // why it ended.
         let (copies, principal) = (self.clone(), principal.clone());
-        let work = tokio::spawn(async move { copies.import_all(&principal, header, *named, parts).await });
+        let work = scope::spawn(async move { copies.import_all(&principal, header, *named, parts).await });
         work.await.map_err(|panic| Status::internal(panic.to_string()))?
     }
 

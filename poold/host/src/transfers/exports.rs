@@ -20,6 +20,7 @@ use pool_state::{
 use poold_core::auth::Principal;
 use poold_core::context::NodeContext;
 use poold_core::progress::Progress;
+use poold_core::scope;
 use poold_core::status::detailed;
 use poold_core::status::{found, unexpected};
 use poold_core::transfer_sessions::TransferGuard;
@@ -70,7 +71,7 @@ impl VolumeTransfers {
         let header = wanted.header(&state)?;
         if let Some(pieces) = self.read_through_owner(&wanted).await? {
             let (sender, parts) = mpsc::channel(CHUNK_QUEUE_LEN);
-            tokio::spawn(async move {
+            scope::spawn(async move {
                 let sent = send_all(header, pieces, &sender, None).await;
                 // A send error only means that the client has disconnected.
                 let _ = sender.send(sent.map(|()| end_part())).await;
@@ -150,7 +151,7 @@ impl VolumeTransfers {
         let object = format!("volume {}", header.volume);
         let (sender, parts) = mpsc::channel(CHUNK_QUEUE_LEN);
         let copies = self.clone();
-        tokio::spawn(async move {
+        scope::spawn(async move {
             let sent = send_all(header, pieces, &sender, Some(&progress)).await;
             let has_failed = sent.as_ref().is_err_and(|status| status.code() == Code::DataLoss);
             let epoch = copies.context.consensus.local().volumes.get(&volume).map(|volume| volume.epoch);

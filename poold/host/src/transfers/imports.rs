@@ -11,6 +11,7 @@ use pool_state::{
     spec::VmSpec,
     state::{NewTemplate, TransferKey, template_volume_name},
 };
+use poold_core::scope;
 use poold_core::{
     auth::Principal,
     convert::{guest, spec},
@@ -71,7 +72,7 @@ impl VolumeTransfers {
     ) -> Result<Imported, Status> {
         let (copies, principal) = (self.clone(), principal.clone());
         let work =
-            tokio::spawn(async move { copies.import_parts(&principal, header, parts, template).await });
+            scope::spawn(async move { copies.import_parts(&principal, header, parts, template).await });
         work.await.map_err(|panic| Status::internal(panic.to_string()))?
     }
 

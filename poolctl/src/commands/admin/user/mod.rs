@@ -90,7 +90,14 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
         UserCommand::Create { name, role, out } => {
             let (key, file) = new_key(&out)?;
             let (meta, role, public_key) = (new_meta(), reference::word(role), key.subject_public_key_info());
-            let request = CreateUserRequest { meta, name, role, public_key };
+            let request = CreateUserRequest {
+                meta,
+                name,
+                role,
+                public_key,
+                password: String::new(),
+                selector: String::new(),
+            };
             let made = call!(session.client, UserServiceClient, create, request).await?;
             finish(made, &key, (file, &out), session)
         }
@@ -106,7 +113,8 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             session.output.list(list.revision, &list.users)
         }
         UserCommand::Role { name, role } => {
-            let request = SetUserRoleRequest { meta: new_meta(), name, role: reference::word(role) };
+            let request =
+                SetUserRoleRequest { meta: new_meta(), name, role: reference::word(role), selector: None };
             let user = call!(session.client, UserServiceClient, set_role, request).await?;
             let sentence = format!("user {} now has the role {}", user.name, user.role);
             session.output.changed(&user, &sentence)

@@ -86,6 +86,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                 role,
                 ttl_seconds: ttl.as_secs(),
                 restricted,
+                selector: String::new(),
             };
             if restricted {
                 require_level(session, LEVEL_OF_0_3, "--restricted").await?;

@@ -77,6 +77,7 @@ fn view(alert: &Alert) -> v1::Alert {
         state: state.to_owned(),
         since_ms: alert.since_ms,
         raised_ms: alert.raised_ms.unwrap_or_default(),
+        silenced_until_ms: 0,
     }
 }
 

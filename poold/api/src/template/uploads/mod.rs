@@ -16,11 +16,13 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use pool_state::Outcome;
 use poold_core::auth::{Principal, require_user};
+use poold_core::scope;
 use poold_core::status::{detailed, found};
 use poold_host::images::ImageStore;
 use poold_host::transfers::{
     DownloadEvent, Downloads, Imported, PIECE_BYTES_MAX, UploadError, Uploads, VolumeTransfers, new_template,
 };
+use proto::labels::format_pairs;
 use proto::limits::{CHUNK_BYTES, volume_bytes};
 use proto::v1::{
     self, ImportAppliancePart, ImportApplianceRequest, ImportUploadPart, ImportUploadRequest,
@@ -118,7 +120,7 @@ impl UploadEndpoint {
         match method {
             Method::PUT => {}
             Method::DELETE => {
-                let gone = id.clone();
+                let gone = stored_id(&id);
                 return blocking(&id, move || uploads.remove(&gone)).await.map(|()| 0);
             }
             _ => return Err(Status::unimplemented("uploads support only PUT and DELETE")),
@@ -134,7 +136,7 @@ impl UploadEndpoint {
             true => Status::invalid_argument(format!("a chunk can have at most {PIECE_BYTES_MAX} bytes")),
             false => Status::aborted("the transfer of the chunk was interrupted"),
         })?;
-        let (piece, to) = (piece.to_bytes(), id.clone());
+        let (piece, to) = (piece.to_bytes(), stored_id(&id));
         blocking(&id, move || uploads.add(&to, size, offset, &piece)).await
     }
 }
@@ -214,10 +216,10 @@ impl UploadService for UploadApi {
     ) -> Result<tonic::Response<Self::ImportApplianceStream>, Status> {
         let principal = require_user(&request)?;
         let request = request.into_inner();
-        let (copies, uploads, id) = (self.copies.clone(), self.uploads.clone(), request.upload.clone());
+        let (copies, uploads, id) = (self.copies.clone(), self.uploads.clone(), stored_id(&request.upload));
         let upload = blocking(&request.upload, move || uploads.lock_complete(&id)).await?;
         let (sender, parts) = mpsc::channel(1);
-        tokio::spawn(async move {
+        scope::spawn(async move {
             let imported = appliance::import(&copies, &principal, (request, upload), sender.closed()).await;
             drop(sender.send(imported).await);
         });
@@ -238,7 +240,7 @@ impl UploadService for UploadApi {
         }
         let (sender, parts) = mpsc::channel(QUEUED_PARTS);
         let (copies, uploads, images) = (self.copies.clone(), self.uploads.clone(), self.images.clone());
-        tokio::spawn(async move {
+        scope::spawn(async move {
             let work = async {
                 match request.image.is_empty() {
                     true => import(&copies, &uploads, &principal, request, &sender).await,
@@ -264,7 +266,8 @@ async fn import_image(
     request: ImportUploadRequest,
 ) -> Result<ImportUploadPart, Status> {
     let ImportUploadRequest { meta, upload: id, image: name, file, .. } = request;
-    let wanted = id.clone();
+    let wanted = stored_id(&id);
+
     let upload = blocking(&id, move || uploads.lock_complete(&wanted)).await?;
     let source = tokio::fs::File::open(upload.folder().join(upload.file())).await?;
     let size_bytes = source.metadata().await?.len();
@@ -292,7 +295,8 @@ async fn import(
     if let Some(template) = &template {
         found(state.check_new_template(template))?;
     }
-    let (from, wanted) = (uploads.clone(), id.clone());
+    let (from, wanted) = (uploads.clone(), stored_id(&id));
+
     let upload = blocking(&id, move || from.lock_complete(&wanted)).await?;
     let downloads = Downloads { launch: copies.supervisor.launch(), folder: upload.folder().to_owned() };
     let mut image = downloads.read(&upload)?;
@@ -319,4 +323,12 @@ async fn import(
     // Delete the uploaded file in the background, since removing a large file is slow.
     drop(tokio::task::spawn_blocking(move || upload.remove()));
     Ok(part)
+}
+
+/// Returns the ID under which an upload is stored. Each scope has its own IDs, so that it can't take another's upload.
+fn stored_id(id: &str) -> String {
+    match format_pairs(&scope::current()).as_str() {
+        "" => id.to_owned(),
+        scope => blake3::hash(format!("{scope} {id}").as_bytes()).to_string(),
+    }
 }

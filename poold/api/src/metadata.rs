@@ -1,0 +1,60 @@
+//! The gRPC service `MetadataService`: labels, descriptions and protection.
+
+use pool_state::{
+    command::{MetadataChange, MetadataCommand},
+    state::{Labelled, Metadata},
+};
+use poold_core::{
+    auth::require_user,
+    context::NodeContext,
+    status::{detailed, found},
+};
+use proto::{
+    labels::{LabelError, check_description, check_key, check_labels},
+    v1::{self, SetMetadataRequest, metadata_service_server::MetadataService, set_metadata_request::Object},
+};
+use tonic::{Code, Request, Response, Status};
+
+/// gRPC service `MetadataService`.
+pub struct MetadataApi(pub NodeContext);
+
+fn change_of(request: SetMetadataRequest) -> Result<MetadataChange, LabelError> {
+    let SetMetadataRequest { labels, remove_labels, description, protected, .. } = request;
+    check_labels(&labels)?;
+    description.as_deref().map_or(Ok(()), check_description)?;
+    remove_labels.iter().try_for_each(|key| check_key(key))?;
+    if let Some(key) = remove_labels.iter().find(|key| labels.contains_key(*key)) {
+        return Err(LabelError::Repeated(key.clone()));
+    }
+    let set = labels.into_iter().map(|(key, value)| (key, Some(value)));
+    let labels = set.chain(remove_labels.into_iter().map(|key| (key, None))).collect();
+    Ok(MetadataChange { labels, description, protected })
+}
+
+#[tonic::async_trait]
+impl MetadataService for MetadataApi {
+    async fn set(&self, request: Request<SetMetadataRequest>) -> Result<Response<v1::Metadata>, Status> {
+        let (principal, mut request) = (require_user(&request)?, request.into_inner());
+        let state = self.0.read().await?;
+        let object = match &request.object {
+            Some(Object::Vm(name)) => Labelled::Vm(found(state.resolve_vm(name))?.id),
+            Some(Object::Volume(name)) => Labelled::Volume(found(state.resolve_volume(name))?.id),
+            Some(Object::Template(name)) => Labelled::Template(found(state.resolve_template(name))?.id),
+            None => return Err(Status::invalid_argument("name a vm, a volume or a template")),
+        };
+        let (meta, (_, name)) = (request.meta.take(), found(state.metadata_of(object))?);
+        let change = change_of(request).map_err(|error| {
+            detailed(
+                Code::InvalidArgument,
+                "BAD_METADATA",
+                &name,
+                "correct it and try again",
+                &error.to_string(),
+            )
+        })?;
+        let (_, state) =
+            self.0.change(&principal, meta, MetadataCommand::SetMetadata { object, change }.into()).await?;
+        let Metadata { labels, description, protected } = found(state.metadata_of(object))?.0.clone();
+        Ok(Response::new(v1::Metadata { labels, description, protected }))
+    }
+}
