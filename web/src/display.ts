@@ -132,6 +132,10 @@ export function addressOf(vm: Vm): string {
   return "";
 }
 
+/** All IP addresses of a guest. */
+export const addressesOf = (vm: Vm): string[] =>
+  vm.nics.flatMap(nic => (nic.ip ? [nic.ip] : nic.guestAddresses));
+
 /** Display names of settings whose key is not self-explanatory. */
 const SETTINGS: Record<string, string> = {
   vcpus: "vCPUs",

@@ -7,6 +7,8 @@ import "./styles/tokens.css";
 import "./styles/base.css";
 import "./styles/frame.css";
 import "./styles/parts.css";
+import "./styles/charts.css";
+import "./styles/vms.css";
 import "./styles/hosts.css";
 
 async function begin(): Promise<void> {

@@ -18,7 +18,7 @@ const SLOW = [
   ...["RecoveryService/Delete", "RecoveryService/Recover", "RecoveryService/Restore"],
   ...["files.download", "files.listFiles", "restore.restore", "plan.runNow", "BackupPlanService/Run"],
   ...["backUp", "backUpPool", "pin", "unpin", "verify", "testRestore"].map(name => `repository.${name}`),
-  ...["repository.prune", "repository.remove", "repository.removeAll"],
+  ...["repository.prune", "repository.remove", "repository.removeAll", "bulk.backUpAll"],
   ...["Run", "Show", "Restore", "Pin", "Verify", "Test", "Prune", "Delete"].map(
     name => `BackupService/${name}`,
   ),

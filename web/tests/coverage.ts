@@ -18,6 +18,7 @@ const PARTS = new Set([
   "export.write",
   "image.importImage",
   "saveFile.saveAs",
+  "snapshot.cloneFrom",
 ]);
 
 const isAction = (value: unknown): value is { alternative?: { by: object } } =>

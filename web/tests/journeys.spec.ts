@@ -132,6 +132,7 @@ test("a volume is resized, cloned from a snapshot, and attached to a VM", async 
     .getByRole("navigation", { name: "Sections of kiosk" })
     .getByRole("link", { name: "Settings" })
     .click();
+  await page.getByLabel("HA priority").waitFor();
   await page.getByRole("button", { name: "Add disk" }).click();
   await dialog.getByLabel("Volume").selectOption("wiki-before");
   await dialog.getByRole("button", { name: "Add disk" }).click();
@@ -176,13 +177,9 @@ test("a VM is reverted to a snapshot with memory, and its previous state is kept
   await dialog.getByRole("button", { name: "Take snapshot" }).click();
   await row("monday").getByText("Disks and memory").waitFor();
   const revert = row("monday").getByRole("button", { name: "Revert" });
-  expect(await revert.getAttribute("title")).toBe("Stop wiki first");
-
-  await page.getByRole("button", { name: "Force off" }).click();
-  await dialog.getByRole("button", { name: "Force off" }).click();
-  await page.getByText("Stopped.").waitFor();
   await revert.click();
-  await dialog.getByRole("textbox").fill("wiki@monday");
+  await dialog.getByText("The VM is forced off first").waitFor();
+  await dialog.getByLabel("Start the VM afterwards").uncheck();
   await dialog.getByRole("button", { name: "Revert" }).click();
   await page.getByText(/^\s*Suspended:/).waitFor();
   await row("before-revert").getByText("expires").waitFor();

@@ -12,7 +12,7 @@ export class Newcomer {
   /** Creates a VM from any page, and waits until the VM runs. */
   async create(name: string): Promise<void> {
     await this.#click(this.#labelled("Create VM"));
-    await this.#click(this.#page.getByLabel("Name"));
+    await this.#page.getByLabel("Name").and(this.#page.locator(":focus")).waitFor();
     await this.#page.keyboard.type(name);
     await this.#click(this.#labelled("Create"));
     await this.#page.getByRole("heading", { name, exact: true }).waitFor();
@@ -25,6 +25,26 @@ export class Newcomer {
     await this.#click(this.#labelled("Migrate", this.#page.getByRole("dialog")));
     await this.#page.getByRole("heading", { name: new RegExp(`^${name} migrated to `) }).waitFor();
     await this.#page.getByText(/Memory (sample )?verified/).waitFor();
+  }
+
+  /** Gives a VM a new disk from the VM list, and waits until its page shows the disk. */
+  async addDisk(name: string, size: string): Promise<void> {
+    const dialog = this.#page.getByRole("dialog");
+    await this.#click(this.#labelled(name));
+    await this.#click(this.#labelled("Add disk"));
+    await dialog.getByLabel("Size").fill(size);
+    await this.#click(this.#labelled("Add disk", dialog));
+    await this.#page.getByRole("listitem").getByText(size, { exact: true }).waitFor();
+  }
+
+  /** Reverts a running VM from its Snapshots tab, and waits until it runs again. */
+  async revert(): Promise<void> {
+    const dialog = this.#page.getByRole("dialog");
+    await this.#click(this.#labelled("Revert"));
+    await this.#click(this.#labelled("Revert", dialog));
+    await dialog.waitFor({ state: "detached" });
+    await this.#page.getByText(/^before-revert/).waitFor();
+    await this.#page.getByText(/Running on/).waitFor();
   }
 
   /** Restores a VM's newest backup from the VM list, and waits until the restore ends. */

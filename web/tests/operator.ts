@@ -144,7 +144,7 @@ export async function press<Target>(action: Action<Target>, source: Source<Targe
 
 /** Answers the prompt of an action, and waits for its task. */
 export async function answer<Target>(
-  prompt: Prompt<Target>,
+  prompt: Pick<Prompt<Target>, "name" | "disabledReason" | "fieldError" | "run">,
   source: Source<Target>,
   word: string,
 ): Promise<void> {

@@ -82,6 +82,7 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
   test("lets a new user create a VM from an image and migrate it", async () => {
     const newcomer = new Newcomer(page);
     await newcomer.create("hello");
+    expect(newcomer.clicks).toBe(2);
     await newcomer.migrate("hello");
     expect(newcomer.clicks).toBeLessThanOrEqual(10);
   });
@@ -111,8 +112,8 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     expect(await page.locator("main img, main iframe, main script").count()).toBe(0);
   });
 
-  test("takes a snapshot of a VM that runs", async () => {
-    await goTo(page, "/vms/web/snapshots");
+  test("takes a snapshot of a running VM, and reverts to it in one dialog", async () => {
+    await goTo(page, "/vms/hello/snapshots");
     await page.getByRole("button", { name: "Take snapshot" }).click();
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Name").fill("before");
@@ -121,7 +122,16 @@ describe.runIf(ADDRESS)("a pool of three hosts", () => {
     const clone = row.getByRole("button", { name: "Clone" });
     await clone.waitFor();
     await expect.poll(() => clone.getAttribute("aria-disabled"), { timeout: 30_000 }).toBe(null);
-    expect(await row.getByRole("button", { name: "Revert" }).getAttribute("title")).toBe("Stop web first");
+    const newcomer = new Newcomer(page);
+    await newcomer.revert();
+    expect(newcomer.clicks).toBe(2);
+  });
+
+  test("gives a VM a new disk in three clicks", async () => {
+    await page.getByRole("link", { name: /^VMs/ }).click();
+    const newcomer = new Newcomer(page);
+    await newcomer.addDisk("hello", "3 MiB");
+    expect(newcomer.clicks).toBe(3);
   });
 
   test("suspends and resumes a VM", async () => {

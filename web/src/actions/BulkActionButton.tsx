@@ -1,73 +1,60 @@
-import { useRef, useState } from "react";
-import { type Fault, faultOf } from "../api/errors.ts";
-import { RequestId } from "../api/request.ts";
-import { count } from "../ui/format.ts";
+import { useState } from "react";
+import type { Task } from "../api/model.ts";
+import { useLive } from "../live/index.ts";
+import { Select, TextField } from "../ui/Form.tsx";
+import { count, list } from "../ui/format.ts";
+import { Strip } from "../ui/Notice.tsx";
+import { Text } from "../ui/Text.tsx";
 import { Button, Confirm, commandLines, FaultText } from "./ActionButton.tsx";
-import type { Action } from "./action.ts";
+import type { Action, BulkPrompt, Meta } from "./action.ts";
+import { type BulkResult, useBulk } from "./useBulk.ts";
 
-interface Properties<Target> {
-  action: Action<Target>;
+interface Selection<Target> {
   targets: readonly Target[];
-  nameOf: (target: Target) => string;
   noun: string;
-  onDone: () => void;
+  /** Must clear the selection, which removes the button. */
+  onDone: (result: BulkResult) => void;
 }
 
-/** Limits concurrent calls so that the host stays responsive to other users. */
-const CONCURRENCY = 4;
+/** Maximum number of names in a dialog. */
+const NAMES_MAX = 20;
 
-/** Runs one action on all selected rows. A retry repeats only the calls that failed. */
-export function BulkActionButton<Target>({ action, targets, nameOf, noun, onDone }: Properties<Target>) {
-  const [isOpen, setOpen] = useState(false);
-  const [isBusy, setBusy] = useState(false);
-  const [fault, setFault] = useState<Fault>();
-  const requests = useRef(new Map<string, RequestId>());
-  const done = useRef(new Set<string>());
+/** Finds the selected rows that an action applies to, and describes them and the others. */
+function applicable<Target extends { name: string }>(
+  action: Pick<Action<Target>, "disabledReason">,
+  targets: readonly Target[],
+) {
   const able = targets.filter(target => !action.disabledReason(target));
+  const skipped = targets.filter(action.disabledReason);
+  const reason = skipped[0] ? action.disabledReason(skipped[0]) : "";
+  const effects = [
+    list(
+      able.map(each => each.name),
+      NAMES_MAX,
+    ),
+  ];
+  if (reason) effects.push(`Skipped: ${list(skipped.map(each => each.name))}. ${reason}.`);
+  return { able, effects, why: able.length > 0 ? "" : reason };
+}
+
+/** Runs one action on all selected rows. */
+export function BulkActionButton<Target extends { name: string }>({
+  action,
+  targets,
+  noun,
+  onDone,
+}: Selection<Target> & { action: Action<Target> }) {
+  const [isOpen, setOpen] = useState(false);
+  const bulk = useBulk<Target>(onDone);
+  const { able, effects, why } = applicable(action, targets);
   const what = count(able.length, noun);
-  const first = targets[0];
-  const why = able.length === 0 && first !== undefined ? action.disabledReason(first) : "";
-
-  const start = async () => {
-    setBusy(true);
-    setFault(undefined);
-    const faults: Fault[] = [];
-    const left = able.filter(target => !done.current.has(nameOf(target)));
-    const next = async () => {
-      for (let target = left.shift(); target !== undefined; target = left.shift()) {
-        const name = nameOf(target);
-        const request = requests.current.get(name) ?? new RequestId();
-        requests.current.set(name, request);
-        try {
-          await action.run(target, request.meta);
-          done.current.add(name);
-        } catch (error) {
-          const found = faultOf(error);
-          request.after(found);
-          faults.push({ ...found, message: `${name}: ${found.message}` });
-        }
-      }
-    };
-    await Promise.all(Array.from({ length: CONCURRENCY }, next));
-    setBusy(false);
-    const worst = faults[0];
-    if (worst) {
-      const others = faults.length > 1 ? ` ${count(faults.length - 1, "other request")} also failed.` : "";
-      return setFault({ ...worst, message: worst.message + others });
-    }
-    requests.current.clear();
-    done.current.clear();
-    setOpen(false);
-    onDone();
-  };
-
-  const single = able.length === 1 && able[0] !== undefined ? able[0] : undefined;
-  const asked = action.confirm && first !== undefined ? action.confirm(single ?? first) : undefined;
+  const start = () => void bulk.start(action, able);
+  const asked = able[0] && action.confirm?.(able[0]);
   const confirmation =
-    asked && !single
+    asked && targets.length > 1
       ? {
           title: `${action.name} ${what}?`,
-          effects: [able.slice(0, 20).map(nameOf).join(", ") + (able.length > 20 ? ", …" : "")],
+          effects,
           ...(asked.typed ? { typed: `${action.name.toLowerCase()} ${what}` } : {}),
         }
       : asked;
@@ -80,22 +67,118 @@ export function BulkActionButton<Target>({ action, targets, nameOf, noun, onDone
         why={why}
         command={commandLines(able.map(action.command))}
         kind={action.isDestructive ? "kill" : ""}
-        isBusy={isBusy}
-        onClick={() => (confirmation ? setOpen(true) : void start())}
+        isBusy={bulk.isBusy}
+        onClick={() => (confirmation ? setOpen(true) : start())}
       />
       {isOpen && confirmation ? (
         <Confirm
           confirmation={confirmation}
           name={action.name}
           isDestructive={action.isDestructive ?? false}
-          run={{ isBusy, fault }}
+          run={bulk}
           commands={able.map(action.command)}
-          onYes={() => void start()}
+          onYes={start}
           onClose={() => setOpen(false)}
         />
       ) : (
-        <FaultText fault={fault} />
+        <FaultText fault={bulk.fault} />
       )}
     </>
+  );
+}
+
+interface PromptProperties<Target> extends Selection<Target> {
+  prompt: BulkPrompt<Target>;
+  /** Values of a select field. Without them, the dialog has a text field. */
+  options?: readonly { value: string; label: string }[];
+  /** Reason why the button is disabled for any selection. */
+  why?: string;
+}
+
+/** Prompts for one value, and runs an action with it on all selected rows. */
+export function BulkPromptButton<Target extends { name: string }>({
+  prompt,
+  options,
+  why,
+  targets,
+  noun,
+  onDone,
+}: PromptProperties<Target>) {
+  const [isOpen, setOpen] = useState(false);
+  const [answer, setAnswer] = useState("");
+  const bulk = useBulk<Target>(onDone);
+  const found = applicable(prompt, targets);
+  const error = prompt.fieldError?.(answer);
+  const field = { label: prompt.label, hint: prompt.effect, value: answer, onChange: setAnswer };
+  const command = (target: Target) => prompt.command(target, answer);
+  const run = (target: Target, meta: Meta) => prompt.run(target, answer, meta);
+  const open = () => {
+    setAnswer(prompt.first?.() ?? options?.[0]?.value ?? "");
+    setOpen(true);
+  };
+  return (
+    <>
+      <Button
+        name={prompt.name}
+        call={prompt.call}
+        needs={prompt.role}
+        why={why || found.why}
+        isBusy={bulk.isBusy}
+        onClick={open}
+      />
+      {isOpen ? (
+        <Confirm
+          confirmation={{ title: `${prompt.name} ${count(found.able.length, noun)}`, effects: found.effects }}
+          name={prompt.name}
+          isDestructive={false}
+          run={bulk}
+          commands={found.able.map(command)}
+          onYes={() => !error && void bulk.start({ name: prompt.name, run, command }, found.able)}
+          onClose={() => setOpen(false)}
+        >
+          {options ? (
+            <Select {...field} options={options} />
+          ) : (
+            <TextField {...field} why={answer && error} required />
+          )}
+        </Confirm>
+      ) : (
+        <FaultText fault={bulk.fault} />
+      )}
+    </>
+  );
+}
+
+/** Follows the tasks of a bulk action, and names those that fail. */
+export function BulkProgress({
+  result: { name, results },
+  onClose,
+}: {
+  result: BulkResult;
+  onClose: () => void;
+}) {
+  const ids = new Set(results.flatMap(each => each.task ?? []));
+  // Remember ended tasks, because the stream drops them after some minutes.
+  const [ended] = useState(() => new Map<bigint, Task>());
+  const current = useLive(pool => pool.tasks);
+  for (const task of current) if (ids.has(task.id) && task.state !== "running") ended.set(task.id, task);
+  const tasks = [...ended.values()].filter(task => ids.has(task.id));
+  const failed = tasks.filter(task => task.state !== "done");
+  const done = results.length - ids.size + tasks.length - failed.length;
+  return (
+    <Strip kind={failed.length > 0 ? "w" : "n"}>
+      <span>
+        {name}: {done} of {results.length} done{failed.length > 0 && `, ${failed.length} failed`}.
+        {failed.slice(0, NAMES_MAX).map(task => (
+          <span key={task.id}>
+            <br />
+            <Text>{`${task.objects[0]}: ${task.error || task.state}`}</Text>
+          </span>
+        ))}
+      </span>
+      <button type="button" className="link" onClick={onClose}>
+        Dismiss
+      </button>
+    </Strip>
   );
 }

@@ -79,7 +79,7 @@ function PromptDialog<Target>({ prompt, target, options, onClose }: PromptDialog
             Cancel
           </button>
           <button type="submit" className="btn main" aria-disabled={!isReady || undefined}>
-            {prompt.name}
+            {run.isBusy ? `${prompt.name}…` : prompt.name}
           </button>
         </div>
       </form>

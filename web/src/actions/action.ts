@@ -85,3 +85,14 @@ export interface Prompt<Target> extends Pick<Action<Target>, "name" | "call" | "
   run: (target: Target, answer: string, meta: Meta) => Promise<ActionResult>;
   command: (target: Target, answer: string) => string[];
 }
+
+/** An action on the selected rows of a list that prompts for one value. */
+export interface BulkPrompt<Target>
+  extends Pick<Prompt<Target>, "name" | "call" | "role" | "disabledReason" | "label" | "run" | "command"> {
+  effect: string;
+  first?: () => string;
+  fieldError?: (answer: string) => string;
+}
+
+/** Derives the request ID of one call of an action that makes several. */
+export const step = ({ requestId }: Meta, name: string): Meta => ({ requestId: `${requestId}-${name}` });

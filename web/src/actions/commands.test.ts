@@ -47,6 +47,7 @@ import * as target from "./backup/target.ts";
 import * as disk from "./host/disk.ts";
 import * as host from "./host/host.ts";
 import * as label from "./host/label.ts";
+import * as metadata from "./metadata/metadata.ts";
 import * as migration from "./migration/migration.ts";
 import * as channel from "./monitoring/channel.ts";
 import * as silence from "./monitoring/silence.ts";
@@ -67,6 +68,7 @@ import * as install from "./vm/install.ts";
 import * as pc from "./vm/pc.ts";
 import * as settings from "./vm/settings.ts";
 import * as snapshot from "./vm/snapshot.ts";
+import * as sshKey from "./vm/sshKey.ts";
 import * as vm from "./vm/vm.ts";
 import * as nbd from "./volume/nbd.ts";
 import * as recovery from "./volume/recovery.ts";
@@ -113,6 +115,52 @@ function administrationCommands(): string[][] {
     ["user", "session", "end", "3"],
     ["host", "log", "h1"],
     ["ha", "plan", "--fail", "2"],
+  ];
+}
+
+function optionCommands(): string[][] {
+  const web = create(VmSchema, { name: "web", labels: { old: "" }, description: "Old", protected: true });
+  const details = { labels: "env=prod team=web", description: "The shop", isProtected: true };
+  const boot = { kernel: "vmlinux", initrd: "initrd", cmdline: "quiet ro" };
+  const cpu = { cpuProfile: "host", hugePages: "yes" };
+  const disks = [{ volume: "data", size: "" }, devices.NEW_DISK];
+  const nics = [
+    { network: "lan", mac: "02:00:00:12:34:56" },
+    { network: "dmz", mac: "" },
+  ];
+  const login = {
+    password: "secret",
+    savedKeys: [{ name: "laptop", key: KEY }],
+    userData: "a",
+    networkConfig: "b",
+  };
+  const names = { name: "web", template: "golden", host: "h2", cluster: "new", hostname: "www" };
+  const spec = { ...plan.defaultSpec("nas"), timezone: "UTC" };
+  const selected = { ...spec, all: false, selector: "env in (prod,test)" };
+  return [
+    creation.commandOf({ ...creation.EMPTY, ...names, ...details, ...boot, ...cpu, ...login, disks, nics }),
+    settings.commandOf("web", { ...boot, ...cpu }),
+    settings.commandOf("web", { kernel: "", initrd: "", cmdline: "", cpuProfile: "", hugePages: "no" }),
+    devices.addDisk.command({ vm: web, part: devices.NEW_DISK }),
+    vm.startAt.command(web, "h2"),
+    ...(["vm", "volume", "template"] as const).map(kind =>
+      metadata.commandOf(kind, web, { ...metadata.NO_METADATA, labels: "env=prod" }),
+    ),
+    ...[metadata.labelVms, metadata.labelVolumes].map(prompt => prompt.command(web, "env=prod old-")),
+    sshKey.save.command(KEY, sshKey.save.first(KEY)),
+    sshKey.remove.command({ name: "laptop" }),
+    volume.createCommandOf("data", 20n << 30n, { ...details, replicas: "2" }),
+    image.commandOf(
+      {
+        kind: "template",
+        name: "golden",
+        user: "",
+        options: { ...boot, replicas: "2", vcpus: "1", memory: "1" },
+      },
+      ["disk.raw"],
+    ),
+    plan.commandOf("prod", selected),
+    plan.commandOf("prod", spec, selected),
   ];
 }
 
@@ -207,7 +255,7 @@ test("all commands are on the page that poolctl parses", async () => {
     vcpus: "2",
     memory: "2 GiB",
     disk: "20 GiB",
-    network: "lan",
+    nics: [{ network: "lan", mac: "" }],
     sshKeys: KEY,
     user: "ann",
     ha: "none",
@@ -222,6 +270,9 @@ test("all commands are on the page that poolctl parses", async () => {
     gateway: "10.20.0.1",
     dns: "9.9.9.9 1.1.1.1",
     open: "192.0.2.1 192.0.2.8-192.0.2.9",
+    range: "10.20.0.100-10.20.0.199",
+    excluded: "10.20.0.150",
+    ipv6: "off",
   };
   const ssd = { disk: create(DiskSchema, { name: "h1:/mnt/ssd2" }), missing: [] };
   const poolDraft: Partial<poolSettings.Draft> = {
@@ -256,7 +307,7 @@ test("all commands are on the page that poolctl parses", async () => {
     settings.commandOf("web", { stopTimeout: "0", memoryMax: "" }),
     creation.commandOf(made),
     creation.commandOf({ ...made, ...all }),
-    ["volume", "create", "data", "--size", settings.mib(20n << 30n)],
+    ...optionCommands(),
     volume.takeSnapshot.command("data", "before"),
     volume.cloneSnapshot.command(before, "copy"),
     volume.cloneSnapshot.alternative?.by.command(before, "copy") ?? [],
@@ -278,7 +329,7 @@ test("all commands are on the page that poolctl parses", async () => {
     volumeExport.commandOf({ volume: "data", snapshot: "before", sizeBytes: 0n }, "qcow2"),
     appliance.commandOf(shop, { name: "Web-Server", networks }),
     appliance.commandOf(shop, { name: "web", networks }),
-    devices.addDisk.command(web, "data"),
+    devices.addDisk.command({ vm: web, part: { volume: "data", size: "" } }),
     devices.removeDisk.command({ vm: web, part: "data" }),
     devices.addNic.command(web, "lan"),
     devices.removeNic.command({ vm: web, part: create(NicSchema, { mac: "0a:00:00:00:00:01" }) }),
@@ -338,7 +389,7 @@ test("all commands are on the page that poolctl parses", async () => {
     ...[ca.rotate, ca.finish].map(action => action.command(create(PoolSchema))),
     ...[template.update, template.updateWeekly, template.updateNever].map(action => action.command(debian)),
     template.fromVm.command(web, "golden"),
-    kernel.importCommand,
+    image.commandOf({ kind: "image", name: "vmlinux", user: "" }, ["./vmlinux"]),
     kernel.remove.command(create(ImageSchema, { name: "vmlinux" })),
     group.changeCommandOf(db, { ...group.draftOf(db), name: "dbs", vms: "db-1 db-3" }),
     group.changeCommandOf(db, { ...group.draftOf(db), rule: "on-hosts", strength: "should", hosts: "h1 h2" }),
@@ -378,6 +429,13 @@ test("keys and sizes of a new VM are checked before anything is sent", () => {
   expect(wrong({ sshKeys: "-----BEGIN OPENSSH PRIVATE KEY-----" })).toEqual(["sshKeys"]);
   expect(wrong({ sshKeys: "ssh-ed25519 cut" })).toEqual(["sshKeys"]);
   expect(wrong({ memory: "much", disk: "-1", vcpus: "0" })).toEqual(["vcpus", "memory", "disk"]);
+  const added = { disks: [{ volume: "", size: "0" }], nics: [{ network: "lan", mac: "02:00" }] };
+  expect(wrong({ ...added, userData: "é".repeat(40_000), labels: "prod" })).toEqual([
+    "userData",
+    "disks",
+    "nics",
+    "labels",
+  ]);
 });
 
 test("changed pool settings are validated", () => {
@@ -428,7 +486,7 @@ test("a running VM gets memory at once as far as it has booted for that", () => 
   expect(mistakesWith("8 GiB", "mmio")).toEqual(["memoryMax"]);
 });
 
-test("a revert needs a stopped VM and names the disks that it skips", () => {
+test("a revert spares a protected VM and names the disks that it skips", () => {
   const vm = create(VmSchema, { name: "web", state: "stopped", disks: ["data", "new"] });
   const disks = ["data@monday", "old@monday"];
   const monday = create(VmSnapshotSchema, { name: "monday", state: "ready", disks });
@@ -437,7 +495,7 @@ test("a revert needs a stopped VM and names the disks that it skips", () => {
   expect(snapshot.revert.confirm?.({ vm, snapshot: monday }).effects.join()).toContain("old and new");
   const refusal = (more: Partial<Vm>) =>
     snapshot.revert.disabledReason({ vm: { ...vm, ...more }, snapshot: monday });
-  expect(refusal({ state: "running" })).toBe("Stop web first");
-  expect(refusal({ state: "suspended" })).toContain("force it off");
+  expect(refusal({ state: "running" })).toBe("");
+  expect(refusal({ state: "running", protected: true })).toContain("protected");
   expect(refusal({ disks: ["new"] })).toContain("None of the snapshot's disks");
 });

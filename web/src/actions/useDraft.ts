@@ -32,3 +32,15 @@ export function useDraft<Draft extends object>(
 
 /** Returns the properties that bind a form field to a draft. */
 export type Fields<Draft extends object> = ReturnType<typeof useDraft<Draft>>["field"];
+
+/** The properties of a group of fields that several forms share. */
+export interface Values<Draft> {
+  draft: Draft;
+  change: (values: Partial<Draft>) => void;
+}
+
+/** Holds form values, with a function that changes some of them. */
+export function useValues<Draft>(first: Draft): [Draft, Values<Draft>["change"]] {
+  const [draft, setDraft] = useState(first);
+  return [draft, values => setDraft(now => ({ ...now, ...values }))];
+}

@@ -30,12 +30,14 @@ export function useRun(): Run {
       setSending(true);
       setFault(undefined);
       setTaskId(undefined);
+      const page = location.pathname;
       try {
         const begun = await call(request.current.meta);
         // The next run is a new change and needs a new request ID.
         request.current = undefined;
         setTaskId(begun.task);
-        if (begun.path) navigate(begun.path);
+        // A slow call must not take the user away from a page that was opened meanwhile.
+        if (begun.path && location.pathname === page) navigate(begun.path);
         return true;
       } catch (error) {
         const found = faultOf(error);

@@ -66,10 +66,15 @@ export function serveLifecycle(world: World): Partial<ServiceImpl<typeof VmServi
       if (!spec) old.add(vm.id);
       return vm;
     },
-    set: ({ vm, name, spec, removeDisks, force }) => {
+    set: ({ vm, name, spec, removeDisks, newDiskBytes, force }) => {
       const row = found(vm);
       const before = wanted.get(row.id) ?? row.disks;
-      const disks = [...before, ...(spec?.disks ?? [])].filter(disk => !removeDisks.includes(disk));
+      const added = newDiskBytes.map(
+        sizeBytes =>
+          world.addVolume({ name: `${vm}-${world.id()}`, sizeBytes, health: "healthy", owner: `vm ${vm}` })
+            .name,
+      );
+      const disks = [...before, ...(spec?.disks ?? []), ...added].filter(disk => !removeDisks.includes(disk));
       // Added disks are hot-plugged immediately. The guest releases removed disks only when forced.
       const used = row.host && !force ? row.disks.filter(disk => !disks.includes(disk)) : [];
       wanted.set(row.id, disks);

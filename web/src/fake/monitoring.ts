@@ -9,6 +9,7 @@ import {
 } from "../api/gen/pool/v1/notification_pb.ts";
 import { TaskService } from "../api/gen/pool/v1/pool_pb.ts";
 import { HostSystemService } from "../api/gen/pool/v1/system_pb.ts";
+import { missing } from "./refuse.ts";
 import type { World } from "./world.ts";
 
 const LOG = "2026-03-02T09:14:07Z  INFO poold: listening\n2026-03-02T09:14:09Z  INFO poold: joined the pool";
@@ -69,7 +70,14 @@ export function serveMonitoring(router: ConnectRouter, world: World): void {
     createdMs: endedMs - 1200n,
     endedMs,
   };
-  router.service(TaskService, { list: () => ({ tasks: [old, ...world.tasks.all.values()] }) });
+  router.service(TaskService, {
+    list: () => ({ tasks: [old, ...world.tasks.all.values()] }),
+    async *watch({ id }) {
+      while (world.tasks.all.get(id)?.state === "running")
+        await new Promise(resolve => setTimeout(resolve, 50));
+      yield world.tasks.all.get(id) ?? missing("task", String(id));
+    },
+  });
 
   const link = { up: true, mac: "02:00:5e:10:00:01", mtu: 1500 };
   router.service(HostSystemService, {

@@ -57,6 +57,7 @@ function vm(
       state: "running",
       host,
       epoch: 3n,
+      labels: { env: number % 4 === 3 ? "test" : "prod", ...(name.includes("db") && { tier: "db" }) },
       vcpus: Math.max(1, Math.round(gib / 8)),
       memoryBytes: size(gib),
       disks: [disk],

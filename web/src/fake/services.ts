@@ -61,8 +61,9 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
     }),
   });
   router.service(FiguresService, {
-    history: ({ object }) => {
-      const now = Math.floor(Date.now() / STEP_MS) * STEP_MS;
+    history: ({ object, sinceMs }) => {
+      const stepMs = sinceMs ? Math.ceil((Date.now() - Number(sinceMs)) / POINTS) : STEP_MS;
+      const now = Math.floor(Date.now() / stepMs) * stepMs;
       const vm = world.vm(object.replace(/^vm /, ""));
       const load = (vm ? world.load.get(vm.id) : 30) ?? 20;
       const points = Array.from({ length: POINTS }, (_, at) => {
@@ -76,10 +77,10 @@ export function serveRest(router: ConnectRouter, world: World, scene: Scene): vo
           receivedBytesPerS: BigInt(cpuPermille * 7000),
           sentBytesPerS: BigInt(cpuPermille * 12_000),
         };
-        return { timeMs: BigInt(now - (POINTS - at) * STEP_MS), host: vm?.host ?? "", mean };
+        return { timeMs: BigInt(now - (POINTS - at) * stepMs), host: vm?.host ?? "", mean };
       });
       // Leave a gap, as if a host had been down for some minutes.
-      return { object, stepMs: BigInt(STEP_MS), points: points.filter((_, at) => at < 300 || at > 340) };
+      return { object, stepMs: BigInt(stepMs), points: points.filter((_, at) => at < 300 || at > 340) };
     },
   });
   const addresses = { subnet: "10.20.0.0/16", gateway: "", dns: [] as string[] };

@@ -2,6 +2,7 @@ import type { ConnectRouter } from "@connectrpc/connect";
 import { ConsoleService, MigrationService, type Vm, VmService } from "../api/gen/pool/v1/pool_pb.ts";
 import { TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { serveLifecycle } from "./lifecycle.ts";
+import { serveMetadata } from "./metadata.ts";
 import { migrate } from "./migration.ts";
 import { BOOT_MS, boot, verdicts } from "./placement.ts";
 import { missing, refuse } from "./refuse.ts";
@@ -11,6 +12,9 @@ const TEMPLATE = {
   id: 7n,
   name: "debian-12",
   update: "weekly",
+  labels: { os: "debian" },
+  description: "",
+  protected: false,
   versions: [
     {
       number: 1,
@@ -49,10 +53,12 @@ export function serveVms(router: ConnectRouter, world: World): void {
         hosts: verdicts(world, vm.memoryBytes, vm.host),
       };
     },
-    start: ({ vm }) => {
+    start: ({ vm, host }) => {
       const row = found(vm);
       if (row.host) refuse("VM_ALREADY_PLACED", `vm ${vm}`, `vm ${vm} runs on host ${row.host}`);
-      const target = verdicts(world, row.memoryBytes, "").find(each => each.rank === 1);
+      const target = verdicts(world, row.memoryBytes, "").find(each =>
+        host ? each.host === host : each.rank === 1,
+      );
       if (!target)
         return refuse(
           "NOT_ENOUGH_MEMORY",
@@ -159,6 +165,7 @@ export function serveVms(router: ConnectRouter, world: World): void {
   });
 
   const templates = [TEMPLATE];
+  serveMetadata(router, world, templates);
   router.service(TemplateService, {
     list: () => ({ templates }),
     async *update() {
@@ -173,7 +180,7 @@ export function serveVms(router: ConnectRouter, world: World): void {
     create: ({ vm, template }) => {
       const name = template?.name ?? "";
       const versions = TEMPLATE.versions.map(version => ({ ...version, system: "" }));
-      templates.push({ id: world.id(), name, update: "never", versions });
+      templates.push({ ...TEMPLATE, id: world.id(), name, update: "never", versions });
       world.say("template.changed", `template ${name}`, `made of vm ${found(vm).name}`);
       const task = world.addTask("template.create", `template ${name}`);
       world.endTask(task);

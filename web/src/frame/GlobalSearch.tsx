@@ -1,6 +1,7 @@
 import { type KeyboardEvent, type RefObject, useId, useMemo, useState } from "react";
 import { useNavigate } from "react-router";
-import { hostPath, vmPath, volumePath } from "../display.ts";
+import { addressesOf, hostPath, vmPath, volumePath } from "../display.ts";
+import { parseQuery } from "../labels/query.ts";
 import { now } from "../live/index.ts";
 import { Text } from "../ui/Text.tsx";
 
@@ -12,28 +13,41 @@ interface Hit {
 
 const HITS_MAX = 12;
 
-/** Searches hosts, VMs and volumes by name. Prefix matches come first. */
+/** Searches hosts, VMs and volumes by name, address, description and labels. The closest matches come first. */
 function search(text: string): Hit[] {
   const wanted = text.trim().toLowerCase();
   if (!wanted) return [];
+  const { matches } = parseQuery(text);
+  const hit = (name: string, kind: string, path: string, addresses: string[] = []) => {
+    const address = addresses.find(each => each.startsWith(wanted));
+    const lower = name.toLowerCase();
+    const ranks = [
+      lower === wanted || addresses.includes(wanted),
+      lower.startsWith(wanted),
+      lower.includes(wanted),
+      true,
+    ];
+    return { name, note: address ? `${kind}, ${address}` : kind, path, rank: ranks.indexOf(true) };
+  };
   const pool = now();
-  const all = [
-    ...pool.hosts.map(host => ({ name: host.name, note: "host", path: hostPath(host.name) })),
-    ...pool.vms.map(vm => ({
-      name: vm.name,
-      note: vm.host ? `VM on ${vm.host}` : "VM",
-      path: vmPath(vm.name),
-    })),
-    ...pool.volumes.map(volume => ({ name: volume.name, note: "volume", path: volumePath(volume.name) })),
+  const hosts = pool.hosts
+    .filter(host => matches(`${host.name} ${host.address}`, host.labels))
+    .map(host => hit(host.name, "host", hostPath(host.name), [host.address.replace(/:\d+$/, "")]));
+  const vms = pool.vms
+    .filter(vm => matches([vm.name, vm.description, ...addressesOf(vm)].join(" "), vm.labels))
+    .map(vm => hit(vm.name, vm.host ? `VM on ${vm.host}` : "VM", vmPath(vm.name), addressesOf(vm)));
+  const volumes = pool.volumes
+    .filter(volume => matches(`${volume.name} ${volume.description}`, volume.labels))
+    .map(volume => hit(volume.name, "volume", volumePath(volume.name)));
+  const list = (found: Hit[], noun: string, path: string): Hit[] =>
+    found.length > 1
+      ? [{ name: `All matching ${noun}`, note: "list", path: `${path}?find=${encodeURIComponent(text)}` }]
+      : [];
+  return [
+    ...[...hosts, ...vms, ...volumes].sort((one, other) => one.rank - other.rank).slice(0, HITS_MAX),
+    ...list(vms, "VMs", "/vms"),
+    ...list(volumes, "volumes", "/volumes"),
   ];
-  const first: Hit[] = [];
-  const rest: Hit[] = [];
-  for (const hit of all) {
-    const at = hit.name.toLowerCase().indexOf(wanted);
-    if (at === 0) first.push(hit);
-    else if (at > 0) rest.push(hit);
-  }
-  return [...first, ...rest].slice(0, HITS_MAX);
 }
 
 export function GlobalSearch({ input }: { input: RefObject<HTMLInputElement | null> }) {
@@ -65,7 +79,7 @@ export function GlobalSearch({ input }: { input: RefObject<HTMLInputElement | nu
         ref={input}
         type="text"
         role="combobox"
-        placeholder="Find a VM, host or volume"
+        placeholder="Find by name, IP address or label"
         aria-label="Find a VM, host or volume"
         aria-expanded={isShown}
         aria-controls={id}
@@ -101,7 +115,7 @@ export function GlobalSearch({ input }: { input: RefObject<HTMLInputElement | nu
         ))}
         {hits.length === 0 && (
           <li role="option" aria-selected="false" aria-disabled="true" className="soft">
-            No matches
+            {parseQuery(text).error || "No matches"}
           </li>
         )}
       </ul>

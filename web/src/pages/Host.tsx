@@ -82,10 +82,7 @@ function HostDetails({ host }: { host: HostRow }) {
         <HostActions host={host} />
       </div>
       {isUp(host) && !host.witness && !isLimited && (
-        <section>
-          <h2>Last hour</h2>
-          <History object={object} memoryBytes={Number(host.vmMemoryBytes)} />
-        </section>
+        <History object={object} memoryBytes={Number(host.vmMemoryBytes)} />
       )}
       <div className="two">
         <div>

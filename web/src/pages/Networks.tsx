@@ -1,21 +1,29 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
-import { commandOf, create, type Kind, type NewNetwork, remove } from "../actions/network/network.ts";
-import { useRun } from "../actions/useRun.ts";
+import { FormDialog } from "../actions/FormDialog.tsx";
+import {
+  commandOf,
+  create,
+  fieldErrorsOf,
+  type Kind,
+  type NewNetwork,
+  remove,
+} from "../actions/network/network.ts";
 import { client } from "../api/client.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../api/model.ts";
 import { useQuery } from "../api/useQuery.ts";
 import { useLive, useTitle } from "../live/index.ts";
-import { Command } from "../ui/Command.tsx";
-import { Dialog } from "../ui/Dialog.tsx";
-import { Choice, TextField } from "../ui/Form.tsx";
+import { Choice, Fold, Select, TextField } from "../ui/Form.tsx";
 import { count, list } from "../ui/format.ts";
 import { Empty, Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
-import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
-import { EditNetwork, OPEN_HINT } from "./parts/EditNetwork.tsx";
+import { EditNetwork, IPV6, OPEN_HINT } from "./parts/EditNetwork.tsx";
+import { LinkFields, RangeFields } from "./parts/NetworkFields.tsx";
+
+const NAT_LIMITS =
+  "With NAT, VMs on different hosts cannot reach each other, and only a VM's own host can connect to it. For servers, use a bridge or VLAN.";
 
 export default function Networks() {
   useTitle("Networks");
@@ -41,7 +49,8 @@ export default function Networks() {
       {!networks && !answer.fault && <Loading />}
       {networks?.length === 0 && (
         <Empty title="No networks" action={button}>
-          Networks connect VMs to each other and to the outside. For a lab, a NAT network needs only a subnet.
+          A bridge or VLAN connects VMs to each other and to your LAN. NAT needs no preparation, but gives
+          them only outbound access.
         </Empty>
       )}
       {networks?.map(network => (
@@ -86,6 +95,7 @@ function NetworkSection({ network }: { network: Network }) {
       </div>
       {isOpen && <EditNetwork network={network} onClose={() => setOpen(false)} />}
       <ul className="list" style={{ marginTop: 8 }}>
+        {network.kind === "nat" && <li className="soft">{NAT_LIMITS}</li>}
         {network.warnings.map(warning => (
           <li key={warning}>
             <Glyph tone="warn" /> <Text>{warning}</Text>{" "}
@@ -133,68 +143,71 @@ const KINDS = [
 
 function Create({ onClose }: { onClose: () => void }) {
   const [draft, setDraft] = useState<NewNetwork>({
-    name: "lan",
+    name: "lab",
     kind: "nat",
-    bridge: "br0",
+    bridge: "",
     uplink: "",
     vlan: "",
     subnet: "10.20.0.0/24",
     gateway: "",
     dns: "",
     open: "",
+    range: "",
+    excluded: "",
+    ipv6: "lan",
   });
-  const run = useRun();
+  const fieldErrors = fieldErrorsOf(draft, draft);
   const field = (key: keyof NewNetwork) => ({
     value: draft[key],
+    why: draft[key] && fieldErrors[key],
     onChange: (value: string) => setDraft(now => ({ ...now, [key]: value })),
   });
   const change = (kind: string) =>
     setDraft(now => ({ ...now, kind: kind as Kind, subnet: kind === "nat" ? "10.20.0.0/24" : "" }));
   return (
-    <Dialog title="Create network" onClose={onClose}>
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (!run.isBusy && (await run.run(meta => create(draft, meta)))) onClose();
-        }}
-      >
-        <div className="body">
-          <TextField label="Name" required {...field("name")} />
-          <Choice label="Type" options={KINDS} value={draft.kind} onChange={change} />
-          {draft.kind === "bridge" && <TextField label="Bridge" required {...field("bridge")} />}
-          {draft.kind === "vlan" && (
-            <div className="sizes">
-              <TextField label="Uplink" required {...field("uplink")} />
-              <TextField label="VLAN" required inputMode="numeric" {...field("vlan")} />
-            </div>
-          )}
-          <TextField
-            label="Subnet"
-            required={draft.kind === "nat"}
-            hint={
-              draft.kind === "nat"
-                ? "The pool assigns addresses from this subnet to VMs."
-                : "Leave empty if the network has its own DHCP server."
-            }
-            {...field("subnet")}
-          />
-          {draft.kind !== "nat" && draft.subnet && <TextField label="Gateway" {...field("gateway")} />}
-          {draft.subnet && <TextField label="DNS servers" hint="Separate with spaces." {...field("dns")} />}
-          {draft.kind === "nat" && (
-            <TextField label="Allowed destinations" hint={OPEN_HINT} {...field("open")} />
-          )}
-          <Command line={quoted(["poolctl", ...commandOf(draft)])} />
-          <FaultText fault={run.fault} />
-        </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main">
-            {run.fault ? "Try again" : "Create"}
-          </button>
-        </div>
-      </form>
-    </Dialog>
+    <FormDialog
+      title="Create network"
+      verb="Create"
+      isReady={Object.keys(fieldErrors).length === 0}
+      command={commandOf(draft)}
+      submit={meta => create(draft, meta)}
+      onClose={onClose}
+    >
+      <TextField label="Name" required {...field("name")} />
+      <Choice label="Type" options={KINDS} value={draft.kind} onChange={change} />
+      {draft.kind === "nat" ? (
+        <p>
+          <Glyph tone="warn" /> {NAT_LIMITS}
+        </p>
+      ) : (
+        <LinkFields isVlan={draft.kind === "vlan"} field={field} />
+      )}
+      <TextField
+        label="Subnet"
+        required={draft.kind === "nat"}
+        hint={
+          draft.kind === "nat"
+            ? "The pool assigns addresses from this subnet to VMs."
+            : "Leave empty if the network has its own DHCP server."
+        }
+        {...field("subnet")}
+      />
+      {draft.kind !== "nat" && draft.subnet && <TextField label="Gateway" {...field("gateway")} />}
+      {draft.subnet && (
+        <TextField
+          label="DNS servers"
+          placeholder={draft.kind === "nat" ? "those of the VM's host" : "none"}
+          hint="Separate with spaces."
+          {...field("dns")}
+        />
+      )}
+      <Fold title="Advanced">
+        {draft.subnet && <RangeFields field={field} />}
+        {draft.kind === "nat" && (
+          <TextField label="Allowed destinations" hint={OPEN_HINT} {...field("open")} />
+        )}
+        <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
+      </Fold>
+    </FormDialog>
   );
 }

@@ -1,6 +1,7 @@
 import { useEffect, useRef, useState } from "react";
 import { Link, useNavigate, useSearchParams } from "react-router";
 import { Button, FaultText } from "../actions/ActionButton.tsx";
+import { useValues } from "../actions/useDraft.ts";
 import {
   commandOf,
   create,
@@ -8,12 +9,12 @@ import {
   EMPTY,
   fetchSystem,
   fieldErrorsOf,
-  keysOf,
   specOf,
 } from "../actions/vm/create.ts";
 import { client } from "../api/client.ts";
 import { type Fault, faultOf, sentence } from "../api/errors.ts";
 import { NetworkService } from "../api/gen/pool/v1/network_pb.ts";
+import { type SshKey, SshKeyService } from "../api/gen/pool/v1/ssh_key_pb.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { SYSTEMS } from "../api/gen/systems.ts";
 import { RequestId } from "../api/request.ts";
@@ -22,23 +23,26 @@ import { vmPath } from "../display.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { useUnsaved } from "../live/unsaved.ts";
 import { Command } from "../ui/Command.tsx";
-import { Check, Choice, Select, TextField } from "../ui/Form.tsx";
+import { Choice, TextField } from "../ui/Form.tsx";
 import { bytes, parseBytes } from "../ui/format.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Bar } from "../ui/State.tsx";
 import { quoted } from "../ui/shell.ts";
 import { Text } from "../ui/Text.tsx";
+import { DeviceFields, defaultNics } from "./newVm/DeviceFields.tsx";
 import { Install } from "./newVm/Install.tsx";
+import { Options, type TextKey } from "./newVm/Options.tsx";
 import { brief, FIELD_OF, Placement, usePlan } from "./newVm/Placement.tsx";
-
-const KEYS = "ssh-keys";
+import { SshKeys } from "./newVm/SshKeys.tsx";
 
 export default function NewVm() {
   useTitle("Create VM");
   const [search] = useSearchParams();
   const templates = useQuery(signal => client(TemplateService).list({}, { signal }), []);
   const networks = useQuery(signal => client(NetworkService).list({}, { signal }), []);
-  if (!templates.value || !networks.value) {
+  const keys = useQuery(signal => client(SshKeyService).list({}, { signal }), []);
+  // The form also works without saved keys.
+  if (!templates.value || !networks.value || !(keys.value ?? keys.fault)) {
     const fault = templates.fault ?? networks.fault;
     return fault ? <FaultText fault={fault} /> : <Loading />;
   }
@@ -62,7 +66,13 @@ export default function NewVm() {
       {isIso ? (
         <Install networks={names} />
       ) : (
-        <Form templates={templates.value.templates} networks={names} wanted={search.get("from") ?? ""} />
+        <Form
+          templates={templates.value.templates}
+          networks={names}
+          keys={keys.value?.keys ?? []}
+          reloadKeys={keys.again}
+          wanted={search.get("from") ?? ""}
+        />
       )}
     </>
   );
@@ -72,15 +82,17 @@ interface Properties {
   templates: readonly Template[];
   networks: readonly string[];
   wanted: string;
+  keys: readonly SshKey[];
+  reloadKeys: () => void;
 }
 
-function Form({ templates, networks, wanted }: Properties) {
-  const [draft, setDraft] = useState<Draft>(() => ({
+function Form({ templates, networks, wanted, keys, reloadKeys }: Properties) {
+  const [draft, change] = useValues<Draft>({
     ...EMPTY,
     template: wanted || templates[0]?.name || "debian-12",
-    network: networks[0] ?? "",
-    sshKeys: localStorage.getItem(KEYS) ?? "",
-  }));
+    nics: defaultNics(networks),
+    savedKeys: keys,
+  });
   const work = useCreation();
   const template = templates.find(each => each.name === draft.template);
   const plan = usePlan(draft, now =>
@@ -97,10 +109,10 @@ function Form({ templates, networks, wanted }: Properties) {
   const blockers = plan?.blockers ?? [];
   useUnsaved(Boolean(draft.name) && !work.isBusy);
 
-  const field = <Key extends keyof Draft>(key: Key) => ({
+  const field = (key: TextKey<Draft>) => ({
     value: draft[key],
     why: fieldErrors[key] ?? blockers.find(each => FIELD_OF[each.detail?.reason ?? ""] === key)?.message,
-    onChange: (value: Draft[Key]) => setDraft(now => ({ ...now, [key]: value })),
+    onChange: (value: string) => change({ [key]: value }),
   });
   const first = template?.versions[0];
   const why = !draft.name
@@ -108,20 +120,14 @@ function Form({ templates, networks, wanted }: Properties) {
     : (Object.values(fieldErrors)[0] ?? (draft.isStopped ? "" : (blockers.map(brief)[0] ?? "")));
   const submit = () => {
     if (why || work.isBusy) return;
-    localStorage.setItem(KEYS, keysOf(draft.sshKeys).join("\n"));
     void work.begin(draft, !template);
   };
   const missing = SYSTEMS.filter(system => !templates.some(each => each.name === system.name));
 
   return (
     <div className="two">
-      <form
-        className="form"
-        onSubmit={event => {
-          event.preventDefault();
-          submit();
-        }}
-      >
+      {/* Not a form element, because the dialogs of the saved keys have their own. */}
+      <div className="form">
         <Choice
           label="Operating system"
           {...field("template")}
@@ -157,44 +163,24 @@ function Form({ templates, networks, wanted }: Properties) {
             {...field("disk")}
           />
         </div>
-        {networks.length > 0 ? (
-          <Select
-            label="Network"
-            options={[...networks, ""].map(name => ({ value: name, label: name || "none" }))}
-            {...field("network")}
+        <DeviceFields draft={draft} change={change} networks={networks} />
+        <div className="sizes">
+          <TextField
+            label="User"
+            autoComplete="off"
+            placeholder={first?.user || "image default"}
+            {...field("user")}
           />
-        ) : (
-          <p>
-            The pool has no network, so the VM will not be reachable.{" "}
-            <Link to="/networks">Create a network</Link>
-          </p>
-        )}
-        <TextField
-          label="SSH keys"
-          lines
-          placeholder="ssh-ed25519 AAAA… ann@laptop"
-          hint="Public keys, one per line, such as the content of ~/.ssh/id_ed25519.pub. You need a key to log in. This browser remembers the keys."
-          {...field("sshKeys")}
-        />
-        <details>
-          <summary>Advanced</summary>
-          <div className="form">
-            <TextField label="User" placeholder={first?.user || "image default"} {...field("user")} />
-            <Select
-              label="On host failure"
-              options={[
-                { value: "restart", label: "Restart on another host" },
-                { value: "none", label: "Do not restart" },
-              ]}
-              {...field("ha")}
-            />
-            <Check
-              label="Do not start after creation"
-              value={draft.isStopped}
-              onChange={isStopped => setDraft(now => ({ ...now, isStopped }))}
-            />
-          </div>
-        </details>
+          <TextField
+            label="Password"
+            type="password"
+            autoComplete="new-password"
+            hint="To log in, you need a password or a key."
+            {...field("password")}
+          />
+        </div>
+        <SshKeys draft={draft} change={change} saved={keys} why={field("sshKeys").why} reload={reloadKeys} />
+        <Options draft={draft} change={change} field={field} />
         <FaultText fault={work.fault} />
         {work.isBusy && <Progress work={work} vm={draft.name} system={draft.template} />}
         <div className="acts">
@@ -213,19 +199,19 @@ function Form({ templates, networks, wanted }: Properties) {
             </span>
           )}
         </div>
-      </form>
+      </div>
       <div>
         <section>
           <h2>Placement</h2>
           {plan ? (
-            <Placement plan={plan} />
+            <Placement plan={{ ...plan, host: draft.host || plan.host }} />
           ) : (
             <p className="soft">
               {template ? "…" : "A host is selected after the image has been downloaded."}
             </p>
           )}
         </section>
-        <section>
+        <section className="preview">
           <h2>Equivalent command</h2>
           {!template && <Command line={quoted(["poolctl", "template", "import", draft.template])} />}
           <Command line={quoted(["poolctl", ...commandOf(draft)])} />

@@ -6,19 +6,27 @@ import { isFetched, remove, update, updateNever, updateWeekly } from "../actions
 import { client } from "../api/client.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";
 import { useQuery } from "../api/useQuery.ts";
+import { parseQuery } from "../labels/query.ts";
 import { useLive, useTitle } from "../live/index.ts";
 import { bytes, count, moment } from "../ui/format.ts";
 import { Empty, Loading } from "../ui/Notice.tsx";
+import { Search } from "../ui/Search.tsx";
 import { Text } from "../ui/Text.tsx";
+import { useQueryParams } from "../ui/useQueryParams.ts";
 import { Import } from "./parts/Import.tsx";
+import { EditMetadata, Metadata } from "./parts/Metadata.tsx";
 import { Images } from "./templates/Images.tsx";
 
 export default function Templates() {
   useTitle("Templates");
-  const newest = useLive(pool => pool.events.find(event => event.kind === "template.changed")?.revision);
+  const newest = useLive(pool => pool.events.find(event => event.object.startsWith("template "))?.revision);
   const answer = useQuery(signal => client(TemplateService).list({}, { signal }), [newest]);
   const [isOpen, setOpen] = useState(false);
   const templates = answer.value?.templates;
+  const [search, set] = useQueryParams();
+  const find = search.get("find") ?? "";
+  const query = parseQuery(find);
+  const found = templates?.filter(each => query.matches(`${each.name} ${each.description}`, each.labels));
   const own = (
     <Button name="Import image" call="UploadService/Import" needs="operator" onClick={() => setOpen(true)} />
   );
@@ -46,7 +54,20 @@ export default function Templates() {
           also import your own image.
         </Empty>
       )}
-      {templates?.map(template => (
+      {templates && (templates.length > 1 || find) && (
+        <div className="tools" style={{ marginBottom: 24 }}>
+          <Search
+            value={find}
+            label="Search templates"
+            placeholder="Search templates, or env=prod"
+            onChange={value => set("find", value)}
+          />
+          <span className="soft" role="status">
+            {found?.length === 0 && (query.error || "No matches")}
+          </span>
+        </div>
+      )}
+      {found?.map(template => (
         <TemplateSection key={String(template.id)} template={template} onChange={answer.again} />
       ))}
       {templates && <Images />}
@@ -61,7 +82,7 @@ function TemplateSection({ template, onChange }: { template: Template; onChange:
   const other = template.update === "weekly" ? updateNever : updateWeekly;
   return (
     <section>
-      <div className="row">
+      <div className="entry">
         <div>
           <h2>
             <Text>{template.name}</Text>
@@ -70,6 +91,7 @@ function TemplateSection({ template, onChange }: { template: Template; onChange:
             {count(template.vms.length, "VM")}
             {template.update === "weekly" && ", checked for updates weekly"}
           </p>
+          <Metadata kind="template" object={template} />
           {isNewest && <p role="status">The template is up to date.</p>}
         </div>
         <div className="acts">
@@ -78,6 +100,7 @@ function TemplateSection({ template, onChange }: { template: Template; onChange:
           </Link>
           {isFetched(template) && <ActionButton action={looking} target={template} />}
           {isFetched(template) && <ActionButton action={andThen(other, onChange)} target={template} />}
+          <EditMetadata kind="template" object={template} onChange={onChange} />
           <ActionButton action={remove} target={template} />
         </div>
       </div>

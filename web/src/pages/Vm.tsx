@@ -5,13 +5,14 @@ import { MigrateDialog } from "../actions/migration/MigrateDialog.tsx";
 import { PromptButton } from "../actions/PromptButton.tsx";
 import { fromVm } from "../actions/template/template.ts";
 import { disabledReason } from "../actions/vm/export.ts";
-import { actionsFor, clone, resumeAt } from "../actions/vm/vm.ts";
+import { actionsFor, clone, resumeAt, startAt } from "../actions/vm/vm.ts";
 import type { Vm as VmRow } from "../api/model.ts";
 import { acceptsVms, vmSentence, vmTone } from "../display.ts";
 import { useIsReady, useLive, useTitle, useVm } from "../live/index.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
+import { EditMetadata, Metadata } from "./parts/Metadata.tsx";
 import { NotFound } from "./parts/NotFound.tsx";
 import { Export } from "./vm/Export.tsx";
 import { Overview } from "./vm/Overview.tsx";
@@ -40,7 +41,7 @@ export default function Vm() {
   if (!vm) return <NotFound object={`vm ${name}`} noun="VM" list="/vms" />;
   return (
     <>
-      <Head vm={vm} />
+      <Head vm={vm} key={String(vm.id)} />
       <nav className="tabs" aria-label={`Sections of ${vm.name}`}>
         {TABS.filter(each => each.path !== "screen" || vm.pc).map(each => (
           <Link
@@ -89,6 +90,7 @@ function Head({ vm }: { vm: VmRow }) {
           <Glyph tone={vmTone(vm)} /> {vmSentence(vm)}{" "}
           {migration && <Link to={`/migrations/${migration.id}`}>View migration</Link>}
         </p>
+        <Metadata kind="vm" object={vm} />
         {vm.problem && (
           <div className="fault">
             <Text>{vm.problem}</Text>
@@ -96,6 +98,7 @@ function Head({ vm }: { vm: VmRow }) {
         )}
       </div>
       <div className="acts">
+        <EditMetadata kind="vm" object={vm} />
         {vm.state === "running" && (
           <Button
             name="Migrate"
@@ -108,6 +111,9 @@ function Head({ vm }: { vm: VmRow }) {
         {!fromVm.disabledReason(vm) && <PromptButton prompt={fromVm} target={vm} />}
         {!resumeAt.disabledReason(vm) && <PromptButton prompt={resumeAt} target={vm} options={hosts} />}
         {!disabledReason({ vm, snapshot: undefined }) && <Export vm={vm} />}
+        {!startAt.disabledReason(vm) && hosts.length > 1 && (
+          <PromptButton prompt={startAt} target={vm} options={hosts} />
+        )}
         {actionsFor(vm).map(action => (
           <ActionButton key={action.name} action={action} target={vm} />
         ))}

@@ -1,28 +1,37 @@
-import { lazy, Suspense, useState } from "react";
+import { lazy, Suspense, useMemo, useState } from "react";
 import { Link } from "react-router";
 import { Button } from "../actions/ActionButton.tsx";
-import { BulkActionButton } from "../actions/BulkActionButton.tsx";
+import { BulkActionButton, BulkProgress, BulkPromptButton } from "../actions/BulkActionButton.tsx";
+import { labelVms } from "../actions/metadata/metadata.ts";
+import type { BulkResult } from "../actions/useBulk.ts";
+import { backUpAll, migrateAll, snapshotAll } from "../actions/vm/bulk.ts";
 import { forceOff, pause, reboot, remove, resume, start, stop, suspend } from "../actions/vm/vm.ts";
-import type { Vm, Volume } from "../api/model.ts";
-import { addressOf, vmBackupsPath, vmPath, vmTone } from "../display.ts";
-import { now, useTitle, useVms } from "../live/index.ts";
-import { bytes, moment } from "../ui/format.ts";
+import { client } from "../api/client.ts";
+import { BackupTargetService } from "../api/gen/pool/v1/backup_pb.ts";
+import type { Figures } from "../api/gen/pool/v1/figures_pb.ts";
+import type { Vm } from "../api/model.ts";
+import { useQuery } from "../api/useQuery.ts";
+import { acceptsVms, addressesOf, addressOf, vmBackupsPath, vmPath, vmTone } from "../display.ts";
+import { now, useLive, useTitle, useVms } from "../live/index.ts";
+import { optionsOf } from "../ui/Form.tsx";
+import { bytes, duration, moment, percent } from "../ui/format.ts";
 import { Empty } from "../ui/Notice.tsx";
 import { State } from "../ui/State.tsx";
 import { type Column, type Filter, Table } from "../ui/Table.tsx";
 import { Text } from "../ui/Text.tsx";
+import { LABELS_COLUMN } from "./parts/Metadata.tsx";
 
 const ImportVm = lazy(() => import("./parts/ImportVm.tsx"));
 
-const diskBytes = (vm: Vm, volumes: ReadonlyMap<string, Volume> = now().volumeByName): number =>
-  vm.disks.reduce((sum, disk) => sum + Number(volumes.get(disk)?.sizeBytes ?? 0n), 0);
+const uptimeMs = (vm: Vm): number =>
+  vm.host && vm.sinceMs > 0n ? Date.now() + now().clockAheadMs - Number(vm.sinceMs) : 0;
 
-const COLUMNS: readonly Column<Vm>[] = [
+const IDENTITY: readonly Column<Vm>[] = [
   {
     head: "Name",
     value: vm => vm.name,
     cell: vm => (
-      <Link to={vmPath(vm.name)}>
+      <Link to={vmPath(vm.name)} title={`${vm.name}\n${vm.description}`.trim()}>
         <Text>{vm.name}</Text>
       </Link>
     ),
@@ -36,27 +45,77 @@ const COLUMNS: readonly Column<Vm>[] = [
         <span title={vm.problem.replaceAll("`", "") || undefined}>{vm.state}</span>
       </State>
     ),
-    width: "124px",
+    width: "108px",
     isMain: true,
   },
-  { head: "Host", value: vm => vm.host, cell: vm => <Text>{vm.host}</Text>, width: "9%" },
-  { head: "vCPUs", value: vm => vm.vcpus, isNumber: true, width: "72px" },
+  { head: "Host", value: vm => vm.host, cell: vm => vm.host && <Text>{vm.host}</Text>, width: "7%" },
+];
+
+const DETAILS: readonly Column<Vm>[] = [
   {
-    head: "Memory",
-    value: vm => Number(vm.memoryBytes),
-    cell: vm => bytes(vm.memoryBytes),
+    head: "Uptime",
+    value: uptimeMs,
+    cell: vm => uptimeMs(vm) > 0 && duration(Math.ceil(uptimeMs(vm) / 1000) * 1000),
     isNumber: true,
-    width: "92px",
+    width: "76px",
   },
-  { head: "Disks", value: diskBytes, cell: vm => bytes(diskBytes(vm)), isNumber: true, width: "92px" },
-  { head: "Address", value: addressOf, cell: vm => <Text>{addressOf(vm)}</Text>, width: "13%" },
+  {
+    head: "Address",
+    value: vm => addressesOf(vm).join(", "),
+    cell: vm => addressOf(vm) && <span title={addressesOf(vm).join(", ")}>{addressOf(vm)}</span>,
+    width: "124px",
+  },
+  LABELS_COLUMN,
   {
     head: "Last backup",
     value: vm => Number(vm.backup?.lastMs ?? 0n),
     cell: vm => <LastBackup vm={vm} />,
-    width: "13%",
+    width: "116px",
   },
 ];
+
+/** CPU and memory show the usage of a running VM, by which they sort, and the size of any other. */
+function columnsOf(figures: ReadonlyMap<bigint, Figures>): Column<Vm>[] {
+  const usage = (
+    head: string,
+    width: string,
+    used: (now: Figures) => number,
+    show: (used: number) => string,
+    size: (vm: Vm) => string,
+  ): Column<Vm> => {
+    const value = (vm: Vm) => {
+      const found = vm.host && figures.get(vm.id);
+      return found ? used(found) : -1;
+    };
+    const cell = (vm: Vm) =>
+      value(vm) < 0 ? (
+        size(vm)
+      ) : (
+        <>
+          {show(value(vm))} <span className="small soft">of {size(vm)}</span>
+        </>
+      );
+    return { head, width, value, cell, isNumber: true };
+  };
+  return [
+    ...IDENTITY,
+    usage(
+      "CPU",
+      "96px",
+      each => each.cpuPermille,
+      percent,
+      vm => String(vm.vcpus),
+    ),
+    usage(
+      "Memory",
+      "140px",
+      each => Number(each.memoryBytes),
+      bytes,
+      vm => bytes(vm.memoryBytes),
+    ),
+    ...DETAILS,
+  ];
+}
 
 function LastBackup({ vm: { name, backup } }: { vm: Vm }) {
   if (!backup) return <span className="soft">none</span>;
@@ -79,11 +138,38 @@ const FILTERS: readonly Filter<Vm>[] = [
 
 const ACTIONS = [start, stop, reboot, pause, suspend, resume, forceOff, remove];
 const idOf = (vm: Vm): string => String(vm.id);
-const nameOf = (vm: Vm): string => vm.name;
+
+function Actions({ vms, onDone }: { vms: readonly Vm[]; onDone: (result: BulkResult) => void }) {
+  const hosts = useLive(pool => pool.hosts)
+    .filter(acceptsVms)
+    .map(host => host.name);
+  const answer = useQuery(signal => client(BackupTargetService).list({}, { signal }), []);
+  const targets = answer.value?.targets.filter(target => !target.readOnly) ?? [];
+  const selection = { targets: vms, noun: "VM", onDone };
+  return (
+    <div className="acts">
+      <BulkPromptButton {...selection} prompt={labelVms} />
+      <BulkPromptButton {...selection} prompt={migrateAll} options={optionsOf(hosts, "Automatic")} />
+      <BulkPromptButton {...selection} prompt={snapshotAll} />
+      <BulkPromptButton
+        {...selection}
+        prompt={backUpAll}
+        options={targets.map(({ name }) => ({ value: name, label: name }))}
+        why={targets.length > 0 ? "" : (answer.fault?.message ?? "The pool has no writable backup target")}
+      />
+      {ACTIONS.filter(action => vms.some(vm => !action.disabledReason(vm))).map(action => (
+        <BulkActionButton key={action.name} {...selection} action={action} />
+      ))}
+    </div>
+  );
+}
 
 export default function Vms() {
   useTitle("VMs");
   const [isImporting, setImporting] = useState(false);
+  const [result, setResult] = useState<BulkResult>();
+  const figures = useLive(pool => pool.figures);
+  const columns = useMemo(() => columnsOf(figures), [figures]);
   return (
     <>
       <div className="head">
@@ -97,25 +183,22 @@ export default function Vms() {
           />
         </div>
       </div>
+      {result && <BulkProgress result={result} onClose={() => setResult(undefined)} />}
       <Table
         noun="VM"
         rows={useVms()}
         id={idOf}
-        columns={COLUMNS}
+        columns={columns}
+        metadata={vm => vm}
         filters={FILTERS}
         actions={(chosen, done) => (
-          <span className="acts">
-            {ACTIONS.filter(action => chosen.some(vm => !action.disabledReason(vm))).map(action => (
-              <BulkActionButton
-                key={action.name}
-                action={action}
-                targets={chosen}
-                nameOf={nameOf}
-                noun="VM"
-                onDone={done}
-              />
-            ))}
-          </span>
+          <Actions
+            vms={chosen}
+            onDone={begun => {
+              setResult(begun);
+              done();
+            }}
+          />
         )}
         empty={
           <Empty

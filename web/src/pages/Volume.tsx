@@ -15,6 +15,7 @@ import { Bar, Glyph, State } from "../ui/State.tsx";
 import { Text } from "../ui/Text.tsx";
 import { Facts } from "./parts/Facts.tsx";
 import { ObjectLink } from "./parts/Link.tsx";
+import { EditMetadata, Metadata } from "./parts/Metadata.tsx";
 import { NotFound } from "./parts/NotFound.tsx";
 import { SnapshotList } from "./parts/SnapshotList.tsx";
 import { Export } from "./volume/Export.tsx";
@@ -40,8 +41,10 @@ export default function Volume() {
           <p role="status">
             <Glyph tone={volumeTone(volume)} /> {sentence(volume)}
           </p>
+          <Metadata kind="volume" object={volume} />
         </div>
         <div className="acts">
+          <EditMetadata kind="volume" object={volume} />
           {!createVm.disabledReason(volume) && <PromptButton prompt={createVm} target={volume} />}
           <PromptButton prompt={resize} target={volume} />
           <Settings volume={volume} />

@@ -1,24 +1,26 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { Button, FaultText } from "../actions/ActionButton.tsx";
-import { BulkActionButton } from "../actions/BulkActionButton.tsx";
-import { useRun } from "../actions/useRun.ts";
-import { mib } from "../actions/vm/settings.ts";
-import { createEmpty, remove, scrub } from "../actions/volume/volume.ts";
+import { Button } from "../actions/ActionButton.tsx";
+import { BulkActionButton, BulkPromptButton } from "../actions/BulkActionButton.tsx";
+import { FormDialog } from "../actions/FormDialog.tsx";
+import { labelVolumes } from "../actions/metadata/metadata.ts";
+import { useValues } from "../actions/useDraft.ts";
+import { createCommandOf, createEmpty, DEFAULT_OPTIONS, remove, scrub } from "../actions/volume/volume.ts";
 import { sentence } from "../api/errors.ts";
 import type { Volume } from "../api/model.ts";
 import { volumePath, volumeTone } from "../display.ts";
+import { pairsError } from "../labels/selector.ts";
 import { useLive, useTitle, useVolumes } from "../live/index.ts";
-import { Command } from "../ui/Command.tsx";
-import { Dialog } from "../ui/Dialog.tsx";
-import { TextField } from "../ui/Form.tsx";
+import { useMay } from "../live/session.ts";
+import { Fold, TextField } from "../ui/Form.tsx";
 import { bytes, parseBytes } from "../ui/format.ts";
 import { Empty } from "../ui/Notice.tsx";
 import { Glyph, State } from "../ui/State.tsx";
-import { quoted } from "../ui/shell.ts";
 import { type Column, type Filter, Table } from "../ui/Table.tsx";
 import { Text } from "../ui/Text.tsx";
 import { Import } from "./parts/Import.tsx";
+import { LABELS_COLUMN, MetadataFields } from "./parts/Metadata.tsx";
+import { Replicas } from "./volume/Replicas.tsx";
 import { User, userOf } from "./volume/User.tsx";
 import { LostFound } from "./volumes/LostFound.tsx";
 
@@ -70,14 +72,15 @@ const COLUMNS: readonly Column<Volume>[] = [
     cell: volume => userOf(volume) && <User volume={volume} />,
     width: "200px",
   },
+  LABELS_COLUMN,
 ];
 
 const FILTERS: readonly Filter<Volume>[] = [{ label: "Health", value: volume => volume.health }];
 const idOf = (volume: Volume): string => String(volume.id);
-const nameOf = (volume: Volume): string => volume.name;
 
 export default function Volumes() {
   useTitle("Volumes");
+  const may = useMay();
   const [isOpen, setOpen] = useState(false);
   const [isImporting, setImporting] = useState(false);
   const create = (
@@ -102,15 +105,16 @@ export default function Volumes() {
         rows={useVolumes()}
         id={idOf}
         columns={COLUMNS}
+        metadata={volume => volume}
         filters={FILTERS}
         actions={(chosen, done) => (
           <span className="acts">
+            <BulkPromptButton prompt={labelVolumes} targets={chosen} noun="volume" onDone={done} />
             {[scrub, remove].map(action => (
               <BulkActionButton
                 key={action.name}
                 action={action}
                 targets={chosen}
-                nameOf={nameOf}
                 noun="volume"
                 onDone={done}
               />
@@ -124,7 +128,7 @@ export default function Volumes() {
           </Empty>
         }
       />
-      <LostFound />
+      {may("RecoveryService/List") && <LostFound />}
       {isOpen && <Create onClose={() => setOpen(false)} />}
       {isImporting && <Import kind="volume" onClose={() => setImporting(false)} />}
     </>
@@ -134,46 +138,37 @@ export default function Volumes() {
 function Create({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [size, setSize] = useState("20 GiB");
-  const run = useRun();
+  const [options, change] = useValues(DEFAULT_OPTIONS);
   const shortage = useLive(snapshot => snapshot.pool?.replicaShortage);
-  const sizeBytes = parseBytes(size);
-  const isReady = Boolean(name && sizeBytes) && !run.isBusy;
-  const create = () => run.run(meta => createEmpty(name, sizeBytes ?? 0n, meta));
+  const sizeBytes = parseBytes(size) ?? 0n;
+  const isReady = Boolean(name && sizeBytes) && !pairsError(options.labels);
   return (
-    <Dialog title="Create an empty volume" onClose={onClose}>
-      <form
-        onSubmit={async event => {
-          event.preventDefault();
-          if (isReady && (await create())) onClose();
-        }}
-      >
-        <div className="body">
-          <TextField label="Name" value={name} onChange={setName} required autoFocus />
-          <TextField
-            label="Size"
-            value={size}
-            onChange={setSize}
-            why={sizeBytes ? undefined : "Enter a size, such as 20 GiB"}
-          />
-          {shortage && (
-            <p>
-              <Glyph tone="warn" /> <Text>{sentence(shortage)}</Text>
-            </p>
-          )}
-          {isReady && sizeBytes && (
-            <Command line={quoted(["poolctl", "volume", "create", name, "--size", mib(sizeBytes)])} />
-          )}
-          <FaultText fault={run.fault} />
-        </div>
-        <div className="acts">
-          <button type="button" className="btn" onClick={onClose}>
-            Cancel
-          </button>
-          <button type="submit" className="btn main" aria-disabled={!isReady || undefined}>
-            Create
-          </button>
-        </div>
-      </form>
-    </Dialog>
+    <FormDialog
+      title="Create an empty volume"
+      verb="Create"
+      isReady={isReady}
+      command={isReady ? createCommandOf(name, sizeBytes, options) : []}
+      submit={meta => createEmpty(name, sizeBytes, meta, options)}
+      onClose={onClose}
+    >
+      <TextField label="Name" value={name} onChange={setName} required autoFocus />
+      <div className="sizes">
+        <TextField
+          label="Size"
+          value={size}
+          onChange={setSize}
+          why={sizeBytes ? undefined : "Enter a size, such as 20 GiB"}
+        />
+        <Replicas value={options.replicas} onChange={replicas => change({ replicas })} />
+      </div>
+      {shortage && !options.replicas && (
+        <p>
+          <Glyph tone="warn" /> <Text>{sentence(shortage)}</Text>
+        </p>
+      )}
+      <Fold title="Labels and description">
+        <MetadataFields draft={options} change={change} />
+      </Fold>
+    </FormDialog>
   );
 }

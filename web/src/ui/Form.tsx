@@ -1,4 +1,4 @@
-import { type ReactNode, useId } from "react";
+import { type ReactNode, useId, useState } from "react";
 import { Text } from "./Text.tsx";
 
 interface Common {
@@ -19,9 +19,21 @@ interface TextProperties extends Common {
   placeholder?: string;
   lines?: boolean;
   autoFocus?: boolean;
+  /** Values that the browser offers while any other can still be typed. */
+  suggestions?: readonly { value: string; label: string }[];
 }
 
-export function TextField({ label, hint, why, value, onChange, lines, autoFocus, ...rest }: TextProperties) {
+export function TextField({
+  label,
+  hint,
+  why,
+  value,
+  onChange,
+  lines,
+  autoFocus,
+  suggestions,
+  ...rest
+}: TextProperties) {
   const id = useId();
   const notes = [hint ? `${id}-hint` : "", why ? `${id}-why` : ""].filter(Boolean).join(" ");
   const common = {
@@ -43,7 +55,20 @@ export function TextField({ label, hint, why, value, onChange, lines, autoFocus,
           onChange={event => onChange(event.target.value)}
         />
       ) : (
-        <input type="text" {...common} {...rest} onChange={event => onChange(event.target.value)} />
+        <input
+          type="text"
+          list={suggestions && `${id}-list`}
+          {...common}
+          {...rest}
+          onChange={event => onChange(event.target.value)}
+        />
+      )}
+      {suggestions && (
+        <datalist id={`${id}-list`}>
+          {suggestions.map(each => (
+            <option key={each.value} {...each} />
+          ))}
+        </datalist>
       )}
       {hint && (
         <div className="hint small" id={`${id}-hint`}>
@@ -64,12 +89,18 @@ export function FileField({
   hint,
   why,
   onChange,
-}: Common & { onChange: (file: File | undefined) => void }) {
+  multiple,
+}: Common & { multiple?: boolean; onChange: (first: File | undefined, all: File[]) => void }) {
   const id = useId();
   return (
     <div className="field">
       <label htmlFor={id}>{label}</label>
-      <input id={id} type="file" onChange={event => onChange(event.target.files?.[0])} />
+      <input
+        id={id}
+        type="file"
+        multiple={multiple}
+        onChange={({ target: { files } }) => onChange(files?.[0], [...(files ?? [])])}
+      />
       <div className="hint small">{hint}</div>
       {why && (
         <div className="why small" role="alert">
@@ -85,6 +116,10 @@ interface SelectProperties extends Common {
   onChange: (value: string) => void;
   options: readonly { value: string; label: string }[];
 }
+
+/** Returns the options for names, after an option with the empty value and the label `none`. */
+export const optionsOf = (names: readonly string[], none: string) =>
+  [...new Set(["", ...names])].map(value => ({ value, label: value || none }));
 
 export function Select({ label, hint, value, onChange, options }: SelectProperties) {
   const id = useId();
@@ -158,5 +193,16 @@ export function Choice({ label, value, onChange, options }: ChoiceProperties) {
         ))}
       </div>
     </fieldset>
+  );
+}
+
+/** A collapsed group of fields, which load their options only when it is opened. */
+export function Fold({ title, children }: { title: string; children: ReactNode }) {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <details onToggle={event => setOpen(event.currentTarget.open)}>
+      <summary>{title}</summary>
+      {isOpen && <div className="form">{children}</div>}
+    </details>
   );
 }

@@ -9,6 +9,8 @@ import {
   useRef,
   useState,
 } from "react";
+import { parseQuery } from "../labels/query.ts";
+import type { Labels } from "../labels/selector.ts";
 import { count } from "./format.ts";
 import { Loading } from "./Notice.tsx";
 import { Search } from "./Search.tsx";
@@ -16,7 +18,7 @@ import { useQueryParams } from "./useQueryParams.ts";
 
 export interface Column<Row> {
   head: string;
-  /** The value for sorting and searching. It is also displayed unless `cell` is set. */
+  /** The value for sorting and, if it is text, searching. It is also displayed unless `cell` is set. */
   value: (row: Row) => string | number;
   cell?: (row: Row) => ReactNode;
   /** Right-aligns the column. */
@@ -41,6 +43,8 @@ interface Properties<Row> {
   id: (row: Row) => string;
   columns: readonly Column<Row>[];
   filters?: readonly Filter<Row>[];
+  /** Lets the search match selectors and descriptions. */
+  metadata?: (row: Row) => { labels: Labels; description: string };
   /** Renders the actions for the selected rows. If unset, rows cannot be selected. */
   actions?: (chosen: readonly Row[], done: () => void) => ReactNode;
   /** Shown instead of the table when there are no rows. */
@@ -62,20 +66,29 @@ export function Table<Row>(properties: Properties<Row>) {
 }
 
 function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
-  const { noun, plural = `${noun}s`, rows, id, columns, filters = [], actions } = table;
+  const { noun, plural = `${noun}s`, rows, id, columns, filters = [], metadata, actions } = table;
   const [search, set, showAll] = useQueryParams();
   const [chosenIds, setChosenIds] = useState<ReadonlySet<string>>(new Set());
   const find = search.get("find") ?? "";
   const order = search.get("sort") ?? "";
   const wanted = filters.map(filter => search.get(filter.label.toLowerCase()) ?? "");
   const wantedKey = wanted.join("\n");
+  const query = useMemo(() => parseQuery(find), [find]);
 
-  // biome-ignore lint/correctness/useExhaustiveDependencies: columns and filters of a page never change; `wantedKey` stands for `wanted`
+  // biome-ignore lint/correctness/useExhaustiveDependencies: filters of a page never change; `wantedKey` stands for `wanted`
   const shown = useMemo(() => {
     const words = find.toLowerCase().split(/\s+/).filter(Boolean);
-    const isShown = (row: Row) =>
-      filters.every((filter, at) => !wanted[at] || filter.value(row) === wanted[at]) &&
-      words.every(word => columns.some(column => String(column.value(row)).toLowerCase().includes(word)));
+    const isShown = (row: Row) => {
+      if (filters.some((filter, at) => wanted[at] && filter.value(row) !== wanted[at])) return false;
+      const text = columns
+        .map(column => column.value(row))
+        .filter(value => typeof value === "string")
+        .join(" ");
+      const more = metadata?.(row);
+      return more
+        ? query.matches(`${text} ${more.description}`, more.labels)
+        : words.every(word => text.toLowerCase().includes(word));
+    };
     const found = words.length > 0 || wantedKey.trim() ? rows.filter(isShown) : [...rows];
     const column = columns.find(each => each.head === order.replace(/^-/, ""));
     if (column) {
@@ -84,7 +97,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
       found.sort((one, other) => sign * compare(values.get(one) ?? "", values.get(other) ?? ""));
     }
     return found;
-  }, [rows, find, order, wantedKey]);
+  }, [rows, columns, find, order, wantedKey]);
 
   const chosen = useMemo(
     () => (chosenIds.size > 0 ? rows.filter(row => chosenIds.has(id(row))) : []),
@@ -119,7 +132,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
   const virtual = useWindowVirtualizer({
     count: shown.length,
     estimateSize: () => ROW_PX,
-    overscan: 12,
+    overscan: 6,
     scrollMargin: margin,
   });
   const visible = virtual.getVirtualItems();
@@ -144,7 +157,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
       <div className="tools">
         <Search
           value={find}
-          placeholder={`Search ${count(rows.length, noun, plural)}`}
+          placeholder={`Search ${count(rows.length, noun, plural)}${metadata ? ", or env=prod" : ""}`}
           label={`Search ${plural}`}
           onChange={value => set("find", value)}
         />
@@ -163,13 +176,13 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
             ))}
           </select>
         ))}
-        {chosen.length > 0 && actions?.(chosen, () => setChosenIds(new Set()))}
         <span className="soft small" role="status">
           {chosen.length > 0
             ? `${count(chosen.length, noun, plural)} selected`
             : shown.length < rows.length && `${count(shown.length, noun, plural)} found`}
         </span>
       </div>
+      {chosen.length > 0 && <div className="bulk">{actions?.(chosen, () => setChosenIds(new Set()))}</div>}
       <table className="table" aria-rowcount={shown.length + 1} onKeyDown={move}>
         <thead>
           <tr>
@@ -210,7 +223,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
       </table>
       {shown.length === 0 && (
         <p className="soft" style={{ padding: "16px 0" }}>
-          No matches among {count(rows.length, noun, plural)}.{" "}
+          {(metadata && query.error) || `No matches among ${count(rows.length, noun, plural)}`}.{" "}
           <button type="button" className="link" onClick={showAll}>
             Show all
           </button>

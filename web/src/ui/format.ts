@@ -53,6 +53,10 @@ export function moment(ms: number | bigint, now: number = Date.now()): string {
   return `${date.format(time)}, ${CLOCK.format(time)}`;
 }
 
+/** Labels a tick of a time axis: midnight with its date, and any other time as `14:00`. */
+export const tickLabel = (time: Date): string =>
+  (time.getHours() + time.getMinutes() === 0 ? DATE : CLOCK).format(time);
+
 export const exact = (ms: number | bigint): string => SECONDS.format(new Date(Number(ms)));
 
 /** `1 VM`, `3 VMs`, `1,204 VMs`. */

@@ -6,6 +6,7 @@ import * as Plan from "../../src/actions/backup/plan.ts";
 import * as Repository from "../../src/actions/backup/repository.ts";
 import { type RestoreOptions, restore } from "../../src/actions/backup/restore.ts";
 import * as Target from "../../src/actions/backup/target.ts";
+import { backUpAll } from "../../src/actions/vm/bulk.ts";
 import * as Create from "../../src/actions/vm/create.ts";
 import * as Vm from "../../src/actions/vm/vm.ts";
 import * as Volume from "../../src/actions/volume/volume.ts";
@@ -18,6 +19,7 @@ import {
 import { TaskService } from "../../src/api/gen/pool/v1/pool_pb.ts";
 import { IS_LONG } from "../browser.ts";
 import {
+  answer,
   counted,
   DIRECTORY,
   finished,
@@ -71,7 +73,13 @@ export function backups(): void {
     expect((await plan())?.spec).toEqual({ ...spec, paused: true });
     await press(Plan.resume, plan);
     expect((await plan())?.spec).toEqual(spec);
-    const draft = { ...Plan.draftOf("nightly", spec), days: "sat sun", daily: "" };
+    const draft = {
+      ...Plan.draftOf("nightly", spec),
+      days: "sat sun",
+      daily: "",
+      scope: "some",
+      selector: "env in (prod,test)",
+    };
     await counted(Plan.set)("nightly", Plan.parse(draft, spec), meta());
     expect(Plan.draftOf("nightly", Plan.specOf(await until(plan)))).toEqual(draft);
     await press(Plan.remove, plan);
@@ -101,7 +109,9 @@ function repositories(): void {
   test("a VM is backed up by hand and by a plan, and so is the pool state", async () => {
     const draft = { name: "shop", template: "golden", vcpus: "1", memory: "64 MiB", isStopped: true };
     await finished({ task: (await Create.create({ ...Create.EMPTY, ...draft }, meta())).id });
-    await press(Repository.backUp, () => ({ source: "vm/shop", target: "nas" }));
+    // The bulk action runs this one.
+    counted(Repository.backUp);
+    await answer(backUpAll, vm("shop"), "nas");
     await until(() => vm("shop")()?.backup?.target === "nas");
     await Plan.add("once", { ...Plan.defaultSpec("nas"), test: "never", paused: true }, meta());
     await press(Plan.runNow, plan);

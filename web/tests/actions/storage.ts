@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { expect, test } from "vitest";
@@ -23,7 +24,6 @@ import {
   now,
   other,
   PROBE,
-  poolctl,
   press,
   until,
   volume,
@@ -101,10 +101,18 @@ export function storage(): void {
     );
   });
 
-  test("a kernel is deleted", async () => {
+  test("a kernel is uploaded and deleted", async () => {
     const image = async () =>
       (await client(ImageService).list({})).images.find(each => each.name === "spare");
-    poolctl("image", "import", "spare", PROBE);
+    const file = new File([readFileSync(PROBE)], "vmlinux");
+    await Image.importFile(
+      { kind: "image", name: "spare", user: "" },
+      file,
+      "admin",
+      meta(),
+      ignore,
+      NO_SIGNAL,
+    );
     await press(Kernel.remove, image);
     expect(await image()).toBeUndefined();
   });

@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { expect, test } from "vitest";
 import { balance } from "../../src/actions/admin/pool.ts";
 import * as Migration from "../../src/actions/migration/migration.ts";
@@ -23,8 +24,8 @@ import {
   MigrationService,
   VmService,
 } from "../../src/api/gen/pool/v1/pool_pb.ts";
+import { pack } from "../../src/ova/pack.ts";
 import { descriptor } from "../../src/ova/write.ts";
-import { archive } from "../appliance.ts";
 import {
   answer,
   counted,
@@ -40,6 +41,7 @@ import {
   vmIn,
   volume,
 } from "../operator.ts";
+import { daily } from "./daily.ts";
 import { ignore, NO_SIGNAL, savedBy } from "./files.ts";
 import { template } from "./storage.ts";
 
@@ -59,24 +61,38 @@ const kept = (name: string) => async () => {
 export function vms(): void {
   test("a network is created and changed", async () => {
     const blank = { bridge: "", uplink: "", vlan: "", gateway: "", dns: "" };
+    const addresses = { range: "10.77.0.10-10.77.0.99", excluded: "10.77.0.10", ipv6: "off" };
     await counted(Network.create)(
-      { ...blank, name: "lan", kind: "nat", subnet: "10.77.0.0/24", open: "10.99.0.254" },
+      { ...blank, ...addresses, name: "lan", kind: "nat", subnet: "10.77.0.0/24", open: "10.99.0.254" },
       meta(),
     );
-    expect((await network())?.open).toHaveLength(1);
+    expect(await network()).toMatchObject({ ...addresses, excluded: { length: 1 }, open: { length: 1 } });
     await counted(Network.set)(await until(network), { name: "inner", open: "" }, meta());
     expect(await network()).toMatchObject({ name: "inner", open: [], isolated: true });
   });
 
-  test("a VM of an appliance keeps its hardware address", async () => {
+  test("a VM of an .ovf file with a manifest keeps its hardware address", async () => {
     const nics = [{ network: "VM Network", mac: "00:50:56:00:00:01" }];
     const text = descriptor({ name: "legacy", vcpus: 1, memoryBytes: 2n ** 26n, disks: [], nics });
-    const found = await open(new File([new Uint8Array(archive({ "a.ovf": Buffer.from(text) }))], "a.ova"));
+    const withManifest = (content: string) =>
+      open(
+        pack([
+          new File([`SHA256(a.ovf)= ${createHash("sha256").update(content).digest("hex")}\n`], "a.mf"),
+          new File([text], "a.ovf"),
+        ]),
+      );
+    const found = await withManifest(text);
     const choices = { name: "", networks: new Map([["VM Network", "inner"]]) };
+    const damaged = withManifest("other").then(it =>
+      importAppliance(it, choices, "admin", ignore, NO_SIGNAL),
+    );
+    await expect(damaged).rejects.toThrow(/manifest|checksum/);
     expect((await importAppliance(found, choices, "admin", ignore, NO_SIGNAL)).problems).toEqual([]);
     expect((await until(vm("legacy"))).nics).toMatchObject([{ network: "inner", mac: nics[0]?.mac }]);
     await press(Vm.remove, vm("legacy"));
   });
+
+  daily();
 
   test("a VM is created from a template, changed, started, paused and rebooted", async () => {
     const wish = {
@@ -100,7 +116,10 @@ export function vms(): void {
   });
 
   test("devices are added and removed", async () => {
-    await answer(Devices.addDisk, vm("web"), "early");
+    await press(Devices.addDisk, async () => ({
+      vm: await until(vm("web")),
+      part: { volume: "early", size: "" },
+    }));
     await answer(Devices.addNic, vm("web"), "inner");
     const web = await until(shown("web"));
     await press(Devices.removeDisk, () => ({ vm: web, part: "early" }));
@@ -145,6 +164,7 @@ export function vms(): void {
     await answer(Snapshot.clone, kept("before"), "thin");
     await answer(other(Snapshot.clone), kept("before"), "full");
     await press(Vm.stop, vm("web"));
+    await vmIn("web", "stopped");
     await press(Snapshot.revert, kept("before"));
     await press(Snapshot.remove, kept("before"));
     await until(async () => !(await kept("before")()));

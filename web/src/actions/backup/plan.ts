@@ -6,7 +6,9 @@ import {
   type BackupPlanSpec,
   BackupPlanSpecSchema,
 } from "../../api/gen/pool/v1/backup_pb.ts";
+import { selectorError } from "../../labels/selector.ts";
 import { parseSpan, span, words } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 import { isWhole } from "../vm/settings.ts";
 import { started } from "./repository.ts";
@@ -33,6 +35,7 @@ export const defaultSpec = (target: string): BackupPlanSpec =>
 export const draftOf = (name: string, spec: BackupPlanSpec) => ({
   name,
   scope: spec.all ? "all" : "some",
+  selector: spec.selector,
   vms: spec.vms.join(" "),
   groups: spec.groups.join(" "),
   volumes: spec.volumes.join(" "),
@@ -53,6 +56,8 @@ const byPeriod = <Value>(value: (period: Period) => Value) =>
 
 export function fieldErrorsOf(draft: Draft): Partial<Draft> {
   const fieldErrors: Partial<Draft> = {};
+  const invalid = draft.scope === "some" && selectorError(draft.selector.trim());
+  if (invalid) fieldErrors.selector = invalid;
   if (draft.schedule === "at") {
     if (!/^([01]\d|2[0-3]):[0-5]\d$/.test(draft.at)) fieldErrors.at = "Enter a time, such as 02:00";
     if (!draft.days) fieldErrors.days = "Select at least one day";
@@ -71,7 +76,9 @@ export function parse(
   return create(BackupPlanSpecSchema, {
     target,
     paused,
-    ...(draft.scope === "all" ? { all: true } : { vms: words(draft.vms), groups: words(draft.groups) }),
+    ...(draft.scope === "all"
+      ? { all: true }
+      : { vms: words(draft.vms), groups: words(draft.groups), selector: draft.selector.trim() }),
     except: words(draft.except),
     ...(target && { volumes: words(draft.volumes), test: draft.test }),
     ...(draft.schedule === "at"
@@ -96,8 +103,6 @@ export async function set(name: string, spec: BackupPlanSpec, meta: Meta): Promi
 export const retentionOf = ({ keep }: BackupPlanSpec): [Period, number][] =>
   PERIODS.flatMap(period => (keep?.[period] ? [[period, keep[period]]] : []));
 
-const flags = (flag: string, value: string): string[] => (value ? [flag, value] : []);
-
 /** `plan set` keeps omitted settings, so a list that has become empty needs the value `none`. */
 const listFlags = (flag: string, values: string[], before: string[] = [], none = ""): string[] =>
   values.length + before.length > 0 ? [flag, values.join() || none] : [];
@@ -113,19 +118,20 @@ export const commandOf = (name: string, spec: BackupPlanSpec, before?: BackupPla
         ...listFlags("--vm", spec.vms, before?.vms),
         ...listFlags("--group", spec.groups, before?.groups),
       ]),
+  ...(before?.selector && !spec.selector ? ["--no-selector"] : option("-l", spec.selector)),
   ...listFlags("--volume", spec.volumes, before?.volumes),
   ...listFlags("--except", spec.except, before?.except),
   ...(spec.at
     ? ["--at", spec.at, ...listFlags("--days", spec.days, before?.days, "all")]
     : ["--every", span(spec.everyMs)]),
-  ...flags("--timezone", spec.timezone),
-  ...flags(
+  ...option("--timezone", spec.timezone),
+  ...option(
     "--keep",
     retentionOf(spec)
       .map(rule => rule.join("="))
       .join() || "all",
   ),
-  ...flags("--test", spec.test),
+  ...option("--test", spec.test),
 ];
 
 const pausing = (name: string, paused: boolean): Action<BackupPlan> => ({

@@ -2,6 +2,7 @@ import { client } from "../../api/client.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Network } from "../../api/model.ts";
 import { list, words } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta } from "../action.ts";
 import { isWhole } from "../vm/settings.ts";
 
@@ -26,7 +27,7 @@ export const remove: Action<Network> = {
 export type Kind = "nat" | "bridge" | "vlan";
 
 /** Form values for a new network. */
-export interface NewNetwork {
+export interface NewNetwork extends Pick<Draft, "range" | "excluded" | "ipv6"> {
   name: string;
   kind: Kind;
   bridge: string;
@@ -43,8 +44,13 @@ const isSet = (network: NewNetwork, kind: Kind): boolean => network.kind === kin
 
 const openOf = (network: NewNetwork): string[] => (isSet(network, "nat") ? words(network.open) : []);
 
-export async function create(network: NewNetwork, meta: Meta): Promise<ActionResult> {
-  const { name, subnet, gateway } = network;
+/** Clears the fields that the form hides because the pool assigns no addresses. */
+const visible = (network: NewNetwork): NewNetwork =>
+  network.subnet ? network : { ...network, gateway: "", dns: "", range: "", excluded: "" };
+
+export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResult> {
+  const network = visible(draft);
+  const { name, subnet, gateway, range, ipv6 } = network;
   await client(NetworkService).create({
     meta,
     name,
@@ -56,11 +62,15 @@ export async function create(network: NewNetwork, meta: Meta): Promise<ActionRes
     gateway: isSet(network, "nat") ? "" : gateway,
     dns: words(network.dns),
     open: openOf(network),
+    range,
+    excluded: words(network.excluded),
+    ipv6,
   });
   return {};
 }
 
-export function commandOf(network: NewNetwork): string[] {
+export function commandOf(draft: NewNetwork): string[] {
+  const network = visible(draft);
   const link = {
     nat: ["--nat", network.subnet || "SUBNET"],
     bridge: ["--bridge", network.bridge || "BRIDGE"],
@@ -76,6 +86,9 @@ export function commandOf(network: NewNetwork): string[] {
     ...(isOwn && network.gateway ? ["--gateway", network.gateway] : []),
     ...words(network.dns).flatMap(server => ["--dns", server]),
     ...openOf(network).flatMap(range => ["--open", range]),
+    ...option("--range", network.range),
+    ...words(network.excluded).flatMap(range => ["--exclude", range]),
+    ...(network.ipv6 === "off" ? ["--ipv6", "off"] : []),
   ];
 }
 

@@ -4,7 +4,20 @@ import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/t
 import { type ImportUploadPart, UploadService } from "../../api/gen/pool/v1/upload_pb.ts";
 import { discard, idOf, upload } from "../../api/upload.ts";
 import { volumePath } from "../../display.ts";
+import { parseBytes } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { ActionResult, Meta } from "../action.ts";
+import { type BootDraft, bootFlagsOf, bootOf, NO_BOOT } from "../vm/boot.ts";
+import { basicFlagsOf, EMPTY } from "../vm/create.ts";
+
+/** Form values of an import; empty ones select the default. All but `replicas` apply to a template's VMs. */
+export interface ImportOptions extends BootDraft {
+  replicas: string;
+  vcpus: string;
+  memory: string;
+}
+
+export const NO_OPTIONS: ImportOptions = { ...NO_BOOT, replicas: "", vcpus: "", memory: "" };
 
 /** The template, volume or ISO image that an import creates. */
 export interface ImportTarget {
@@ -12,12 +25,23 @@ export interface ImportTarget {
   name: string;
   /** Login user of the template's VMs; empty if unknown. */
   user: string;
+  options?: ImportOptions;
 }
 
 /** Default VM size of a template, the same as in `poolctl`. */
 const SPEC = { vcpus: 2, memoryBytes: 2n << 30n };
 
-const templateOf = ({ name, user }: ImportTarget) => ({ name, user, spec: SPEC });
+const templateOf = ({ name, user, options = NO_OPTIONS }: ImportTarget) => ({
+  name,
+  user,
+  spec: {
+    vcpus: Number(options.vcpus) || SPEC.vcpus,
+    memoryBytes: parseBytes(options.memory) ?? SPEC.memoryBytes,
+    ...bootOf(options),
+  },
+});
+
+const replicasOf = ({ options = NO_OPTIONS }: ImportTarget): number => Number(options.replicas);
 
 /** Uploads a local image and has the host import it. Resolves with the task, the volume or the image. */
 export async function importImage(
@@ -30,8 +54,8 @@ export async function importImage(
 ): Promise<ImportUploadPart> {
   const id = await idOf(file, who);
   const becomes = {
-    volume: { volume: made.name },
-    template: { template: templateOf(made) },
+    volume: { volume: made.name, replicas: replicasOf(made) },
+    template: { template: templateOf(made), replicas: replicasOf(made) },
     image: { image: made.name, file: file.name },
   }[made.kind];
   try {
@@ -65,7 +89,13 @@ export async function importAddress(
   tell: (part: FetchTemplatePart) => void,
   signal: AbortSignal,
 ): Promise<ActionResult> {
-  const request = { meta, system: made.name, catalogue, template: templateOf(made) };
+  const request = {
+    meta,
+    system: made.name,
+    catalogue,
+    template: templateOf(made),
+    replicas: replicasOf(made),
+  };
   for await (const part of client(TemplateService).fetch(request, { signal })) {
     tell(part);
     if (part.task) return { task: part.task.id };
@@ -88,10 +118,16 @@ export async function fetchIso(
 }
 
 /** `source`: the arguments that name a file or a catalogue. */
-export const commandOf = ({ kind, name, user }: ImportTarget, source: readonly string[]): string[] => [
+export const commandOf = (
+  { kind, name, user, options = NO_OPTIONS }: ImportTarget,
+  source: readonly string[],
+): string[] => [
   kind,
   "import",
   name || "golden",
   ...source,
   ...(user && kind === "template" ? ["--user", user] : []),
+  ...option("--replicas", options.replicas),
+  ...basicFlagsOf({ ...EMPTY, ...options }),
+  ...bootFlagsOf(options),
 ];

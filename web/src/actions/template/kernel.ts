@@ -20,6 +20,3 @@ export const remove: Action<Image> = {
   },
   command: image => ["image", "delete", image.name],
 };
-
-/** Kernel images can be imported only with `poolctl`. */
-export const importCommand: readonly string[] = ["image", "import", "vmlinux", "./vmlinux"];

@@ -3,13 +3,14 @@ import { type Template, TemplateService } from "../../api/gen/pool/v1/template_p
 import type { Vm } from "../../api/model.ts";
 import { count } from "../../ui/format.ts";
 import type { Action, Prompt } from "../action.ts";
+import { whyProtected } from "../metadata/metadata.ts";
 
 export const remove: Action<Template> = {
   name: "Delete",
   call: "TemplateService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: () => "",
+  disabledReason: whyProtected,
   confirm: template => ({
     title: `Delete template ${template.name}?`,
     effects: [

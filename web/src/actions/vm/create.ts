@@ -3,33 +3,67 @@ import { client } from "../../api/client.ts";
 import type { VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import { type FetchTemplatePart, TemplateService } from "../../api/gen/pool/v1/template_pb.ts";
 import type { Task } from "../../api/model.ts";
+import { pairsError } from "../../labels/selector.ts";
 import { parseBytes } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { Meta } from "../action.ts";
+import { type MetadataDraft, metadataFlagsOf, metadataOf, NO_METADATA } from "../metadata/metadata.ts";
+import { type BootDraft, bootFlagsOf, bootOf, NO_BOOT } from "./boot.ts";
+import { diskErrorOf, diskWordOf, type NewDisk, newDiskBytesOf } from "./devices.ts";
 import { mib } from "./settings.ts";
 
+/** The NICs of a new VM, and its disks after the first. */
+export interface Devices {
+  disks: readonly NewDisk[];
+  /** The pool chooses the MAC addresses that are empty. */
+  nics: readonly { network: string; mac: string }[];
+}
+
 /** Form values for a new VM. Empty fields use the template's value. */
-export interface NewVm {
+export interface NewVm extends Devices, BootDraft, MetadataDraft {
   name: string;
   /** Name of a template, or of a catalogue system that is imported first. */
   template: string;
   vcpus: string;
   memory: string;
   disk: string;
-  network: string;
   sshKeys: string;
+  savedKeys: readonly { name: string; key: string }[];
+  password: string;
+  userData: string;
+  networkConfig: string;
+  hostname: string;
+  /** The host on which the VM starts; empty lets the pool choose. */
+  host: string;
+  cluster: string;
+  cpuProfile: string;
+  /** `yes`, or `no` for the template's setting. */
+  hugePages: string;
   user: string;
   ha: string;
   isStopped: boolean;
 }
 
 export const EMPTY: NewVm = {
+  ...NO_BOOT,
+  ...NO_METADATA,
   name: "",
   template: "",
   vcpus: "",
   memory: "",
   disk: "",
-  network: "",
+  disks: [],
+  nics: [],
   sshKeys: "",
+  savedKeys: [],
+  password: "",
+  userData: "",
+  networkConfig: "",
+  hostname: "",
+  host: "",
+  cluster: "",
+  cpuProfile: "",
+  hugePages: "no",
   user: "",
   ha: "restart",
   isStopped: false,
@@ -44,6 +78,14 @@ export const keysOf = (text: string): string[] =>
     .map(line => line.trim())
     .filter(Boolean);
 
+/** The server's limit for user data, and for a network configuration. */
+const SEED_FILE_BYTES_MAX = 64 << 10;
+
+const encoded = (text: string) => new TextEncoder().encode(text.trim() && text);
+
+export const macErrorOf = (mac: string): string =>
+  /^([\da-f]{2}(:[\da-f]{2}){5})?$/i.test(mac) ? "" : "Enter a MAC address, such as 02:00:00:12:34:56";
+
 /** Returns validation errors by field. The server checks placement. */
 export function fieldErrorsOf(vm: NewVm): Partial<Record<keyof NewVm, string>> {
   const fieldErrors: Partial<Record<keyof NewVm, string>> = {};
@@ -55,6 +97,12 @@ export function fieldErrorsOf(vm: NewVm): Partial<Record<keyof NewVm, string>> {
   } else if (keysOf(vm.sshKeys).some(key => !KEY.test(key))) {
     fieldErrors.sshKeys = "Enter one public key per line, such as “ssh-ed25519 AAAA… ann@laptop”";
   }
+  for (const key of ["userData", "networkConfig"] as const)
+    if (encoded(vm[key]).length > SEED_FILE_BYTES_MAX)
+      fieldErrors[key] = "A cloud-init file may have at most 64 KiB";
+  for (const disk of vm.disks) if (diskErrorOf(disk)) fieldErrors.disks = diskErrorOf(disk);
+  for (const { mac } of vm.nics) if (macErrorOf(mac)) fieldErrors.nics = macErrorOf(mac);
+  if (pairsError(vm.labels)) fieldErrors.labels = pairsError(vm.labels);
   return fieldErrors;
 }
 
@@ -62,7 +110,13 @@ export function specOf(vm: NewVm) {
   return {
     ...(vm.vcpus && { vcpus: Number(vm.vcpus) }),
     ...(vm.memory && { memoryBytes: parseBytes(vm.memory) }),
-    ...(vm.network && { nics: [{ network: vm.network }] }),
+    nics: [...vm.nics],
+    disks: vm.disks.flatMap(disk => disk.volume || []),
+    ...bootOf(vm),
+    ...(vm.hostname && { hostname: vm.hostname }),
+    ...(vm.cluster && { cluster: vm.cluster }),
+    ...(vm.cpuProfile && { cpuProfile: vm.cpuProfile }),
+    ...(vm.hugePages === "yes" && { hugePages: true }),
     ...(vm.ha !== "restart" && { ha: vm.ha }),
   } satisfies MessageInitShape<typeof VmSpecSchema>;
 }
@@ -76,7 +130,13 @@ export async function create(vm: NewVm, meta: Meta): Promise<Task> {
     diskSizeBytes: parseBytes(vm.disk) ?? 0n,
     noStart: vm.isStopped,
     user: vm.user,
-    sshKeys: keysOf(vm.sshKeys),
+    sshKeys: [...new Set([...vm.savedKeys.map(saved => saved.key), ...keysOf(vm.sshKeys)])],
+    password: vm.password,
+    userData: encoded(vm.userData),
+    networkConfig: encoded(vm.networkConfig),
+    newDiskBytes: newDiskBytesOf(vm.disks),
+    host: vm.isStopped ? "" : vm.host,
+    metadata: metadataOf(vm),
   });
 }
 
@@ -97,8 +157,8 @@ export async function fetchSystem(
   throw new Error("The host ended the download without a result. Try again to resume it.");
 }
 
-/** Returns the flags for the sizes and the network. */
-export function sizeFlagsOf(vm: NewVm): string[] {
+/** Returns the flags for the sizes, devices and metadata. */
+export function basicFlagsOf(vm: NewVm): string[] {
   const size = (flag: string, text: string) => {
     const bytes = parseBytes(text);
     return bytes ? [flag, mib(bytes)] : [];
@@ -107,7 +167,9 @@ export function sizeFlagsOf(vm: NewVm): string[] {
     ...(vm.vcpus ? ["--vcpus", vm.vcpus] : []),
     ...size("--memory", vm.memory),
     ...size("--disk-size", vm.disk),
-    ...(vm.network ? ["--net", vm.network] : []),
+    ...vm.disks.flatMap(disk => ["--disk", diskWordOf(disk)]),
+    ...vm.nics.flatMap(({ network, mac }) => ["--net", mac ? `${network},mac=${mac}` : network]),
+    ...metadataFlagsOf(vm),
   ];
 }
 
@@ -118,10 +180,19 @@ export function commandOf(vm: NewVm): string[] {
     vm.name || "NAME",
     "--from",
     vm.template || "TEMPLATE",
-    ...sizeFlagsOf(vm),
+    ...basicFlagsOf(vm),
     ...keysOf(vm.sshKeys).flatMap(key => ["--ssh-key", key]),
-    ...(vm.user ? ["--user", vm.user] : []),
+    ...vm.savedKeys.flatMap(saved => ["--saved-key", saved.name]),
+    ...option("--user", vm.user),
+    ...option("--password-file", vm.password && "-"),
+    ...option("--user-data", vm.userData.trim() && "user-data.yaml"),
+    ...option("--network-config", vm.networkConfig.trim() && "network-config.yaml"),
+    ...option("--hostname", vm.hostname),
+    ...option("--cluster", vm.cluster),
+    ...option("--cpu-profile", vm.cpuProfile),
+    ...(vm.hugePages === "yes" ? ["--hugepages"] : []),
+    ...bootFlagsOf(vm),
     ...(vm.ha === "restart" ? [] : ["--ha", vm.ha]),
-    ...(vm.isStopped ? ["--no-start"] : []),
+    ...(vm.isStopped ? ["--no-start"] : option("--host", vm.host)),
   ];
 }

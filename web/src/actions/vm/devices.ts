@@ -3,12 +3,15 @@ import { client } from "../../api/client.ts";
 import type { Nic } from "../../api/gen/pool/v1/network_pb.ts";
 import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
+import { parseBytes } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import { mib } from "./settings.ts";
 
 /** A change to a VM's disks and NICs. `spec` holds the devices to add. */
 interface Change {
   spec?: MessageInitShape<typeof VmSpecSchema>;
   removeDisks?: string[];
+  newDiskBytes?: bigint[];
   removeNics?: string[];
   force?: boolean;
 }
@@ -34,7 +37,7 @@ export function hasHotPlug(vm: Vm, disk?: string): boolean {
 
 const isOff = (vm: Vm): boolean => vm.state === "stopped" || vm.state === "failed";
 
-const whenAdded = (vm: Vm, disk?: string): string => {
+export const whenAdded = (vm: Vm, disk?: string): string => {
   if (isOff(vm)) return "";
   if (!hasHotPlug(vm, disk)) return " The change takes effect at the next boot.";
   return vm.state === "suspended"
@@ -51,15 +54,33 @@ const whenRemoved = (vm: Vm, disk?: string): string[] => {
     : ["The change takes effect at the next boot."];
 };
 
-export const addDisk: Prompt<Vm> = {
+/** A disk to add: an existing volume or, if `volume` is empty, a new one of this size. */
+export interface NewDisk {
+  volume: string;
+  size: string;
+}
+
+export const NEW_DISK: NewDisk = { volume: "", size: "20 GiB" };
+
+export const diskErrorOf = ({ volume, size }: NewDisk): string =>
+  volume || parseBytes(size) ? "" : "Enter a size, such as 20 GiB";
+
+export const newDiskBytesOf = (disks: readonly NewDisk[]): bigint[] =>
+  disks.flatMap(({ volume, size }) => (volume ? [] : (parseBytes(size) ?? 0n)));
+
+/** The value of `--disk` and `--add-disk`. */
+export const diskWordOf = ({ volume, size }: NewDisk): string => volume || mib(parseBytes(size) ?? 0n);
+
+export const addDisk: Action<Part<NewDisk>> = {
   ...common,
   name: "Add disk",
-  title: vm => `Add a disk to ${vm.name}`,
-  label: "Volume",
-  effect: vm => `The volume is attached as the VM's last disk.${whenAdded(vm, "")}`,
-  nothing: "All volumes are in use: create a volume first",
-  run: (vm, disk, meta) => set(vm, { spec: { disks: [disk] } }, meta),
-  command: (vm, disk) => ["vm", "set", vm.name, "--add-disk", disk],
+  run: ({ vm, part }, meta) =>
+    set(
+      vm,
+      part.volume ? { spec: { disks: [part.volume] } } : { newDiskBytes: newDiskBytesOf([part]) },
+      meta,
+    ),
+  command: ({ vm, part }) => ["vm", "set", vm.name, "--add-disk", diskWordOf(part)],
 };
 
 export const addNic: Prompt<Vm> = {

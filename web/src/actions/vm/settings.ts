@@ -4,10 +4,11 @@ import { VmService, type VmSpecSchema } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { bytes, parseBytes } from "../../ui/format.ts";
 import type { ActionResult, Meta } from "../action.ts";
+import type { BootDraft } from "./boot.ts";
 import { PC_FLAGS, type PcDraft, pcDraftOf, pcOf } from "./pcSettings.ts";
 
 /** Form values of a VM's settings. */
-export interface Draft extends PcDraft {
+export interface Draft extends PcDraft, BootDraft {
   /** `builtin` or `q35`. */
   machine: string;
   name: string;
@@ -23,6 +24,10 @@ export interface Draft extends PcDraft {
   stopTimeout: string;
   /** Whether guest file systems are frozen for snapshots: `on` or `off`. */
   freeze: string;
+  /** Empty for the profile of the cluster. */
+  cpuProfile: string;
+  /** `yes` or `no`. */
+  hugePages: string;
 }
 
 export function draftOf(vm: Vm): Draft {
@@ -40,6 +45,11 @@ export function draftOf(vm: Vm): Draft {
     hostname: spec?.hostname ?? "",
     stopTimeout: String(spec?.stopTimeoutS ?? 0),
     freeze: spec?.freeze === false ? "off" : "on",
+    kernel: spec?.kernel ?? "",
+    initrd: spec?.initrd ?? "",
+    cmdline: spec?.cmdline ?? "",
+    cpuProfile: spec?.cpuProfile ?? "",
+    hugePages: spec?.hugePages ? "yes" : "no",
   };
 }
 
@@ -75,6 +85,11 @@ export async function set(vm: string, changes: Partial<Draft>, meta: Meta): Prom
     ...(hostname !== undefined && { hostname }),
     ...(stopTimeout !== undefined && { stopTimeoutS: Number(stopTimeout) }),
     ...(freeze !== undefined && { freeze: freeze === "on" }),
+    ...(changes.hugePages && { hugePages: changes.hugePages === "yes" }),
+    kernel: changes.kernel,
+    initrd: changes.initrd,
+    cmdline: changes.cmdline,
+    cpuProfile: changes.cpuProfile,
     machine: changes.machine,
     pc: changes.machine === "builtin" ? undefined : pcOf(changes),
   };
@@ -107,19 +122,27 @@ const FLAGS: Record<keyof Draft, string> = {
   hostname: "--hostname",
   stopTimeout: "--stop-timeout",
   freeze: "--freeze",
+  kernel: "--kernel",
+  initrd: "--initrd",
+  cmdline: "--cmdline",
+  cpuProfile: "--cpu-profile",
+  hugePages: "--hugepages",
 };
 
 export function commandOf(vm: string, changes: Partial<Draft>): string[] {
-  const flags = (Object.keys(changes) as (keyof Draft)[]).flatMap(key => [
-    FLAGS[key],
-    word(key, changes[key] ?? ""),
-  ]);
+  const flags = (Object.keys(changes) as (keyof Draft)[]).flatMap(key => {
+    // `--no-kernel` also removes the initrd.
+    if (changes.kernel === "" && key === "kernel") return ["--no-kernel"];
+    if (changes.kernel === "" && key === "initrd") return [];
+    return [FLAGS[key], word(key, changes[key] ?? "")];
+  });
   return ["vm", "set", vm, ...flags];
 }
 
 function word(key: keyof Draft, value: string): string {
   if (key === "memory") return mib(parseBytes(value) ?? 0n);
   if (key === "memoryMax") return value ? mib(parseBytes(value) ?? 0n) : "0";
+  if (key === "cpuProfile") return value || "default";
   if (key === "stopTimeout") return value === "0" ? "default" : `${value}s`;
   return value;
 }

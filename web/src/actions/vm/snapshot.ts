@@ -1,8 +1,12 @@
 import { client } from "../../api/client.ts";
 import { VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Vm, VmSnapshot } from "../../api/model.ts";
+import { after, completed } from "../../api/task.ts";
+import { isStranded, vmPath } from "../../display.ts";
 import { list } from "../../ui/format.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import { step } from "../action.ts";
+import { whyProtected } from "../metadata/metadata.ts";
 
 /** A VM snapshot together with the VM's current state. */
 export interface SnapshotTarget {
@@ -39,7 +43,24 @@ export const commandOf = (vm: Vm, name: string, memory: boolean): string[] => [
   ...(memory ? ["--memory"] : []),
 ];
 
-export const revert: Action<SnapshotTarget> = {
+export interface Reversion extends SnapshotTarget {
+  /** Whether the VM is started or resumed afterwards. */
+  isRestarted?: boolean;
+}
+
+const isOff = (vm: Vm): boolean => vm.state === "stopped" || vm.state === "failed";
+const restoresMemory = (kept: SnapshotTarget): boolean =>
+  kept.snapshot.memory && otherDisks(kept).length === 0;
+
+/** Returns the commands for all steps of a revert. */
+export const revertCommandsOf = (kept: Reversion): string[][] => [
+  ...(isOff(kept.vm) ? [] : [["vm", "stop", kept.vm.name, "--force"]]),
+  revert.command(kept),
+  ...(kept.isRestarted ? [["vm", restoresMemory(kept) ? "resume" : "start", kept.vm.name]] : []),
+];
+
+/** Reverts a VM, after forcing it off if necessary. */
+export const revert = {
   name: "Revert",
   call: "VmService/Revert",
   role: "operator",
@@ -47,8 +68,9 @@ export const revert: Action<SnapshotTarget> = {
   disabledReason: kept => {
     const { vm, snapshot } = kept;
     if (isTaken(kept)) return isTaken(kept);
-    if (vm.state === "suspended") return `${vm.name} is suspended: force it off first`;
-    if (vm.state !== "stopped" && vm.state !== "failed") return `Stop ${vm.name} first`;
+    if (vm.protected) return whyProtected(vm);
+    if (isStranded(vm) || vm.state === "migrating" || vm.state === "recovering")
+      return `${vm.name} is ${vm.state}`;
     return disksThen(snapshot).some(disk => vm.disks.includes(disk))
       ? ""
       : `None of the snapshot's disks is still attached to ${vm.name}`;
@@ -58,25 +80,53 @@ export const revert: Action<SnapshotTarget> = {
     return {
       title: `Revert ${kept.vm.name} to ${kept.snapshot.name}?`,
       effects: [
-        "The disks are reverted; the VM's settings are not. The current state is kept as another snapshot for one week.",
+        ...(isOff(kept.vm) ? [] : ["The VM is forced off first. Data that was not written to disk is lost."]),
+        "The VM keeps its settings, and its disks are reverted. Their current content is kept as another snapshot for one week.",
         ...(others.length > 0
           ? [
               `The VM's disks have changed since the snapshot. These are not reverted: ${list(others, others.length)}.`,
             ]
           : []),
-        ...(kept.snapshot.memory && others.length === 0
-          ? ["The VM is then suspended. “Resume” continues it from the saved memory."]
+        ...(restoresMemory(kept)
+          ? [
+              kept.isRestarted
+                ? "The VM continues from the saved memory."
+                : "The VM is then suspended. “Resume” continues it from the saved memory.",
+            ]
           : []),
       ],
-      typed: full(kept),
     };
   },
   run: async (kept, meta) => {
     const onlyCommonDisks = otherDisks(kept).length > 0;
-    return { task: (await client(VmService).revert({ meta, snapshot: full(kept), onlyCommonDisks })).id };
+    const vm = kept.vm.name;
+    if (!isOff(kept.vm))
+      await completed(await client(VmService).stop({ meta: step(meta, "stop"), vm, force: true }));
+    await client(VmService)
+      .revert({ meta, snapshot: full(kept), onlyCommonDisks })
+      .then(completed)
+      .catch(after(`VM ${vm} is stopped, and the revert did not finish`));
+    if (!kept.isRestarted) return {};
+    const request = { meta: step(meta, "start"), vm };
+    const { state } = await client(VmService).show({ ref: vm });
+    const starting =
+      state === "suspended" ? client(VmService).wake(request) : client(VmService).start(request);
+    await starting.then(completed).catch(after(`VM ${vm} was reverted, but did not start`));
+    return {};
   },
   command: kept => ["vm", "revert", full(kept), ...(otherDisks(kept).length > 0 ? ["--disks"] : [])],
-};
+} satisfies Action<Reversion>;
+
+/** Clones a VM or VM snapshot, and leads to the clone, which exists only when the task has ended. */
+export async function cloneFrom(
+  source: string,
+  name: string,
+  isFull: boolean,
+  meta: Meta,
+): Promise<ActionResult> {
+  await completed(await client(VmService).cloneVm({ meta, vm: source, name, full: isFull }));
+  return { path: vmPath(name) };
+}
 
 const cloning = (isFull: boolean): Prompt<SnapshotTarget> => ({
   name: "Clone",
@@ -89,9 +139,7 @@ const cloning = (isFull: boolean): Prompt<SnapshotTarget> => ({
     ? "All data of the snapshot is copied, which takes time and space."
     : "The new disks share data with the snapshot and use no space until data changes.",
   first: ({ vm, snapshot }) => `${vm.name}-${snapshot.name}`,
-  run: async (kept, name, meta) => ({
-    task: (await client(VmService).cloneVm({ meta, vm: full(kept), name, full: isFull })).id,
-  }),
+  run: (kept, name, meta) => cloneFrom(full(kept), name, isFull, meta),
   command: (kept, name) => ["vm", "clone", full(kept), name, ...(isFull ? ["--full"] : [])],
 });
 

@@ -1,10 +1,14 @@
 import { client } from "../../api/client.ts";
+import { faultOf } from "../../api/errors.ts";
 import { HostService, VmService } from "../../api/gen/pool/v1/pool_pb.ts";
 import type { Task, Vm, VmState } from "../../api/model.ts";
+import { after, completed } from "../../api/task.ts";
 import { isStranded, settingLabel } from "../../display.ts";
 import type { Action, ActionResult, Prompt } from "../action.ts";
+import { type Meta, step } from "../action.ts";
 import { CHECK_POWER } from "../host/host.ts";
-import { COPY_ALL } from "./snapshot.ts";
+import { whyProtected } from "../metadata/metadata.ts";
+import { COPY_ALL, cloneFrom } from "./snapshot.ts";
 
 const begun = (task: Task): ActionResult => ({ task: task.id });
 const UP: readonly VmState[] = ["running", "starting", "migrating", "paused"];
@@ -22,6 +26,20 @@ export const start: Action<Vm> = {
   command: vm => ["vm", "start", vm.name],
 };
 
+export const startAt: Prompt<Vm> = {
+  name: "Start on host",
+  call: start.call,
+  role: start.role,
+  disabledReason: start.disabledReason,
+  title: vm => `Start ${vm.name} on a host`,
+  label: "Host",
+  effect: "The VM is not pinned: it can still migrate, and restart on another host.",
+  first: () => "",
+  nothing: "No host is accepting VMs",
+  run: async (vm, host, meta) => begun(await client(VmService).start({ meta, vm: vm.name, host })),
+  command: (vm, host) => ["vm", "start", vm.name, "--host", host],
+};
+
 /** Replaces `start` while the VM's host is down. */
 export const startElsewhere: Action<Vm> = {
   name: "Start",
@@ -36,7 +54,7 @@ export const startElsewhere: Action<Vm> = {
   }),
   run: async (vm, meta) => {
     await client(HostService).confirmDead({ meta, host: vm.host });
-    return start.run(vm, { requestId: `${meta.requestId}-start` });
+    return start.run(vm, step(meta, "start"));
   },
   command: vm => ["host", "confirm-dead", vm.host],
 };
@@ -177,7 +195,9 @@ const removing = (withDisks: boolean): Action<Vm> => ({
   role: "operator",
   isDestructive: true,
   disabledReason: vm =>
-    vm.state === "stopped" || vm.state === "failed" ? whyStranded(vm) : `Stop ${vm.name} first`,
+    vm.state === "stopped" || vm.state === "failed"
+      ? whyStranded(vm) || whyProtected(vm)
+      : `Stop ${vm.name} first`,
   confirm: vm => {
     const deleted = withDisks ? vm.ownDisks : [];
     const kept = [...vm.disks, vm.pc?.firmwareVolume].filter(disk => disk && !deleted.includes(disk));
@@ -208,20 +228,49 @@ export const remove: Action<Vm> = {
   },
 };
 
+/** Only a VM snapshot captures several disks of a running VM at the same instant. */
+const needsSnapshot = (vm: Vm): boolean => vm.state === "running" && vm.disks.length > 1;
+
+async function cloneBySnapshot(vm: Vm, name: string, isFull: boolean, meta: Meta): Promise<ActionResult> {
+  const temporary = `clone-${meta.requestId.slice(-8)}`;
+  const snapshot = `${vm.name}@${temporary}`;
+  const cleanUp = () => client(VmService).deleteSnapshot({ meta: step(meta, "delete"), snapshot });
+  await completed(
+    await client(VmService).snapshot({ meta: step(meta, "take"), vm: vm.name, name: temporary }),
+  );
+  const result = await cloneFrom(snapshot, name, isFull, meta).catch(async error => {
+    // If the outcome is unknown, the retry needs the snapshot.
+    if (faultOf(error).isFinal) await cleanUp();
+    throw error;
+  });
+  await cleanUp().catch(after(`VM ${name} was created, but snapshot ${snapshot} was not deleted`));
+  return result;
+}
+
 const cloning = (isFull: boolean): Prompt<Vm> => ({
   name: "Clone",
   call: "VmService/CloneVm",
   role: "operator",
-  disabledReason: vm => (vm.state === "stopped" ? "" : `Stop ${vm.name} first, or clone a snapshot of it`),
+  disabledReason: vm =>
+    ["stopped", "running", "paused", "suspended"].includes(vm.state) ? "" : `${vm.name} is ${vm.state}`,
   title: vm => `Clone ${vm.name}`,
   label: "New VM name",
-  effect: isFull
-    ? "All disks are copied in full, which takes time and space."
-    : "The new VM gets copy-on-write disks, which use no space until data changes.",
+  effect: vm =>
+    (isFull
+      ? "All disks are copied in full, which takes time and space."
+      : "The new VM gets copy-on-write disks, which use no space until data changes.") +
+    (vm.state === "stopped" ? "" : " The clone is stopped, and boots as after a power failure.") +
+    (needsSnapshot(vm) ? " It is made from a temporary snapshot." : ""),
   first: vm => `${vm.name}-copy`,
-  run: async (vm, name, meta) =>
-    begun(await client(VmService).cloneVm({ meta, vm: vm.name, name, full: isFull })),
-  command: (vm, name) => ["vm", "clone", vm.name, name, ...(isFull ? ["--full"] : [])],
+  run: (vm, name, meta) =>
+    needsSnapshot(vm) ? cloneBySnapshot(vm, name, isFull, meta) : cloneFrom(vm.name, name, isFull, meta),
+  command: (vm, name) => [
+    "vm",
+    "clone",
+    needsSnapshot(vm) ? `${vm.name}@SNAPSHOT` : vm.name,
+    name,
+    ...(isFull ? ["--full"] : []),
+  ],
 });
 
 export const clone: Prompt<Vm> = { ...cloning(false), alternative: { label: COPY_ALL, by: cloning(true) } };
@@ -239,5 +288,6 @@ export function actionsFor(vm: Vm): Action<Vm>[] {
     forceOff,
     remove,
   ];
-  return all.filter(action => !action.disabledReason(vm));
+  // A protected VM keeps its disabled “Delete” button, which gives the reason.
+  return all.filter(action => !action.disabledReason({ ...vm, protected: false }));
 }

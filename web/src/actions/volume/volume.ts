@@ -3,7 +3,15 @@ import { SnapshotService, VmService, VolumeService } from "../../api/gen/pool/v1
 import type { Snapshot, Volume } from "../../api/model.ts";
 import { objectOf, vmPath, volumePath } from "../../display.ts";
 import { bytes, count, list, parseBytes } from "../../ui/format.ts";
+import { option } from "../../ui/shell.ts";
 import type { Action, ActionResult, Meta, Prompt } from "../action.ts";
+import {
+  type MetadataDraft,
+  metadataFlagsOf,
+  metadataOf,
+  NO_METADATA,
+  whyProtected,
+} from "../metadata/metadata.ts";
 import { mib } from "../vm/settings.ts";
 import { COPY_ALL, nameNow } from "../vm/snapshot.ts";
 
@@ -42,8 +50,32 @@ export const raiseReplicas: Action<readonly Volume[]> = {
   command: () => ["volume", "raise-replicas"],
 };
 
-export async function createEmpty(name: string, sizeBytes: bigint, meta: Meta): Promise<ActionResult> {
-  const volume = await client(VolumeService).create({ meta, name, sizeBytes });
+export interface VolumeOptions extends MetadataDraft {
+  /** Empty for the pool's default. */
+  replicas: string;
+}
+
+export const DEFAULT_OPTIONS: VolumeOptions = { ...NO_METADATA, replicas: "" };
+
+export const createCommandOf = (name: string, sizeBytes: bigint, options: VolumeOptions): string[] => [
+  ...["volume", "create", name, "--size", mib(sizeBytes)],
+  ...option("--replicas", options.replicas),
+  ...metadataFlagsOf(options),
+];
+
+export async function createEmpty(
+  name: string,
+  sizeBytes: bigint,
+  meta: Meta,
+  options = DEFAULT_OPTIONS,
+): Promise<ActionResult> {
+  const volume = await client(VolumeService).create({
+    meta,
+    name,
+    sizeBytes,
+    replicas: Number(options.replicas),
+    metadata: metadataOf(options),
+  });
   return { path: volumePath(volume.name) };
 }
 
@@ -68,7 +100,7 @@ export const remove: Action<Volume> = {
   call: "VolumeService/Delete",
   role: "operator",
   isDestructive: true,
-  disabledReason: whyNotFree,
+  disabledReason: volume => whyProtected(volume) || whyNotFree(volume),
   confirm: volume => ({
     title: `Delete ${volume.name}?`,
     effects: [

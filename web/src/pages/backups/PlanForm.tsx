@@ -15,12 +15,14 @@ import {
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { type Fields, useDraft } from "../../actions/useDraft.ts";
 import type { BackupPlan, BackupTarget } from "../../api/gen/pool/v1/backup_pb.ts";
+import { parseSelector } from "../../labels/selector.ts";
+import { useLive } from "../../live/index.ts";
 import { Check, Select, TextField } from "../../ui/Form.tsx";
-import { capitalized } from "../../ui/format.ts";
+import { capitalized, count, list } from "../../ui/format.ts";
 
 const SCOPES = [
   { value: "all", label: "All VMs, including future ones" },
-  { value: "some", label: "Specific VMs and groups" },
+  { value: "some", label: "By label, name or group" },
 ];
 const SCHEDULES = [
   { value: "at", label: "Time of day" },
@@ -70,6 +72,7 @@ export function PlanForm({ plan, targets, onClose }: Properties) {
       </div>
       {!target && <p>Snapshots stay on the pool's own disks, so they are lost with the pool.</p>}
       <Select label="Selection" options={SCOPES} {...field("scope")} />
+      {draft.scope === "some" && <Selector field={field} />}
       {draft.scope === "some" && (
         <div className="sizes">
           <TextField label="VMs" placeholder={NAMES} {...field("vms")} />
@@ -101,6 +104,25 @@ export function PlanForm({ plan, targets, onClose }: Properties) {
         />
       )}
     </FormDialog>
+  );
+}
+
+function Selector({ field }: { field: Fields<Draft> }) {
+  const text = field("selector").value.trim();
+  const matches = text ? parseSelector(text) : undefined;
+  const names = useLive(pool => pool.vms)
+    .filter(vm => matches?.(vm.labels))
+    .map(vm => vm.name);
+  const found = matches
+    ? ` It now matches ${count(names.length, "VM")}${names.length > 0 ? `: ${list(names)}` : ""}.`
+    : "";
+  return (
+    <TextField
+      label="Label selector"
+      placeholder="env=prod"
+      hint={`Selects VMs and unattached volumes at each run.${found}`}
+      {...field("selector")}
+    />
   );
 }
 

@@ -3,6 +3,7 @@ import { ActionButton, Button } from "../../actions/ActionButton.tsx";
 import { andThen } from "../../actions/action.ts";
 import { pause, remove, resume, retentionOf, runNow, specOf } from "../../actions/backup/plan.ts";
 import type { BackupPlan, BackupPlanSpec, BackupTarget } from "../../api/gen/pool/v1/backup_pb.ts";
+import { useMay } from "../../live/session.ts";
 import { capitalized, list, moment, span } from "../../ui/format.ts";
 import { Entry, Problem } from "./Entry.tsx";
 import { PlanForm } from "./PlanForm.tsx";
@@ -15,6 +16,8 @@ interface Properties {
 
 export function Plans({ plans, targets, onChange }: Properties) {
   const [edited, setEdited] = useState<BackupPlan | "new">();
+  const may = useMay();
+  if (!may("BackupPlanService/List")) return null;
   return (
     <section>
       <div className="entry">
@@ -67,9 +70,10 @@ export function Plans({ plans, targets, onChange }: Properties) {
   );
 }
 
-function summaryOf({ target, all, vms, groups, volumes, except }: BackupPlanSpec): string {
+function summaryOf({ target, all, vms, groups, volumes, except, selector }: BackupPlanSpec): string {
   const included = [
     ...(all ? ["all VMs"] : vms),
+    ...(selector ? [`everything that matches ${selector}`] : []),
     ...groups.map(name => `group ${name}`),
     ...volumes.map(name => `volume ${name}`),
   ];

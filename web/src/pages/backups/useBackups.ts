@@ -3,6 +3,7 @@ import { BackupPlanService, BackupService, BackupTargetService } from "../../api
 import type { Task } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
+import { useMay } from "../../live/session.ts";
 
 /** Returns the backup tasks of one object, such as "vm web", or of the whole pool. */
 export const useBackupTasks = (object?: string): Task[] =>
@@ -18,11 +19,12 @@ export const useEndedTasks = (object?: string): bigint[] =>
 export function useBackups() {
   const newest = useLive(pool => pool.events.find(event => event.kind.startsWith("backup"))?.revision);
   const vms = useLive(pool => pool.vms.length);
+  const may = useMay();
   return useQuery(
     async signal => {
       const [{ targets }, { plans }, { repositories }] = await Promise.all([
         client(BackupTargetService).list({}, { signal }),
-        client(BackupPlanService).list({}, { signal }),
+        may("BackupPlanService/List") ? client(BackupPlanService).list({}, { signal }) : { plans: [] },
         client(BackupService).listRepositories({}, { signal }),
       ]);
       return { targets, plans, repositories };

@@ -1,5 +1,5 @@
-import { useState } from "react";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { useValues } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
 import { fieldErrorsOf } from "../../actions/vm/create.ts";
 import {
@@ -13,31 +13,32 @@ import {
 } from "../../actions/vm/install.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
-import { Choice, Select, TextField } from "../../ui/Form.tsx";
+import { Choice, Fold, optionsOf, Select, TextField } from "../../ui/Form.tsx";
 import { quoted } from "../../ui/shell.ts";
-import { ImportIso, useImages } from "../templates/Images.tsx";
+import { MetadataFields } from "../parts/Metadata.tsx";
+import { ImportIso } from "../templates/Images.tsx";
+import { useImages } from "../templates/useImages.ts";
 import { GUEST_SYSTEMS, PcFields } from "../vm/PcFields.tsx";
+import { DeviceFields, defaultNics } from "./DeviceFields.tsx";
+import type { TextKey } from "./Options.tsx";
 import { brief, FIELD_OF, Placement, usePlan } from "./Placement.tsx";
-
-const optionsOf = (names: readonly string[], none: string) =>
-  ["", ...names].map(value => ({ value, label: value || none }));
 
 /** The form for a VM that is installed from an ISO image. */
 export function Install({ networks }: { networks: readonly string[] }) {
-  const [draft, setDraft] = useState<Installation>({ ...FIRST, network: networks[0] ?? "" });
+  const [draft, change] = useValues<Installation>({ ...FIRST, nics: defaultNics(networks) });
   const images = useImages();
   const run = useRun();
-  const fieldErrors: Partial<Installation> = fieldErrorsOf(basicsOf(draft));
+  const fieldErrors: Partial<Record<keyof Installation, string>> = fieldErrorsOf(basicsOf(draft));
   const [fieldError] = Object.values(fieldErrors);
   const plan = usePlan(draft, now =>
     Object.keys(fieldErrorsOf(basicsOf(now))).length > 0 ? undefined : requestOf(now),
   );
   const blockers = plan?.blockers ?? [];
   useUnsaved(Boolean(draft.name) && !run.isBusy);
-  const field = (key: keyof Installation) => ({
+  const field = (key: TextKey<Installation>) => ({
     value: draft[key],
     why: fieldErrors[key] ?? blockers.find(each => FIELD_OF[each.detail?.reason ?? ""] === key)?.message,
-    onChange: (value: string) => setDraft(now => ({ ...now, [key]: value })),
+    onChange: (value: string) => change({ [key]: value }),
   });
   const missing = !draft.iso ? "Choose an ISO image first" : !draft.name ? "Enter a name first" : undefined;
   const sizes = sizesOf(draft.os);
@@ -46,7 +47,7 @@ export function Install({ networks }: { networks: readonly string[] }) {
       <div className="form">
         <Select label="ISO image" options={optionsOf(images.cds, "Choose or import one")} {...field("iso")} />
         <div className="acts">
-          <ImportIso onImported={iso => setDraft(now => ({ ...now, iso: now.iso || iso }))} />
+          <ImportIso onImported={iso => change({ iso: draft.iso || iso })} />
         </div>
         <Choice label="Operating system" options={GUEST_SYSTEMS} {...field("os")} />
         <TextField label="Name" required {...field("name")} />
@@ -55,7 +56,10 @@ export function Install({ networks }: { networks: readonly string[] }) {
           <TextField label="Memory" placeholder={sizes.memory} {...field("memory")} />
           <TextField label="Disk" placeholder={sizes.disk} {...field("disk")} />
         </div>
-        <Select label="Network" options={optionsOf(networks, "none")} {...field("network")} />
+        <DeviceFields draft={draft} change={change} networks={networks} />
+        <Fold title="Labels and description">
+          <MetadataFields draft={draft} change={change} />
+        </Fold>
         <details>
           <summary>Advanced</summary>
           <div className="form">
@@ -86,7 +90,7 @@ export function Install({ networks }: { networks: readonly string[] }) {
           <h2>Placement</h2>
           {plan && <Placement plan={plan} />}
         </section>
-        <section>
+        <section className="preview">
           <h2>Equivalent command</h2>
           <Command line={quoted(["poolctl", ...commandOf(draft)])} />
           <Command line={quoted(["poolctl", "vm", "start", draft.name || "NAME", "--console"])} />

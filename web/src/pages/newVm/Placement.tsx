@@ -22,7 +22,6 @@ export const FIELD_OF: Record<string, keyof NewVm> = {
   NAME_TAKEN: "name",
   BAD_NAME: "name",
   TEMPLATE_NOT_FOUND: "template",
-  NETWORK_NOT_FOUND: "network",
   BAD_SSH_KEY: "sshKeys",
 };
 

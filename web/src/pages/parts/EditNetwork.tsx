@@ -3,6 +3,7 @@ import { ALL_OPEN, draftOf, fieldErrorsOf, set, setCommandOf } from "../../actio
 import { useDraft } from "../../actions/useDraft.ts";
 import type { Network } from "../../api/model.ts";
 import { Select, TextField } from "../../ui/Form.tsx";
+import { LinkFields, RangeFields } from "./NetworkFields.tsx";
 
 const KINDS = [
   { value: "bridge", label: "Bridge" },
@@ -10,7 +11,7 @@ const KINDS = [
 ];
 const NAT = { value: "nat", label: "NAT on each host" };
 
-const IPV6 = [
+export const IPV6 = [
   { value: "lan", label: "Router advertisements from the LAN" },
   { value: "off", label: "Off" },
 ];
@@ -36,13 +37,7 @@ export function EditNetwork({ network, onClose }: { network: Network; onClose: (
       </p>
       <TextField label="Name" autoFocus {...field("name")} />
       <Select label="Type" options={network.kind === "nat" ? [...KINDS, NAT] : KINDS} {...kind} />
-      {kind.value === "bridge" && <TextField label="Bridge" {...field("bridge")} />}
-      {kind.value === "vlan" && (
-        <div className="sizes">
-          <TextField label="Uplink" {...field("uplink")} />
-          <TextField label="VLAN" inputMode="numeric" {...field("vlan")} />
-        </div>
-      )}
+      {kind.value !== "nat" && <LinkFields isVlan={kind.value === "vlan"} field={field} />}
       <TextField
         label="Subnet"
         hint="For example, 10.20.0.0/24. Leave empty if the network has its own DHCP server."
@@ -50,12 +45,7 @@ export function EditNetwork({ network, onClose }: { network: Network; onClose: (
       />
       <TextField label="Gateway" {...field("gateway")} />
       <TextField label="DNS servers" hint="Separate with spaces." {...field("dns")} />
-      <TextField
-        label="Address range"
-        hint="For example, 10.20.0.100-10.20.0.199. Leave empty to use the whole subnet."
-        {...field("range")}
-      />
-      <TextField label="Excluded addresses" hint="Separate with spaces." {...field("excluded")} />
+      <RangeFields field={field} />
       {kind.value === "nat" && (
         <TextField
           label="Allowed destinations"

@@ -2,13 +2,20 @@ import { FaultText } from "../../actions/ActionButton.tsx";
 import { client } from "../../api/client.ts";
 import { type Figures, type FiguresPoint, FiguresService } from "../../api/gen/pool/v1/figures_pb.ts";
 import { useQuery } from "../../api/useQuery.ts";
-import { useLive } from "../../live/index.ts";
+import { now, useLive } from "../../live/index.ts";
 import { Chart, type Line } from "../../ui/Chart.tsx";
-import { bytes, list, percent, rate } from "../../ui/format.ts";
+import { bytes, capitalized, list, percent, rate } from "../../ui/format.ts";
+import { useQueryParams } from "../../ui/useQueryParams.ts";
 
 const HOUR_MS = 3_600_000;
-/** Interval at which new samples arrive and the charts reload. */
-const ROUND_MS = 15_000;
+const RANGES = [
+  { key: "", name: "hour", ms: HOUR_MS },
+  { key: "6h", name: "6 hours", ms: 6 * HOUR_MS },
+  { key: "1d", name: "day", ms: 24 * HOUR_MS },
+  { key: "7d", name: "week", ms: 7 * 24 * HOUR_MS },
+] as const;
+/** Number of reloads in the time that a chart covers: one every 15 s for an hour. */
+const ROUNDS = 240;
 
 interface Metric {
   title: string;
@@ -50,18 +57,57 @@ const METRICS: readonly Metric[] = [
   },
 ];
 
-/** Charts of a VM's or host's metrics for the last hour. */
-export function History({ object, memoryBytes }: { object: string; memoryBytes: number }) {
+interface Properties {
+  object: string;
+  memoryBytes: number;
+}
+
+/** Charts of a VM's or host's metrics. The URL holds the time range. */
+export function History(properties: Properties) {
+  const [search, set] = useQueryParams();
+  const range = RANGES.find(each => each.key === search.get("range")) ?? RANGES[0];
+  return (
+    <section>
+      <div className="entry">
+        <h2>Last {range.name}</h2>
+        <fieldset className="ranges" aria-label="Time range">
+          {RANGES.map(each => (
+            <button
+              key={each.key}
+              type="button"
+              aria-pressed={each === range}
+              onClick={() => set("range", each.key)}
+            >
+              {capitalized(each.name)}
+            </button>
+          ))}
+        </fieldset>
+      </div>
+      <Charts key={properties.object} {...properties} rangeMs={range.ms} />
+    </section>
+  );
+}
+
+function Charts({ object, memoryBytes, rangeMs }: Properties & { rangeMs: number }) {
   // Use the stream as a clock: it delivers metrics every 5 s.
-  const round = useLive(pool => pool.figures && Math.floor(Date.now() / ROUND_MS));
-  const answer = useQuery(signal => client(FiguresService).history({ object }, { signal }), [object, round]);
+  const round = useLive(pool => pool.figures && Math.floor(Date.now() / (rangeMs / ROUNDS)));
+  const answer = useQuery(
+    async signal => {
+      const toMs = Math.round(Date.now() + now().clockAheadMs);
+      const fromMs = toMs - rangeMs;
+      const sinceMs = rangeMs === HOUR_MS ? 0n : BigInt(fromMs);
+      return { ...(await client(FiguresService).history({ object, sinceMs }, { signal })), fromMs, toMs };
+    },
+    [object, rangeMs, round],
+  );
   const history = answer.value;
   if (!history)
     return answer.fault ? <FaultText fault={answer.fault} /> : <div className="charts" aria-busy="true" />;
-  if (history.points.length < 2) return <p className="soft">No metrics for the last hour yet.</p>;
-  const end = Number(history.points.at(-1)?.timeMs ?? 0n);
+  if (history.points.length + history.missingHosts.length === 0)
+    return <p className="soft">No metrics in this period.</p>;
   return (
     <>
+      <FaultText fault={answer.fault} />
       <div className="charts">
         {METRICS.map(metric => (
           <Chart
@@ -71,8 +117,8 @@ export function History({ object, memoryBytes }: { object: string; memoryBytes: 
             show={metric.show}
             most={metric.most(memoryBytes)}
             stepMs={Number(history.stepMs)}
-            fromMs={end - HOUR_MS}
-            toMs={end}
+            fromMs={history.fromMs}
+            toMs={history.toMs}
           />
         ))}
       </div>

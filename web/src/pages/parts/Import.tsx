@@ -4,19 +4,25 @@ import {
   commandOf,
   entryOf,
   fetchIso,
+  type ImportOptions,
   type ImportTarget,
   importAddress,
   importFile,
+  NO_OPTIONS,
 } from "../../actions/template/image.ts";
+import { useValues, type Values } from "../../actions/useDraft.ts";
 import { useRun } from "../../actions/useRun.ts";
+import { EMPTY, fieldErrorsOf } from "../../actions/vm/create.ts";
 import { forbidden, useUser } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
-import { Choice, FileField, TextField } from "../../ui/Form.tsx";
+import { Choice, FileField, Fold, TextField } from "../../ui/Form.tsx";
 import { bytes } from "../../ui/format.ts";
 import { Bar } from "../../ui/State.tsx";
 import { quoted } from "../../ui/shell.ts";
+import { BootFields } from "../vm/BootFields.tsx";
+import { Replicas } from "../volume/Replicas.tsx";
 
 export interface Progress {
   done: number;
@@ -27,19 +33,22 @@ const NOUNS = { template: "Template", volume: "Volume", image: "Image" };
 
 interface Properties {
   kind: ImportTarget["kind"];
+  /** Whether an image is a kernel or initrd instead of an ISO file. */
+  isKernel?: boolean;
   onImported?: (name: string) => void;
   onClose: () => void;
 }
 
 /** Imports an uploaded file as a template, volume or ISO image, or a downloaded file as a template or ISO image. */
-export function Import({ kind, onImported, onClose }: Properties) {
-  const isIso = kind === "image";
+export function Import({ kind, isKernel, onImported, onClose }: Properties) {
+  const isImage = kind === "image";
   const [source, setSource] = useState("file");
   const [name, setName] = useState("");
   const [login, setLogin] = useState("");
   const [file, setFile] = useState<File>();
   const [address, setAddress] = useState("");
-  const [sums, setSums] = useState(isIso ? "" : "SHA256SUMS");
+  const [sums, setSums] = useState(isImage ? "" : "SHA256SUMS");
+  const [options, change] = useValues(NO_OPTIONS);
   const [progress, setProgress] = useState<Progress>();
   const user = useUser();
   const run = useRun();
@@ -48,19 +57,20 @@ export function Import({ kind, onImported, onClose }: Properties) {
   useUnsaved(Boolean(name || file || address));
 
   const isFile = source === "file";
-  const made: ImportTarget = { kind, name: name.trim(), user: login.trim() };
+  const made: ImportTarget = { kind, name: name.trim(), user: login.trim(), options };
   const entry = entryOf(made.name || "golden", address.trim(), sums.trim());
   const iso = { name: made.name, url: address.trim(), checksum: sums.trim() };
-  const remote = isIso
+  const remote = isImage
     ? [iso.url || "URL", ...(iso.checksum ? ["--checksum", iso.checksum] : [])]
     : ["--catalogue", "own.toml"];
-  const example = isIso ? "install.iso" : "disk.qcow2";
+  const example = isKernel ? "vmlinux" : isImage ? "install.iso" : "disk.qcow2";
   const why = isFile
     ? forbidden("UploadService/Import", "operator", user)
-    : isIso
+    : isImage
       ? forbidden("ImageService/Fetch", "operator", user)
       : forbidden("TemplateService/Fetch", "admin", user);
-  const isReady = Boolean(!why && !run.isBusy && made.name && (isFile ? file : address.trim()));
+  const isValid = Object.keys(fieldErrorsOf({ ...EMPTY, ...options })).length === 0;
+  const isReady = Boolean(isValid && !why && !run.isBusy && made.name && (isFile ? file : address.trim()));
 
   const begin = async () => {
     stop.current = new AbortController();
@@ -69,7 +79,7 @@ export function Import({ kind, onImported, onClose }: Properties) {
     const isTaken = await run.run(meta =>
       isFile && file
         ? importFile(made, file, user?.name ?? "", meta, tell, signal)
-        : isIso
+        : isImage
           ? fetchIso(iso, meta, tell, signal)
           : importAddress(
               made,
@@ -87,7 +97,10 @@ export function Import({ kind, onImported, onClose }: Properties) {
   };
 
   return (
-    <Dialog title={isIso ? "Import ISO" : "Import image"} onClose={onClose}>
+    <Dialog
+      title={isKernel ? "Import kernel or initrd" : isImage ? "Import ISO" : "Import image"}
+      onClose={onClose}
+    >
       <form
         onSubmit={event => {
           event.preventDefault();
@@ -95,7 +108,7 @@ export function Import({ kind, onImported, onClose }: Properties) {
         }}
       >
         <div className="body">
-          {!isIso && (
+          {!isImage && (
             <p>
               {kind === "template" && "Use any Linux disk image with cloud-init. "} Supported formats: raw,
               qcow2, vmdk, vhd, vhdx and vdi, optionally compressed.
@@ -113,7 +126,7 @@ export function Import({ kind, onImported, onClose }: Properties) {
             />
           )}
           {isFile ? (
-            <UploadField onChange={setFile} />
+            <UploadField onChange={first => setFile(first)} />
           ) : (
             <>
               <TextField
@@ -123,9 +136,9 @@ export function Import({ kind, onImported, onClose }: Properties) {
                 onChange={setAddress}
               />
               <TextField
-                label={isIso ? "Checksum" : "Checksum file"}
+                label={isImage ? "Checksum" : "Checksum file"}
                 hint={
-                  isIso
+                  isImage
                     ? "Optional. SHA-256 or SHA-512 in hex"
                     : "A file name next to the image, or a full URL"
                 }
@@ -136,7 +149,7 @@ export function Import({ kind, onImported, onClose }: Properties) {
           )}
           <TextField
             label={`${NOUNS[kind]} name`}
-            placeholder={isIso ? "win11" : "golden"}
+            placeholder={isKernel ? "vmlinux" : isImage ? "win11" : "golden"}
             value={name}
             onChange={setName}
           />
@@ -148,9 +161,11 @@ export function Import({ kind, onImported, onClose }: Properties) {
               onChange={setLogin}
             />
           )}
+          {!isImage && <Replicas value={options.replicas} onChange={replicas => change({ replicas })} />}
+          {kind === "template" && <VmDefaults draft={options} change={change} />}
           <details>
             <summary className="soft">Equivalent command</summary>
-            {!isFile && !isIso && (
+            {!isFile && !isImage && (
               <>
                 <p>Create a file own.toml with this content:</p>
                 <pre style={{ whiteSpace: "pre-wrap", overflowWrap: "anywhere" }}>{entry}</pre>
@@ -177,13 +192,27 @@ export function Import({ kind, onImported, onClose }: Properties) {
   );
 }
 
-export function UploadField({ onChange }: { onChange: (file: File | undefined) => void }) {
+function VmDefaults({ draft, change }: Values<ImportOptions>) {
+  const fieldErrors = fieldErrorsOf({ ...EMPTY, ...draft });
+  const field = (key: Exclude<keyof ImportOptions, "replicas">) => ({
+    value: draft[key],
+    why: fieldErrors[key],
+    onChange: (value: string) => change({ [key]: value }),
+  });
   return (
-    <FileField
-      label="File"
-      hint="To resume an interrupted upload, choose the same file again."
-      onChange={onChange}
-    />
+    <Fold title="Defaults for new VMs">
+      <div className="sizes">
+        <TextField label="vCPUs" inputMode="numeric" placeholder="2" {...field("vcpus")} />
+        <TextField label="Memory" placeholder="2 GiB" {...field("memory")} />
+      </div>
+      <BootFields field={field} none="The kernel on the disk" />
+    </Fold>
+  );
+}
+
+export function UploadField(field: Pick<Parameters<typeof FileField>[0], "multiple" | "onChange">) {
+  return (
+    <FileField label="File" hint="To resume an interrupted upload, choose the same file again." {...field} />
   );
 }
 

@@ -9,6 +9,7 @@ import { useQuery } from "../../api/useQuery.ts";
 import { vmPath } from "../../display.ts";
 import { useUser } from "../../live/session.ts";
 import { useUnsaved } from "../../live/unsaved.ts";
+import { pack } from "../../ova/pack.ts";
 import { Command } from "../../ui/Command.tsx";
 import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
@@ -31,7 +32,7 @@ function nameField({ summary }: Appliance): { label: string; hint?: string; isNe
     : { label: "Name prefix", hint: `Optional. ${hint}`, isNeeded: false };
 }
 
-/** Imports the VMs of a local appliance (.ova). The host parses the file, as for `poolctl vm import`. */
+/** Imports the VMs of a local appliance. The host parses the file, as for `poolctl vm import`. */
 export default function ImportVm({ onClose }: { onClose: () => void }) {
   const [found, setFound] = useState<Appliance>();
   const [fault, setFault] = useState<Fault>();
@@ -47,13 +48,13 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
   useEffect(() => () => stop.current?.abort(), []);
   useUnsaved(Boolean(found) && problems.length === 0);
 
-  const choose = async (file: File | undefined) => {
+  const choose = async (file: File | undefined, all: File[]) => {
     newest.current = file;
     setFound(undefined);
     setFault(undefined);
     if (!file) return;
     try {
-      const opened = await open(file);
+      const opened = await open(pack(all));
       if (newest.current !== file) return;
       setFound(opened);
       setName(opened.summary.defaultName);
@@ -116,10 +117,10 @@ export default function ImportVm({ onClose }: { onClose: () => void }) {
       >
         <div className="body">
           <p>
-            Import an appliance (.ova) from VMware, VirtualBox or another hypervisor. The guests need virtio
-            drivers.
+            Import an appliance from VMware, VirtualBox or another hypervisor: an .ova file, or an .ovf file
+            together with its disks and manifest. The guests need virtio drivers.
           </p>
-          <UploadField onChange={file => void choose(file)} />
+          <UploadField multiple onChange={choose} />
           <FaultText fault={fault} />
           {found && field && (
             <>

@@ -1,23 +1,10 @@
 import { useState } from "react";
 import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
-import { importCommand, remove } from "../../actions/template/kernel.ts";
-import { client } from "../../api/client.ts";
-import { ImageService } from "../../api/gen/pool/v1/pool_pb.ts";
-import { useQuery } from "../../api/useQuery.ts";
-import { useLive } from "../../live/index.ts";
-import { Command } from "../../ui/Command.tsx";
+import { remove } from "../../actions/template/kernel.ts";
 import { bytes, count } from "../../ui/format.ts";
-import { quoted } from "../../ui/shell.ts";
 import { Text } from "../../ui/Text.tsx";
 import { Import } from "../parts/Import.tsx";
-
-/** Loads the pool's images, and again after each change. `cds` names those that may be a CD. */
-export function useImages() {
-  const newest = useLive(pool => pool.events.find(event => event.object.startsWith("image "))?.revision);
-  const { value, fault } = useQuery(signal => client(ImageService).list({}, { signal }), [newest]);
-  const images = value?.images ?? [];
-  return { images, fault, cds: images.filter(image => image.firmware.length === 0).map(image => image.name) };
-}
+import { useImages } from "./useImages.ts";
 
 export function ImportIso({ onImported }: { onImported?: (name: string) => void }) {
   const [isOpen, setOpen] = useState(false);
@@ -32,6 +19,7 @@ export function ImportIso({ onImported }: { onImported?: (name: string) => void 
 /** Lists the ISO, firmware, kernel and initrd images. */
 export function Images() {
   const { images, fault } = useImages();
+  const [isOpen, setOpen] = useState(false);
   return (
     <section>
       <h2>ISO, firmware and kernel images</h2>
@@ -54,11 +42,14 @@ export function Images() {
       )}
       <div className="tools" style={{ marginTop: 12 }}>
         <ImportIso />
+        <Button
+          name="Import kernel or initrd"
+          call="UploadService/Import"
+          needs="operator"
+          onClick={() => setOpen(true)}
+        />
       </div>
-      <p className="soft">
-        VMs boot the kernel on their disk by default. For direct kernel boot, import a kernel image:
-      </p>
-      <Command line={quoted(["poolctl", ...importCommand])} />
+      {isOpen && <Import kind="image" isKernel onClose={() => setOpen(false)} />}
     </section>
   );
 }

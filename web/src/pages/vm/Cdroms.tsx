@@ -3,7 +3,8 @@ import { PromptButton } from "../../actions/PromptButton.tsx";
 import { ejectCd, insertCd } from "../../actions/vm/pc.ts";
 import type { Vm } from "../../api/model.ts";
 import { Text } from "../../ui/Text.tsx";
-import { ImportIso, useImages } from "../templates/Images.tsx";
+import { ImportIso } from "../templates/Images.tsx";
+import { useImages } from "../templates/useImages.ts";
 
 /** Lists the configured CD drives of a q35 VM. */
 export function Cdroms({ vm, drives }: { vm: Vm; drives: readonly string[] }) {

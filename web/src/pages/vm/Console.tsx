@@ -2,6 +2,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import { useEffect, useRef, useState } from "react";
+import { useSearchParams } from "react-router";
 import type { Vm, VmState } from "../../api/model.ts";
 import "@xterm/xterm/css/xterm.css";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
@@ -14,6 +15,7 @@ import { Dialog } from "../../ui/Dialog.tsx";
 import { TextField } from "../../ui/Form.tsx";
 import { count } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
+import { FullScreen } from "./FullScreen.tsx";
 
 const RETRY_MS = 1000;
 /** Maximum wait for the live stream, so that the log is shown even if the guest is silent. */
@@ -22,6 +24,8 @@ const OFF: readonly VmState[] = ["stopped", "failed", "suspended"];
 
 /** The serial console, which survives migrations and reboots. Guest output can affect only the terminal. */
 export default function Console({ vm }: { vm: Vm }) {
+  const isOwnWindow = useOwnWindow();
+  const frame = useRef<HTMLDivElement>(null);
   const box = useRef<HTMLDivElement>(null);
   const leave = useRef<HTMLDivElement>(null);
   const keyboard = useRef<Keyboard>(undefined);
@@ -106,7 +110,7 @@ export default function Console({ vm }: { vm: Vm }) {
     }
   };
   return (
-    <>
+    <div className={isOwnWindow ? "console own" : "console"} ref={frame}>
       <FaultText fault={fault} />
       {isOff && <p className="soft">{without}. Its last console output is shown.</p>}
       {source === "previous" && (
@@ -143,6 +147,16 @@ export default function Console({ vm }: { vm: Vm }) {
             onClick={() => setPast(!isPast)}
           />
         )}
+        <FullScreen frame={frame} onChange={() => terminal.current?.focus()} />
+        {!isOwnWindow && (
+          <button
+            type="button"
+            className="btn"
+            onClick={() => window.open("?window", `console-${vm.id}`, "width=960,height=640")}
+          >
+            Open in new window
+          </button>
+        )}
         {source === "live" && (
           <span className="soft small">
             All keys go to the guest; <kbd>Ctrl</kbd> <kbd>]</kbd> leaves the terminal.
@@ -150,8 +164,18 @@ export default function Console({ vm }: { vm: Vm }) {
         )}
       </div>
       {text !== undefined && <Send text={text} onSend={send} onClose={() => setText(undefined)} />}
-    </>
+    </div>
   );
+}
+
+/** Hides the rest of the page if the URL has `?window`, and returns whether it has. */
+function useOwnWindow(): boolean {
+  const isOwn = useSearchParams()[0].has("window");
+  useEffect(() => {
+    document.body.classList.toggle("console-window", isOwn);
+    return () => document.body.classList.remove("console-window");
+  }, [isOwn]);
+  return isOwn;
 }
 
 function Send({

@@ -1,21 +1,18 @@
 import { ActionButton } from "../../actions/ActionButton.tsx";
 import { PromptButton } from "../../actions/PromptButton.tsx";
-import { addDisk, addNic, forceUnplug, hasHotPlug, removeDisk, removeNic } from "../../actions/vm/devices.ts";
-import { whyNotFree } from "../../actions/volume/volume.ts";
+import { addNic, forceUnplug, hasHotPlug, removeDisk, removeNic } from "../../actions/vm/devices.ts";
 import { client } from "../../api/client.ts";
 import { NetworkService } from "../../api/gen/pool/v1/network_pb.ts";
 import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
-import { useLive } from "../../live/index.ts";
 import { Text } from "../../ui/Text.tsx";
+import { AddDisk } from "./AddDisk.tsx";
 
 /** Lists a VM's configured disks and NICs, and marks pending additions and removals. */
 export function Devices({ vm }: { vm: Vm }) {
-  const volumes = useLive(pool => pool.volumes);
   const networks = useQuery(signal => client(NetworkService).list({}, { signal }), []);
   const disks = vm.spec?.disks ?? vm.disks;
   const nics = vm.spec?.nics ?? vm.nics;
-  const free = volumes.filter(volume => !whyNotFree(volume)).map(volume => volume.name);
   const oldDisks = vm.disks.filter(disk => !disks.includes(disk));
   const oldNics = vm.nics.filter(nic => !nics.some(each => each.mac === nic.mac));
   const later = (disk?: string) => (hasHotPlug(vm, disk) ? "hot-plug pending" : "added at the next boot");
@@ -41,9 +38,7 @@ export function Devices({ vm }: { vm: Vm }) {
             </li>
           ))}
         </ul>
-        <div className="acts" style={{ marginTop: 12 }}>
-          <PromptButton prompt={addDisk} target={vm} options={free} />
-        </div>
+        <AddDisk vm={vm} />
       </section>
       <section>
         <h2>NICs</h2>

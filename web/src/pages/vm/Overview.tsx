@@ -15,15 +15,19 @@ import { Text } from "../../ui/Text.tsx";
 import { Events } from "../parts/Events.tsx";
 import { Facts } from "../parts/Facts.tsx";
 import { History } from "../parts/History.tsx";
+import { AddDisk } from "./AddDisk.tsx";
 import { GuestLogin } from "./GuestLogin.tsx";
 
 const ASK_MS = 10_000;
 
 export function Overview({ vm }: { vm: Vm }) {
+  const volumeCount = useLive(
+    pool => pool.volumes.filter(each => each.attachedTo === `vm ${vm.name}`).length,
+  );
   const about = [vm.id, vm.state, vm.host, vm.epoch];
   const shown = useQuery(
     signal => client(VmService).show({ ref: vm.name }, { signal }),
-    [...about, vm.pending],
+    [...about, vm.pending, volumeCount],
   );
   const { again } = shown;
   const isWaiting = vm.state === "running" && shown.value?.guest?.agent !== "connected";
@@ -51,15 +55,13 @@ export function Overview({ vm }: { vm: Vm }) {
           {vm.pending.map(settingLabel).join(", ")}.
         </p>
       )}
-      <section>
-        <h2>Last hour</h2>
-        <History object={object} memoryBytes={Number(vm.memoryBytes)} />
-      </section>
+      <History object={object} memoryBytes={Number(vm.memoryBytes)} />
       <div className="two">
         <div>
           <section>
             <h2>Disks</h2>
-            <Disks vm={vm} />
+            <Disks vm={vm} wanted={shown.value?.spec?.disks ?? []} />
+            {shown.value && <AddDisk vm={shown.value} />}
           </section>
           <section>
             <h2>NICs</h2>
@@ -148,9 +150,9 @@ function Login({ vm, user, seed }: { vm: Vm; user: string; seed: VmSeed | undefi
   if (!seed || (seed.sshKeys.length === 0 && seed.userDataBytes > 0n)) return null;
   if (seed.sshKeys.length === 0)
     return (
-      <p className="soft">
-        The VM was created without an SSH key. If it has a guest agent, use “Set guest credentials” below.
-        Otherwise, create the VM again with a key.
+      <p className="soft" style={{ marginBottom: 24 }}>
+        The VM was created without an SSH key. If it has a password, log in on the Console tab. If it has a
+        guest agent, use “Set guest credentials” below.
       </p>
     );
   return (
@@ -190,12 +192,13 @@ function Summary({ vm }: { vm: Vm }) {
   );
 }
 
-function Disks({ vm }: { vm: Vm }) {
+function Disks({ vm, wanted }: { vm: Vm; wanted: readonly string[] }) {
+  const disks = [...new Set([...vm.disks, ...wanted])];
   const volumes = useLive(pool => pool.volumeByName);
-  if (vm.disks.length === 0) return <p className="soft">No disks.</p>;
+  if (disks.length === 0) return <p className="soft">No disks.</p>;
   return (
     <ul className="list">
-      {vm.disks.map(name => {
+      {disks.map(name => {
         const volume = volumes.get(name);
         return (
           <li key={name} className="row">
@@ -204,6 +207,7 @@ function Disks({ vm }: { vm: Vm }) {
             </Link>
             {volume && (
               <span>
+                {!vm.disks.includes(name) && <span className="soft">not attached yet </span>}
                 <State tone={volumeTone(volume)}>{volume.health}</State>{" "}
                 <span className="soft">{bytes(volume.sizeBytes)}</span>
               </span>

@@ -11,6 +11,7 @@ import { Dialog } from "../../ui/Dialog.tsx";
 import { Select, TextField } from "../../ui/Form.tsx";
 import { count } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
+import { FullScreen } from "./FullScreen.tsx";
 
 const RECONNECT_MS = 300;
 /** Delay after a refusal, whose cause may pass: the VM is recovering, or has too many viewers. */
@@ -57,15 +58,7 @@ function Viewer({ vm }: { vm: Vm }) {
           why={why}
           onClick={() => (typing.isBusy ? typing.type([]) : setAsking(true))}
         />
-        {document.fullscreenEnabled && (
-          <button
-            type="button"
-            className="btn"
-            onClick={() => void toggleFullScreen(frame.current).then(() => rfb?.focus())}
-          >
-            Full screen
-          </button>
-        )}
+        <FullScreen frame={frame} onChange={() => rfb?.focus()} />
         <span className="soft small" role="status">
           {rfb ? (
             <>
@@ -92,13 +85,6 @@ function Viewer({ vm }: { vm: Vm }) {
       {isAsking && <SendText os={vm.pc?.os ?? ""} onSend={typing.type} onClose={() => setAsking(false)} />}
     </div>
   );
-}
-
-async function toggleFullScreen(element: HTMLElement | null): Promise<void> {
-  if (document.fullscreenElement) return document.exitFullscreen();
-  await element?.requestFullscreen();
-  // Where the browser supports it, Esc, Alt-Tab and the Windows key go to the guest too.
-  void (navigator as { keyboard?: { lock: () => Promise<void> } }).keyboard?.lock().catch(() => undefined);
 }
 
 /** Keeps noVNC connected inside `box`. `rfb` is set while the screen is shown. */

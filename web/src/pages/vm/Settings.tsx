@@ -8,9 +8,10 @@ import type { Vm } from "../../api/model.ts";
 import { useQuery } from "../../api/useQuery.ts";
 import { useLive } from "../../live/index.ts";
 import { Command } from "../../ui/Command.tsx";
-import { Select, TextField } from "../../ui/Form.tsx";
+import { Fold, Select, TextField } from "../../ui/Form.tsx";
 import { Loading } from "../../ui/Notice.tsx";
 import { quoted } from "../../ui/shell.ts";
+import { BootFields, CpuFields } from "./BootFields.tsx";
 import { Cdroms } from "./Cdroms.tsx";
 import { Devices } from "./Devices.tsx";
 import { GUEST_SYSTEMS, PcFields } from "./PcFields.tsx";
@@ -130,6 +131,10 @@ function Form({ vm, onSaved }: { vm: Vm; onSaved: () => void }) {
         options={FREEZE}
         {...field("freeze")}
       />
+      <Fold title="CPU and kernel">
+        <CpuFields field={field} />
+        <BootFields field={field} none="The kernel on the disk" />
+      </Fold>
       {isChanged && <Command line={quoted(["poolctl", ...commandOf(vm.name, changes)])} />}
       <FaultText fault={run.fault} />
       <div className="acts">

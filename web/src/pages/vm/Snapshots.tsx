@@ -1,15 +1,18 @@
 import { useState } from "react";
 import { Link } from "react-router";
-import { ActionButton, Button, FaultText } from "../../actions/ActionButton.tsx";
+import { ActionButton, Button, Confirm, FaultText } from "../../actions/ActionButton.tsx";
 import type { Meta } from "../../actions/action.ts";
 import { FormDialog } from "../../actions/FormDialog.tsx";
+import { whyProtected } from "../../actions/metadata/metadata.ts";
 import { PromptButton } from "../../actions/PromptButton.tsx";
+import { useRun } from "../../actions/useRun.ts";
 import {
   clone,
   commandOf,
   nameNow,
   remove,
   revert,
+  revertCommandsOf,
   type SnapshotTarget,
   take,
 } from "../../actions/vm/snapshot.ts";
@@ -61,7 +64,7 @@ export default function Snapshots({ vm }: { vm: Vm }) {
               <SnapshotSummary snapshot={snapshot} />
               <span className="acts">
                 <PromptButton prompt={clone} target={{ vm, snapshot }} />
-                <ActionButton action={revert} target={{ vm, snapshot }} />
+                <Revert vm={vm} snapshot={snapshot} onDone={answer.again} />
                 <Export vm={vm} snapshot={snapshot} />
                 <ActionButton action={removal} target={{ vm, snapshot }} />
               </span>
@@ -99,6 +102,58 @@ export default function Snapshots({ vm }: { vm: Vm }) {
         </p>
       )}
       {isTaking && <TakeSnapshot vm={vm} onClose={() => setTaking(false)} />}
+    </>
+  );
+}
+
+function Revert({ vm, snapshot, onDone }: SnapshotTarget & { onDone: () => void }) {
+  // The VM as it was when the dialog opened, so that the text does not change from step to step.
+  const [before, setBefore] = useState<Vm>();
+  const [isRestarted, setRestarted] = useState(false);
+  const run = useRun();
+  // The server would refuse a protected disk only after the VM has been forced off.
+  const guarded = useLive(pool =>
+    vm.disks.map(disk => pool.volumeByName.get(disk)).find(disk => disk?.protected),
+  );
+  const target = { vm, snapshot, isRestarted };
+  const shown = run.isBusy && before ? { ...target, vm: before } : target;
+  const why = revert.disabledReason(target) || (guarded ? whyProtected(guarded) : "");
+  const open = () => {
+    setRestarted(vm.host !== "");
+    setBefore(vm);
+  };
+  const submit = async () => {
+    if (why || (await run.run(meta => revert.run(target, meta)))) setBefore(undefined);
+    onDone();
+  };
+  return (
+    <>
+      <Button
+        name={revert.name}
+        call={revert.call}
+        needs={revert.role}
+        kind="kill"
+        why={why}
+        isBusy={run.isBusy}
+        onClick={open}
+      />
+      {before ? (
+        <Confirm
+          confirmation={revert.confirm(shown)}
+          name={run.isBusy ? "Reverting…" : revert.name}
+          isDestructive
+          run={run}
+          commands={revertCommandsOf(shown)}
+          onYes={submit}
+          onClose={() => setBefore(undefined)}
+        >
+          {before.host && (
+            <Check label="Start the VM afterwards" value={isRestarted} onChange={setRestarted} />
+          )}
+        </Confirm>
+      ) : (
+        <FaultText fault={run.fault} />
+      )}
     </>
   );
 }
