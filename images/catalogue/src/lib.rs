@@ -7,6 +7,7 @@
 //!                                        http ─▶ dial ─▶ address: never this host, its neighbours on the link, or a host of the pool
 //! ```
 //! [`confined`] runs the same download for a host, in a sandboxed process that parses the servers' responses.
+//! [`Route`], [`tls`] and [`http_client`] connect to servers that an administrator has configured.
 //!
 //! Invariants:
 //! - A file gets its final name only after its checksum has matched the published one.
@@ -24,6 +25,7 @@ mod dial;
 mod entry;
 mod fetch;
 mod http;
+pub mod http_client;
 mod local_image;
 mod proof;
 pub mod proxy;
@@ -32,6 +34,7 @@ mod route;
 mod signature;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 
 pub use dial::{Connection, Dial, DialError, Resolver};
 pub use entry::{Catalogue, CatalogueError, Signature, System};

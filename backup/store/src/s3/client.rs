@@ -1,6 +1,6 @@
 //! A blocking HTTP/1.1 client for one server, which keeps its connections alive.
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, tls_error};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as _;
@@ -93,7 +93,10 @@ async fn connect(to: &Endpoint, silence: Duration) -> io::Result<Connection> {
     let activity = Arc::new(Notify::new());
     let stream = Watched { stream, activity: activity.clone() };
     match &to.tls {
-        Some(tls) => start(while_active(&activity, silence, tls.connect(stream)).await?, activity).await,
+        Some(tls) => {
+            let handshake = async { tls.connect(stream).await.map_err(tls_error) };
+            start(while_active(&activity, silence, handshake).await?, activity).await
+        }
         None => start(stream, activity).await,
     }
 }

@@ -1,11 +1,11 @@
 //! The address of a bucket, and signed requests to it.
 
-use super::tls::Tls;
 use crate::error::advise;
 use crate::store::check_path;
 use backup_protocol::S3Credentials;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use catalogue::tls::{Tls, TlsError};
 use catalogue::{Route, proxy::ProxySettings};
 use http_body_util::Full;
 use hyper::Request;
@@ -42,6 +42,14 @@ pub(crate) struct Endpoint {
     bucket: rusty_s3::Bucket,
 }
 
+/// Converts a TLS failure. Only a broken connection is worth a retry.
+pub(super) fn tls_error(error: TlsError) -> io::Error {
+    match error {
+        TlsError::Io(error) => io::Error::other(error),
+        error => advise(ErrorKind::InvalidInput, error.to_string(), error.remedy()),
+    }
+}
+
 impl Endpoint {
     /// Checks a URL, and reads the proxy variables and this host's CAs.
     pub(crate) fn new(text: &str, credentials: &S3Credentials) -> io::Result<Self> {
@@ -67,7 +75,7 @@ impl Endpoint {
         Ok(Self {
             bucket: bucket.map_err(|_| invalid("it is neither https nor http"))?,
             route: Route::new(&url, &ProxySettings::default().proxies().map_err(io::Error::other)?),
-            tls: (url.scheme() == "https").then(|| Tls::new(&url, ca_pem)).transpose()?,
+            tls: (url.scheme() == "https").then(|| Tls::new(&url, ca_pem)).transpose().map_err(tls_error)?,
             location: text.trim_end_matches('/').to_owned(),
             prefix: prefix.to_owned(),
             credentials: Credentials::new(access_key_id, &secret_access_key.0),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  bucket ── calls, paging, retries ──▶ client ── kept-alive connections ──▶ server or proxy
-//!    ├─ endpoint: the URL, signatures        └─ tls
+//!    ├─ endpoint: the URL, signatures
 //!    └─ refusal: error codes and remedies
 //! ```
 //! Deliberately absent: multipart uploads, since packs are small, redirects, and temporary credentials.
@@ -11,7 +11,6 @@ mod bucket;
 mod client;
 mod endpoint;
 mod refusal;
-mod tls;
 
 pub(crate) use bucket::Bucket;
 pub(crate) use endpoint::Endpoint;
