@@ -32,7 +32,7 @@ export class Newcomer {
     const dialog = this.#page.getByRole("dialog");
     await this.#click(this.#labelled(name));
     await this.#click(this.#labelled("Add disk"));
-    await dialog.getByLabel("Size").fill(size);
+    await dialog.getByLabel("Size").and(this.#page.locator(":focus")).pressSequentially(size);
     await this.#click(this.#labelled("Add disk", dialog));
     await this.#page.getByRole("listitem").getByText(size, { exact: true }).waitFor();
   }

@@ -18,6 +18,7 @@ interface Selection<Target> {
 
 /** Maximum number of names in a dialog. */
 const NAMES_MAX = 20;
+const REASONS_MAX = 3;
 
 /** Finds the selected rows that an action applies to, and describes them and the others. */
 function applicable<Target extends { name: string }>(
@@ -25,15 +26,18 @@ function applicable<Target extends { name: string }>(
   targets: readonly Target[],
 ) {
   const able = targets.filter(target => !action.disabledReason(target));
-  const skipped = targets.filter(action.disabledReason);
-  const reason = skipped[0] ? action.disabledReason(skipped[0]) : "";
+  const reasons = targets.map(action.disabledReason).filter(Boolean);
+  const [reason = ""] = reasons;
   const effects = [
     list(
       able.map(each => each.name),
       NAMES_MAX,
     ),
   ];
-  if (reason) effects.push(`Skipped: ${list(skipped.map(each => each.name))}. ${reason}.`);
+  if (reason)
+    effects.push(
+      `${reasons.length} skipped: ${reasons.slice(0, REASONS_MAX).join("; ")}${reasons.length > REASONS_MAX ? "; …" : "."}`,
+    );
   return { able, effects, why: able.length > 0 ? "" : reason };
 }
 

@@ -122,6 +122,8 @@ function Form({ templates, networks, wanted, keys, reloadKeys }: Properties) {
     if (why || work.isBusy) return;
     void work.begin(draft, !template);
   };
+  const hasLogin = draft.password || draft.sshKeys || draft.userData || draft.savedKeys.length > 0;
+  const note = why || (hasLogin ? "" : "The VM gets no password or SSH key.");
   const missing = SYSTEMS.filter(system => !templates.some(each => each.name === system.name));
 
   return (
@@ -163,7 +165,6 @@ function Form({ templates, networks, wanted, keys, reloadKeys }: Properties) {
             {...field("disk")}
           />
         </div>
-        <DeviceFields draft={draft} change={change} networks={networks} />
         <div className="sizes">
           <TextField
             label="User"
@@ -180,24 +181,27 @@ function Form({ templates, networks, wanted, keys, reloadKeys }: Properties) {
           />
         </div>
         <SshKeys draft={draft} change={change} saved={keys} why={field("sshKeys").why} reload={reloadKeys} />
+        <DeviceFields draft={draft} change={change} networks={networks} />
         <Options draft={draft} change={change} field={field} />
-        <FaultText fault={work.fault} />
-        {work.isBusy && <Progress work={work} vm={draft.name} system={draft.template} />}
-        <div className="acts">
-          <Button
-            name={work.fault ? "Try again" : "Create"}
-            call="TemplateService/CreateVm"
-            needs="operator"
-            kind="main"
-            why={why}
-            isBusy={work.isBusy}
-            onClick={submit}
-          />
-          {why && draft.name && (
-            <span className="soft">
-              <Text>{why}</Text>
-            </span>
-          )}
+        <div className="submit">
+          <FaultText fault={work.fault} />
+          {work.isBusy && <Progress work={work} vm={draft.name} system={draft.template} />}
+          <div className="acts">
+            <Button
+              name={work.fault ? "Try again" : "Create"}
+              call="TemplateService/CreateVm"
+              needs="operator"
+              kind="main"
+              why={why}
+              isBusy={work.isBusy}
+              onClick={submit}
+            />
+            {note && draft.name && (
+              <span className="soft">
+                <Text>{note}</Text>
+              </span>
+            )}
+          </div>
         </div>
       </div>
       <div>

@@ -90,7 +90,7 @@ function Head({ vm }: { vm: VmRow }) {
           <Glyph tone={vmTone(vm)} /> {vmSentence(vm)}{" "}
           {migration && <Link to={`/migrations/${migration.id}`}>View migration</Link>}
         </p>
-        <Metadata kind="vm" object={vm} />
+
         {vm.problem && (
           <div className="fault">
             <Text>{vm.problem}</Text>
@@ -118,6 +118,7 @@ function Head({ vm }: { vm: VmRow }) {
           <ActionButton key={action.name} action={action} target={vm} />
         ))}
       </div>
+      <Metadata kind="vm" object={vm} />
       {isMoving && <MigrateDialog vm={vm.name} target="" onClose={() => setMoving(false)} />}
     </div>
   );

@@ -45,7 +45,7 @@ const IDENTITY: readonly Column<Vm>[] = [
         <span title={vm.problem.replaceAll("`", "") || undefined}>{vm.state}</span>
       </State>
     ),
-    width: "108px",
+    width: "106px",
     isMain: true,
   },
   { head: "Host", value: vm => vm.host, cell: vm => vm.host && <Text>{vm.host}</Text>, width: "7%" },
@@ -57,20 +57,21 @@ const DETAILS: readonly Column<Vm>[] = [
     value: uptimeMs,
     cell: vm => uptimeMs(vm) > 0 && duration(Math.ceil(uptimeMs(vm) / 1000) * 1000),
     isNumber: true,
-    width: "76px",
+    isExtra: true,
+    width: "72px",
   },
   {
     head: "Address",
     value: vm => addressesOf(vm).join(", "),
     cell: vm => addressOf(vm) && <span title={addressesOf(vm).join(", ")}>{addressOf(vm)}</span>,
-    width: "124px",
+    width: "128px",
   },
   LABELS_COLUMN,
   {
     head: "Last backup",
     value: vm => Number(vm.backup?.lastMs ?? 0n),
     cell: vm => <LastBackup vm={vm} />,
-    width: "116px",
+    width: "118px",
   },
 ];
 
@@ -92,23 +93,23 @@ function columnsOf(figures: ReadonlyMap<bigint, Figures>): Column<Vm>[] {
         size(vm)
       ) : (
         <>
-          {show(value(vm))} <span className="small soft">of {size(vm)}</span>
+          {show(value(vm))} <div className="small soft">of {size(vm)}</div>
         </>
       );
-    return { head, width, value, cell, isNumber: true };
+    return { head, width, value, cell, isNumber: true, isExtra: true };
   };
   return [
     ...IDENTITY,
     usage(
       "CPU",
-      "96px",
+      "64px",
       each => each.cpuPermille,
       percent,
       vm => String(vm.vcpus),
     ),
     usage(
       "Memory",
-      "140px",
+      "86px",
       each => Number(each.memoryBytes),
       bytes,
       vm => bytes(vm.memoryBytes),

@@ -41,7 +41,6 @@ export default function Volume() {
           <p role="status">
             <Glyph tone={volumeTone(volume)} /> {sentence(volume)}
           </p>
-          <Metadata kind="volume" object={volume} />
         </div>
         <div className="acts">
           <EditMetadata kind="volume" object={volume} />
@@ -58,6 +57,7 @@ export default function Volume() {
           <ActionButton action={scrub} target={volume} />
           <ActionButton action={remove} target={volume} />
         </div>
+        <Metadata kind="volume" object={volume} />
       </div>
       {(volume.health !== "healthy" || volume.replicas.some(replica => replica.obstacle)) && (
         <Explanation volume={volume} />

@@ -26,6 +26,8 @@ export interface Column<Row> {
   width?: string;
   /** Keeps the column visible on narrow screens. */
   isMain?: boolean;
+  /** Shows the column only on wide screens. */
+  isExtra?: boolean;
 }
 
 export interface Filter<Row> {
@@ -183,7 +185,7 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
         </span>
       </div>
       {chosen.length > 0 && <div className="bulk">{actions?.(chosen, () => setChosenIds(new Set()))}</div>}
-      <table className="table" aria-rowcount={shown.length + 1} onKeyDown={move}>
+      <table className={metadata ? "table dense" : "table"} aria-rowcount={shown.length + 1} onKeyDown={move}>
         <thead>
           <tr>
             {actions && (
@@ -286,7 +288,9 @@ function valuesOf<Row>(rows: readonly Row[], filter: Filter<Row>, wanted: string
 }
 
 function classOf<Row>(column: Column<Row>): string {
-  return [column.isNumber ? "num" : "", column.isMain ? "" : "more"].filter(Boolean).join(" ");
+  return [column.isNumber ? "num" : "", column.isMain ? "" : "more", column.isExtra ? "extra" : ""]
+    .filter(Boolean)
+    .join(" ");
 }
 
 /** A spacer for off-screen rows. It has one cell, because the number of visible columns varies. */

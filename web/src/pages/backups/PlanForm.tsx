@@ -120,7 +120,7 @@ function Selector({ field }: { field: Fields<Draft> }) {
     <TextField
       label="Label selector"
       placeholder="env=prod"
-      hint={`Selects VMs and unattached volumes at each run.${found}`}
+      hint={`Applied at each run.${found}`}
       {...field("selector")}
     />
   );

@@ -26,12 +26,13 @@ interface Properties {
 /** The column of a list that shows labels. */
 export const LABELS_COLUMN: Column<Labelled> = {
   head: "Labels",
+  isExtra: true,
   value: ({ labels }) => pairsOf(labels).join(", "),
   cell: ({ labels }) => {
     const text = pairsOf(labels).join(", ");
     return (
       text && (
-        <span className="small soft" title={text}>
+        <span className="two-lines small soft" title={text}>
           {text}
         </span>
       )
@@ -42,8 +43,9 @@ export const LABELS_COLUMN: Column<Labelled> = {
 /** Shows an object's description, labels and protection. Each label leads to the objects that have it. */
 export function Metadata({ kind, object }: Properties) {
   const pairs = pairsOf(object.labels);
+  if (!object.description && !object.protected && pairs.length === 0) return null;
   return (
-    <>
+    <div className="about">
       {object.description && (
         <div className="description">
           {object.description
@@ -67,7 +69,7 @@ export function Metadata({ kind, object }: Properties) {
           ))}
         </div>
       )}
-    </>
+    </div>
   );
 }
 

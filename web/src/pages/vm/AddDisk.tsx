@@ -1,4 +1,4 @@
-import { useState } from "react";
+import { useEffect, useRef, useState } from "react";
 import { Button } from "../../actions/ActionButton.tsx";
 import { FormDialog } from "../../actions/FormDialog.tsx";
 import { addDisk, diskErrorOf, NEW_DISK, type NewDisk, whenAdded } from "../../actions/vm/devices.ts";
@@ -10,6 +10,14 @@ import { optionsOf, Select, TextField } from "../../ui/Form.tsx";
 /** The button that gives a VM a new or an existing volume. */
 export function AddDisk({ vm }: { vm: Vm }) {
   const [part, setPart] = useState<NewDisk>();
+  const fields = useRef<HTMLDivElement>(null);
+  const isOpen = part !== undefined;
+  // Typing replaces the size without another click.
+  useEffect(() => {
+    const size = isOpen ? fields.current?.querySelector("input") : undefined;
+    size?.focus();
+    size?.select();
+  }, [isOpen]);
   return (
     <div className="acts" style={{ marginTop: 12 }}>
       <Button
@@ -28,7 +36,7 @@ export function AddDisk({ vm }: { vm: Vm }) {
           onClose={() => setPart(undefined)}
         >
           <p>The volume is attached as the VM's last disk.{whenAdded(vm, "")}</p>
-          <div className="sizes">
+          <div className="sizes" ref={fields}>
             <DiskFields label="Volume" disk={part} onChange={setPart} />
           </div>
         </FormDialog>
