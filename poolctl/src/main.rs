@@ -44,6 +44,7 @@ mod run;
 mod session;
 mod sink;
 mod sizes;
+mod table;
 #[cfg(test)]
 mod tests;
 mod wait;

@@ -4,7 +4,6 @@
 //! type), lists have `items`, and fields are only ever added.
 
 use clap::{ValueEnum, error::ErrorKind};
-use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::{
     ffi::OsString,
@@ -16,6 +15,7 @@ use crate::{
     broken_pipe,
     failure::{Exit, Failure},
     freshness,
+    table::{Layout, cells, fields, vertical},
 };
 
 /// Value of `apiVersion` in all JSON and YAML output.
@@ -45,6 +45,8 @@ pub trait Object: Serialize {
     const COLUMNS: &'static [&'static str];
     /// Additional column headings for `-o wide`.
     const WIDE: &'static [&'static str];
+    /// Columns of `WIDE` that are appended to the default table if any object has a value in them.
+    const WHEN_SET: &'static [&'static str] = &[];
     /// Returns the text that `-o name` prints.
     fn name(&self) -> String;
     /// Returns the object's table row: the cells for `COLUMNS`, followed by those for `WIDE`.
@@ -75,13 +77,14 @@ struct Many<'a, T> {
     /// Unix time in milliseconds at which the answering host's pool state became stale; `None` if it is current.
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_since_ms: Option<u64>,
-    items: &'a [T],
+    items: &'a [&'a T],
 }
 
 /// Writes a command's results in the selected format.
 pub struct Output<W: Write> {
     writer: W,
     format: Format,
+    layout: Layout,
     /// Whether an object has been printed, so that the next one needs a separator.
     is_begun: bool,
     /// Timestamp of the stale pool state that the user was last warned about.
@@ -92,7 +95,7 @@ impl Output<io::Stdout> {
     /// Creates an output that writes to standard output.
     #[must_use]
     pub fn new(format: Format) -> Self {
-        Self { writer: io::stdout(), format, is_begun: false, dated_ms: None }
+        Self { writer: io::stdout(), format, layout: Layout::default(), is_begun: false, dated_ms: None }
     }
 }
 
@@ -114,7 +117,7 @@ impl<W: Write> Output<W> {
     pub fn show<T: Object>(&mut self, object: &T) -> Result<(), Failure> {
         self.print_stale_notice()?;
         let text = match self.format {
-            Format::Table | Format::Wide => vertical(object),
+            Format::Table | Format::Wide => vertical(fields(object)),
             Format::Json => json(&one(object))?,
             Format::Yaml => yaml(&one(object))?,
             Format::Name => format!("{}\n", object.name()),
@@ -134,10 +137,10 @@ impl<W: Write> Output<W> {
     /// Fails if the output can't be written.
     pub fn list<T: Object>(&mut self, revision: u64, items: &[T]) -> Result<(), Failure> {
         self.print_stale_notice()?;
-        let many = || many(revision, items);
+        let items = self.layout.sorted(items)?;
+        let many = || many(revision, &items);
         let text = match self.format {
-            Format::Table => table(items, false),
-            Format::Wide => table(items, true),
+            Format::Table | Format::Wide => self.layout.table(&items, self.format)?,
             Format::Json => json(&many())?,
             Format::Yaml => yaml(&many())?,
             Format::Name => items.iter().map(|item| item.name() + "\n").collect(),
@@ -191,7 +194,7 @@ impl<W: Write> Output<W> {
     /// Fails if the output can't be written.
     pub fn stream_list<T: Object>(&mut self, revision: u64, items: &[T]) -> Result<(), Failure> {
         if self.format == Format::Json {
-            let text = json_line(&many(revision, items))?;
+            let text = json_line(&many(revision, &self.layout.sorted(items)?))?;
             return self.write(&text);
         }
         if self.format == Format::Yaml {
@@ -236,7 +239,7 @@ fn one<T: Object>(object: &T) -> One<'_, T> {
     One { api_version: API_VERSION, kind, stale_since_ms: freshness::since_ms(), object }
 }
 
-fn many<T: Object>(revision: u64, items: &[T]) -> Many<'_, T> {
+fn many<'a, T: Object>(revision: u64, items: &'a [&'a T]) -> Many<'a, T> {
     let kind = format!("{}List", T::KIND);
     Many { api_version: API_VERSION, kind, revision, stale_since_ms: freshness::since_ms(), items }
 }
@@ -253,45 +256,6 @@ fn json_line(value: &impl Serialize) -> Result<String, Failure> {
 
 fn yaml(value: &impl Serialize) -> Result<String, Failure> {
     serde_norway::to_string(value).map_err(|error| Failure::local("YAML", error))
-}
-
-/// Returns an empty, borderless table whose columns are as wide as their contents.
-fn plain() -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table
-}
-
-/// Placeholder for an empty cell, so that scripts can count columns.
-const NONE: &str = "none";
-
-fn cells<T: Object>(object: &T) -> Vec<String> {
-    let cells = object.cells().into_iter();
-    cells.map(|cell| if cell.is_empty() { NONE.to_owned() } else { cell }).collect()
-}
-
-fn table<T: Object>(items: &[T], wide: bool) -> String {
-    let mut table = plain();
-    let columns = T::COLUMNS.iter().chain(if wide { T::WIDE } else { &[] });
-    table.set_header(columns);
-    let shown = T::COLUMNS.len() + if wide { T::WIDE.len() } else { 0 };
-    for item in items {
-        table.add_row(cells(item).into_iter().take(shown));
-    }
-    trimmed(&table)
-}
-
-fn vertical<T: Object>(object: &T) -> String {
-    let mut table = plain();
-    for (column, cell) in T::COLUMNS.iter().chain(T::WIDE).zip(cells(object)) {
-        table.add_row([(*column).to_owned(), cell]);
-    }
-    trimmed(&table)
-}
-
-/// Renders a table without the padding at its left and right edges.
-fn trimmed(table: &Table) -> String {
-    table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned() + "\n").collect()
 }
 
 /// Prints a hint to standard error if that is a terminal.
@@ -442,7 +406,14 @@ mod tests {
         write: impl FnOnce(&mut Output<&mut Vec<u8>>) -> Result<(), Failure>,
     ) -> String {
         let mut bytes = Vec::new();
-        write(&mut Output { writer: &mut bytes, format, is_begun: false, dated_ms: None }).unwrap();
+        write(&mut Output {
+            writer: &mut bytes,
+            format,
+            layout: Layout::default(),
+            is_begun: false,
+            dated_ms: None,
+        })
+        .unwrap();
         String::from_utf8(bytes).unwrap()
     }
 

@@ -116,7 +116,7 @@ pub fn cpu_profile(text: &str) -> Result<CpuProfile, ParseCpuProfileError> {
 }
 
 /// Boxed error of any value parser.
-type AnyError = Box<dyn Error + Send + Sync>;
+pub type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Parses the name or id of an existing object, trimming white space such as a Windows line ending.
 ///

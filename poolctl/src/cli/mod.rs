@@ -226,7 +226,7 @@ impl Noun {
     pub fn creates_volumes(&self) -> bool {
         match self {
             Self::Vm(VmCommand::Create(arguments)) => arguments.from.from.is_some(),
-            Self::Vm(VmCommand::Snapshot { memory, .. }) => *memory,
+            Self::Vm(VmCommand::Snapshot(arguments)) => arguments.memory,
             Self::Vm(VmCommand::Clone { .. } | VmCommand::Import(_) | VmCommand::Suspend { .. })
             | Self::Volume(VolumeCommand::Clone { detach: true, .. })
             | Self::Backup(BackupCommand::Restore(_))

@@ -338,6 +338,22 @@ fn incomplete_or_contradictory_backup_commands_are_usage_errors() {
 }
 
 #[test]
+fn a_selector_is_never_empty_and_excludes_names() {
+    let actions =
+        ["start", "stop", "reboot", "pause", "resume", "suspend", "migrate", "delete", "snapshot s"];
+    let actions = actions.map(|action| format!("vm {action}"));
+    let others = ["vm list", "vm label a=1", "volume delete", "user role ann viewer", "backup plan set a"];
+    for command in actions.iter().map(String::as_str).chain(others) {
+        parse(&format!("{command} -l env=prod")).expect(command);
+        let error = parse(&format!("{command} -l \"\"")).expect_err(command).to_string();
+        assert!(error.contains("the selector is empty"), "{error}");
+    }
+    for action in actions {
+        assert!(parse(&action).is_err() && parse(&format!("{action} web -l a=1")).is_err(), "{action}");
+    }
+}
+
+#[test]
 fn a_list_is_as_good_as_a_repeated_flag() {
     let Noun::Vm(VmCommand::Create(vm)) =
         parse("vm create a --vcpus 1 --memory 1GiB --disk a,b --disk \"c, d\" --net lan,wan").unwrap().noun
@@ -362,7 +378,7 @@ fn names_lose_the_line_end_of_a_script_from_windows() {
     let Noun::Vm(VmCommand::Start { vms, .. }) = parse("vm start \"web\r\"").unwrap().noun else {
         panic!("not a start");
     };
-    assert_eq!(vms, ["web"]);
+    assert_eq!(vms.vms, ["web"]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use crate::{
     batch,
     cells::{bytes, utc, words},
     client::{call, new_meta},
+    commands::labels::VmSelection,
     failure::{Exit, Failure},
     idempotent::{self, RequestOutcome},
     output::Object,
@@ -52,9 +53,8 @@ pub enum MigrationCommand {
 /// Arguments of `poolctl vm migrate`.
 #[derive(Debug, Args)]
 pub struct MigrateArguments {
-    /// Name or ID of each VM
-    #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-    pub vms: Vec<String>,
+    #[command(flatten)]
+    pub vms: VmSelection,
     /// Target host [default: chosen by the pool]
     #[arg(long, value_name = "HOST", value_parser = reference::name)]
     pub to: Option<String>,
@@ -138,7 +138,7 @@ async fn cancel(session: &mut Session, MigrationId(id): MigrationId) -> Result<(
 /// # Errors
 /// Fails if the pool rejects the request or the migration does not succeed.
 pub async fn migrate(arguments: MigrateArguments, session: &mut Session) -> Result<(), Failure> {
-    let vms = arguments.vms.clone();
+    let vms = arguments.vms.names(session).await?;
     let begin = async |session: &mut Session, vm: String| {
         let request = request_of(&arguments, vm.clone());
         if arguments.dry_run {

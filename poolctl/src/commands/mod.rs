@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod host;
+pub(crate) mod labels;
 pub(crate) mod migration;
 pub(crate) mod monitoring;
 pub(crate) mod network;

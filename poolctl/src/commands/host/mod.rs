@@ -8,8 +8,8 @@ use crate::{
     batch, broken_pipe,
     cells::{bytes, utc, words},
     client::{call, new_meta},
-    commands::monitoring::task::end_of_pool_task,
-    failure::Failure,
+    commands::{labels::LabelFilter, monitoring::task::end_of_pool_task},
+    failure::{Exit, Failure},
     names::COMPARE_LIMIT,
     output::{Object, warning},
     reference::{self, Label},
@@ -31,6 +31,8 @@ use token::TokenCommand;
 /// Key of the label that names a host's zone (failure domain).
 const ZONE: &str = "zone";
 
+const STATES: [&str; 7] = ["joining", "up", "cordoned", "draining", "maintenance", "lost", "removed"];
+
 /// `poolctl host …`
 #[derive(Debug, Subcommand)]
 pub enum HostCommand {
@@ -38,7 +40,13 @@ pub enum HostCommand {
     #[command(subcommand)]
     Token(TokenCommand),
     /// List hosts
-    List,
+    List {
+        #[command(flatten)]
+        labels: LabelFilter,
+        /// List only hosts in this state; may be repeated or a comma-separated list
+        #[arg(long, value_parser = STATES, value_delimiter = ',')]
+        state: Vec<String>,
+    },
     /// Show hosts
     Show {
         /// Name or ID of each host
@@ -151,8 +159,11 @@ pub enum HostCommand {
 pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
         HostCommand::Token(command) => token::run(command, session).await,
-        HostCommand::List => {
-            let hosts = call!(session.client, HostServiceClient, list, ListHostsRequest::default()).await?;
+        HostCommand::List { labels, state } => {
+            let mut hosts =
+                call!(session.client, HostServiceClient, list, ListHostsRequest::default()).await?;
+            hosts.hosts.retain(|host| state.is_empty() || state.contains(&host.state));
+            hosts.hosts.retain(|host| labels.matches(&host.labels.clone().into_iter().collect()));
             session.output.list(hosts.revision, &hosts.hosts)
         }
         HostCommand::Show { hosts } => {
@@ -240,6 +251,15 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
             };
             broken_pipe::while_read(client.follow(open, print)).await
         }
+    }
+}
+
+/// Resolves the `--host` of a list, so that a mistyped name is an error instead of an empty list.
+pub async fn full_name(host: String, session: &Session) -> Result<String, Failure> {
+    match call!(session.client, HostServiceClient, show, HostRef { r#ref: host.clone() }).await {
+        // A role that is limited to a selector can't look up hosts.
+        Err(failure) if failure.exit == Exit::Denied => Ok(host),
+        found => Ok(found?.name),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     batch,
     cells::{bytes, utc, words},
     client::{call, new_meta},
+    commands::labels::{self, Change, LabelArguments, LabelFilter, Labeled, NewMetadata, SetMetadata},
     commands::vm::{pc::PcSettings, settings::require_support},
     commands::volume::{DiskFormat, upload},
     failure::Failure,
@@ -20,8 +21,8 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use proto::{
     ByteCount, TaskId, TemplateId,
     v1::{
-        self, CreateTemplateRequest, DeleteTemplateRequest, ListTemplatesRequest, NewTemplate,
-        SetTemplateRequest, Task, Template, TemplateRef, template_service_client::TemplateServiceClient,
+        self, CreateTemplateRequest, DeleteTemplateRequest, Metadata, NewTemplate, SetTemplateRequest, Task,
+        Template, TemplateRef, template_service_client::TemplateServiceClient,
     },
 };
 use std::{path::PathBuf, time::Duration};
@@ -115,10 +116,20 @@ pub enum TemplateCommand {
         template: String,
         /// Schedule for automatic updates of the template's image
         #[arg(long, value_enum, value_name = "WHEN")]
-        update: Updates,
+        update: Option<Updates>,
+        #[command(flatten)]
+        metadata: SetMetadata,
+    },
+    /// Set or remove labels of a template
+    Label {
+        /// Name or ID of the template
+        #[arg(value_parser = reference::name)]
+        template: String,
+        #[command(flatten)]
+        changes: LabelArguments,
     },
     /// List templates
-    List,
+    List(LabelFilter),
     /// Show a template, its versions and the VMs that share data with it
     Show {
         /// Name or ID of each template, or NAME@VERSION for one version
@@ -167,12 +178,14 @@ pub struct TemplateSettings {
     #[arg(long, allow_hyphen_values = true)]
     cmdline: Option<String>,
     #[command(flatten)]
+    metadata: Box<NewMetadata>,
+    #[command(flatten)]
     pc: Box<PcSettings>,
 }
 
 impl TemplateSettings {
     fn of(self, name: String) -> NewTemplate {
-        let Self { user, vcpus, memory, cpu_level, kernel, initrd, cmdline, pc } = self;
+        let Self { user, vcpus, memory, cpu_level, kernel, initrd, cmdline, metadata: _, pc } = self;
         let cpu_level = cpu_level.map(|level| level.to_string());
         let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
         let spec = v1::VmSpec { vcpus, memory_bytes, cpu_level, kernel, initrd, cmdline, ..pc.into_spec() };
@@ -185,7 +198,9 @@ impl TemplateSettings {
 /// # Errors
 /// Fails if the pool rejects the request, the image can't be read, or the awaited task fails.
 pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), Failure> {
+    let mut metadata = None;
     if let TemplateCommand::Import { settings, .. } | TemplateCommand::Create { settings, .. } = &command {
+        metadata = settings.metadata.check(session).await?;
         let cpu_level = settings.cpu_level.map(|level| level.to_string());
         require_support(session, &v1::VmSpec { cpu_level, ..settings.pc.clone().into_spec() }).await?;
     }
@@ -205,7 +220,9 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
                 }
                 (None, None) => {
                     let replicas = replicas.unwrap_or(0);
-                    return system::import(session, (name, system), replicas, settings, &own).await;
+                    let task =
+                        system::import(session, (name.clone(), system), replicas, settings, &own).await?;
+                    return wait_until_ready(session, &task, name, metadata).await;
                 }
             };
             let header = v1::ImportVolumeHeader {
@@ -217,7 +234,7 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
             let send =
                 |channel, parts| async move { TemplateServiceClient::new(channel).import(parts).await };
             let task = upload(session, header, (&file, format), send).await?;
-            wait_until_ready(session, &task, name).await
+            wait_until_ready(session, &task, name, metadata).await
         }
         TemplateCommand::Create { name, from_vm, settings } => {
             let template = Some(settings.of(name.clone()));
@@ -227,23 +244,17 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
             crate::output::warning(&format!(
                 "note: new VMs accept the SSH keys on the disks of {from_vm}, unless they are created with --replace-keys"
             ));
-            wait_until_ready(session, &task, name).await
+            wait_until_ready(session, &task, name, metadata).await
         }
         TemplateCommand::Catalogue { own } => system::list(session, &own),
         TemplateCommand::Fetch { system, to, own } => system::fetch(session, &system, &to, &own).await,
         TemplateCommand::Update { templates } => batch::each(session, templates, system::update).await,
-        TemplateCommand::Set { template, update } => {
-            let (word, sentence) = match update {
-                Updates::Weekly => ("weekly", "is updated once a week"),
-                Updates::Never => ("never", "is updated only by `poolctl template update`"),
-            };
-            let request = SetTemplateRequest { meta: new_meta(), template, update: word.to_owned() };
-            let template = call!(session.client, TemplateServiceClient, set, request).await?;
-            session.output.changed(&template, &format!("template {} {sentence}", template.name))
+        TemplateCommand::Label { template, changes } => {
+            labels::label(Labeled::Template, template, changes, session).await
         }
-        TemplateCommand::List => {
-            let list =
-                call!(session.client, TemplateServiceClient, list, ListTemplatesRequest::default()).await?;
+        TemplateCommand::Set { template, update, metadata } => set(template, update, metadata, session).await,
+        TemplateCommand::List(filter) => {
+            let list = filter.templates(session).await?;
             session.output.list(list.revision, &list.templates)
         }
         TemplateCommand::Show { templates } => {
@@ -265,11 +276,46 @@ pub async fn run(command: TemplateCommand, session: &mut Session) -> Result<(), 
     }
 }
 
+async fn set(
+    template: String,
+    update: Option<Updates>,
+    metadata: SetMetadata,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let metadata = metadata.check(session).await?;
+    let (word, sentence) = match update {
+        Some(Updates::Weekly) => ("weekly", "is updated once a week"),
+        Some(Updates::Never) => ("never", "is updated only by `poolctl template update`"),
+        None => {
+            let change = metadata.ok_or_else(|| Failure::no_change("template", &template))?;
+            return change.run(Labeled::Template, template, session).await;
+        }
+    };
+    let request = SetTemplateRequest { meta: new_meta(), template, update: word.to_owned() };
+    let mut template = call!(session.client, TemplateServiceClient, set, request).await?;
+    if let Some(change) = metadata {
+        Metadata {
+            labels: template.labels,
+            description: template.description,
+            protected: template.protected,
+        } = change.follow_up(Labeled::Template, &template.name, session).await?;
+    }
+    session.output.changed(&template, &format!("template {} {sentence}", template.name))
+}
+
 /// Waits until a template is ready, and prints the command that creates a VM from it.
-async fn wait_until_ready(session: &mut Session, task: &Task, name: String) -> Result<(), Failure> {
+async fn wait_until_ready(
+    session: &mut Session,
+    task: &Task,
+    name: String,
+    metadata: Option<Change>,
+) -> Result<(), Failure> {
     task.notes.iter().for_each(|note| crate::output::warning(&format!("template {name}: {note}")));
     wait::task(&session.client, TaskId(task.id), &format!("template {name}"), "creating the template")
         .await?;
+    if let Some(change) = metadata {
+        change.follow_up(Labeled::Template, &name, session).await?;
+    }
     let template = call!(session.client, TemplateServiceClient, show, TemplateRef { r#ref: name }).await?;
     let (name, number) = (&template.name, template.versions.first().map_or(1, |version| version.number));
     let sentence = format!(
@@ -281,8 +327,20 @@ async fn wait_until_ready(session: &mut Session, task: &Task, name: String) -> R
 impl Object for Template {
     const KIND: &'static str = "Template";
     const COLUMNS: &'static [&'static str] = &["NAME", "VERSIONS", "DISKS", "USER", "CREATED", "VMS"];
-    const WIDE: &'static [&'static str] =
-        &["ID", "VCPUS", "MEMORY", "KERNEL", "CMDLINE", "HOSTS", "SYSTEM", "UPDATE"];
+    const WIDE: &'static [&'static str] = &[
+        "ID",
+        "VCPUS",
+        "MEMORY",
+        "KERNEL",
+        "CMDLINE",
+        "HOSTS",
+        "SYSTEM",
+        "UPDATE",
+        "LABELS",
+        "PROTECTED",
+        "DESCRIPTION",
+    ];
+    const WHEN_SET: &'static [&'static str] = &["LABELS"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -293,7 +351,7 @@ impl Object for Template {
         let spec = newest.spec.unwrap_or_default();
         let numbers = self.versions.iter().map(|version| version.number.to_string());
         let disks = newest.disk_bytes.iter().map(|size| bytes(*size));
-        vec![
+        let row = vec![
             self.name.clone(),
             words(&numbers.collect::<Vec<_>>()),
             words(&disks.collect::<Vec<_>>()),
@@ -308,6 +366,7 @@ impl Object for Template {
             words(&newest.hosts),
             newest.system,
             self.update.clone(),
-        ]
+        ];
+        labels::with_cells(row, (&self.labels, self.protected, &self.description))
     }
 }

@@ -168,7 +168,7 @@ pub fn open_downloaded(folder: &Path, name: &str) -> Result<LocalImage, Failure>
         .map_err(|error| Failure::new(Exit::Failed, "BAD_FILE", format!("system {name}"), error.to_string()))
 }
 
-/// Makes a host download a system's image and create a template from it.
+/// Makes a host download a system's image, and returns the task that creates a template from it.
 ///
 /// # Errors
 /// Fails if the system is unknown, the pool rejects the request, or the download fails.
@@ -178,7 +178,7 @@ pub async fn import(
     replicas: u32,
     settings: TemplateSettings,
     own: &OwnCatalogue,
-) -> Result<(), Failure> {
+) -> Result<Task, Failure> {
     // Reject an operating system that isn't in the catalogue before contacting the pool.
     let catalogue = own.text()?;
     let known = own.with(&catalogue)?;
@@ -187,10 +187,7 @@ pub async fn import(
     let template = Some(settings.of(name.clone()));
     let request = FetchTemplateRequest { meta: new_meta(), system, catalogue, template, replicas };
     let parts = call!(session.client, TemplateServiceClient, fetch, request).await?;
-    match follow(parts, &name).await? {
-        Some(task) => wait_until_ready(session, &task, name).await,
-        None => Err(lost(&name)),
-    }
+    follow(parts, &name).await?.ok_or_else(|| lost(&name))
 }
 
 /// Makes a host download a template's newer image, if there is one.
@@ -201,7 +198,7 @@ pub async fn update(session: &mut Session, name: String) -> Result<(), Failure> 
     let request = UpdateTemplateRequest { meta: new_meta(), template: name.clone() };
     let parts = call!(session.client, TemplateServiceClient, update, request).await?;
     if let Some(task) = follow(parts, &name).await? {
-        return wait_until_ready(session, &task, name).await;
+        return wait_until_ready(session, &task, name, None).await;
     }
     let template = call!(session.client, TemplateServiceClient, show, TemplateRef { r#ref: name }).await?;
     let sentence = format!("template {} already has its distributor's latest image", template.name);

@@ -10,7 +10,10 @@ use super::{
 };
 use crate::{
     client::{ATTEMPT_LIMIT, call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::{
+        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        labels::NewMetadata,
+    },
     failure::{Exit, Failure},
     output::warning,
     reference,
@@ -62,6 +65,8 @@ pub struct CreateArguments {
     #[arg(long)]
     pub hugepages: bool,
     #[command(flatten)]
+    pub metadata: NewMetadata,
+    #[command(flatten)]
     pub settings: Settings,
 }
 
@@ -70,11 +75,24 @@ pub struct CreateArguments {
 /// # Errors
 /// Fails if the arguments are inconsistent or the pool rejects the request.
 pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<(), Failure> {
-    let CreateArguments { name, from, vcpus, memory, disks, nets, macs, kernel, initrd, hugepages, settings } =
-        arguments;
+    let CreateArguments {
+        name,
+        from,
+        vcpus,
+        memory,
+        disks,
+        nets,
+        macs,
+        kernel,
+        initrd,
+        hugepages,
+        metadata,
+        settings,
+    } = arguments;
     let nics = with_macs(nics::all(nets), &macs)?;
     let memory_bytes = memory.map(|memory| sizes::whole("memory", memory));
     let mut spec = v1::VmSpec::from(settings);
+    let metadata = metadata.check(session).await?.map(v1::Metadata::from);
     require_support(session, &spec).await?;
     if let Some(template) = &from.from {
         let spec = v1::VmSpec {
@@ -87,8 +105,14 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
             huge_pages: hugepages.then_some(true),
             ..spec
         };
-        let template = template.clone();
-        return from::run(name, template, spec, from, session).await;
+        let base = v1::CreateVmFromTemplateRequest {
+            name,
+            template: template.clone(),
+            spec: Some(spec),
+            metadata,
+            ..Default::default()
+        };
+        return from::run(base, from, session).await;
     }
     if from.disk_size.is_some() {
         require_level(session, LEVEL_OF_0_3, "--disk-size without --from").await?;
@@ -115,7 +139,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         huge_pages: hugepages,
         spec: Some(spec),
         disk_size_bytes: from.disk_size.map_or(0, |size| sizes::whole("disk size", size)),
-        metadata: None,
+        metadata,
         new_disk_bytes: Vec::new(),
     };
     send(request, session).await

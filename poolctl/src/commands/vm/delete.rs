@@ -3,10 +3,12 @@
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::{
+        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        labels::{Labeled, VmSelection, confirm_deletion},
+    },
     failure::Failure,
     output::warning,
-    reference,
     session::Session,
 };
 use clap::Args;
@@ -15,20 +17,26 @@ use proto::v1::{Vm, VmChangeRequest, vm_service_client::VmServiceClient};
 /// Arguments of `vm delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArguments {
-    /// Full name or ID of each VM
-    #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-    pub vms: Vec<String>,
+    #[command(flatten)]
+    selection: VmSelection,
     /// Also delete the disks that were created with the VM, and the VM's snapshots of them; separately attached disks
     /// are kept
     #[arg(long)]
-    pub disks: bool,
+    disks: bool,
+    /// Delete by selector without a confirmation prompt
+    #[arg(long)]
+    yes: bool,
 }
 
 /// Deletes VMs and reports which disks were deleted and which were kept.
 pub async fn run(arguments: DeleteArguments, session: &mut Session) -> Result<(), Failure> {
-    let DeleteArguments { vms, disks } = arguments;
+    let DeleteArguments { selection, disks, yes } = arguments;
     if disks {
         require_level(session, LEVEL_OF_0_3, "--disks").await?;
+    }
+    let vms = selection.names(session).await?;
+    if selection.selector.is_some() && !yes {
+        confirm_deletion(Labeled::Vm, &vms, if disks { ", including disks" } else { "" }).await?;
     }
     let delete = async |session: &mut Session, vm: String| {
         let request = VmChangeRequest { meta: new_meta(), vm };

@@ -123,12 +123,7 @@ pub fn network_config(path: &Path) -> Result<Vec<u8>, Failure> {
 impl FromArguments {
     /// Builds the request that creates a VM from a template. Rejects cloud-init input that the guest would silently
     /// ignore.
-    fn request(
-        self,
-        name: String,
-        template: String,
-        spec: v1::VmSpec,
-    ) -> Result<CreateVmFromTemplateRequest, Failure> {
+    fn request(self, base: CreateVmFromTemplateRequest) -> Result<CreateVmFromTemplateRequest, Failure> {
         let Self {
             from: _,
             disk_size,
@@ -152,9 +147,7 @@ impl FromArguments {
         let network_config = network_config.as_deref().map(self::network_config).transpose()?;
         Ok(CreateVmFromTemplateRequest {
             meta: new_meta(),
-            name,
-            template,
-            spec: Some(spec),
+
             disk_size_bytes: disk_size.map_or(0, |size| sizes::whole("disk size", size)),
             no_start,
             user: user.unwrap_or_default(),
@@ -162,28 +155,24 @@ impl FromArguments {
             user_data,
             network_config: network_config.unwrap_or_default(),
             replace_ssh_keys: replace_keys,
-            host: String::new(),
-            metadata: None,
-            new_disk_bytes: Vec::new(),
-            password: String::new(),
+            ..base
         })
     }
 }
 
-/// Creates a VM from a template and prints how to log in.
+/// Creates a VM from a template and prints how to log in. `base` has the settings that apply to any new VM.
 ///
 /// # Errors
 /// Fails if a file is invalid, the pool rejects the request, or provisioning fails.
 pub async fn run(
-    name: String,
-    template: String,
-    spec: v1::VmSpec,
+    base: CreateVmFromTemplateRequest,
     arguments: FromArguments,
     session: &mut Session,
 ) -> Result<(), Failure> {
+    let (name, spec) = (base.name.clone(), base.spec.clone().unwrap_or_default());
     let starts = !arguments.no_start;
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
-    let request = arguments.request(name.clone(), template, spec.clone())?;
+    let request = arguments.request(base)?;
     if request.replace_ssh_keys {
         require_level(session, LEVEL_OF_0_3, "--replace-keys").await?;
     }

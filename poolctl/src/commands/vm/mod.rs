@@ -8,6 +8,7 @@ mod explain;
 mod export;
 mod from;
 mod import;
+mod list;
 mod login;
 mod nics;
 pub(crate) mod pc;
@@ -24,6 +25,7 @@ use crate::{
     client::{call, new_meta},
     commands::{
         admin::upgrade::{LEVEL_OF_0_3, require_level},
+        labels::{self, LabelArguments, Labeled, VmSelection},
         migration::{self, MigrateArguments},
     },
     failure::Failure,
@@ -42,10 +44,10 @@ use login::{PasswordArguments, SshKeyArguments};
 use power::{StartOrder, Wait};
 use proto::{
     TaskId, VmId,
-    v1::{self, CloneVmRequest, ListVmsRequest, Task, VmRef, vm_service_client::VmServiceClient},
+    v1::{self, CloneVmRequest, Task, VmRef, vm_service_client::VmServiceClient},
 };
 use set::SetArguments;
-use snapshots::SnapshotContent;
+use snapshots::SnapshotArguments;
 use std::time::Duration;
 
 /// `poolctl vm …`
@@ -58,9 +60,8 @@ pub enum VmCommand {
     Create(Box<CreateArguments>),
     /// Start a VM and wait until it is running
     Start {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
         /// Host to start the VM on [default: chosen by the pool]
         #[arg(long, value_parser = reference::name)]
         host: Option<String>,
@@ -77,9 +78,8 @@ pub enum VmCommand {
     /// of `vm set --stop-timeout`. A longer `--timeout` extends this to almost that duration. After the timeout, the VM
     /// is powered off and the command prints a warning.
     Stop {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
         /// Power off immediately, without shutting down the guest
         #[arg(long)]
         force: bool,
@@ -89,9 +89,8 @@ pub enum VmCommand {
     },
     /// Shut down a VM and start it again on the same host
     Reboot {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
         /// Power off immediately, without shutting down the guest
         #[arg(long)]
         force: bool,
@@ -101,15 +100,13 @@ pub enum VmCommand {
     },
     /// Pause a running VM
     Pause {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
     },
     /// Resume a paused or suspended VM
     Resume {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
         /// Host to resume a suspended VM on [default: chosen by the pool]
         #[arg(long, value_name = "HOST", value_parser = reference::name)]
         to: Option<String>,
@@ -125,9 +122,8 @@ pub enum VmCommand {
     /// The guest keeps running while its memory is written. `vm resume` continues the VM from that point, on any host
     /// with the same kind of CPU.
     Suspend {
-        /// Name or ID of each VM
-        #[arg(required = true, value_name = "VM", value_parser = reference::name)]
-        vms: Vec<String>,
+        #[command(flatten)]
+        vms: VmSelection,
         /// Print the task and return without waiting
         #[arg(long = "async")]
         detach: bool,
@@ -135,7 +131,7 @@ pub enum VmCommand {
     /// Live-migrate a running VM to another host
     Migrate(MigrateArguments),
     /// List VMs
-    List,
+    List(list::Filter),
     /// Show VMs
     Show {
         /// Name or ID of each VM
@@ -171,27 +167,19 @@ pub enum VmCommand {
     /// Name, priority, CDs and `--ha none` take effect immediately. Virtio disks, NICs and memory are hot-plugged if
     /// the VM has a PCI bus. Other settings take effect at the next boot; `vm show` lists them.
     Set(Box<SetArguments>),
+    /// Set or remove labels of a VM
+    Label {
+        /// Name or ID of the VM
+        #[arg(value_parser = reference::name)]
+        vm: String,
+        #[command(flatten)]
+        changes: LabelArguments,
+    },
     /// Take a snapshot of all disks of a VM at one instant; the VM may keep running
     ///
     /// If the guest runs qemu-guest-agent, its file systems are frozen briefly, which makes the snapshot file-system
     /// consistent.
-    Snapshot {
-        /// Name or ID of the VM
-        #[arg(value_parser = reference::name)]
-        vm: String,
-        /// Name of the new snapshot
-        #[arg(value_parser = reference::name)]
-        name: String,
-        /// Do not freeze the file systems of the guest
-        #[arg(long, conflicts_with = "memory")]
-        no_freeze: bool,
-        /// Include the memory of the running VM, so that it can resume from the snapshot
-        #[arg(long)]
-        memory: bool,
-        /// Print the task and return without waiting
-        #[arg(long = "async")]
-        detach: bool,
-    },
+    Snapshot(SnapshotArguments),
     /// List snapshots of VMs
     Snapshots {
         /// Name or ID of the VM [default: all VMs]
@@ -263,31 +251,30 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
     match command {
         VmCommand::Create(arguments) => create::run(*arguments, session).await,
         VmCommand::Set(arguments) => set::run(*arguments, session).await,
-        VmCommand::Start { vms, host, console: true, .. } => power::start_attached(vms, host, session).await,
+        VmCommand::Start { vms, host, console: true, .. } => {
+            power::start_attached(vms.names(session).await?, host, session).await
+        }
         VmCommand::Start { vms, host, detach, .. } => {
-            power::start(vms, host, (StartOrder::Ignore, Wait::unless(detach)), session).await
+            power::start(vms.names(session).await?, host, (StartOrder::Ignore, Wait::unless(detach)), session)
+                .await
         }
         VmCommand::Stop { vms, force, detach } => {
-            power::stop(vms, force, (StartOrder::Ignore, Wait::unless(detach)), session).await
+            power::stop(vms.names(session).await?, force, (StartOrder::Ignore, Wait::unless(detach)), session)
+                .await
         }
         VmCommand::Reboot { vms, force, detach } => {
-            power::reboot(vms, force, Wait::unless(detach), session).await
+            power::reboot(vms.names(session).await?, force, Wait::unless(detach), session).await
         }
-        VmCommand::Pause { vms } => power::pause(vms, session).await,
+        VmCommand::Pause { vms } => power::pause(vms.names(session).await?, session).await,
         VmCommand::Resume { vms, to, discard_memory, detach } => {
             let how = suspend::ResumeOptions { to, discard_memory, wait: Wait::unless(detach) };
-            suspend::resume(vms, how, session).await
+            suspend::resume(vms.names(session).await?, how, session).await
         }
-        VmCommand::Suspend { vms, detach } => suspend::suspend(vms, Wait::unless(detach), session).await,
+        VmCommand::Suspend { vms, detach } => {
+            suspend::suspend(vms.names(session).await?, Wait::unless(detach), session).await
+        }
         VmCommand::Migrate(arguments) => migration::migrate(arguments, session).await,
-        VmCommand::Snapshot { vm, name, no_freeze, memory, detach } => {
-            let parts = match (memory, no_freeze) {
-                (true, _) => SnapshotContent::WithMemory,
-                (false, true) => SnapshotContent::DisksUnfrozen,
-                (false, false) => SnapshotContent::Disks,
-            };
-            snapshots::create(session, (vm, name), parts, Wait::unless(detach)).await
-        }
+        VmCommand::Snapshot(arguments) => snapshots::run(arguments, session).await,
         VmCommand::Snapshots { vm } => snapshots::list(session, vm).await,
         VmCommand::Revert { snapshot, disks, detach } => {
             snapshots::revert(session, snapshot, disks, Wait::unless(detach)).await
@@ -297,10 +284,8 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::Export(arguments) => export::run(arguments, session).await,
         VmCommand::Password(arguments) => login::password(arguments, session).await,
         VmCommand::SshKey(arguments) => login::ssh_key(arguments, session).await,
-        VmCommand::List => {
-            let vms = call!(session.client, VmServiceClient, list, ListVmsRequest::default()).await?;
-            session.output.list(vms.revision, &vms.vms)
-        }
+        VmCommand::List(filter) => list::run(filter, session).await,
+        VmCommand::Label { vm, changes } => labels::label(Labeled::Vm, vm, changes, session).await,
         VmCommand::Show { vms } => {
             let show = async |session: &mut Session, vm: String| {
                 let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: vm }).await?;
@@ -407,14 +392,18 @@ impl Object for v1::Vm {
         "CDROMS",
         "AT NEXT BOOT",
         "LAST BACKUP",
+        "LABELS",
+        "PROTECTED",
+        "DESCRIPTION",
     ];
+    const WHEN_SET: &'static [&'static str] = &["LABELS"];
 
     fn name(&self) -> String {
         self.name.clone()
     }
 
     fn cells(&self) -> Vec<String> {
-        vec![
+        let row = vec![
             self.name.clone(),
             self.state.clone(),
             self.host.clone(),
@@ -443,7 +432,8 @@ impl Object for v1::Vm {
             self.pc.as_ref().map(pc::cdroms).unwrap_or_default(),
             set::pending(self),
             self.backup.as_ref().map(last_backup).unwrap_or_default(),
-        ]
+        ];
+        labels::with_cells(row, (&self.labels, self.protected, &self.description))
     }
 }
 

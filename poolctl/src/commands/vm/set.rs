@@ -11,7 +11,10 @@ use super::{
 use crate::{
     cells::{bytes, words},
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::{
+        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        labels::{Labeled, SetMetadata},
+    },
     failure::Failure,
     output::warning,
     reference,
@@ -21,7 +24,7 @@ use crate::{
 use clap::{Args, builder::BoolishValueParser};
 use proto::{
     ByteCount,
-    v1::{self, SetVmRequest, VmRef, vm_service_client::VmServiceClient},
+    v1::{self, Metadata, SetVmRequest, VmRef, vm_service_client::VmServiceClient},
 };
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -77,6 +80,8 @@ pub struct SetArguments {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
+    metadata: SetMetadata,
+    #[command(flatten)]
     settings: Settings,
     /// ISO image to take out of its CD drive; may be repeated or a comma-separated list
     #[arg(long, value_name = "IMAGE", value_parser = reference::name, value_delimiter = ',', help_heading = pc::HEADING)]
@@ -104,6 +109,7 @@ impl TryFrom<SetArguments> for SetVmRequest {
             no_kernel,
             hugepages,
             force,
+            metadata: _,
             settings,
             eject,
             seed,
@@ -163,9 +169,11 @@ fn changes(request: &SetVmRequest) -> bool {
 /// # Errors
 /// Fails if no setting is given or the pool rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
+    let metadata = arguments.metadata.check(session).await?;
     let request = SetVmRequest { meta: new_meta(), ..arguments.try_into()? };
     if !changes(&request) {
-        return Err(Failure::no_change("vm", &request.vm));
+        let change = metadata.ok_or_else(|| Failure::no_change("vm", &request.vm))?;
+        return change.run(Labeled::Vm, request.vm, session).await;
     }
     if request.seed.is_some() || !request.change_nics.is_empty() {
         require_level(session, LEVEL_OF_0_3, "--nic, --ssh-key and --network-config").await?;
@@ -175,11 +183,15 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     }
     let sent = request.clone();
     let set = call!(session.client, VmServiceClient, set, sent).await;
-    let vm = set.map_err(|failure| import_first(failure, |path| path.is_file()))?;
+    let mut vm = set.map_err(|failure| import_first(failure, |path| path.is_file()))?;
     let added = request.spec.iter().flat_map(|spec| &spec.nics).map(|nic| nic.mac.clone());
     warn_of_macs(&vm, &added.chain(request.change_nics.iter().map(|it| it.mac.clone())).collect::<Vec<_>>());
     if let Some(text) = cloud_init::nic_warning(&request, &vm) {
         warning(&text);
+    }
+    if let Some(change) = metadata {
+        Metadata { labels: vm.labels, description: vm.description, protected: vm.protected } =
+            change.follow_up(Labeled::Vm, &vm.name, session).await?;
     }
     let vm = wait_for_hotplug(session, vm).await?;
     let sentence = match pending(&vm).as_str() {

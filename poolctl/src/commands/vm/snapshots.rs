@@ -5,45 +5,70 @@ use crate::{
     batch,
     cells::{utc, words},
     client::{call, new_meta},
-    commands::monitoring::task::end_of_pool_task,
+    commands::{
+        labels::{self, Labeled},
+        monitoring::task::end_of_pool_task,
+    },
     failure::Failure,
     output::{Object, warning},
+    reference,
     session::Session,
     wait,
 };
+use clap::Args;
 use proto::{
     TaskId, VmSnapshotId,
+    labels::Selector,
     v1::{
         self, ListVmSnapshotsRequest, RevertVmRequest, SnapshotVmRequest, VmRef, VmSnapshotChangeRequest,
         vm_service_client::VmServiceClient,
     },
 };
 
-/// Selects what a VM snapshot captures: only the disks, or also the memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SnapshotContent {
-    /// Snapshot only the disks, with the guest's file systems frozen if possible.
-    Disks,
-    DisksUnfrozen,
-    WithMemory,
+/// Arguments of `poolctl vm snapshot`.
+#[derive(Debug, Args)]
+pub struct SnapshotArguments {
+    /// Name or ID of the VM
+    #[arg(value_parser = reference::name)]
+    vm: String,
+    /// Name of the new snapshot
+    #[arg(required_unless_present = "selector", value_parser = reference::name)]
+    name: Option<String>,
+    /// Take a snapshot of each VM with matching labels, such as env=prod; then give only the snapshot's name
+    #[arg(short = 'l', long, conflicts_with = "name", value_parser = labels::selector)]
+    selector: Option<Selector>,
+    /// Do not freeze the file systems of the guest
+    #[arg(long, conflicts_with = "memory")]
+    no_freeze: bool,
+    /// Include the memory of the running VM, so that it can resume from the snapshot
+    #[arg(long)]
+    pub memory: bool,
+    /// Print the task and return without waiting
+    #[arg(long = "async")]
+    detach: bool,
 }
 
-/// Creates a snapshot of a VM.
+/// Creates a snapshot of each selected VM.
 ///
 /// # Errors
-/// Fails if the pool rejects the request or the snapshot task fails.
-pub async fn create(
-    session: &mut Session,
-    (vm, name): (String, String),
-    parts: SnapshotContent,
-    then: Wait,
-) -> Result<(), Failure> {
+/// Fails if the pool rejects a request or a snapshot task fails.
+pub async fn run(arguments: SnapshotArguments, session: &mut Session) -> Result<(), Failure> {
+    let vms = match &arguments.selector {
+        Some(selector) => Labeled::Vm.select(selector, session).await?,
+        None => vec![arguments.vm.clone()],
+    };
+    batch::each(session, vms, async |session, vm| create(session, vm, &arguments).await).await
+}
+
+async fn create(session: &mut Session, vm: String, arguments: &SnapshotArguments) -> Result<(), Failure> {
+    let SnapshotArguments { no_freeze, memory, detach, .. } = *arguments;
+    // With a selector, the only positional argument is the snapshot's name.
+    let name = arguments.name.as_ref().unwrap_or(&arguments.vm).clone();
     let reference = format!("{vm}@{name}");
-    let (no_freeze, memory) = (parts == SnapshotContent::DisksUnfrozen, parts == SnapshotContent::WithMemory);
     let request =
         SnapshotVmRequest { meta: new_meta(), vm: vm.clone(), name: name.clone(), no_freeze, memory };
     let task = call!(session.client, VmServiceClient, snapshot, request).await?;
-    if then == Wait::Task {
+    if detach {
         return end_of_pool_task(session, task, &reference, "creating snapshot", true).await;
     }
     let id = task.id;

@@ -3,6 +3,7 @@
 mod destination;
 mod explain;
 mod import_export;
+mod list;
 mod lost_found;
 mod recover;
 pub mod redundancy;
@@ -14,19 +15,23 @@ mod view;
 use crate::{
     batch,
     client::{call, new_meta},
-    commands::monitoring::task::end_of_pool_task,
+    commands::{
+        labels::{self, LabelArguments, Labeled, NewMetadata},
+        monitoring::task::end_of_pool_task,
+    },
     failure::{Exit, Failure},
     output::{Object as _, warning},
     reference::{self, NewSize, SizeFrom},
     session::Session,
     sizes, wait,
 };
-use clap::{Subcommand, ValueEnum, ValueHint};
+use clap::{Subcommand, ValueHint};
 pub use destination::DiskFormat;
 pub use import_export::{DiskFile, Download, Pieces, Received, download, file_failure, upload, upload_disks};
 pub use lost_found::LostFoundCommand;
 use proto::{
     ByteCount, ListenAddress, TaskId,
+    labels::Selector,
     v1::{
         CloneVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, ListVolumesRequest,
         ResizeVolumeRequest, ScrubVolumeRequest, ServeNbdRequest, Task, VolumeChangeRequest, VolumeRef,
@@ -37,17 +42,6 @@ pub use recover::RecoverArguments;
 pub use set::SetArguments;
 pub use skipped::check_none_skipped;
 use std::path::PathBuf;
-
-/// Content type of a volume, as a filter for `volume list`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Content {
-    /// Disks of VMs, and volumes without a VM
-    Data,
-    /// Disks of templates
-    Template,
-    /// Saved memory of suspended VMs and of VM snapshots
-    Memory,
-}
 
 /// `poolctl volume …`
 #[derive(Debug, Subcommand)]
@@ -63,13 +57,11 @@ pub enum VolumeCommand {
         /// Number of replicas [default: the pool's replicas-default]
         #[arg(long, value_parser = reference::whole(1, u32::MAX))]
         replicas: Option<u32>,
+        #[command(flatten)]
+        metadata: NewMetadata,
     },
     /// List volumes
-    List {
-        /// List only volumes with this content
-        #[arg(long, value_enum)]
-        content: Option<Content>,
-    },
+    List(list::Filter),
     /// Show a volume and its replicas
     Show {
         /// Name or ID of each volume
@@ -183,8 +175,16 @@ pub enum VolumeCommand {
         #[arg(value_parser = reference::new_size)]
         size: reference::NewSize,
     },
-    /// Change the name, the number of replicas or the I/O limits of a volume
+    /// Change settings of a volume, such as its name, number of replicas or I/O limits
     Set(SetArguments),
+    /// Set or remove labels of a volume
+    Label {
+        /// Name or ID of the volume
+        #[arg(value_parser = reference::name)]
+        volume: String,
+        #[command(flatten)]
+        changes: LabelArguments,
+    },
     /// Raise all volumes to the default number of replicas
     ///
     /// Use this after adding hosts to the pool. Volumes with an explicit --replicas setting are not changed.
@@ -238,8 +238,14 @@ pub enum VolumeCommand {
     /// Delete a volume and all its data
     Delete {
         /// Full name or ID of each volume
-        #[arg(required = true, value_name = "VOLUME", value_parser = reference::name)]
+        #[arg(required_unless_present = "selector", value_name = "VOLUME", value_parser = reference::name)]
         volumes: Vec<String>,
+        /// Delete all volumes with matching labels, such as env=test
+        #[arg(short = 'l', long, conflicts_with = "volumes", value_parser = labels::selector)]
+        selector: Option<Selector>,
+        /// Delete by selector without a confirmation prompt
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -249,14 +255,15 @@ pub enum VolumeCommand {
 /// Fails if the pool rejects the request, a file can't be accessed, or an awaited task fails.
 pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
-        VolumeCommand::Create { name, size, replicas } => {
+        VolumeCommand::Create { name, size, replicas, metadata } => {
+            let metadata = metadata.check(session).await?.map(Into::into);
             let request = CreateVolumeRequest {
                 meta: new_meta(),
                 name,
                 size_bytes: sizes::whole("size", size),
                 // A replica count of 0 tells the pool to use its default.
                 replicas: replicas.unwrap_or(0),
-                metadata: None,
+                metadata,
             };
             let volume = call!(session.client, VolumeServiceClient, create, request).await?;
             let size = ByteCount(volume.size_bytes);
@@ -267,7 +274,10 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
             redundancy::warn_of_new(&volume);
             Ok(())
         }
-        VolumeCommand::List { content } => list(session, content).await,
+        VolumeCommand::List(filter) => list::run(filter, session).await,
+        VolumeCommand::Label { volume, changes } => {
+            labels::label(Labeled::Volume, volume, changes, session).await
+        }
         VolumeCommand::RaiseReplicas => redundancy::raise(session).await,
         VolumeCommand::Show { volumes } => {
             let show = async |session: &mut Session, volume: String| {
@@ -327,7 +337,13 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
         }
         VolumeCommand::Recover(arguments) => recover::run(arguments, session).await,
         VolumeCommand::LostFound(command) => lost_found::run(command, session).await,
-        VolumeCommand::Delete { volumes } => {
+        VolumeCommand::Delete { mut volumes, selector, yes } => {
+            if let Some(selector) = selector {
+                volumes = Labeled::Volume.select(&selector, session).await?;
+                if !yes {
+                    labels::confirm_deletion(Labeled::Volume, &volumes, " with all data").await?;
+                }
+            }
             let delete = async |session: &mut Session, volume: String| {
                 let request = DeleteVolumeRequest { meta: new_meta(), volume };
                 let volume = call!(session.client, VolumeServiceClient, delete, request).await?;
@@ -337,24 +353,6 @@ pub async fn run(command: VolumeCommand, session: &mut Session) -> Result<(), Fa
             batch::each(session, volumes, delete).await
         }
     }
-}
-
-async fn list(session: &mut Session, content: Option<Content>) -> Result<(), Failure> {
-    let mut answer = call!(session.client, VolumeServiceClient, list, ListVolumesRequest::default()).await?;
-    if let Some(content) = content {
-        // An older host reports no content type. Fail instead of printing an empty list, which would make a backup
-        // script skip everything.
-        if answer.volumes.iter().any(|volume| volume.content.is_empty()) {
-            return Err(Failure::host_too_old("--content"));
-        }
-        let content = reference::word(content);
-        answer.volumes.retain(|volume| volume.content == content);
-    }
-    session.output.list(answer.revision, &answer.volumes)?;
-    if session.output.is_human_readable() {
-        redundancy::warn_of_below_default(&answer.volumes);
-    }
-    Ok(())
 }
 
 /// Strips the `VOLUME@` prefix that lists and completion add to a snapshot's name: `data@monday` becomes `monday`.

@@ -1,8 +1,9 @@
-//! The `poolctl volume set` command: changes a volume's name, replica count, IOPS limit and bandwidth limit.
+//! The `poolctl volume set` command: changes a volume's name, replica count, I/O limits and metadata.
 
 use super::view;
 use crate::{
     client::{call, new_meta},
+    commands::labels::{Labeled, SetMetadata},
     failure::Failure,
     reference,
     session::Session,
@@ -11,7 +12,7 @@ use clap::Args;
 use proto::{
     ByteCount,
     units::rate,
-    v1::{SetVolumeRequest, volume_service_client::VolumeServiceClient},
+    v1::{Metadata, SetVolumeRequest, volume_service_client::VolumeServiceClient},
 };
 
 /// Arguments of `poolctl volume set`. Omitted settings stay unchanged.
@@ -32,6 +33,8 @@ pub struct SetArguments {
     /// Bandwidth limit in bytes per second, such as 100MiB; 0 removes the limit
     #[arg(long, value_parser = rate::parse)]
     pub bandwidth: Option<ByteCount>,
+    #[command(flatten)]
+    pub metadata: SetMetadata,
 }
 
 /// Runs `poolctl volume set`.
@@ -39,10 +42,12 @@ pub struct SetArguments {
 /// # Errors
 /// Fails if no setting is given or the pool rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
-    let SetArguments { volume, name, replicas, iops, bandwidth } = arguments;
+    let SetArguments { volume, name, replicas, iops, bandwidth, metadata } = arguments;
+    let metadata = metadata.check(session).await?;
     let limits_only = name.is_none() && replicas.is_none();
     if limits_only && iops.is_none() && bandwidth.is_none() {
-        return Err(Failure::no_change("volume", &volume));
+        let change = metadata.ok_or_else(|| Failure::no_change("volume", &volume))?;
+        return change.run(Labeled::Volume, volume, session).await;
     }
     let request = SetVolumeRequest {
         meta: new_meta(),
@@ -52,7 +57,11 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
         operations_per_s_max: iops,
         bytes_per_s_max: bandwidth.map(|bytes| bytes.0),
     };
-    let volume = call!(session.client, VolumeServiceClient, set, request).await?;
+    let mut volume = call!(session.client, VolumeServiceClient, set, request).await?;
+    if let Some(change) = metadata {
+        Metadata { labels: volume.labels, description: volume.description, protected: volume.protected } =
+            change.follow_up(Labeled::Volume, &volume.name, session).await?;
+    }
     let sentence = match volume.pending.as_str() {
         "" if limits_only => view::limits(&volume),
         "" => format!("volume {} changed", volume.name),

@@ -2,6 +2,7 @@
 
 use crate::{
     cells::{bytes, utc, words},
+    commands::labels,
     output::Object,
 };
 use proto::{VolumeId, v1};
@@ -21,7 +22,11 @@ impl Object for v1::Volume {
         "CREATED",
         "DAMAGE",
         "HELD FOR BACKUPS",
+        "LABELS",
+        "PROTECTED",
+        "DESCRIPTION",
     ];
+    const WHEN_SET: &'static [&'static str] = &["LABELS"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -29,7 +34,7 @@ impl Object for v1::Volume {
 
     fn cells(&self) -> Vec<String> {
         let replicas: Vec<String> = self.replicas.iter().map(replica).collect();
-        vec![
+        let row = vec![
             self.name.clone(),
             bytes(self.size_bytes),
             self.used_bytes.map(bytes).unwrap_or_default(),
@@ -47,7 +52,8 @@ impl Object for v1::Volume {
             utc(self.created_ms),
             self.damage.as_ref().map(|damage| damage.summary.clone()).unwrap_or_default(),
             self.backup_held_bytes.map(bytes).unwrap_or_default(),
-        ]
+        ];
+        labels::with_cells(row, (&self.labels, self.protected, &self.description))
     }
 }
 

@@ -2,12 +2,14 @@
 //! sent to the pool.
 
 mod password;
+mod scope;
 mod token;
 
 use crate::{
     batch,
     cells::utc,
     client::{call, new_meta},
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     config::{Config, NewFile},
     failure::{Exit, Failure},
     output::Object,
@@ -16,19 +18,20 @@ use crate::{
 };
 use clap::{Subcommand, ValueHint};
 use password::PasswordArguments;
-pub use password::read as read_password;
+pub use password::{read as read_password, read_file as read_password_file};
 use proto::v1::{
     self, CreateUserRequest, DeleteUserRequest, ListUsersRequest, RenewRequest, RotateUserRequest,
     SetUserRoleRequest, UserCertificate, WhoAmIRequest, user_service_client::UserServiceClient,
 };
 use rcgen::{KeyPair, PublicKeyData as _};
+use scope::Scope;
 use std::path::{Path, PathBuf};
 use token::{Role, UserTokenCommand};
 
 /// `poolctl user …`
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Create a user and a configuration file for it
+    /// Create a user with a configuration file, a password, or both
     ///
     /// The private key is generated on this machine and never sent to the pool.
     Create {
@@ -38,9 +41,14 @@ pub enum UserCommand {
         /// Role of the user
         #[arg(long, value_enum)]
         role: Role,
+        #[command(flatten)]
+        scope: Scope,
         /// Configuration file to create; it must not exist
+        #[arg(long, value_name = "FILE", required_unless_present = "password_file", value_hint = ValueHint::FilePath)]
+        out: Option<PathBuf>,
+        /// File with a password for the web console; `-` for a prompt or standard input
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-        out: PathBuf,
+        password_file: Option<PathBuf>,
     },
     /// List users
     List,
@@ -52,6 +60,11 @@ pub enum UserCommand {
         /// New role of the user
         #[arg(value_enum)]
         role: Role,
+        #[command(flatten)]
+        scope: Scope,
+        /// Apply the role to the whole pool [default: keep the user's selector]
+        #[arg(long, conflicts_with = "selector")]
+        no_selector: bool,
     },
     /// Replace the key of a user; the old key stops working immediately
     Rotate {
@@ -87,19 +100,15 @@ pub enum UserCommand {
 /// Fails if the pool rejects the request or a file can't be written.
 pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
-        UserCommand::Create { name, role, out } => {
-            let (key, file) = new_key(&out)?;
-            let (meta, role, public_key) = (new_meta(), reference::word(role), key.subject_public_key_info());
-            let request = CreateUserRequest {
-                meta,
-                name,
-                role,
-                public_key,
-                password: String::new(),
-                selector: String::new(),
-            };
-            let made = call!(session.client, UserServiceClient, create, request).await?;
-            finish(made, &key, (file, &out), session)
+        UserCommand::Create { name, role, scope, out, password_file } => {
+            let selector = scope.check(session).await?.unwrap_or_default();
+            let mut request =
+                CreateUserRequest { name, role: reference::word(role), selector, ..Default::default() };
+            if let Some(path) = password_file {
+                request.password = read_password_file(&path).await?;
+                require_level(session, LEVEL_OF_0_3, "--password-file").await?;
+            }
+            create(request, out.as_deref(), session).await
         }
         UserCommand::Rotate { name, out } => {
             let (key, file) = new_key(&out)?;
@@ -112,11 +121,12 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             let list = call!(session.client, UserServiceClient, list, ListUsersRequest::default()).await?;
             session.output.list(list.revision, &list.users)
         }
-        UserCommand::Role { name, role } => {
+        UserCommand::Role { name, role, scope, no_selector } => {
+            let selector = scope.check(session).await?.or(no_selector.then(String::new));
             let request =
-                SetUserRoleRequest { meta: new_meta(), name, role: reference::word(role), selector: None };
+                SetUserRoleRequest { meta: new_meta(), name, role: reference::word(role), selector };
             let user = call!(session.client, UserServiceClient, set_role, request).await?;
-            let sentence = format!("user {} now has the role {}", user.name, user.role);
+            let sentence = format!("user {} now has the role {}", user.name, role_of(&user));
             session.output.changed(&user, &sentence)
         }
         UserCommand::Delete { names } => {
@@ -136,6 +146,30 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             session.output.show(&user)
         }
     }
+}
+
+/// Creates a user, with a key if there is a configuration file to write.
+async fn create(
+    request: CreateUserRequest,
+    out: Option<&Path>,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let key = out.map(new_key).transpose()?;
+    let public_key = key.as_ref().map(|(key, _)| key.subject_public_key_info()).unwrap_or_default();
+    let request = CreateUserRequest { meta: new_meta(), public_key, ..request };
+    let made = call!(session.client, UserServiceClient, create, request).await?;
+    if let Some(((key, file), out)) = key.zip(out) {
+        return finish(made, &key, (file, out), session);
+    }
+    let user = made.user.unwrap_or_default();
+    let sentence =
+        format!("user {} has the role {} and can log in to the web console", user.name, role_of(&user));
+    session.output.changed(&user, &sentence)
+}
+
+/// Formats a user's role with its selector, such as `operator for team=web`.
+fn role_of(user: &v1::User) -> String {
+    if user.selector.is_empty() { user.role.clone() } else { format!("{} for {}", user.role, user.selector) }
 }
 
 /// Renews the certificate in the configuration file that is in use.
@@ -183,14 +217,16 @@ fn finish(
     };
     config.save(file, &object, |text| session.output.raw(text))?;
     let user = made.user.unwrap_or_default();
-    let sentence = format!("user {} has the role {}; its configuration is in {object}", user.name, user.role);
+    let sentence =
+        format!("user {} has the role {}; its configuration is in {object}", user.name, role_of(&user));
     session.output.changed(&user, &sentence)
 }
 
 impl Object for v1::User {
     const KIND: &'static str = "User";
     const COLUMNS: &'static [&'static str] = &["NAME", "ROLE", "CREATED", "CERTIFICATE ENDS"];
-    const WIDE: &'static [&'static str] = &["TOKENS"];
+    const WIDE: &'static [&'static str] = &["TOKENS", "SELECTOR"];
+    const WHEN_SET: &'static [&'static str] = &["SELECTOR"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -201,6 +237,13 @@ impl Object for v1::User {
             0 => "unknown".to_owned(),
             ends_ms => utc(ends_ms),
         };
-        vec![self.name.clone(), self.role.clone(), utc(self.created_ms), ends, self.tokens.to_string()]
+        vec![
+            self.name.clone(),
+            self.role.clone(),
+            utc(self.created_ms),
+            ends,
+            self.tokens.to_string(),
+            self.selector.clone(),
+        ]
     }
 }

@@ -3,14 +3,17 @@
 use crate::{
     client::{call, new_meta},
     failure::{Exit, Failure},
-    input::spawn_reader,
+    input::{self, spawn_reader},
     output::hint,
     reference,
     session::Session,
 };
 use clap::Args;
 use proto::v1::{SetPasswordRequest, SetTotpRequest, user_service_client::UserServiceClient};
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::{
+    io::{self, IsTerminal as _, Read as _, Write as _},
+    path::Path,
+};
 
 /// Maximum length of the input line, which exceeds the longest valid password.
 const LINE_BYTES_MAX: u64 = 4 << 10;
@@ -67,6 +70,29 @@ pub async fn run(arguments: PasswordArguments, session: &mut Session) -> Result<
 pub async fn read(if_empty: &str) -> Result<String, Failure> {
     let _terminal = EchoGuard;
     let password = spawn_reader(entered).await.map_err(|panic| Failure::local("the password", panic))??;
+    non_empty(password, if_empty)
+}
+
+/// Reads a new password from the first line of a file, or like [`read`] if the path is `-`.
+///
+/// # Errors
+/// Fails if the password can't be read or is empty.
+pub async fn read_file(path: &Path) -> Result<String, Failure> {
+    const IF_EMPTY: &str = "give the password in the first line";
+    if path == Path::new(input::STANDARD) {
+        return read(IF_EMPTY).await;
+    }
+    let text = input::open_once(path).and_then(|file| io::read_to_string(file.take(LINE_BYTES_MAX)));
+    let text = text.map_err(|error| Failure::local(format!("file {}", path.display()), error))?;
+    non_empty(first_line(&text), IF_EMPTY)
+}
+
+/// Strips the byte order mark and the line ending that editors and `echo` add to a password.
+fn first_line(text: &str) -> String {
+    text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned()
+}
+
+fn non_empty(password: String, if_empty: &str) -> Result<String, Failure> {
     if password.is_empty() {
         let problem = "an empty password is not allowed; nothing was changed";
         return Err(Failure::new(Exit::Usage, "NO_PASSWORD", "the password", problem).with_remedy(if_empty));
@@ -98,8 +124,7 @@ fn entered() -> Result<String, Failure> {
     }
     let mut text = String::new();
     io::stdin().take(LINE_BYTES_MAX).read_to_string(&mut text).map_err(local)?;
-    // Files and `echo` add a trailing newline, which is not part of the password.
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    Ok(first_line(&text))
 }
 
 /// Reads a line from the terminal without showing it.

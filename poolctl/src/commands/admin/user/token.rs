@@ -1,5 +1,6 @@
 //! The `poolctl user token` commands: access tokens for programs without a certificate.
 
+use super::scope::Scope;
 use crate::{
     batch,
     cells::utc,
@@ -44,6 +45,8 @@ pub enum UserTokenCommand {
         /// Role of the token, at most the user's own
         #[arg(long, value_enum)]
         role: Role,
+        #[command(flatten)]
+        scope: Scope,
         /// Time until the token expires
         #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = reference::duration_s)]
         ttl: Duration,
@@ -76,7 +79,8 @@ pub enum UserTokenCommand {
 /// Fails if the pool rejects the request or a file can't be written.
 pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(), Failure> {
     match command {
-        UserTokenCommand::Create { user, role, ttl, restricted, out } => {
+        UserTokenCommand::Create { user, role, scope, ttl, restricted, out } => {
+            let selector = scope.check(session).await?.unwrap_or_default();
             let role = reference::word(role);
             // Create the output file before the token, so that a bad path fails before a token is issued.
             let file = out.as_deref().map(|out| NewFile::create(out)?.reserve_space()).transpose()?;
@@ -86,7 +90,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                 role,
                 ttl_seconds: ttl.as_secs(),
                 restricted,
-                selector: String::new(),
+                selector,
             };
             if restricted {
                 require_level(session, LEVEL_OF_0_3, "--restricted").await?;
@@ -193,7 +197,8 @@ fn config_of(made: &AccessToken) -> Config {
 impl Object for v1::AccessToken {
     const KIND: &'static str = "AccessToken";
     const COLUMNS: &'static [&'static str] = &["ID", "USER", "ROLE", "STATE", "EXPIRES"];
-    const WIDE: &'static [&'static str] = &["CREATED", "RESTRICTED"];
+    const WIDE: &'static [&'static str] = &["CREATED", "RESTRICTED", "SELECTOR"];
+    const WHEN_SET: &'static [&'static str] = &["SELECTOR"];
 
     /// Returns the token's secret if it was just created, and otherwise its id. The secret is available only at
     /// creation, whereas scripts can get the id from the token list at any time.
@@ -210,6 +215,7 @@ impl Object for v1::AccessToken {
             utc(self.expires_ms),
             utc(self.created_ms),
             if self.restricted { "yes" } else { "no" }.to_owned(),
+            self.selector.clone(),
         ]
     }
 }

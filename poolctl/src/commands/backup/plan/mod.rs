@@ -32,7 +32,7 @@ pub enum PlanCommand {
     /// By default, a plan runs on every day in the time zone of the hosts, keeps all backups, and makes no test restores.
     #[command(
         group = ArgGroup::new("destination").args(["target", "snapshots"]).required(true),
-        group = ArgGroup::new("selection").args(["all", "vms", "groups", "volumes"]).required(true).multiple(true),
+        group = ArgGroup::new("selection").args(["all", "vms", "groups", "volumes", "selector"]).required(true).multiple(true),
         group = ArgGroup::new("schedule").args(["at", "every"]).required(true)
     )]
     Create {
@@ -55,6 +55,9 @@ pub enum PlanCommand {
         /// No longer select all VMs
         #[arg(long, conflicts_with = "all")]
         no_all: bool,
+        /// No longer select by labels
+        #[arg(long, conflicts_with = "selector")]
+        no_selector: bool,
     },
     /// List plans
     List,
@@ -94,12 +97,15 @@ pub async fn run(command: PlanCommand, session: &mut Session) -> Result<(), Fail
             let plan = call!(session.client, Plans, create, request).await?;
             report(session, &plan, "created")
         }
-        PlanCommand::Set { plan, settings, no_all } => {
-            if *settings == Settings::default() && !no_all {
+        PlanCommand::Set { plan, settings, no_all, no_selector } => {
+            if *settings == Settings::default() && !no_all && !no_selector {
                 return Err(Failure::no_change("backup plan", &plan));
             }
-            change(session, &plan, |spec| settings.apply(BackupPlanSpec { all: spec.all && !no_all, ..spec }))
-                .await
+            change(session, &plan, |spec| {
+                let selector = if no_selector { String::new() } else { spec.selector };
+                settings.apply(BackupPlanSpec { all: spec.all && !no_all, selector, ..spec })
+            })
+            .await
         }
         PlanCommand::List => {
             let list = call!(session.client, Plans, list, ListBackupPlansRequest::default()).await?;
@@ -181,7 +187,9 @@ impl Object for BackupPlan {
     const KIND: &'static str = "BackupPlan";
     const COLUMNS: &'static [&'static str] =
         &["NAME", "TARGET", "SELECTED", "SCHEDULE", "KEEP", "LAST", "NEXT"];
-    const WIDE: &'static [&'static str] = &["ID", "VMS", "GROUPS", "VOLUMES", "EXCEPT", "TIME ZONE", "TEST"];
+    const WIDE: &'static [&'static str] =
+        &["ID", "VMS", "GROUPS", "VOLUMES", "EXCEPT", "TIME ZONE", "TEST", "SELECTOR"];
+    const WHEN_SET: &'static [&'static str] = &["SELECTOR"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -204,6 +212,7 @@ impl Object for BackupPlan {
             words(&spec.except),
             spec.timezone,
             spec.test,
+            spec.selector,
         ]
     }
 }

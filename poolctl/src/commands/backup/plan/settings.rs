@@ -2,11 +2,15 @@
 
 use super::values::{self, Days};
 use crate::{
+    commands::labels,
     failure::{Exit, Failure},
     reference,
 };
 use clap::Args;
-use proto::v1::{BackupPlanSpec, BackupRetention};
+use proto::{
+    labels::Selector,
+    v1::{BackupPlanSpec, BackupRetention},
+};
 use std::time::Duration;
 
 /// Settings of a plan.
@@ -19,7 +23,7 @@ pub struct Settings {
     #[arg(long, conflicts_with_all = ["target", "test"])]
     snapshots: bool,
     /// Select all VMs, including those that are created later
-    #[arg(long, conflicts_with_all = ["vms", "groups"])]
+    #[arg(long, conflicts_with_all = ["vms", "groups", "selector"])]
     all: bool,
     /// Select a VM; may be repeated or a comma-separated list
     #[arg(long = "vm", value_name = "VM", value_parser = reference::name, value_delimiter = ',')]
@@ -30,7 +34,10 @@ pub struct Settings {
     /// Select a volume; may be repeated or a comma-separated list
     #[arg(long = "volume", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     volumes: Option<Vec<String>>,
-    /// Leave a VM out of --all and --group; may be repeated or a comma-separated list
+    /// Select the VMs, and the volumes without a VM, whose labels match at each run, such as env=prod
+    #[arg(short = 'l', long, value_parser = labels::selector)]
+    selector: Option<Selector>,
+    /// Leave a VM out of --all, --group and --selector; may be repeated or a comma-separated list
     #[arg(long, value_name = "VM", value_parser = reference::name, value_delimiter = ',')]
     except: Option<Vec<String>>,
     /// Run at this time of day, such as 02:00
@@ -59,8 +66,12 @@ impl Settings {
         let refuse = |option, cause, remedy| {
             Err(Failure::new(Exit::Usage, "USAGE", option, cause).with_remedy(remedy))
         };
-        if spec.all && (self.vms.is_some() || self.groups.is_some()) {
-            return refuse("--vm and --group", "the plan selects all VMs", "add --no-all to select fewer");
+        if spec.all && (self.vms.is_some() || self.groups.is_some() || self.selector.is_some()) {
+            return refuse(
+                "--vm, --group and --selector",
+                "the plan selects all VMs",
+                "add --no-all to select fewer",
+            );
         }
         if spec.every_ms != 0 && self.days.is_some() && self.at.is_none() {
             return refuse("--days", "the plan runs at an interval", "add --at to run it at a time of day");
@@ -80,7 +91,8 @@ impl Settings {
         replace(&mut spec.vms, self.vms);
         replace(&mut spec.groups, self.groups);
         replace(&mut spec.volumes, self.volumes);
-        if !spec.all && spec.groups.is_empty() {
+        spec.selector = self.selector.map_or(spec.selector, |selector| selector.to_string());
+        if !spec.all && spec.groups.is_empty() && spec.selector.is_empty() {
             spec.except.clear();
         }
         replace(&mut spec.except, self.except);

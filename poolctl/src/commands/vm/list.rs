@@ -1,0 +1,45 @@
+//! The `poolctl vm list` command.
+
+use crate::{
+    commands::{host, labels::LabelFilter},
+    failure::Failure,
+    reference,
+    session::Session,
+};
+use clap::Args;
+
+const STATES: [&str; 9] = [
+    "running",
+    "starting",
+    "stopping",
+    "stopped",
+    "paused",
+    "suspended",
+    "migrating",
+    "recovering",
+    "failed",
+];
+
+/// Filter options of `poolctl vm list`.
+#[derive(Debug, Args)]
+pub struct Filter {
+    #[command(flatten)]
+    labels: LabelFilter,
+    /// List only VMs in this state; may be repeated or a comma-separated list
+    #[arg(long, value_parser = STATES, value_delimiter = ',')]
+    state: Vec<String>,
+    /// List only VMs on this host
+    #[arg(long, value_parser = reference::name)]
+    host: Option<String>,
+}
+
+/// Lists the VMs that pass all filters.
+pub async fn run(Filter { labels, state, host }: Filter, session: &mut Session) -> Result<(), Failure> {
+    let mut list = labels.vms(session).await?;
+    list.vms.retain(|vm| state.is_empty() || state.contains(&vm.state));
+    if let Some(host) = host {
+        let host = host::full_name(host, session).await?;
+        list.vms.retain(|vm| vm.host == host);
+    }
+    session.output.list(list.revision, &list.vms)
+}
