@@ -4,7 +4,7 @@
 //! ```text
 //!  browser ──HTTP/1.1, loopback──▶ poolctl web ──HTTP/2, mTLS──▶ any host
 //!     1. the URL with its single-use key ─▶ a cookie, and a secret in the page's storage
-//!     2. GET, which only yields the console's public files ─▶ needs the cookie
+//!     2. GET of the console's public files ─▶ needs the cookie
 //!     3. every call ─▶ needs the secret in a header
 //! ```
 //! An admitted request has all of the user's rights, so the proxy listens only on loopback. The key is single-use,
@@ -116,6 +116,12 @@ async fn answer(request: Request<Incoming>, door: &ProxyAuth, client: &Client) -
         return answer;
     }
     match door.admit(request.method(), request.uri().query(), request.headers()) {
+        // The JSON API answers GET too, for which the cookie must not be enough.
+        Admission::Allow
+            if request.uri().path().starts_with("/api/") && !door.has_secret(request.headers()) =>
+        {
+            page(StatusCode::FORBIDDEN, "Send API calls to a host of the pool, with an access token.")
+        }
         Admission::Allow => pass_on(request, client).await,
         Admission::Welcome { cookie, secret } => {
             // Use a meta refresh instead of an HTTP redirect: after a cross-site link, browsers would omit the SameSite
@@ -249,6 +255,11 @@ impl ProxyAuth {
         address
     }
 
+    fn has_secret(&self, headers: &HeaderMap) -> bool {
+        let given = headers.get(SECRET_HEADER).and_then(|value| value.to_str().ok());
+        given.is_some_and(|given| is_same(given, &self.secret))
+    }
+
     fn admit(&self, method: &Method, query: Option<&str>, headers: &HeaderMap) -> Admission {
         let text = |name: HeaderName| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let names = ["127.0.0.1", "localhost"].map(|name| format!("{name}:{}", self.port));
@@ -264,7 +275,7 @@ impl ProxyAuth {
         let is_admitted = if reads {
             cookies.any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie)))
         } else {
-            text(HeaderName::from_static(SECRET_HEADER)).is_some_and(|given| is_same(given, &self.secret))
+            self.has_secret(headers)
         };
         if is_admitted {
             return Admission::Allow;
