@@ -142,4 +142,6 @@ fn print_next(name: &str, args: &HostArgs) {
     eprintln!("  poolctl --config {config} host check {}", args.host_name);
     eprintln!("  poolctl --config {config} host token create");
     eprintln!("Then run `poold join` with that token on the next host.");
+    eprintln!("The web console is at https://{}. To log in as admin, first set a password:", args.listen);
+    eprintln!("  poolctl --config {config} user password");
 }
