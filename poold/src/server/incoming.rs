@@ -75,6 +75,11 @@ impl TrackedStream {
         self
     }
 
+    /// Returns the socket, for use before the TLS handshake.
+    pub fn socket(&mut self) -> &mut TcpStream {
+        &mut self.stream
+    }
+
     /// Closes the connection unless a request arrives within `time`.
     pub fn expect_request_within(&self, time: Duration) {
         let (connections, id) = (self.connections.clone(), self.id);

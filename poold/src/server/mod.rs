@@ -1,4 +1,4 @@
-//! The server on a host's single TCP port: gRPC with mutual TLS, and the web console for browsers.
+//! The server on a host's single TCP port: gRPC and JSON with mutual TLS, and the web console for browsers.
 //!
 //! A client certificate is optional in the handshake, since a joining host has none yet. Every service except the join
 //! calls, health and reflection requires one, and the table in [`access`](poold_api::access) says whose. All services
@@ -29,6 +29,7 @@ use poold_api::rpc::errors::ErrorLayer;
 use poold_api::rpc::freshness::AgeLayer;
 use poold_api::rpc::refusals::RefusalLayer;
 use poold_api::web::WebLayer;
+use poold_api::web::json::JsonLayer;
 use poold_core::consensus::{Consensus, RaftApi};
 use poold_core::faults::CallFaultsLayer;
 use poold_core::identity::SharedIdentity;
@@ -182,6 +183,7 @@ pub fn spawn(options: ServerOptions, shutdown: CancellationToken) -> Result<Runn
     let server = Server::builder()
         .accept_http1(true)
         .layer(note_requests(&connections))
+        .layer(JsonLayer)
         .layer(WebLayer::new(consensus.clone()))
         .layer(GrpcWebLayer::new())
         .layer(ErrorLayer)

@@ -7,13 +7,14 @@
 //! ```
 //! Browsers get their own configuration, since they would prompt for a client certificate and warn about the pool's
 //! certificate. Programs that offer HTTP/1.1 or no ALPN protocol, such as curl, are treated as browsers and can use an
-//! access token, unless they address the host by a pool name. HTTP/2 is preferred.
+//! access token, unless they address the host by a pool name. HTTP/2 is preferred. Plain HTTP is redirected.
 //!
 //! Invariants: a new connection uses the current certificate and trusted CAs; when a CA is no longer trusted, all
 //! connections made while it was are closed, since it may have authenticated them.
 
 use super::incoming::TrackedStream;
 use futures::{Stream, StreamExt as _};
+use poold_api::web::redirect::redirect_plain_http;
 use poold_core::identity::{HostIdentity, SharedIdentity, WebIdentity};
 use rustls::crypto::ring;
 use rustls::server::{Acceptor, ClientHello, WebPkiClientVerifier};
@@ -202,8 +203,11 @@ impl HandshakeTask {
 
     fn admit(&self, connection: TrackedStream, ready: mpsc::Sender<io::Result<Secured>>) {
         let (config, for_browsers) = (self.config.clone(), self.for_browsers.clone());
-        let connection = connection.with_admission(self.trust.clone());
+        let mut connection = connection.with_admission(self.trust.clone());
         let handshake = async move {
+            if redirect_plain_http(connection.socket()).await {
+                return Err(io::Error::other("the client sent plain HTTP"));
+            }
             let hello = LazyConfigAcceptor::new(Acceptor::default(), connection).await?;
             let config = for_browsers.filter(|_| is_browser(&hello.client_hello())).unwrap_or(config);
             hello.into_stream(config).await

@@ -8,7 +8,8 @@ use tonic::codegen::Bytes;
 use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
-fn code_of(status: &Status) -> StatusCode {
+/// Returns the HTTP status code for a gRPC error.
+pub fn code_of(status: &Status) -> StatusCode {
     match status.code() {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -35,14 +36,21 @@ fn detail_of(status: &Status) -> ErrorDetail {
     detail.unwrap_or_default()
 }
 
+/// Returns the JSON form of a gRPC error.
+pub fn error_json(status: &Status) -> serde_json::Value {
+    let ErrorDetail { reason, object, remedy } = detail_of(status);
+    let code = proto::code_name(status.code());
+    let reason = if reason.is_empty() { &code } else { &reason };
+    serde_json::json!({
+        "code": code, "message": status.message(), "reason": reason, "object": object, "remedy": remedy,
+    })
+}
+
 /// Converts a gRPC error response to an HTTP error, keeping its other headers. Successful responses pass unchanged.
 pub fn to_http_error(mut answer: Response<Body>) -> Response<Body> {
     let refusal = Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok);
     let Some(status) = refusal else { return answer };
-    let ErrorDetail { reason, object, remedy } = detail_of(&status);
-    let said = serde_json::json!({
-        "message": status.message(), "reason": reason, "object": object, "remedy": remedy,
-    });
+    let said = error_json(&status);
     *answer.status_mut() = code_of(&status);
     *answer.body_mut() = Body::new(http_body_util::Full::new(Bytes::from(format!("{said}\n"))));
     let headers = answer.headers_mut();

@@ -5,12 +5,14 @@
 //!                       └─ all others ─▶ gRPC-web ─▶ errors, access table, services
 //!                             └─ /upload/…: the same, but errors become HTTP status codes
 //! ```
-//! This is the outermost layer, since the login page needs no certificate and gRPC never uses GET. The files reveal
+//! Only [`json`] wraps this layer, since the login page needs no certificate and gRPC never uses GET. The files reveal
 //! nothing about the pool; the console gets its data through calls that pass the access table. Every response has a
 //! Content Security Policy, which also forbids framing.
 
 mod files;
 mod http_errors;
+pub mod json;
+pub mod redirect;
 #[cfg(test)]
 mod tests;
 
@@ -76,8 +78,8 @@ const SECTIONS: [&str; 11] = [
 ];
 
 /// Response body for a path that is neither a file nor a route; the client is probably looking for a REST API.
-const NOT_FOUND: &str = "There is no such page or file. The API on this port is gRPC and gRPC-Web, package pool.v1, not REST: see api.md \
-                         in the manual, or use `poolctl -o json`.\n";
+const NOT_FOUND: &str =
+    "There is no such page or file. The API is under /api/v1, and /openapi.json describes it.\n";
 
 /// Returns whether a request navigates to a console route, rather than fetching a missing image, script or API path.
 fn opens_page(path: &str, headers: &HeaderMap) -> bool {

@@ -72,11 +72,11 @@ async fn a_file_is_packed_for_who_can_read_that_and_sent_once() {
 
 #[tokio::test]
 async fn a_guessed_rest_path_is_not_found_and_names_the_api() {
-    for path in ["/api/v1/vms", "/openapi.json", "/metrics"] {
+    for path in ["/v1/vms", "/swagger.json", "/metrics"] {
         for headers in [&[][..], &[("sec-fetch-dest", "document")]] {
             let answer = asked(path, headers);
             assert_eq!(answer.status(), StatusCode::NOT_FOUND, "{path}");
-            assert!(String::from_utf8_lossy(&content(answer).await).contains("gRPC"));
+            assert!(String::from_utf8_lossy(&content(answer).await).contains("/openapi.json"));
         }
     }
 }

@@ -4,4 +4,5 @@ mod access;
 mod alerts;
 mod api;
 mod governance;
+mod json_api;
 mod web_console;

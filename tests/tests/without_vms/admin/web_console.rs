@@ -145,7 +145,10 @@ fn a_browser_sees_the_pool_live_and_goes_on_when_its_host_dies() -> Result<()> {
     let secret = std::mem::take(&mut browser.secret);
     let with_cookie = browser.watch()?;
     ensure!(with_cookie.head.starts_with("http/1.1 403"), "{}", with_cookie.head);
+    let read = browser.get("/api/v1/VmService/List")?;
+    ensure!(read.head.starts_with("http/1.1 403"), "{}", read.head);
     browser.secret = secret;
+    ensure!(browser.get("/api/v1/VmService/List")?.is_ok());
     let mut page = browser.get("/volumes/data")?;
     ensure!(page.text()?.contains("<head><script src=\"/poolctl-web.js\">"), "the page sends no secret");
     ensure!(
