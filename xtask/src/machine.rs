@@ -14,10 +14,11 @@ const BUILD_TOOLS: [(&str, &str); 1] = [("cc", "gcc libc6-dev")];
 const RUN_TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("nsenter", "util-linux"), ("nft", "nftables"), ("iptables-nft", "iptables")];
 
-/// Tools for the tests: an HTTP proxy; NBD clients and disk image tools to test volumes against; GRUB as the reference
+/// Tools for the tests: curl, a proxy; NBD clients and disk image tools to test volumes against; GRUB as the reference
 /// for boot menu parsing; tools that create signatures, read seed disks and build a guest that uses them; and the
 /// interpreters of the scripts in `tests/released`.
-const CLIENT_TOOLS: [(&str, &str); 11] = [
+const CLIENT_TOOLS: [(&str, &str); 12] = [
+    ("curl", "curl"),
     ("tinyproxy", "tinyproxy-bin"),
     ("nbdinfo", "libnbd-bin"),
     ("qemu-img", "qemu-utils"),
@@ -245,6 +246,11 @@ pub fn prepare_logins() -> Result<()> {
 /// Ensures that the additional tools for the long tests are installed.
 pub fn prepare_long_tests() -> Result<()> {
     install_s3_server(MINIO);
+    prepare_python()
+}
+
+/// Ensures that tests can install Python packages.
+pub fn prepare_python() -> Result<()> {
     install(&LONG_TOOLS)
 }
 

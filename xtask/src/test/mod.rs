@@ -80,6 +80,10 @@ static STEPS: &[Step] = &[
     Step::new("long-released", "compatibility with the programs of 0.1", || released::run_older(&programs()))
         .needs(PROGRAMS)
         .long(),
+    Step::new("long-openapi", "Schemathesis and a generated client", long_openapi)
+        .needs(PROGRAMS)
+        .only_with_kvm()
+        .long(),
     Step::new("long-processors", "Linux on recorded CPU models", lab::processors::run).long(),
     Step::new("long-q35", "Debian, its installer and memtest86+ on q35", long_q35)
         .needs(PROGRAMS)
@@ -164,6 +168,11 @@ fn all_files_are_built(tests: &Path) -> Result<()> {
 fn long_tests() -> Result<()> {
     machine::prepare_long_tests()?;
     suites::ignored("sim", &[lab::processors::TEST, SYSTEMS])
+}
+
+fn long_openapi() -> Result<()> {
+    machine::prepare_python()?;
+    build::run(Command::new(workspace_dir().join("tests/openapi/run")).arg(programs()))
 }
 
 fn long_q35() -> Result<()> {
