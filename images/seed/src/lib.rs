@@ -24,15 +24,17 @@ mod iso;
 mod keys;
 mod names;
 mod network;
+mod password;
 mod text;
 mod user_data;
 mod yaml;
 
 pub use hook::KeyReset;
 pub use image::{Extent, Image};
-pub use keys::{KEYS_BYTES_MAX, KeyError, check_keys_size, ssh_keys};
+pub use keys::{KEYS_BYTES_MAX, KeyError, check_keys_size, key_blob, ssh_keys};
 pub use names::{NameError, check_host_name, check_password_hash, check_user_name, host_name_of};
 pub use network::{NETWORK_CONFIG_BYTES_MAX, NetworkConfigError, REWRITE_NETWORK_ARGUMENT, network_config};
+pub use password::{PasswordError, SALT_BYTES, hash_password};
 pub use user_data::{USER_DATA_BYTES_MAX, UserDataError, has_network_section, user_data};
 pub use yaml::YamlError;
 

@@ -147,6 +147,14 @@ pub fn check_keys_size(keys: &[String]) -> Result<(), KeyError> {
     }
 }
 
+/// Returns the binary key in a line of `authorized_keys`. A fingerprint is a hash of it.
+#[must_use]
+pub fn key_blob(line: &str) -> Option<Vec<u8>> {
+    let (first, rest) = split_word(line);
+    let after_kind = if is_kind(first) { rest } else { split_word(rest).1 };
+    STANDARD.decode(split_word(after_kind).0).ok()
+}
+
 /// Validates one key line and normalizes it to single spaces between its parts.
 fn key(line: usize, text: &str) -> Result<String, KeyError> {
     let no_key = || KeyError::NoKey { line, beginning: text::beginning(text) };

@@ -1,7 +1,7 @@
 //! Runs Debian's real cloud-init on seed disks, without a VM: in namespaces, on a cached root file system.
 
 use crate::support::{KEY, PASSWORD_HASH, cached_directory, run, seed, unpacked};
-use seed::{KeyReset, REWRITE_NETWORK_ARGUMENT, Seed};
+use seed::{KeyReset, REWRITE_NETWORK_ARGUMENT, Seed, hash_password};
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
@@ -105,6 +105,19 @@ fn settings_of_the_user_go_before_ours() {
     assert_eq!(guest.get("keys of debian"), KEY);
     guest.expect("shadow", "\nbob:!");
     guest.expect("shadow", "\ndebian:!");
+    guest.expect("result", "\"errors\": []");
+}
+
+#[test]
+fn the_default_user_logs_in_with_a_password_beside_keys_and_other_users() {
+    let password = "grüne $Tür: 7";
+    let password_hash = Some(hash_password(password, b"twelve bytes").unwrap());
+    let user_data = b"#cloud-config\nusers: [{ name: bob }]\n".to_vec();
+    let before = format!("echo 'debian {password}' > /root/login");
+    let [guest] = Guest::boot([(&before, &Seed { user: None, password_hash, user_data, ..seed() })]);
+    assert_eq!((guest.get("login"), guest.get("keys of debian")), ("accepted\nrefused", KEY));
+    guest.expect("schema", "Valid cloud-config");
+    guest.expect("shadow", "\nbob:!");
     guest.expect("result", "\"errors\": []");
 }
 

@@ -86,6 +86,15 @@ for boot in "$@"; do
     cat var/lib/cloud/data/instance-id
     echo "== shadow"
     cat etc/shadow
+    # If requested, verify a user's password and its expiry with the helper program of pam_unix.
+    if [ -e root/login ]; then
+        echo "== login"
+        read -r user password < root/login
+        for attempt in "$password" wrong; do
+            printf '%s\0' "$attempt" | guest chroot . unix_chkpwd "$user" nonull && echo accepted || echo refused
+        done
+        guest chroot . unix_chkpwd "$user" chkexpiry < /dev/null > run/log || echo expired
+    fi
     echo "== sudoers"
     cat etc/sudoers.d/*cloud-init*
     for home in root home/*; do
