@@ -14,6 +14,7 @@
 //! Invariant: VM processes keep running when the node stops, and the next daemon adopts them.
 
 use poold_api::admin::sessions::{self, SessionApi};
+use poold_api::admin::ssh_keys::SshKeyApi;
 use poold_api::admin::support::SupportApi;
 use poold_api::admin::users::UserApi;
 use poold_api::agent::{AgentApi, Agents, LocalFacts};
@@ -23,6 +24,7 @@ use poold_api::certificates;
 use poold_api::diagnostics::Reporter;
 use poold_api::host::check::{self, CheckAgentApi, CheckApi};
 use poold_api::host::disks::DiskApi;
+use poold_api::host::system::HostSystemApi;
 use poold_api::live::{Board, LiveApi};
 use poold_api::metadata::MetadataApi;
 use poold_api::metrics;
@@ -69,11 +71,12 @@ use proto::{
         cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
         disk_service_server::DiskServiceServer, event_service_server::EventServiceServer,
         figures_service_server::FiguresServiceServer, group_service_server::GroupServiceServer,
-        image_service_server::ImageServiceServer, lease_service_server::LeaseServiceServer,
-        live_service_server::LiveServiceServer, metadata_service_server::MetadataServiceServer,
-        migration_service_server::MigrationServiceServer, network_service_server::NetworkServiceServer,
-        recovery_service_server::RecoveryServiceServer, session_service_server::SessionServiceServer,
-        snapshot_service_server::SnapshotServiceServer, support_service_server::SupportServiceServer,
+        host_system_service_server::HostSystemServiceServer, image_service_server::ImageServiceServer,
+        lease_service_server::LeaseServiceServer, live_service_server::LiveServiceServer,
+        metadata_service_server::MetadataServiceServer, migration_service_server::MigrationServiceServer,
+        network_service_server::NetworkServiceServer, recovery_service_server::RecoveryServiceServer,
+        session_service_server::SessionServiceServer, snapshot_service_server::SnapshotServiceServer,
+        ssh_key_service_server::SshKeyServiceServer, support_service_server::SupportServiceServer,
         task_service_server::TaskServiceServer, template_service_server::TemplateServiceServer,
         upload_service_server::UploadServiceServer, user_service_server::UserServiceServer,
         vm_service_server::VmServiceServer, volume_service_server::VolumeServiceServer,
@@ -281,6 +284,8 @@ fn routes(
         .add_service(RecoveryServiceServer::new(RecoveryApi::new(context.clone(), agents.clone())))
         .add_service(ClusterServiceServer::new(ClusterApi::new(context.clone())))
         .add_service(DiskServiceServer::new(DiskApi::new(context.clone(), agents.clone())))
+        .add_service(HostSystemServiceServer::new(HostSystemApi::new(context.clone())))
+        .add_service(SshKeyServiceServer::new(SshKeyApi::new(context.clone())))
         .add_service(NetworkServiceServer::new(NetworkApi::new(context.clone())))
         .add_service(SupportServiceServer::new(SupportApi::new(
             context.clone(),

@@ -221,6 +221,7 @@ mod tests {
                 created_ms: 1,
                 certificate_ends_ms: Some(ends_ms(days)),
                 end_warned_ms,
+                ssh_keys: [].into(),
                 login: None,
             };
             state.users.insert(name.to_owned(), user);

@@ -5,10 +5,10 @@
 use crate::metrics;
 use catalogue::proxy::hide_credentials;
 use poold_core::clock::unix_ms;
-use poold_core::logs;
 use poold_core::sessions::COOKIE;
+use poold_core::{hardware, logs};
 use proto::v1::{HostReport, ProcessLog};
-use std::fs;
+use std::{fs, path::Path};
 
 /// Maximum bytes of the daemon's log in a support report, about two thousand lines.
 const LOG_BYTES_MAX: u64 = 256 << 10;
@@ -48,11 +48,6 @@ impl Reporter {
     pub fn now(&self) -> HostReport {
         let context = &self.sources.context;
         let state = context.consensus.local();
-        let uname = nix::sys::utsname::uname().ok();
-        let word = |text: &std::ffi::OsStr| text.to_string_lossy().into_owned();
-        let kernel = uname.map(|name| format!("{} {}", word(name.sysname()), word(name.release())));
-        let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
-        let uptime_s = uptime.split(['.', ' ']).next().and_then(|seconds| seconds.parse().ok());
         let mut metrics = self.sources.text();
         metrics.truncate(metrics.floor_char_boundary(METRICS_BYTES_MAX));
         HostReport {
@@ -61,9 +56,9 @@ impl Reporter {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: context.feature_level,
             time_ms: unix_ms(),
-            kernel: kernel.unwrap_or_default(),
-            uptime_s: uptime_s.unwrap_or(0),
-            log: redact(&logs::last_lines(&context.data_dir, LOG_BYTES_MAX)),
+            kernel: hardware::kernel(),
+            uptime_s: hardware::uptime_s(),
+            log: daemon_log(&context.data_dir),
             processes: self.process_logs(),
             metrics,
             config: redact(&hide_credentials(
@@ -93,6 +88,11 @@ impl Reporter {
         })
         .collect()
     }
+}
+
+/// Returns the last lines of the daemon's log, redacted. Blocks on file I/O.
+pub(crate) fn daemon_log(data_dir: &Path) -> String {
+    redact(&logs::last_lines(data_dir, LOG_BYTES_MAX))
 }
 
 /// Redacts each line from the first secret prefix on, and PEM blocks entirely. If a PEM block has no end marker, the

@@ -1,4 +1,4 @@
-//! Reads this machine's hardware facts: CPU vendor, memory and boot ID.
+//! Reads this machine's facts: CPU, memory, operating system, uptime and boot ID.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ pub struct HardwareFacts {
 pub fn local_facts() -> HardwareFacts {
     let memory_total_bytes = memory_total_bytes();
     HardwareFacts {
-        cpu_vendor: cpu_vendor(),
+        cpu_vendor: cpu_info("vendor_id"),
         vm_memory_bytes: memory_total_bytes / 100 * VM_MEMORY_PERCENT,
         memory_total_bytes,
     }
@@ -35,6 +35,36 @@ pub fn boot_id() -> std::io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
+/// Returns the CPU's model name.
+#[must_use]
+pub fn cpu_model() -> String {
+    cpu_info("model name")
+}
+
+/// Returns the distribution's name and version, as os-release(5) defines them.
+#[must_use]
+pub fn os_name() -> String {
+    let release =
+        fs::read_to_string("/etc/os-release").or_else(|_| fs::read_to_string("/usr/lib/os-release"));
+    let release = release.unwrap_or_default();
+    let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    name.unwrap_or("Linux").trim().trim_matches(['"', '\'']).to_owned()
+}
+
+/// Returns the kernel's name and release.
+#[must_use]
+pub fn kernel() -> String {
+    let name = nix::sys::utsname::uname();
+    name.map(|name| format!("{} {}", name.sysname().display(), name.release().display())).unwrap_or_default()
+}
+
+/// Returns the seconds since this machine booted.
+#[must_use]
+pub fn uptime_s() -> u64 {
+    let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
+    uptime.split(['.', ' ']).next().and_then(|seconds| seconds.parse().ok()).unwrap_or(0)
+}
+
 fn memory_total_bytes() -> u64 {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
@@ -42,8 +72,8 @@ fn memory_total_bytes() -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-fn cpu_vendor() -> String {
+fn cpu_info(key: &str) -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let line = cpuinfo.lines().find(|line| line.starts_with("vendor_id"));
+    let line = cpuinfo.lines().find(|line| line.starts_with(key));
     line.and_then(|line| line.split(':').nth(1)).unwrap_or("unknown").trim().to_owned()
 }

@@ -156,6 +156,10 @@ pub enum Feature {
     /// Event and error messages stored in the pool state use standard terminology instead of the wording of earlier
     /// releases.
     StandardWording,
+    /// VMs can be given new, empty disks, and a VM from a template can be given its first host.
+    ProvisioningOptions,
+    /// Users can save SSH public keys.
+    SavedSshKeys,
     /// A VM can't be given the volume with its own saved memory as a disk.
     MemoryIsNoDisk,
     /// VMs can run on QEMU's q35 machine, and can be created with an empty disk to install on.
@@ -221,6 +225,8 @@ impl Feature {
             | Self::ReusableNames
             | Self::AutomaticSnapshots
             | Self::StandardWording
+            | Self::ProvisioningOptions
+            | Self::SavedSshKeys
             | Self::MemoryIsNoDisk
             | Self::Q35
             | Self::Labels
@@ -278,7 +284,10 @@ impl PoolState {
             Command::Vm(VmCommand::SetVm(set)) => {
                 set.to.level().max(set.seed.as_ref().map(|_| Feature::GuestSettings.level()))
             }
-            Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) => vm.spec.level(),
+            Command::Template(TemplateCommand::CreateFromTemplate { vm, .. }) => {
+                let has_options = !vm.empty_disks.is_empty() || vm.host.is_some();
+                vm.spec.level().max(has_options.then(|| Feature::ProvisioningOptions.level()))
+            }
             Command::Group(GroupCommand::CreateGroup(create)) => {
                 matches!(create.rule, GroupRule::InOrder { .. }).then(|| Feature::StartOrder.level())
             }

@@ -135,6 +135,10 @@ limits! {
     /// Total size of the distinct cloud-init user data and network configurations of all VMs, in bytes; a fraction of
     /// the Raft snapshot limit.
     pub const SEED_TEXTS_BYTES_MAX: u64 = 16 << 20;
+    /// Maximum number of SSH keys that a user can save; enough for each of a small team's devices.
+    pub const SAVED_KEYS_MAX: usize = 32;
+    /// Maximum total size of a user's saved SSH keys in bytes; about twenty RSA keys of 4,096 bits.
+    pub const SAVED_KEYS_BYTES_MAX: u64 = 16 << 10;
     /// Longest guest user name in bytes, as in Linux.
     pub const LOGIN_BYTES_MAX: u64 = 32;
     /// Maximum length in bytes of a principal, the caller's name from its certificate's common name.

@@ -212,6 +212,9 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
     ),
     // Support reports require `ADMIN`, because their logs reveal all activity in the pool.
     ("pool.v1.SupportService", &[("Reports", ADMIN)]),
+    ("pool.v1.HostSystemService", &[("Show", VIEW), ("Log", ADMIN)]),
+    // A viewer's token must not save a key that its user then gives to a new VM.
+    ("pool.v1.SshKeyService", &[("Add", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
     (
         "pool.v1.BackupTargetService",
         &[

@@ -84,6 +84,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
                 "pool.v1.TemplateService/Update",
                 "pool.v1.TemplateService/Set",
                 "pool.v1.SupportService/Reports",
+                "pool.v1.HostSystemService/Log",
                 "pool.v1.CheckService/Run",
                 "pool.v1.ClusterService/Create",
                 "pool.v1.ClusterService/Delete",

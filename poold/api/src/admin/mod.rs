@@ -6,5 +6,6 @@ mod passwords;
 pub mod pool;
 mod rate_limit;
 pub mod sessions;
+pub mod ssh_keys;
 pub mod support;
 pub mod users;

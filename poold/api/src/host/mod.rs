@@ -3,3 +3,4 @@
 pub mod check;
 pub mod disks;
 pub mod service;
+pub mod system;

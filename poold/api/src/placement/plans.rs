@@ -107,7 +107,7 @@ fn rehearse(state: &PoolState, request: &PlanCreateVmRequest) -> Result<(), Stat
         return state.rehearse(command, pool_ms()).map(drop).map_err(refused);
     }
     let create = CreateVm { name: request.name.clone(), spec: without_template(state, request)? };
-    let create = create.command(ByteCount(request.disk_size_bytes));
+    let create = create.command(ByteCount(request.disk_size_bytes), Vec::new());
     let (mut draft, outcome) = state.rehearse(create.into(), pool_ms()).map_err(refused)?;
     if let Outcome::Task(task) = outcome {
         (draft, _) =

@@ -22,6 +22,7 @@ use proto::v1::{
     Backup, BackupRepository, BackupTarget, ListBackupRepositoriesRequest, ListBackupRepositoriesResponse,
     ListBackupTargetsRequest, ListBackupTargetsResponse, ListBackupsRequest, ListBackupsResponse,
 };
+use proto::v1::{ListSshKeysRequest, ListSshKeysResponse, SshKey};
 use tonic::{Code, Response, Status};
 
 /// Sort key of an object in a list: a number, then a text.
@@ -87,6 +88,7 @@ lists! {
     ListNetworksRequest => ListNetworksResponse: networks of Network, |it| id(it.id);
     ListSessionsRequest => ListSessionsResponse: sessions of Session, |it| id(it.id);
     ListSnapshotsRequest => ListSnapshotsResponse: snapshots of Snapshot, |it| id(it.id);
+    ListSshKeysRequest => ListSshKeysResponse: keys of SshKey, |it| (0, it.name.clone());
     ListTasksRequest => ListTasksResponse: tasks of Task, |it| id(it.id);
     ListTemplatesRequest => ListTemplatesResponse: templates of Template, |it| id(it.id);
     ListUsersRequest => ListUsersResponse: users of User, |it| (0, it.name.clone());

@@ -14,6 +14,7 @@ use poold_core::{
     auth::{Principal, require_user},
     context::NodeContext,
     convert::{guest, spec},
+    status::detailed,
 };
 use poold_host::images::firmware;
 use poold_host::{
@@ -29,7 +30,7 @@ use proto::{
         template_service_server::TemplateService,
     },
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// API values for a template's automatic update schedule.
 const WEEKLY: &str = "weekly";
@@ -99,7 +100,7 @@ fn updates(word: &str) -> Result<Updates, Status> {
 /// The request contains an unknown name or an invalid value.
 pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -> Result<Command, Status> {
     let CreateVmFromTemplateRequest {
-        meta: _,
+        meta,
         name,
         template,
         spec: named,
@@ -110,7 +111,10 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         user_data,
         network_config,
         replace_ssh_keys,
-        ..
+        metadata: _,
+        new_disk_bytes,
+        password,
+        host,
     } = request;
     let (template, version) = views::found(state.resolve_version(&template))?;
     let mut spec = spec::with_changes(state, version.spec.clone(), named.unwrap_or_default())?;
@@ -118,7 +122,9 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         .map(|text| (!text.is_empty()).then(|| text.into()))
         .into();
     let hash = |index: usize| texts[index].as_ref().map(state::SeedText::hash);
+    let unique = format!("{} {name} {}", state.settings.pool_id, meta.unwrap_or_default().request_id);
     let mut seed = GuestSeed {
+        password_hash: guest::password_hash(&password, &unique)?,
         user: if user.is_empty() { version.user.clone() } else { guest::user(user)? },
         ssh_keys: guest::ssh_keys(&ssh_keys)?,
         user_data: hash(0),
@@ -135,11 +141,23 @@ pub fn create_command(state: &PoolState, request: CreateVmFromTemplateRequest) -
         seed.replace_keys(&keys, template.id.0).reset = template.id.0;
     }
     spec.seed = Some(Box::new(seed));
+    if no_start && !host.is_empty() {
+        let (cause, remedy) = ("a VM that is not started has no host", "name the host when you start the VM");
+        return Err(detailed(
+            Code::InvalidArgument,
+            "HOST_WITHOUT_START",
+            &format!("vm {name}"),
+            remedy,
+            cause,
+        ));
+    }
     let vm = Box::new(NewVm {
         name,
         spec,
         disk_size: (disk_size_bytes > 0).then_some(ByteCount(disk_size_bytes)),
         then: if no_start { AfterProvisioning::Stay } else { AfterProvisioning::Start },
+        empty_disks: new_disk_bytes.into_iter().map(ByteCount).collect(),
+        host: if host.is_empty() { None } else { Some(views::found(state.resolve_host(&host))?.id) },
     });
     let (template, version) = (template.id, version.number);
     let texts = texts.into_iter().flatten().collect();
@@ -264,7 +282,7 @@ impl TemplateService for TemplateApi {
     ) -> Result<Response<Task>, Status> {
         let principal = require_user(&request)?;
         let mut request = request.into_inner();
-        let meta = request.meta.take();
+        let meta = request.meta.clone();
         let before = self.context.read().await?;
         // Answer a retried request from its recorded outcome, because the template may have been deleted or updated
         // after the first attempt.

@@ -3,6 +3,7 @@
 pub mod console;
 mod create;
 pub(crate) mod guest_info;
+mod new_disks;
 mod screen;
 pub mod service;
 mod snapshots;

@@ -5,7 +5,7 @@ use crate::{
     placement::plans,
     rpc::pagination,
     views,
-    vm::{create, guest_info, snapshots, stats},
+    vm::{create, guest_info, new_disks, snapshots, stats},
 };
 use pool_state::scope::HIDDEN;
 use pool_state::{
@@ -212,7 +212,12 @@ impl VmService for VmApi {
             if let Command::Vm(VmCommand::SetVm(set)) = &command {
                 firmware::ensure(&self.context, &principal, &set.to).await?;
             }
-            match self.context.change(&principal, request.meta.clone(), command).await {
+            // The dry run needs a state with the firmware image, and can conflict like the change itself.
+            let changed = match new_disks::check(&self.context.consensus.local(), &command, &request) {
+                Ok(()) => self.context.change(&principal, request.meta.clone(), command).await,
+                Err(status) => Err(status),
+            };
+            match changed {
                 Ok((Outcome::Vm(vm), state)) => break (vm, state),
                 Ok((outcome, _)) => return Err(views::unexpected(outcome)),
                 // Another request changed the VM's settings after they were read above, so rebuild the command and
@@ -223,6 +228,7 @@ impl VmService for VmApi {
                 Err(status) => return Err(status),
             }
         };
+        let state = new_disks::add(&self.context, &principal, (vm, state), &request).await?;
         if !request.force {
             return Ok(Response::new(view_of(&state, vm)?));
         }
@@ -420,6 +426,11 @@ impl VmService for VmApi {
         let vm = views::found(state.vm(id))?;
         guest_info::change(&self.agents, (&state, vm), change.clone()).await?;
         tracing::info!(%principal, vm = vm.name, "guest login changed through the guest agent");
+        if let Some(Change::Password(set)) = &change
+            && vm.spec.seed.as_ref().is_some_and(|seed| seed.may_set_password_of(&set.user))
+        {
+            self.context.change(&principal, None, VmCommand::ForgetVmPassword { vm: id }.into()).await?;
+        }
         // Record the SSH keys in the pool state only now, so that the pool never enforces keys that the guest refused.
         let is_recorded = vm.spec.seed.is_some() && state.has_feature(Feature::GuestSettings);
         let Some(Change::SshKeys(set)) = change.filter(|_| is_recorded) else {

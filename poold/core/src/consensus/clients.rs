@@ -17,6 +17,7 @@ use proto::limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX};
 use proto::v1::agent_service_client::AgentServiceClient;
 use proto::v1::backup_agent_service_client::BackupAgentServiceClient;
 use proto::v1::check_agent_service_client::CheckAgentServiceClient;
+use proto::v1::host_system_service_client::HostSystemServiceClient;
 use proto::v1::lease_service_client::LeaseServiceClient;
 use proto::v1::raft_service_client::RaftServiceClient;
 use proto::v1::start_service_client::StartServiceClient;
@@ -213,6 +214,15 @@ impl HostClients {
     pub fn check_agent(&self, host: HostId) -> Result<CheckAgentServiceClient<Channel>, ClientError> {
         let channel = Self::connect(host, &self.address(host)?, &self.shared.identity.current())?;
         Ok(CheckAgentServiceClient::new(channel).max_decoding_message_size(CHECK_MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns a client for a host's system information on a dedicated connection.
+    ///
+    /// # Errors
+    /// See [`agent`](Self::agent).
+    pub fn system(&self, host: HostId) -> Result<HostSystemServiceClient<Channel>, ClientError> {
+        let channel = Self::connect(host, &self.address(host)?, &self.shared.identity.current())?;
+        Ok(HostSystemServiceClient::new(channel))
     }
 
     /// Returns a client for a host's backup agent on a dedicated connection.

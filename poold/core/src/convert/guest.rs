@@ -2,8 +2,11 @@
 //! settings, so the daemon refuses them for every client. Each error message includes its remedy.
 
 use crate::status::detailed;
-use pool_state::spec::{GuestSeed, NetworkConfig, SeedChange, UserKeys};
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use pool_state::spec::{GuestSeed, NetworkConfig, PasswordHash, SeedChange, UserKeys};
 use proto::v1::{GuestPassword, GuestSshKeys, VmSeedChange, change_vm_guest_request::Change};
+use ring::digest::{SHA256, digest};
+use seed::KeyError;
 use std::fmt::Display;
 use tonic::{Code, Status};
 
@@ -40,6 +43,45 @@ pub fn ssh_keys(keys: &[String]) -> Result<Vec<String>, Status> {
         return Ok(Vec::new());
     }
     seed::ssh_keys(keys.join("\n").as_bytes()).map_err(|error| refused("BAD_SSH_KEY", "ssh_keys", &error))
+}
+
+/// Validates a single SSH public key and returns it as an `authorized_keys` line.
+///
+/// # Errors
+/// The text is not exactly one public key. The error does not quote it, since it may be part of a private key.
+pub fn ssh_key(text: &str) -> Result<String, Status> {
+    let bad = |cause: &dyn Display| refused("BAD_SSH_KEY", "key", cause);
+    match seed::ssh_keys(text.as_bytes()).as_deref() {
+        Ok([key]) => Ok(key.clone()),
+        Ok(_) | Err(KeyError::TooMany { .. }) => {
+            Err(bad(&"this is more than one key: add them one at a time"))
+        }
+        Err(KeyError::NoKey { .. }) => {
+            Err(bad(&"this is not an SSH public key: give the content of the `.pub` file"))
+        }
+        Err(error) => Err(bad(error)),
+    }
+}
+
+/// Returns the fingerprint of a validated SSH key, as `ssh-keygen -l` prints it.
+#[must_use]
+pub fn ssh_fingerprint(key: &str) -> String {
+    let hash = digest(&SHA256, &seed::key_blob(key).unwrap_or_default());
+    format!("SHA256:{}", STANDARD_NO_PAD.encode(hash))
+}
+
+/// Hashes the password of a new guest; empty input means none. The salt is derived from `request`, a text that
+/// identifies the request, so that concurrent attempts propose the same command.
+///
+/// # Errors
+/// The password would not work at a login prompt.
+pub fn password_hash(password: &str, request: &str) -> Result<Option<PasswordHash>, Status> {
+    if password.is_empty() {
+        return Ok(None);
+    }
+    let salt = blake3::derive_key("poold guest password salt", request.as_bytes());
+    let hash = seed::hash_password(password, &std::array::from_fn(|index| salt[index]));
+    Ok(Some(PasswordHash(hash.map_err(|error| refused("BAD_GUEST_PASSWORD", "password", &error))?)))
 }
 
 /// Validates and normalises cloud-init user data; empty input means none.

@@ -22,6 +22,7 @@ mod arp;
 mod changes;
 mod firewall;
 mod forward;
+mod interfaces;
 mod iptables;
 mod kernel;
 mod link;
@@ -40,6 +41,7 @@ mod sandbox;
 mod tap;
 
 pub use forward::forward_drops;
+pub use interfaces::host_interfaces;
 pub use overlap::check_subnet_here;
 pub use plan::Problem;
 pub use tap::{TapError, name as tap_name};

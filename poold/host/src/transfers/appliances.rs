@@ -127,6 +127,11 @@ fn dry_run(state: &PoolState, named: &NewVms, replicas: Option<u32>) -> Result<V
     };
     for NewVm { vm, disks, .. } in &named.vms {
         let request = vm.clone().unwrap_or_default();
+        if !request.new_disk_bytes.is_empty() {
+            return Err(Status::invalid_argument(
+                "an import creates no empty disks; add them to the VM afterwards",
+            ));
+        }
         let create =
             CreateVm { name: request.name.clone(), spec: spec::from_create_request(state, &request)? };
         let mut whole = create.clone();

@@ -176,7 +176,7 @@ fn seed(state: &PoolState, vm: &Vm, seed: &GuestSeed) -> v1::MachineSeed {
         host_name: vm.running_spec().hostname.as_ref().unwrap_or(&vm.name).clone(),
         user: seed.user.clone(),
         ssh_keys: seed.ssh_keys.clone(),
-        password_hash: String::new(),
+        password_hash: seed.password_hash.as_ref().map(|hash| hash.0.clone()).unwrap_or_default(),
         user_data: text(seed.user_data),
         network_config: String::from_utf8_lossy(&text(seed.network_config)).into_owned(),
         network_changed: seed.network_changed,

@@ -40,6 +40,10 @@ pub enum UserCommand {
         /// Expiry of the certificate, in Unix milliseconds.
         ends_ms: u64,
     },
+    /// Saves an SSH public key, a line of `authorized_keys`, for a user. Idempotent for the same name and key.
+    AddSshKey { user: String, name: String, key: String },
+    /// Deletes a user's saved SSH key.
+    DeleteSshKey { user: String, name: String },
     /// Sets or removes a user's password, and ends the sessions that were opened with the old one.
     SetPassword {
         name: String,

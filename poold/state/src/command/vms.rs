@@ -247,8 +247,20 @@ pub enum VmCommand {
         /// Whether `keys` replaced the guest user's previous SSH keys, rather than being added to them.
         replace: bool,
     },
-    /// Creates a stopped VM whose first disk is a new, empty volume. Returns `Outcome::Task`.
-    CreateVmWithDisk { vm: Box<CreateVm>, size: ByteCount },
+    /// Creates a stopped VM with new, empty disks. Returns `Outcome::Task`.
+    CreateVmWithDisk {
+        vm: Box<CreateVm>,
+        /// Size of the disk that precedes the VM's existing volumes; 0 for none.
+        size: ByteCount,
+        /// Sizes of the disks that follow them.
+        #[serde(default, skip_serializing_if = "is_default")]
+        more: Vec<ByteCount>,
+    },
+    /// Creates an empty volume and attaches it to a VM as its last disk. Returns `Outcome::Vm`.
+    AddVmDisk { vm: VmId, size: ByteCount },
+    /// Removes the password from a VM's cloud-init settings after the guest agent has changed it, so that clones don't
+    /// restore it. Returns `Outcome::Vm`.
+    ForgetVmPassword { vm: VmId },
     /// Starts a q35 VM like `StartVm`, and lets this one boot wait for a viewer of its screen.
     StartVmForViewer { vm: VmId, host: Option<HostId> },
     /// Inserts and ejects the CDs of a running VM, if that was not possible when its settings changed.
@@ -335,12 +347,12 @@ pub struct CreateVm {
 }
 
 impl CreateVm {
-    /// Returns the command that creates the VM, with an empty first disk unless `disk_size` is 0.
+    /// Returns the command that creates the VM, with an empty first disk unless `size` is 0, and `more` empty disks last.
     #[must_use]
-    pub fn command(self, disk_size: ByteCount) -> VmCommand {
-        match disk_size {
-            ByteCount(0) => VmCommand::CreateVm(Box::new(self)),
-            size => VmCommand::CreateVmWithDisk { vm: Box::new(self), size },
+    pub fn command(self, size: ByteCount, more: Vec<ByteCount>) -> VmCommand {
+        match size {
+            ByteCount(0) if more.is_empty() => VmCommand::CreateVm(Box::new(self)),
+            size => VmCommand::CreateVmWithDisk { vm: Box::new(self), size, more },
         }
     }
 }

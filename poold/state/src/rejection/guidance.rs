@@ -415,6 +415,7 @@ fn not_found_code(kind: ObjectKind) -> &'static str {
         ObjectKind::Network => "NETWORK_NOT_FOUND",
         ObjectKind::Cluster => "CLUSTER_NOT_FOUND",
         ObjectKind::Disk => "DISK_NOT_FOUND",
+        ObjectKind::SshKey => "SSH_KEY_NOT_FOUND",
         ObjectKind::Template => "TEMPLATE_NOT_FOUND",
         ObjectKind::BackupTarget => "BACKUP_TARGET_NOT_FOUND",
         ObjectKind::BackupPlan => "BACKUP_PLAN_NOT_FOUND",

@@ -24,6 +24,7 @@ pub enum ObjectKind {
     /// A disk of a host.
     Disk,
     Template,
+    SshKey,
     BackupTarget,
     BackupPlan,
     Repository,
@@ -49,6 +50,7 @@ impl ObjectKind {
             Self::Cluster => "cluster",
             Self::Disk => "disk",
             Self::Template => "template",
+            Self::SshKey => "ssh-key",
             Self::BackupTarget => "backup target",
             Self::BackupPlan => "backup plan",
             Self::Repository => "backup repository",

@@ -10,6 +10,6 @@ pub mod vm;
 
 pub use bus::PciBus;
 pub use pc::PcSpec;
-pub use seed::{GuestSeed, NetworkConfig, ReplacedKeys, SeedChange, SeedText, UserKeys};
+pub use seed::{GuestSeed, NetworkConfig, PasswordHash, ReplacedKeys, SeedChange, SeedText, UserKeys};
 pub(crate) use vm::check_stop_timeout;
 pub use vm::{DiskSpec, HaPolicy, NicSpec, Setting, TakesEffect, VmSpec};

@@ -3,7 +3,7 @@
 use crate::{
     content_hash::ContentHash,
     form::is_default,
-    limits::{LOGIN_BYTES_MAX, REPLACED_KEYS_BYTES_MAX, SEED_TEXT_BYTES_MAX},
+    limits::{LOGIN_BYTES_MAX, PASSWORD_HASH_BYTES_MAX, REPLACED_KEYS_BYTES_MAX, SEED_TEXT_BYTES_MAX},
     rejection::{Field, Rejection, check_range},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -32,6 +32,20 @@ pub struct GuestSeed {
     /// Users whose SSH keys were replaced. Older copies of the disk still hold the removed keys.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_keys: Vec<ReplacedKeys>,
+    /// The password that the login user gets at the first boot of the VM and of its clones.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub password_hash: Option<PasswordHash>,
+}
+
+/// A password hash in the format of `/etc/shadow`. `Debug` hides it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PasswordHash(pub String);
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(…)")
+    }
 }
 
 /// The SSH keys of a guest user after a replacement.
@@ -82,6 +96,9 @@ impl GuestSeed {
         let keys: usize = self.ssh_keys.iter().map(String::len).sum();
         check_range(Field::Login, self.user.len() as u64, 0, LOGIN_BYTES_MAX)?;
         check_range(Field::SshKeys, keys as u64, 0, SEED_TEXT_BYTES_MAX)?;
+        if let Some(PasswordHash(hash)) = &self.password_hash {
+            check_range(Field::PasswordHash, hash.len() as u64, 1, PASSWORD_HASH_BYTES_MAX as u64)?;
+        }
         // Include the user names in the size limit for replaced SSH keys, so that the limit also bounds the number of
         // users.
         let texts = self.replaced_keys.iter().flat_map(|it| it.keys.iter().chain([&it.user]));
@@ -92,7 +109,13 @@ impl GuestSeed {
     /// [`Feature::GuestSettings`](crate::features::Feature::GuestSettings).
     #[must_use]
     pub fn has_changes(&self) -> bool {
-        self.network_changed || !self.replaced_keys.is_empty()
+        self.network_changed || !self.replaced_keys.is_empty() || self.password_hash.is_some()
+    }
+
+    /// Returns whether the seed may set the password of `user`. The image's default user can have any name.
+    #[must_use]
+    pub fn may_set_password_of(&self, user: &str) -> bool {
+        self.password_hash.is_some() && (self.user.is_empty() || self.user == user)
     }
 
     /// Records that the Raft log entry at `index` replaced all SSH keys of a guest user.

@@ -1,4 +1,5 @@
 //! End-to-end tests of templates.
 
 mod catalogue;
+mod options;
 mod templates;

@@ -5,4 +5,5 @@ mod alerts;
 mod api;
 mod governance;
 mod json_api;
+mod ssh_keys;
 mod web_console;

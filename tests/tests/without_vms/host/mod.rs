@@ -3,3 +3,4 @@
 mod bridge;
 mod joining;
 mod no_quorum;
+mod system;

@@ -38,6 +38,8 @@ impl Change<'_> {
             UserCommand::RotateUser { name, key_hash } => self.rotate_user(name, *key_hash),
             UserCommand::DeleteUser { name } => self.delete_user(name),
             UserCommand::UserCertificate { name, ends_ms } => self.user_certificate(name, *ends_ms),
+            UserCommand::AddSshKey { user, name, key } => self.add_ssh_key(user, name, key),
+            UserCommand::DeleteSshKey { user, name } => self.delete_ssh_key(user, name),
             UserCommand::SetPassword { name, hash, keep } => {
                 self.set_password(name, hash.as_ref().map(|hash| hash.0.as_str()), *keep)
             }
@@ -80,6 +82,7 @@ pub(crate) fn user_feature(command: &UserCommand) -> Feature {
         UserCommand::CreateUser { scope, .. } if !scope.is_empty() => Feature::Labels,
         UserCommand::SetUserRole { scope: Some(_), .. } => Feature::Labels,
         UserCommand::UserCertificate { .. } => Feature::CertificateEnds,
+        UserCommand::AddSshKey { .. } | UserCommand::DeleteSshKey { .. } => Feature::SavedSshKeys,
         UserCommand::SetPassword { .. }
         | UserCommand::SetTotp { .. }
         | UserCommand::OpenSession { .. }
@@ -96,6 +99,8 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
         UserCommand::SetUserRole { name, .. } => ("user.role", user(name)),
         UserCommand::RotateUser { name, .. } => ("user.rotate", user(name)),
         UserCommand::DeleteUser { name } => ("user.delete", user(name)),
+        UserCommand::AddSshKey { name, .. } => ("ssh-key.add", format!("ssh-key {name}")),
+        UserCommand::DeleteSshKey { name, .. } => ("ssh-key.delete", format!("ssh-key {name}")),
         UserCommand::SetPassword { name, .. } => ("user.password", user(name)),
         UserCommand::SetTotp { name, .. } => ("user.totp", user(name)),
         UserCommand::OpenSession { name, .. } => ("user.login", user(name)),

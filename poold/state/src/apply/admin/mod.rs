@@ -6,6 +6,7 @@ mod governance;
 mod grants;
 mod pool;
 mod sessions;
+mod ssh_keys;
 #[cfg(test)]
 mod tests;
 mod users;

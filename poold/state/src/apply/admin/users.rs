@@ -13,6 +13,7 @@ use crate::{
     rejection::{ObjectKind, Rejection},
     state::{EventKind, FOUNDER, PoolState, Role, User},
 };
+use std::collections::BTreeMap;
 use types::labels::{Labels, format_pairs};
 
 impl PoolState {
@@ -63,6 +64,7 @@ fn founder() -> User {
         created_ms: 0,
         certificate_ends_ms: None,
         end_warned_ms: None,
+        ssh_keys: BTreeMap::new(),
         login: None,
         scope: Default::default(),
     }
@@ -103,6 +105,7 @@ impl Change<'_> {
             scope: scope.clone(),
             certificate_ends_ms: None,
             end_warned_ms: None,
+            ssh_keys: BTreeMap::new(),
             login: None,
         };
         self.put_user(user, &format!("created as {}", limited(role, scope)))
@@ -125,7 +128,8 @@ impl Change<'_> {
         let user = self.state.user(name)?;
         self.check_admin_stays(name, None)?;
         self.forget_access_tokens_of(name);
-        let done = self.put_user(User { role: None, login: None, ..user }, "deleted")?;
+        let done =
+            self.put_user(User { role: None, login: None, ssh_keys: BTreeMap::new(), ..user }, "deleted")?;
         self.forget_deleted_users();
         Ok(done)
     }

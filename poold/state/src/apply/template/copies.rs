@@ -13,10 +13,9 @@ use crate::{
     limits::{TEMPLATE_COPY_HOSTS, TEMPLATE_COPY_RETRY_MS},
     outcome::Outcome,
     rejection::{ObjectKind, Rejection, TemplateRejection},
-    spec::VmSpec,
     state::{
-        DiskProvisioning, EventKind, PoolState, Product, Provisioning, TaskKind, Template, TemplateCopy,
-        TemplateVersion, Vm, Volume,
+        DiskProvisioning, EventKind, NewVm, PoolState, Product, Provisioning, TaskKind, Template,
+        TemplateCopy, TemplateVersion, Vm, Volume,
     },
 };
 use std::{cmp::Reverse, collections::BTreeSet};
@@ -89,7 +88,7 @@ impl PoolState {
         &self,
         template: &Template,
         version: &TemplateVersion,
-        (id, name, spec): (VmId, &str, &VmSpec),
+        (id, new): (VmId, &NewVm),
     ) -> Result<Vec<SnapshotId>, Rejection> {
         let (name_of, number) = (template.name.clone(), version.number);
         let whole: Vec<&[SnapshotId]> =
@@ -109,7 +108,7 @@ impl PoolState {
             });
         };
         // Find the host on which the new VM would be placed if the location of its disks were ignored.
-        let host = self.host_for(&Vm::unused(id, name, spec.clone())).ok();
+        let host = new.host.or_else(|| self.host_for(&Vm::unused(id, &new.name, new.spec.clone())).ok());
         let clones = |disks: &[SnapshotId]| {
             let is_clone = |volume: &&Volume| volume.origin.is_some_and(|origin| disks.contains(&origin));
             self.volumes.values().filter(is_clone).count()

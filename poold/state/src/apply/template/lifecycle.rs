@@ -147,7 +147,7 @@ impl Change<'_> {
         let no_version = || TemplateRejection::NoVersion { template: template.name.clone(), version: number };
         let version = template.version(number).ok_or_else(no_version)?;
         let vm = VmId(self.index);
-        let origins = self.state.disks_for(template, version, (vm, &new.name, &new.spec))?;
+        let origins = self.state.disks_for(template, version, (vm, new))?;
         let first = origins.first().and_then(|origin| self.state.snapshots.get(origin));
         if let Some((size, snapshot)) = new.disk_size.zip(first) {
             check_size(size)?;
@@ -160,22 +160,40 @@ impl Change<'_> {
         self.check_new_vm(new, origins.len())?;
         let disk = |origin| DiskProvisioning { origin: Some(origin), ..DiskProvisioning::default() };
         let product = Product::Vm(Box::new(new.clone()));
-        let disks = origins.into_iter().map(disk).collect();
+        let empty = new.empty_disks.iter().copied().map(DiskProvisioning::of_size);
+        let disks = origins.into_iter().map(disk).chain(empty).collect();
         Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, product, disks)))
     }
 
-    /// Creates an empty disk and starts provisioning its VM. That takes a second entry, since an entry creates only one
-    /// volume, and the VM may need a firmware volume.
-    pub(crate) fn create_vm_with_disk(&mut self, create: &CreateVm, size: ByteCount) -> Applied {
+    /// Starts provisioning a VM with empty disks. That takes further entries, since an entry creates only one
+    /// volume, and the VM may need `more` disks and a firmware volume.
+    pub(crate) fn create_vm_with_disk(
+        &mut self,
+        create: &CreateVm,
+        size: ByteCount,
+        more: &[ByteCount],
+    ) -> Applied {
         let CreateVm { name, spec } = create.clone();
-        let new = NewVm { name, spec, disk_size: None, then: AfterProvisioning::Stay };
-        self.check_new_vm(&new, 1)?;
-        self.create_volume(&self.state.new_disk_name(&new.name, 0), size, None)?;
-        let disk = DiskProvisioning { volume: Some(VolumeId(self.index)), ..DiskProvisioning::default() };
-        Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, Product::Vm(Box::new(new)), vec![disk])))
+        let new = NewVm {
+            name,
+            spec,
+            disk_size: None,
+            then: AfterProvisioning::Stay,
+            empty_disks: more.to_vec(),
+            host: None,
+        };
+        self.check_new_vm(&new, usize::from(size.0 > 0))?;
+        let mut disks = Vec::new();
+        if size.0 > 0 {
+            self.create_volume(&self.state.new_disk_name(&new.name, 0), size, None)?;
+            disks
+                .push(DiskProvisioning { volume: Some(VolumeId(self.index)), ..DiskProvisioning::default() });
+        }
+        disks.extend(more.iter().copied().map(DiskProvisioning::of_size));
+        Ok(Outcome::Task(self.begin_provisioning(TaskKind::VmCreate, Product::Vm(Box::new(new)), disks)))
     }
 
-    /// Validates a VM that is to be provisioned with `new_disks` disks of its own.
+    /// Validates a VM that is to be provisioned with `new_disks` disks besides its `empty_disks`.
     fn check_new_vm(&self, new: &NewVm, new_disks: usize) -> Result<(), Rejection> {
         let vm = VmId(self.index);
         let names = self.state.vms.values().map(|vm| vm.name.as_str()).chain(self.state.pending_vm_names());
@@ -186,14 +204,19 @@ impl Change<'_> {
             let names = self.state.volumes.values().map(|volume| volume.name.as_str());
             check_name(ObjectKind::Volume, &self.state.new_disk_name(&new.name, position), names)?;
         }
-        let disks = new_disks + new.spec.disks.len();
+        new.empty_disks.iter().copied().try_for_each(check_size)?;
+        let disks = new_disks + new.empty_disks.len() + new.spec.disks.len();
         check_range(Field::Disks, disks as u64, 0, self.state.disks_max(&new.spec) as u64)?;
         let spec = self.checked_spec(vm, &new.spec)?;
         if let Some(pc) = &spec.pc {
             self.state.firmware_for(pc)?;
         }
         if new.then == AfterProvisioning::Start {
-            self.state.host_for(&Vm::unused(vm, &new.name, spec))?;
+            let vm = Vm::unused(vm, &new.name, spec);
+            match new.host {
+                Some(host) => self.state.check_fits(&vm, host),
+                None => self.state.host_for(&vm).map(drop),
+            }?;
         }
         Ok(())
     }

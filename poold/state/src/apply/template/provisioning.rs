@@ -15,7 +15,7 @@ use crate::{
         SnapshotState, TaskKind, TaskState, Template, TemplateVersion, template_volume_name,
     },
 };
-use types::{SnapshotId, TaskId, TemplateId, VolumeId};
+use types::{ByteCount, SnapshotId, TaskId, TemplateId, VolumeId};
 
 /// Name of the snapshot on a template's disk.
 const TEMPLATE_SNAPSHOT_NAME: &str = "template";
@@ -26,6 +26,8 @@ enum DiskStep {
     SnapshotSource(VolumeId),
     /// Clone the source snapshot into a new volume.
     Clone(SnapshotId),
+    /// Create an empty volume of this size.
+    Create(ByteCount),
     /// Snapshot the cloned volume to create the template's disk.
     SnapshotClone(VolumeId),
     /// Wait for the volume's owner to finish a snapshot or clone.
@@ -59,7 +61,7 @@ impl PoolState {
                     _ => DiskStep::Abort("a snapshot of a disk could not be taken"),
                 },
                 (None, Some(source)) => DiskStep::SnapshotSource(source),
-                (None, None) => DiskStep::Abort("a disk has no content"),
+                (None, None) => disk.empty.map_or(DiskStep::Abort("a disk has no content"), DiskStep::Create),
             };
         };
         match self.volumes.get(&volume) {
@@ -102,6 +104,17 @@ impl PoolState {
             }
         }
         if waits { Step::Wait } else { Step::Finish }
+    }
+
+    fn provisioned_disk_name(&self, provisioning: &Provisioning, position: usize) -> String {
+        match &provisioning.product {
+            Product::Vm(vm) if provisioning.disks[position].empty.is_some() => {
+                self.new_disk_name(&vm.name, position + vm.spec.disks.len())
+            }
+            Product::Vm(vm) => self.new_disk_name(&vm.name, position),
+            Product::Template(template) => template_disk(&template.name, provisioning.task, position),
+            Product::Copy(copy) => template_disk(&copy.name, provisioning.task, position),
+        }
     }
 
     /// Returns whether separate snapshots of a source VM's disks are mutually consistent. `disk` is one of those disks.
@@ -180,11 +193,7 @@ impl Change<'_> {
                 disk.origin = Some(SnapshotId(begun(self.take_snapshot(*source, &name)?)?));
             }
             DiskStep::Clone(origin) => {
-                let name = match &provisioning.product {
-                    Product::Vm(vm) => self.state.new_disk_name(&vm.name, position),
-                    Product::Template(template) => template_disk(&template.name, provisioning.task, position),
-                    Product::Copy(copy) => template_disk(&copy.name, provisioning.task, position),
-                };
+                let name = self.state.provisioned_disk_name(provisioning, position);
                 let outcome = match &provisioning.product {
                     Product::Copy(copy) => {
                         self.copy_snapshot_avoiding(*origin, &name, &self.state.hosts_to_avoid(copy))?
@@ -204,6 +213,10 @@ impl Change<'_> {
                     self.state.template_disks.insert(volume, template.clone());
                 }
                 disk.volume = Some(volume);
+            }
+            DiskStep::Create(size) => {
+                self.create_volume(&self.state.provisioned_disk_name(provisioning, position), *size, None)?;
+                disk.volume = Some(VolumeId(self.index));
             }
             DiskStep::SnapshotClone(volume) => {
                 disk.kept = Some(SnapshotId(begun(self.take_snapshot(*volume, TEMPLATE_SNAPSHOT_NAME)?)?));
@@ -271,7 +284,9 @@ impl Change<'_> {
             self.resize_volume(first, size)?;
         }
         self.mark_own_disks(made.clone())?;
-        let disks = made.map(DiskSpec::from).chain(new.spec.disks.iter().copied()).collect();
+        let mut disks: Vec<DiskSpec> = made.map(DiskSpec::from).collect();
+        let first_empty = disks.len() - new.empty_disks.len();
+        disks.splice(first_empty..first_empty, new.spec.disks.iter().copied());
         let create = CreateVm { name: new.name.clone(), spec: VmSpec { disks, ..new.spec.clone() } };
         let Outcome::Vm(vm) = self.create_vm(&create)? else {
             return Err(Rejection::TaskEnded { task: provisioning.task });
@@ -280,7 +295,7 @@ impl Change<'_> {
         match new.then {
             AfterProvisioning::Stay => self.end_task(provisioning.task, TaskState::Done),
             AfterProvisioning::Start => {
-                let host = self.host_to_start_at(vm, None)?;
+                let host = self.host_to_start_at(vm, new.host)?;
                 let deadline_ms = self.time_ms.saturating_add(self.state.settings.timing.vm_start_ms);
                 let task = find_mut(&mut self.state.tasks, &provisioning.task, ObjectKind::Task)?;
                 (task.vm, task.executor, task.deadline_ms) = (Some(vm), Some(host), deadline_ms);

@@ -73,7 +73,14 @@ fn import_with(pool: &mut Pool, name: &str, change: impl FnOnce(&mut NewTemplate
 }
 
 fn new_vm(pool: &Pool, name: &str) -> NewVm {
-    NewVm { name: name.into(), spec: pool.spec(), disk_size: None, then: AfterProvisioning::Start }
+    NewVm {
+        name: name.into(),
+        spec: pool.spec(),
+        disk_size: None,
+        then: AfterProvisioning::Start,
+        empty_disks: Vec::new(),
+        host: None,
+    }
 }
 
 fn from_template(template: TemplateId, version: u32, vm: NewVm) -> Command {
@@ -266,6 +273,23 @@ fn a_making_that_is_cancelled_at_any_step_leaves_nothing() {
         assert_clean(&pool, 1);
     }
     panic!("it does not end");
+}
+
+#[test]
+fn empty_disks_are_deleted_if_the_chosen_host_is_cordoned_during_provisioning() {
+    let mut pool = Pool::new(3);
+    let template = golden(&mut pool);
+    let volumes = pool.state.volumes.len();
+    let vm = NewVm { empty_disks: vec![ByteCount(GIB); 2], host: Some(FIRST_HOST), ..new_vm(&pool, "web") };
+    let Outcome::Task(task) = pool.accept(from_template(template, 1, vm)) else { panic!("no task") };
+    for _ in 0..3 {
+        pool.accept(TemplateCommand::StepProvisioning { task }.into());
+    }
+    assert_eq!(pool.state.volumes.len(), volumes + 3);
+    pool.accept(HostCommand::CordonHost { host: FIRST_HOST }.into());
+    settle(&mut pool);
+    assert_eq!(pool.task_state(task), "failed");
+    assert_eq!((pool.state.vms.len(), pool.state.volumes.len()), (0, volumes));
 }
 
 #[test]

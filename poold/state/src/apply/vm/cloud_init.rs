@@ -112,6 +112,11 @@ impl Change<'_> {
         Ok(Outcome::Vm(id))
     }
 
+    pub(super) fn forget_vm_password(&mut self, id: VmId) -> Applied {
+        self.vm_mut(id)?.note_in_seed(|seed| seed.password_hash = None);
+        Ok(Outcome::Vm(id))
+    }
+
     /// Stores the cloud-init texts of a new VM. If creating the VM is then rejected, the whole log entry is rejected
     /// and the texts are discarded.
     pub(crate) fn store_seed_texts(&mut self, texts: &[SeedText]) -> Result<(), Rejection> {

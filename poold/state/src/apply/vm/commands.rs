@@ -14,7 +14,9 @@ impl Change<'_> {
     pub(crate) fn dispatch_vm(&mut self, command: &VmCommand) -> Applied {
         match command {
             VmCommand::CreateVm(create) => self.create_vm(create),
-            VmCommand::CreateVmWithDisk { vm, size } => self.create_vm_with_disk(vm, *size),
+            VmCommand::CreateVmWithDisk { vm, size, more } => self.create_vm_with_disk(vm, *size, more),
+            VmCommand::AddVmDisk { vm, size } => self.add_vm_disk(*vm, *size),
+            VmCommand::ForgetVmPassword { vm } => self.forget_vm_password(*vm),
             VmCommand::StartVmForViewer { vm, host } => self.start_vm_for_viewer(*vm, *host),
             VmCommand::ChangeVmMedia { vm, epoch } => self.change_vm_media(*vm, *epoch),
             VmCommand::CloneVm { vm, name, disks } => self.clone_vm(*vm, name, *disks),
@@ -99,7 +101,10 @@ pub(crate) fn vm_feature(command: &VmCommand) -> Feature {
         | VmCommand::VmDiskReleased { .. }
         | VmCommand::ForceUnplugVmDevices { .. } => Feature::PciBus,
         VmCommand::ImportVm { .. } => Feature::ImportedVms,
-        VmCommand::CloneVmWithSeed { .. } | VmCommand::RecordVmKeys { .. } => Feature::GuestSettings,
+        VmCommand::CloneVmWithSeed { .. }
+        | VmCommand::RecordVmKeys { .. }
+        | VmCommand::ForgetVmPassword { .. } => Feature::GuestSettings,
+        VmCommand::AddVmDisk { .. } => Feature::ProvisioningOptions,
         VmCommand::DeleteVmWithDisks { .. } => Feature::ReusableNames,
         VmCommand::StopVmWithin { .. } | VmCommand::VmStopped { reason: StopReason::PowerCut, .. } => {
             Feature::StopTimes
@@ -128,6 +133,7 @@ pub(crate) fn describe_vm(state: &PoolState, command: &VmCommand) -> Option<Acti
             ("vm.create", format!("vm {}", create.name))
         }
         VmCommand::ImportVm { vm, .. } => ("vm.import", format!("vm {}", vm.name)),
+        VmCommand::AddVmDisk { vm: id, .. } => ("vm.add-disk", vm(state, *id)),
         VmCommand::SetVm(set) => ("vm.set", vm(state, set.vm)),
         VmCommand::ForceUnplugVmDevices { vm: id } => ("vm.pull", vm(state, *id)),
         VmCommand::ChangeVmLogin { vm: id } => ("vm.login", vm(state, *id)),

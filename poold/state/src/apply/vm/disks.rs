@@ -1,16 +1,17 @@
-//! Naming of the disks that are created together with a VM, and their deletion when the VM is deleted.
+//! A VM's own disks: their names, their creation for an existing VM, and their deletion with the VM.
 
 use crate::{
     apply::{Applied, Change},
+    command::SetVm,
     features::Feature,
     rejection::Rejection,
     state::{PoolState, Snapshot, SnapshotState, TaskState, Vm, Volume},
 };
 use std::collections::BTreeSet;
-use types::{SnapshotId, VmId, VolumeId, names};
+use types::{ByteCount, SnapshotId, VmId, VolumeId, names};
 
 impl PoolState {
-    /// Returns the volume name for the disk at `position` of a new VM.
+    /// Returns the volume name for the disk at `position` of a VM.
     pub(crate) fn new_disk_name(&self, vm: &str, position: usize) -> String {
         if !self.has_feature(Feature::ReusableNames) {
             return format!("{vm}-disk{position}");
@@ -37,6 +38,16 @@ impl Change<'_> {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn add_vm_disk(&mut self, id: VmId, size: ByteCount) -> Applied {
+        let vm = self.state.vm(id)?;
+        let (from, mut to, volume) = (vm.spec.clone(), vm.spec.clone(), VolumeId(self.index));
+        let name = self.state.new_disk_name(&vm.name, from.disks.len());
+        self.create_volume(&name, size, None)?;
+        self.volume_mut(volume)?.created_with = Some(id);
+        to.disks.push(volume.into());
+        self.set_vm(&SetVm { vm: id, name: None, from, to, seed: None })
     }
 
     /// Deletes a VM and the disks that were created with it, including the disk snapshots that belong to the VM's

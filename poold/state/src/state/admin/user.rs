@@ -2,7 +2,7 @@
 
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 use types::TokenId;
 use types::labels::Labels;
 
@@ -29,6 +29,9 @@ pub struct User {
     /// warning.
     #[serde(default, skip_serializing_if = "is_default")]
     pub end_warned_ms: Option<u64>,
+    /// The user's saved SSH public keys by name, each as a line of `authorized_keys`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ssh_keys: BTreeMap<String, String>,
     /// Credentials for the web console; `None` if the user has no password.
     #[serde(default, skip_serializing_if = "is_default")]
     pub login: Option<Box<Login>>,

@@ -13,7 +13,7 @@ use crate::form::is_default;
 use crate::state::VmSpec;
 use crate::state::metadata::Metadata;
 use serde::{Deserialize, Serialize};
-use types::{ByteCount, SnapshotId, TaskId, TemplateId, VolumeId};
+use types::{ByteCount, HostId, SnapshotId, TaskId, TemplateId, VolumeId};
 
 /// A versioned set of disks and settings from which VMs are created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,6 +159,12 @@ pub struct NewVm {
     pub disk_size: Option<ByteCount>,
     /// Whether the VM starts once it is created.
     pub then: AfterProvisioning,
+    /// Sizes of the empty disks, which follow all other disks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub empty_disks: Vec<ByteCount>,
+    /// The host on which the VM starts; `None` lets the pool choose.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub host: Option<HostId>,
 }
 
 /// Whether a new VM starts once it is provisioned.
@@ -187,4 +193,13 @@ pub struct DiskProvisioning {
     /// If the disk is for a template, the snapshot taken of `volume`, which the template keeps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept: Option<SnapshotId>,
+    /// The size of a disk that is created empty.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub empty: Option<ByteCount>,
+}
+
+impl DiskProvisioning {
+    pub(crate) fn of_size(size: ByteCount) -> Self {
+        Self { empty: Some(size), ..Self::default() }
+    }
 }

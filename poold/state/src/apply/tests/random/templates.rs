@@ -43,6 +43,8 @@ pub(super) fn command(pool: &Pool, (kind, a, b, c): Roll) -> Command {
                 spec: VmSpec { seed: (a < 128).then(|| Box::new(seed)), ..spec },
                 disk_size: (c < 100).then(|| ByteCount(u64::from(c) << 26)),
                 then: if b < 128 { AfterProvisioning::Start } else { AfterProvisioning::Stay },
+                empty_disks: vec![ByteCount(1 << 30); usize::from(b % 4 == 3)],
+                host: None,
             });
             TemplateCommand::CreateFromTemplate { template, version, vm, texts }
         }

@@ -68,8 +68,7 @@ pub(crate) fn pc(spec: &mut VmSpec) -> &mut PcSpec {
 pub(crate) fn create_with_disk(pool: &Pool, name: &str) -> Command {
     let mut spec = VmSpec { kernel: None, ..pool.spec() };
     pc(&mut spec);
-    VmCommand::CreateVmWithDisk { vm: Box::new(CreateVm { name: name.into(), spec }), size: ByteCount(GIB) }
-        .into()
+    CreateVm { name: name.into(), spec }.command(ByteCount(GIB), Vec::new()).into()
 }
 
 /// Creates a stopped Windows VM with one disk, and returns it with its firmware volume.
