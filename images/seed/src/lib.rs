@@ -135,9 +135,14 @@ impl Seed {
             // Ubuntu's `admin`. cloud-init creates the group if it is missing.
             user.insert("primary_group".to_owned(), name.as_str().into());
         }
-        if let Some(hash) = &self.password_hash {
-            user.insert("hashed_passwd".to_owned(), hash.as_str().into());
-            user.insert("lock_passwd".to_owned(), false.into());
+        match self.password_hash.as_deref() {
+            Some(hash) if self.user.is_some() => {
+                user.insert("hashed_passwd".to_owned(), hash.into());
+                user.insert("lock_passwd".to_owned(), false.into());
+            }
+            // cloud-init's schema allows no `user` without a name.
+            Some(hash) => (data["password"], data["chpasswd"]) = (hash.into(), json!({ "expire": false })),
+            None => {}
         }
         if !user.is_empty() {
             data["user"] = user.into();

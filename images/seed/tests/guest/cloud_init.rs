@@ -70,7 +70,8 @@ impl Guest {
 
 #[test]
 fn a_guest_gets_all_that_its_seed_says() {
-    let [guest] = Guest::boot([("touch /root/hot-plug", &seed())]);
+    let [guest] = Guest::boot([("touch /root/hot-plug; echo alice secret > /root/login", &seed())]);
+    assert_eq!(guest.get("login"), "accepted\nrefused");
     guest.expect("sources", "datasource_list: [ NoCloud, None ]");
     guest.expect("schema", "Valid cloud-config");
     assert_eq!((guest.get("hostname"), guest.get("instance")), ("web", "012"));
@@ -112,7 +113,7 @@ fn settings_of_the_user_go_before_ours() {
 fn the_default_user_logs_in_with_a_password_beside_keys_and_other_users() {
     let password = "grüne $Tür: 7";
     let password_hash = Some(hash_password(password, b"twelve bytes").unwrap());
-    let user_data = b"#cloud-config\nusers: [{ name: bob }]\n".to_vec();
+    let user_data = b"#cloud-config\nusers: [default, { name: bob }]\n".to_vec();
     let before = format!("echo 'debian {password}' > /root/login");
     let [guest] = Guest::boot([(&before, &Seed { user: None, password_hash, user_data, ..seed() })]);
     assert_eq!((guest.get("login"), guest.get("keys of debian")), ("accepted\nrefused", KEY));

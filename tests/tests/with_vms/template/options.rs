@@ -159,6 +159,7 @@ fn new_disks_are_created_once_or_not_at_all() -> Result<()> {
 }
 
 #[test]
+#[ignore = "starts a pool only for refusals: `cargo xtask test --long`"]
 fn a_pool_with_older_hosts_refuses_each_option() -> Result<()> {
     let _turn = in_turn();
     let pool = Pool::builder().hosts(1).feature_level(5).start()?;
