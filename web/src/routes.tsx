@@ -46,25 +46,10 @@ export const PAGES: readonly Page[] = [
     Component: lazy(() => import("./pages/Volumes.tsx")),
   },
   { path: "/volumes/:name", Component: lazy(() => import("./pages/Volume.tsx")) },
-  {
-    path: "/backups",
-    name: "Backups",
-    call: "BackupTargetService/List",
-    Component: lazy(() => import("./pages/Backups.tsx")),
-  },
+  { path: "/backups", name: "Backups", Component: lazy(() => import("./pages/Backups.tsx")) },
   { path: "/backups/:target/*", Component: lazy(() => import("./pages/BackupRepository.tsx")) },
-  {
-    path: "/templates",
-    name: "Templates",
-    call: "TemplateService/List",
-    Component: lazy(() => import("./pages/Templates.tsx")),
-  },
-  {
-    path: "/networks",
-    name: "Networks",
-    call: "NetworkService/List",
-    Component: lazy(() => import("./pages/Networks.tsx")),
-  },
+  { path: "/templates", name: "Templates", Component: lazy(() => import("./pages/Templates.tsx")) },
+  { path: "/networks", name: "Networks", Component: lazy(() => import("./pages/Networks.tsx")) },
   {
     path: "/alerts",
     name: "Alerts",

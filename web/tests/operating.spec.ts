@@ -102,7 +102,7 @@ test("a rebalance lists its migrations with reasons, and the task table shows th
     "Duration",
     "Result",
   ]);
-  await page.getByLabel("Result").selectOption("failed");
+  await page.getByLabel("Result", { exact: true }).selectOption("failed");
   await tasks.getByText("Migrate VM").waitFor({ state: "detached" });
   await tasks.getByText("no host has enough free memory").waitFor();
   expect(errors).toEqual([]);

@@ -222,10 +222,15 @@ function VmList({ vms }: { vms: readonly Vm[] }) {
 
 function Replicas({ host, volumes }: { host: string; volumes: readonly Volume[] }) {
   if (volumes.length === 0) return <p className="soft">No replicas on this host.</p>;
+  const stateOf = (volume: Volume) => volume.replicas.find(each => each.host === host)?.state ?? "gone";
+  // The list is truncated, so replicas that are not in sync come first.
+  const sorted = volumes.toSorted(
+    (one, other) => Number(stateOf(one) === "in-sync") - Number(stateOf(other) === "in-sync"),
+  );
   return (
     <ul className="list">
-      {volumes.slice(0, SHOWN_MAX).map(volume => {
-        const state = volume.replicas.find(each => each.host === host)?.state ?? "gone";
+      {sorted.slice(0, SHOWN_MAX).map(volume => {
+        const state = stateOf(volume);
         return (
           <li key={String(volume.id)} className="row">
             <Link to={volumePath(volume.name)}>

@@ -1,5 +1,5 @@
 import { useState } from "react";
-import { useMay, useUser } from "../../live/session.ts";
+import { useUser } from "../../live/session.ts";
 import { Select } from "../../ui/Form.tsx";
 import type { Theme } from "../../ui/theme.ts";
 import { setTheme, theme } from "../../ui/theme.ts";
@@ -14,7 +14,7 @@ const THEMES = [
 
 export function Account() {
   const user = useUser();
-  const may = useMay();
+
   const [look, setLook] = useState<Theme>(theme);
   return (
     <div className="two">
@@ -32,12 +32,10 @@ export function Account() {
             )}
           </section>
         )}
-        {may("SessionService/List") && (
-          <section>
-            <h2>Login sessions</h2>
-            <Sessions />
-          </section>
-        )}
+        <section>
+          <h2>Login sessions</h2>
+          <Sessions />
+        </section>
       </div>
       <section>
         <Select
