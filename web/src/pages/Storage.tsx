@@ -96,7 +96,11 @@ function Capacity({ disks, volumes }: { disks: readonly Disk[]; volumes: readonl
     <Totals
       totals={[
         ["Raw capacity", bytes(capacity), `${count(disks.length, "disk")} in service`],
-        ["Used", bytes(used), `${percent((1000 * used) / Math.max(1, capacity))}, with all replicas`],
+        [
+          "Used",
+          bytes(used),
+          `${percent((1000 * used) / Math.max(1, capacity))}, including other files on the disks`,
+        ],
         ["Free", bytes(Math.max(0, capacity - used)), "before replication"],
         [
           "Provisioned",

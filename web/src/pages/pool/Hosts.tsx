@@ -166,7 +166,7 @@ function Row({ host, isLeader, segments, widthPx, chosen, held, onChoose, onHold
             <Text>{host.name}</Text>
           </Link>
         </b>
-        {tag && <span className="tag">{tag}</span>}
+        {tag && <span className="note">{tag}</span>}
       </span>
       <span>
         {host.cpuPermille !== undefined && !isLost && (
