@@ -202,3 +202,11 @@ groups:
         annotations:
           summary: 'backups are damaged or missing from their target, or a full read found changes that incremental backups missed'
           description: '`poolctl backup run NAME --full`, then `poolctl backup verify NAME --all`; remove what stays lost with `poolctl backup delete`'
+      - alert: PoolNotificationFailed
+        expr: 'max by (alert) (pool_alerts{alert="notification-failed"}) > 0'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'a notification channel does not accept messages; the other channels get this alert'
+          description: 'repair the receiver or correct the channel with `poolctl notification set`, then run `poolctl notification test NAME`'

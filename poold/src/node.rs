@@ -35,8 +35,13 @@ use poold_api::monitoring::alerts::AlertApi;
 use poold_api::monitoring::events::EventApi;
 use poold_api::monitoring::tasks::TaskApi;
 use poold_api::monitoring::time_series::TimeSeriesApi;
+use poold_api::monitoring::{
+    notifications::{self, NotificationApi},
+    silences::SilenceApi,
+};
 use poold_api::network::NetworkApi;
 use poold_api::placement::affinity::GroupApi;
+use poold_api::placement::balancer;
 use poold_api::placement::clusters::ClusterApi;
 use poold_api::template::catalogue;
 use poold_api::template::images::ImageApi;
@@ -60,6 +65,9 @@ use poold_host::time_series::Meter;
 use poold_host::transfers::{Uploads, VolumeTransfers};
 use poold_host::workloads::Executor;
 use poold_host::{backup, evacuation, images, lease, replica, workloads};
+use proto::v1::{
+    notification_service_server::NotificationServiceServer, silence_service_server::SilenceServiceServer,
+};
 use proto::{
     limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX},
     v1::{
@@ -226,6 +234,8 @@ pub async fn run(mut context: NodeContext, metrics_port: Option<TcpListener>) ->
     tasks.spawn(certificates::watch(context.clone()));
     tasks.spawn(evacuation::restore_after_boot(context.clone()));
     tasks.spawn(address_changes::forget(context.clone()));
+    tasks.spawn(notifications::run(context.clone()));
+    tasks.spawn(balancer::run(context.clone()));
     tasks.spawn(alerts::watch(context.clone(), leader.clone(), agents.clone()));
     tasks.spawn(scheduler::run(context.clone()));
     tasks.spawn(check::sweep(context.clone(), checks));
@@ -272,6 +282,8 @@ fn routes(
         .add_service(TaskServiceServer::new(TaskApi::new(context.clone(), agents.clone())))
         .add_service(EventServiceServer::new(EventApi::new(context.clone())))
         .add_service(AlertServiceServer::new(AlertApi::new(context.clone())))
+        .add_service(NotificationServiceServer::new(NotificationApi::new(context.clone())))
+        .add_service(SilenceServiceServer::new(SilenceApi::new(context.clone())))
         .add_service(FiguresServiceServer::new(TimeSeriesApi::new(context.clone(), agents.clone())))
         .add_service(LiveServiceServer::new(LiveApi::new(
             context.clone(),

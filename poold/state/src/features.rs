@@ -162,6 +162,10 @@ pub enum Feature {
     SavedSshKeys,
     /// A VM can't be given the volume with its own saved memory as a disk.
     MemoryIsNoDisk,
+    /// The pool has notification channels, and alerts can be silenced.
+    Notifications,
+    /// The leader can balance the load on a schedule.
+    AutomaticBalance,
     /// VMs can run on QEMU's q35 machine, and can be created with an empty disk to install on.
     Q35,
     /// The pool has backup targets, plans and jobs.
@@ -228,6 +232,8 @@ impl Feature {
             | Self::ProvisioningOptions
             | Self::SavedSshKeys
             | Self::MemoryIsNoDisk
+            | Self::Notifications
+            | Self::AutomaticBalance
             | Self::Q35
             | Self::Labels
             | Self::Backups => 6,
@@ -293,6 +299,11 @@ impl PoolState {
             }
             Command::Network(NetworkCommand::CreateNetwork(create)) => {
                 create.uses_newer_fields().then(|| Feature::HostNetworks.level())
+            }
+            Command::Govern(Govern::SetPool(set))
+                if set.balance_interval_ms.is_some() || set.balance_threshold_percent.is_some() =>
+            {
+                Some(Feature::AutomaticBalance.level())
             }
             Command::Govern(Govern::SetPool(set)) => {
                 let of_profile = set.cpu_profile.and_then(level_of);

@@ -85,6 +85,14 @@ limits! {
     /// Maximum number of alerts per pool. When there are too many of one kind to read, the leader merges them into a
     /// summary.
     pub const ALERTS_MAX: usize = 1_000;
+    /// Notification channels per pool. Each keeps a copy of the raised alerts.
+    pub const CHANNELS_MAX: usize = 16;
+    /// Starts and ends of alerts in one notification, and in a channel's queue. Further ones wait for capacity.
+    pub const CHANNEL_QUEUE_MAX: usize = 256;
+    /// Active silences per pool. Each alert is compared with all of them.
+    pub const SILENCES_MAX: usize = 256;
+    /// Longest silence in milliseconds, so that a forgotten one ends.
+    pub const SILENCE_MS_MAX: u64 = 90 * 24 * 3_600_000;
     /// Maximum number of users per pool; few enough for an administrator to review. Below feature level 5, deleted
     /// users count too.
     pub const USERS_MAX: usize = 1_000;
@@ -280,6 +288,14 @@ limits! {
     pub const BALANCE_SPREAD_PERMILLE: u64 = 100;
     /// Maximum number of migrations in one load-balancing plan.
     pub const BALANCE_MOVES_MAX: usize = 64;
+    /// Default difference in memory load, in percentage points, above which automatic balancing acts.
+    pub const BALANCE_THRESHOLD_PERCENT: u32 = 20;
+    /// Shortest interval of automatic balancing in milliseconds, since each check reads all VMs.
+    pub const BALANCE_INTERVAL_MS_MIN: u64 = 10_000;
+    /// Longest interval of automatic balancing in milliseconds.
+    pub const BALANCE_INTERVAL_MS_MAX: u64 = 7 * 24 * 3_600_000;
+    /// Time in milliseconds before automatic balancing migrates a VM again, so that it doesn't follow a fluctuating load.
+    pub const BALANCE_COOLDOWN_MS: u64 = 24 * 3_600_000;
 
     /// Maximum number of backup targets per pool.
     pub const BACKUP_TARGETS_MAX: usize = 16;

@@ -39,4 +39,6 @@ pub enum Outcome {
     Cluster(ClusterId),
     /// The host disk that the command affected.
     Disk(StoreId),
+    /// The ID of the created silence.
+    Silence(u64),
 }

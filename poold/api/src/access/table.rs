@@ -28,6 +28,11 @@ pub(super) const UNIFORM: &[(&str, Access)] = &[
 /// The access required by each method of the public services.
 pub(super) const PUBLIC: &[(&str, Methods)] = &[
     ("pool.v1.AlertService", &[("List", VIEW)]),
+    (
+        "pool.v1.NotificationService",
+        &[("Create", ADMIN), ("Set", ADMIN), ("List", VIEW), ("Test", ADMIN), ("Delete", ADMIN)],
+    ),
+    ("pool.v1.SilenceService", &[("Create", OPERATE), ("List", VIEW), ("Delete", OPERATE)]),
     ("pool.v1.LiveService", &[("Watch", VIEW)]),
     ("pool.v1.FiguresService", &[("History", VIEW)]),
     // `Login` and `Continue` need no credentials, because their caller has not logged in yet.

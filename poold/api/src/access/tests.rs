@@ -76,6 +76,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let admin = of_admins
             || of_backups
             || of_disks
+            || (service.ends_with("NotificationService") && method != "List")
             || of_members.contains(&method.as_str())
             || ["Backup", "Audit", "RotateCa", "FinishCa"].contains(&method.as_str())
             || [

@@ -79,8 +79,8 @@ pub fn view(consensus: &Consensus, state: &PoolState) -> v1::Pool {
         replica_shortage: pool_state::redundancy::shortage(state).unwrap_or_default(),
         ca_ends_ms: end_of_pem(&state.settings.ca_cert_pem).unwrap_or_default(),
         nbd_listen: state.settings.nbd_policy.to_string(),
-        balance_interval_ms: Default::default(),
-        balance_threshold_percent: Default::default(),
+        balance_interval_ms: state.balancing.interval_ms,
+        balance_threshold_percent: state.balancing.threshold_percent,
     }
 }
 
@@ -208,7 +208,8 @@ impl PoolService for PoolApi {
             cpu_profile,
             unclaimed_keep_ms,
             nbd_listen,
-            ..
+            balance_interval_ms,
+            balance_threshold_percent,
         } = request.into_inner();
         let nbd_policy = (!nbd_listen.is_empty()).then(|| nbd_listen.parse()).transpose();
         let nbd_policy =
@@ -223,11 +224,13 @@ impl PoolService for PoolApi {
             scrub_bytes_per_s: (scrub_bytes_per_s != 0).then_some(scrub_bytes_per_s),
             unclaimed_keep_ms,
             nbd_policy,
+            balance_interval_ms,
+            balance_threshold_percent,
         };
         if change == PoolChange::default() {
             return Err(Status::invalid_argument(
                 "no setting is given: name, replicas-default, cpu-overcommit, cpu-profile, scrub-interval, scrub-rate, \
-                 unclaimed-keep or nbd-listen",
+                 unclaimed-keep, balance-interval, balance-threshold or nbd-listen",
             ));
         }
         let command = Command::Govern(Govern::SetPool(change));

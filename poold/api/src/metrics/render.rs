@@ -166,7 +166,7 @@ fn objects(page: &mut Page, state: &PoolState) {
 fn alerts(page: &mut Page, seen: &Observation) {
     let name = "pool_alerts";
     page.metric(name, "gauge", "Alerts that are raised, by kind.");
-    let is_raised = |alert: &&Alert| alert.raised_ms.is_some() && alert.ended_ms.is_none();
+    let is_raised = |alert: &&Alert| alert.is_raised();
     for rule in &RULES {
         let of_kind = seen.state.alerts.values().filter(is_raised).filter(|alert| alert.kind == rule.kind);
         let value = match rule.kind {

@@ -22,6 +22,10 @@ use proto::v1::{
     Backup, BackupRepository, BackupTarget, ListBackupRepositoriesRequest, ListBackupRepositoriesResponse,
     ListBackupTargetsRequest, ListBackupTargetsResponse, ListBackupsRequest, ListBackupsResponse,
 };
+use proto::v1::{
+    ListNotificationChannelsRequest, ListNotificationChannelsResponse, ListSilencesRequest,
+    ListSilencesResponse, NotificationChannel, Silence,
+};
 use proto::v1::{ListSshKeysRequest, ListSshKeysResponse, SshKey};
 use tonic::{Code, Response, Status};
 
@@ -69,6 +73,8 @@ fn id(id: u64) -> SortKey {
 lists! {
     ListAccessTokensRequest => ListAccessTokensResponse: tokens of AccessToken, |it| id(it.id);
     ListAlertsRequest => ListAlertsResponse: alerts of Alert, |it| (it.since_ms, format!("{} {}", it.alert, it.object));
+    ListNotificationChannelsRequest => ListNotificationChannelsResponse: channels of NotificationChannel, |it| (0, it.name.clone());
+    ListSilencesRequest => ListSilencesResponse: silences of Silence, |it| id(it.id);
     AuditRequest => AuditResponse: records of AuditRecord, |it| (it.revision, it.object.clone());
     ListBackupRepositoriesRequest => ListBackupRepositoriesResponse: repositories of BackupRepository,
         |it| (0, format!("{} {}", it.target, it.path));

@@ -471,6 +471,7 @@ pub fn waiting_task(state: &PoolState, task: &Task, obstacle: Option<String>) ->
         TaskKind::Backup { .. } => {
             obstacle.clone().unwrap_or_else(|| backup::phase(state, task.id).to_owned())
         }
+        TaskKind::PoolBalance if state.balancing.task == Some(task.id) => "automatic".to_owned(),
         TaskKind::PoolBalance => format!("migrations left: {}", pool_state::balance::plan(state).len()),
         TaskKind::VolumeImport { .. }
         | TaskKind::VolumeExport { .. }

@@ -9,6 +9,7 @@
 //! each of its VMs and volumes.
 
 mod backups;
+mod channels;
 mod damage;
 mod hosts;
 mod page;
@@ -78,7 +79,7 @@ const fn rule(
 use Severity::{Critical, Warning};
 
 /// All alert rules, in the order of the [`AlertKind`] variants.
-pub const RULES: [Rule; 25] = [
+pub const RULES: [Rule; 26] = [
     rule(
         AlertKind::NoQuorum,
         "no-quorum",
@@ -254,6 +255,13 @@ pub const RULES: [Rule; 25] = [
         "backups are damaged or missing from their target, or a full read found changes that incremental backups missed",
         "`poolctl backup run NAME --full`, then `poolctl backup verify NAME --all`; remove what stays lost with `poolctl backup delete`",
     ),
+    rule(
+        AlertKind::NotificationFailed,
+        "notification-failed",
+        (Warning, 60),
+        "a notification channel does not accept messages; the other channels get this alert",
+        "repair the receiver or correct the channel with `poolctl notification set`, then run `poolctl notification test NAME`",
+    ),
 ];
 
 impl AlertKind {
@@ -354,6 +362,7 @@ pub fn conditions(state: &PoolState, view: &AlertView) -> Vec<Condition> {
     found.extend(of_migrations(state, view.now_ms));
     found.extend(damage::conditions(state, view));
     found.extend(backups::conditions(state, view.now_ms));
+    found.extend(channels::conditions(state));
     found.retain(|it| it.kind.level().is_none_or(|level| level <= state.settings.feature_level));
     cap_per_kind(found)
 }

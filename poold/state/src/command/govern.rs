@@ -111,6 +111,11 @@ pub struct PoolChange {
     /// The addresses on which operators may serve volumes over NBD.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nbd_policy: Option<NbdPolicy>,
+    /// Interval of automatic balancing; 0 disables it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub balance_interval_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub balance_threshold_percent: Option<u32>,
 }
 
 /// The certificate authority that replaces the current one in a CA rotation.

@@ -19,6 +19,7 @@ mod inventory;
 mod metadata;
 mod migrations;
 mod networks;
+mod notifications;
 mod pool;
 mod templates;
 mod unclaimed;
@@ -38,6 +39,7 @@ pub use inventory::{ReportInventory, ReportedReplica};
 pub use metadata::{Creation, MetadataChange, MetadataCommand};
 pub use migrations::{LastSequence, MigrationCommand};
 pub use networks::{CreateNetwork, NetworkCommand, NewGateway, NewRange, NewSubnet, SetNetwork};
+pub use notifications::NotificationCommand;
 pub use pool::{InitPool, PoolCommand};
 pub use templates::{TemplateCommand, UpdateStep, Updates};
 pub use unclaimed::{ChosenCopy, ChosenSnapshot, RecoverVolume, RestoreVolume, UnclaimedCommand};
@@ -104,6 +106,8 @@ families! {
     Backup(BackupCommand),
     /// Labels, descriptions and protection.
     Metadata(MetadataCommand),
+    /// Commands for notification channels and silences.
+    Notification(NotificationCommand),
 }
 
 impl Command {

@@ -43,6 +43,8 @@ pub enum PoolCommand {
         /// Description of the obstacle that blocks the task.
         problem: String,
     },
+    /// Starts a run of automatic balancing if one is needed. Proposed by the leader.
+    StartAutomaticBalance,
 }
 
 /// The settings and first host with which [`PoolCommand::InitPool`] creates a new pool.

@@ -26,6 +26,10 @@ use crate::{
         VmSnapshotState, VolumeWork,
     },
 };
+use crate::{
+    command::NotificationCommand,
+    state::{ChannelTransport, MailSecurity, WebhookFormat},
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_reflection::{ContainerFormat, Format, FormatHolder as _, Registry, Samples, Tracer, TracerConfig};
 use std::{
@@ -140,6 +144,9 @@ fn shared() -> Shapes {
     add!(
         shapes,
         AlertKind,
+        ChannelTransport,
+        MailSecurity,
+        WebhookFormat,
         ClonedDisk,
         CpuLevel,
         CpuProfile,
@@ -237,6 +244,7 @@ pub fn of_entries() -> Shapes {
         UnclaimedCommand,
         TemplateCommand,
         AlertCommand,
+        NotificationCommand,
         UpdateStep,
         Updates,
         RemoveMode,

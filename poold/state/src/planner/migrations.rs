@@ -42,7 +42,7 @@ impl Draft {
                     self.give_up_stuck_drain(task, host);
                 }
                 TaskKind::HostRestore { host } => self.restore(host),
-                TaskKind::PoolBalance => self.balance(),
+                TaskKind::PoolBalance => self.balance(task),
                 TaskKind::VmClone { .. } => {
                     self.propose_repeatedly(Command::Vm(VmCommand::StepVmClone { task }));
                     continue;
@@ -157,8 +157,12 @@ impl Draft {
         }
     }
 
-    fn balance(&mut self) {
-        for next in balance::plan(&self.state) {
+    fn balance(&mut self, task: TaskId) {
+        let plan = match self.state.balancing.task == Some(task) {
+            true => Vec::from_iter(balance::automatic::next_migration(&self.state, task, self.now_ms)),
+            false => balance::plan(&self.state),
+        };
+        for next in plan {
             if self.state.vms.get(&next.vm).is_some_and(|vm| self.may_migrate(vm)) {
                 self.begin(next.vm, next.source, next.target, MigrationCause::Balance);
             }

@@ -414,6 +414,8 @@ fn not_found_code(kind: ObjectKind) -> &'static str {
         ObjectKind::Group => "GROUP_NOT_FOUND",
         ObjectKind::Network => "NETWORK_NOT_FOUND",
         ObjectKind::Cluster => "CLUSTER_NOT_FOUND",
+        ObjectKind::Channel => "CHANNEL_NOT_FOUND",
+        ObjectKind::Silence => "SILENCE_NOT_FOUND",
         ObjectKind::Disk => "DISK_NOT_FOUND",
         ObjectKind::SshKey => "SSH_KEY_NOT_FOUND",
         ObjectKind::Template => "TEMPLATE_NOT_FOUND",
@@ -449,6 +451,8 @@ fn range_remedy(field: Field, value: u64, (min, max): (u64, u64)) -> String {
 fn list_remedy(kind: ObjectKind) -> String {
     match kind {
         ObjectKind::Token => "see `poolctl host token list`".into(),
+        ObjectKind::Channel => "see `poolctl notification list`".into(),
+        ObjectKind::Silence => "see `poolctl alert silences`".into(),
         ObjectKind::Repository => "see `poolctl backup list`".into(),
         ObjectKind::Network => "see `poolctl net list`".into(),
         _ => format!("see `poolctl {kind} list`"),

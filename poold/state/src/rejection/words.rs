@@ -28,6 +28,8 @@ pub enum ObjectKind {
     BackupTarget,
     BackupPlan,
     Repository,
+    Channel,
+    Silence,
 }
 
 impl ObjectKind {
@@ -49,6 +51,8 @@ impl ObjectKind {
             Self::Network => "network",
             Self::Cluster => "cluster",
             Self::Disk => "disk",
+            Self::Channel => "channel",
+            Self::Silence => "silence",
             Self::Template => "template",
             Self::SshKey => "ssh-key",
             Self::BackupTarget => "backup target",
@@ -130,6 +134,12 @@ pub enum Field {
     GroupDelay,
     /// Maximum memory in bytes that a running guest can get by hot-plug.
     MemoryMax,
+    /// Duration of a silence in milliseconds.
+    SilenceDuration,
+    /// Interval of automatic balancing in milliseconds.
+    BalanceInterval,
+    /// Threshold of automatic balancing in percentage points.
+    BalanceThreshold,
 }
 
 impl Field {
@@ -152,9 +162,12 @@ impl Field {
     pub fn show(self, value: u64) -> String {
         match self {
             _ if self.is_bytes() => types::ByteCount(value).to_string(),
-            Self::TokenTtl | Self::ScrubInterval | Self::UnclaimedKeep | Self::StopTimeout => {
-                types::units::duration::show_ms(value)
-            }
+            Self::TokenTtl
+            | Self::ScrubInterval
+            | Self::UnclaimedKeep
+            | Self::StopTimeout
+            | Self::SilenceDuration
+            | Self::BalanceInterval => types::units::duration::show_ms(value),
             _ => value.to_string(),
         }
     }
@@ -187,6 +200,9 @@ impl Field {
             Self::CpuOvercommit => "cpu-overcommit",
             Self::ScrubInterval => "scrub-interval",
             Self::UnclaimedKeep => "unclaimed-keep",
+            Self::SilenceDuration => "duration",
+            Self::BalanceInterval => "balance-interval",
+            Self::BalanceThreshold => "balance-threshold",
             Self::Login => "length of the user name",
             Self::TemplateSource => "length of the catalogue's entry",
             Self::SshKeys => "size of the SSH keys",

@@ -27,6 +27,10 @@ pub use admin::alert::{Alert, AlertKind};
 pub use admin::audit::{AuditLog, AuditRecord};
 pub use admin::grant::{Grant, Granted};
 pub use admin::nbd_policy::NbdPolicy;
+pub use admin::notification::{
+    AlertSilence, Channel, ChannelSettings, ChannelTransport, Delivery, Mail, MailSecurity, Webhook,
+    WebhookFormat,
+};
 pub use admin::user::{AccessToken, FOUNDER, Login, Role, Totp, User};
 pub use backup::job::{
     BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
@@ -54,6 +58,7 @@ pub use network::{
     NetworkLink, Unready,
 };
 pub use placement::affinity::{Group, GroupRule, GroupStrength};
+pub use placement::balancing::Balancing;
 pub use placement::cluster::{Cluster, DEFAULT_CLUSTER};
 pub use request::{Answer, RequestTable};
 pub use table::Table;
@@ -162,6 +167,8 @@ pub struct PoolState {
     pub clusters: Table<ClusterId, Cluster>,
     /// Affinity, anti-affinity and start order groups.
     pub groups: Table<GroupId, Group>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub balancing: Balancing,
     pub networks: Table<NetworkId, Network>,
     /// Users by name. Below feature level 5, this includes deleted users.
     pub users: Table<String, User>,
@@ -178,6 +185,12 @@ pub struct PoolState {
     /// Current alerts, as recorded by the leader.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: Table<String, Alert>,
+    /// Notification channels by name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub channels: Table<String, Channel>,
+    /// Silences by the log index that created them. Expired ones stay until the next is created.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub alert_silences: Table<u64, AlertSilence>,
     /// Results of recent requests, which make retries idempotent.
     pub requests: RequestTable,
     /// Secondary indexes for the planner, derived from the other fields and not stored.

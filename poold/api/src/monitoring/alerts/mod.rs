@@ -30,7 +30,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::{Request, Response, Status};
 
 /// Interval between checks for alert conditions.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time in milliseconds that an alert condition must last before it is written to the Raft log. This filters out brief
 /// conditions, such as a starting VM being down for a few seconds.
@@ -61,7 +61,7 @@ impl AlertApi {
     }
 }
 
-fn view(alert: &Alert) -> v1::Alert {
+pub(super) fn view(alert: &Alert) -> v1::Alert {
     let rule = alert.kind.rule();
     let state = match (alert.raised_ms, alert.ended_ms) {
         (_, Some(_)) => "ended",
@@ -98,12 +98,28 @@ fn no_quorum_alert(context: &NodeContext) -> Option<Alert> {
     })
 }
 
+/// Returns the start or end of this host's no-quorum alert if a receiver has yet to get it. `notified` is the start that
+/// the receiver has got.
+pub(super) fn no_quorum_notification(context: &NodeContext, notified: Option<&Alert>) -> Option<Alert> {
+    match (no_quorum_alert(context).filter(Alert::is_raised), notified) {
+        (Some(alert), None) => {
+            context.consensus.local().silenced_until_ms(&alert, pool_ms()).is_none().then_some(alert)
+        }
+        (None, Some(alert)) => Some(Alert { ended_ms: Some(pool_ms()), ..alert.clone() }),
+        _ => None,
+    }
+}
+
 /// Returns all active alerts known to this host.
 #[must_use]
 pub fn active_alerts(context: &NodeContext, state: &PoolState) -> Vec<v1::Alert> {
     let own: Vec<Alert> = no_quorum_alert(context).into_iter().collect();
     let present = state.alerts.values().filter(|alert| alert.ended_ms.is_none());
-    own.iter().chain(present).map(view).collect()
+    let with_silence = |alert| v1::Alert {
+        silenced_until_ms: state.silenced_until_ms(alert, pool_ms()).unwrap_or_default(),
+        ..view(alert)
+    };
+    own.iter().chain(present).map(with_silence).collect()
 }
 
 #[tonic::async_trait]
@@ -265,6 +281,7 @@ async fn detect(context: &NodeContext, leader: &LeaderHandle, agents: &Agents, p
 fn next_notification(state: &PoolState) -> Option<(String, Alert)> {
     let is_due = |alert: &Alert| match alert.ended_ms {
         Some(_) => alert.is_notified,
+        None if state.silenced_until_ms(alert, pool_ms()).is_some() => false,
         // Exclude `ProgramFailed`: the operator's alert program is not notified of its own failure.
         None => alert.raised_ms.is_some() && !alert.is_notified && alert.kind != AlertKind::ProgramFailed,
     };
@@ -292,14 +309,9 @@ async fn notify(context: &NodeContext, program: Option<&Program>) {
         wait = POLL_INTERVAL;
         let consensus = &context.consensus;
         let state = consensus.local();
-        let lonely = no_quorum_alert(context).filter(|alert| alert.raised_ms.is_some());
-        if lonely.is_some() != notified_cut_off.is_some() {
-            let ended = notified_cut_off
-                .as_ref()
-                .map(|notified| Alert { ended_ms: Some(pool_ms()), ..notified.clone() });
-            let Some(alert) = ended.or_else(|| lonely.clone()) else { continue };
+        if let Some(alert) = no_quorum_notification(context, notified_cut_off.as_ref()) {
             match program.run(&state.settings.name, &view(&alert)).await {
-                true => notified_cut_off = lonely,
+                true => notified_cut_off = Some(alert).filter(Alert::is_raised),
                 false => wait = RETRY,
             }
             continue;

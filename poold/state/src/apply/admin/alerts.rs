@@ -1,5 +1,5 @@
-//! Stores the leader's alerts so that the next leader inherits them. The leader alone evaluates the alert rules; no
-//! decision of the state machine depends on alerts.
+//! Stores the leader's alerts so that the next leader inherits them. The leader alone evaluates the alert rules; in
+//! the state machine, only notifications depend on alerts.
 
 use crate::{
     apply::{Applied, Change, truncate_text},
@@ -30,12 +30,12 @@ impl Change<'_> {
             }
             self.emit_alert_event(before.as_ref(), alert.as_ref());
         }
+        self.queue_notifications();
         Ok(Outcome::Done)
     }
 
     fn emit_alert_event(&mut self, before: Option<&Alert>, now: Option<&Alert>) {
-        let is_on =
-            |alert: Option<&Alert>| alert.is_some_and(|it| it.raised_ms.is_some() && it.ended_ms.is_none());
+        let is_on = |alert: Option<&Alert>| alert.is_some_and(Alert::is_raised);
         let Some(alert) = now.or(before).filter(|_| is_on(before) != is_on(now)) else { return };
         let word = alert.kind.rule().word;
         let message = match is_on(now) {

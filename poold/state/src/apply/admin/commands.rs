@@ -22,6 +22,7 @@ impl Change<'_> {
             PoolCommand::HaDisarm => self.ha_disarm(),
             PoolCommand::HaArm => self.ha_arm(),
             PoolCommand::StartBalance => self.start_balance(),
+            PoolCommand::StartAutomaticBalance => self.start_automatic_balance(),
             PoolCommand::FinishTask { task } => self.finish_task(*task),
             PoolCommand::FailTask { task, problem } => self.fail_task(*task, problem),
             PoolCommand::CancelTask { task } => self.cancel_task(*task),
@@ -56,6 +57,7 @@ impl Change<'_> {
 pub(crate) fn pool_feature(command: &PoolCommand) -> Feature {
     match command {
         PoolCommand::FailTask { .. } => Feature::NamedObstacles,
+        PoolCommand::StartAutomaticBalance => Feature::AutomaticBalance,
         _ => Feature::Base,
     }
 }

@@ -185,6 +185,7 @@ impl Change<'_> {
             self.state.settings.nbd_policy = policy.clone();
             descriptions.push(format!("nbd-listen is {policy}"));
         }
+        descriptions.extend(self.set_balancing(change)?);
         self.pool_event(format!("{}, by {}", descriptions.join(", "), self.principal));
         Ok(Outcome::Done)
     }

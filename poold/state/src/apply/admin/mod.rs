@@ -4,6 +4,7 @@ mod alerts;
 pub(super) mod commands;
 mod governance;
 mod grants;
+pub(super) mod notifications;
 mod pool;
 mod sessions;
 mod ssh_keys;

@@ -93,6 +93,8 @@ impl Change<'_> {
     }
 
     pub(crate) fn start_balance(&mut self) -> Applied {
+        // An automatic run in progress continues as a manual one.
+        self.state.balancing.task = None;
         let running = |task: &&crate::state::Task| task.is_running() && task.kind == TaskKind::PoolBalance;
         if let Some(task) = self.state.tasks.values().find(running) {
             return Ok(Outcome::Task(task.id));
@@ -130,6 +132,9 @@ impl Change<'_> {
         let task = self.state.task(id)?;
         if !task.is_running() {
             return Err(Rejection::TaskEnded { task: id });
+        }
+        if self.state.balancing.task == Some(id) {
+            return self.finish_automatic_balance(id);
         }
         let kind = task.kind;
         let reached = match kind {

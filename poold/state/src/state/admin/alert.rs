@@ -61,6 +61,8 @@ pub enum AlertKind {
     BackupOld,
     /// Backups are damaged or missing.
     BackupDamaged,
+    /// A notification channel does not accept messages.
+    NotificationFailed,
 }
 
 impl AlertKind {
@@ -88,4 +90,12 @@ pub struct Alert {
     /// Whether the operator's event command has been notified that the alert is raised.
     #[serde(rename = "is_told")]
     pub is_notified: bool,
+}
+
+impl Alert {
+    /// Returns whether the alert has been raised and has not ended.
+    #[must_use]
+    pub fn is_raised(&self) -> bool {
+        self.raised_ms.is_some() && self.ended_ms.is_none()
+    }
 }

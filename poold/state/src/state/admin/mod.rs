@@ -4,4 +4,5 @@ pub mod alert;
 pub mod audit;
 pub mod grant;
 pub mod nbd_policy;
+pub mod notification;
 pub mod user;

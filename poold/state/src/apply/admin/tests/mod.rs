@@ -2,5 +2,6 @@
 
 mod governance;
 mod grants;
+mod notifications;
 mod pool;
 mod users;

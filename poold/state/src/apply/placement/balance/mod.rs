@@ -12,6 +12,7 @@ use crate::{
 };
 use types::{HostId, VmId};
 
+pub mod automatic;
 #[cfg(test)]
 mod tests;
 
