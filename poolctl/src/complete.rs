@@ -32,6 +32,7 @@ fn kind_of(value: &str) -> Option<Kind> {
         "IMAGE" => Kind::Image,
         "TEMPLATE" => Kind::Template,
         "GROUP" => Kind::Group,
+        "CHANNEL" => Kind::Channel,
         "CLUSTER" => Kind::Cluster,
         "NETWORK" | "NETWORK|MAC" => Kind::Network,
         "USER" => Kind::User,

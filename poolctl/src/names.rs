@@ -6,6 +6,7 @@ use crate::{
     failure::{Exit, Failure},
     output::warning,
 };
+use proto::v1::{ListNotificationChannelsRequest, notification_service_client::NotificationServiceClient};
 use proto::{
     MigrationId, TaskId,
     units::name,
@@ -48,6 +49,8 @@ pub enum Kind {
     Template,
     Group,
     Cluster,
+    /// A notification channel.
+    Channel,
     Network,
     User,
     /// A snapshot of a VM.
@@ -75,6 +78,7 @@ impl Kind {
             Self::Image => "image",
             Self::Template => "template",
             Self::Group => "group",
+            Self::Channel => "channel",
             Self::Cluster => "cluster",
             Self::Network => "network",
             Self::User => "user",
@@ -112,6 +116,7 @@ impl Kind {
             Self::Image => names!(ImageServiceClient, ListImagesRequest, images),
             Self::Template => names!(TemplateServiceClient, ListTemplatesRequest, templates),
             Self::Group => names!(GroupServiceClient, ListGroupsRequest, groups),
+            Self::Channel => names!(NotificationServiceClient, ListNotificationChannelsRequest, channels),
             Self::Cluster => names!(ClusterServiceClient, ListClustersRequest, clusters),
             Self::Network => names!(NetworkServiceClient, ListNetworksRequest, networks),
             Self::User => names!(UserServiceClient, ListUsersRequest, users),

@@ -53,8 +53,8 @@ pub enum ValueError {
     /// The argument does not name a pool setting.
     #[error(
         "`{text}` is not a setting; use name=NAME, replicas-default=N, cpu-overcommit=N, cpu-profile=NAME, \
-         scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never) or \
-         nbd-listen=DIR,PORTS (or any)"
+         scrub-interval=DURATION (or never), scrub-rate=BYTES, unclaimed-keep=DURATION (or never), \
+         balance-interval=DURATION (or never), balance-threshold=PERCENT or nbd-listen=DIR,PORTS (or any)"
     )]
     Setting {
         /// The command-line argument that was not recognized as a pool setting.
@@ -310,6 +310,10 @@ pub enum Setting {
     /// `nbd-listen=DIR,FIRST-LAST`: the socket directory and port range allowed for NBD servers. Validated by the pool,
     /// not here.
     NbdListen(String),
+    /// Interval of automatic balancing: `balance-interval=DURATION` or `balance-interval=never`.
+    BalanceInterval(Duration),
+    /// `balance-threshold=PERCENT`.
+    BalanceThreshold(u32),
 }
 
 impl Setting {
@@ -324,6 +328,8 @@ impl Setting {
             Self::ScrubInterval(_) => "scrub-interval",
             Self::ScrubRate(_) => "scrub-rate",
             Self::UnclaimedKeep(_) => "unclaimed-keep",
+            Self::BalanceInterval(_) => "balance-interval",
+            Self::BalanceThreshold(_) => "balance-threshold",
             Self::NbdListen(_) => "nbd-listen",
         }
     }
@@ -353,6 +359,13 @@ pub fn setting(text: &str) -> Result<Setting, ValueError> {
         "scrub-interval" => duration_s(value).map(Setting::ScrubInterval),
         "unclaimed-keep" if value == "never" => Ok(Setting::UnclaimedKeep(Duration::ZERO)),
         "unclaimed-keep" => duration_s(value).map(Setting::UnclaimedKeep),
+        "balance-interval" if value == "never" => Ok(Setting::BalanceInterval(Duration::ZERO)),
+        "balance-interval" => duration_s(value).map(Setting::BalanceInterval),
+        "balance-threshold" => value
+            .trim_end_matches('%')
+            .parse()
+            .map(Setting::BalanceThreshold)
+            .map_err(|_| wrong("write a percentage, such as 20")),
         "nbd-listen" => Ok(Setting::NbdListen(value.to_owned())),
         "scrub-rate" => some_rate(value)
             .map(Setting::ScrubRate)

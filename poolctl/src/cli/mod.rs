@@ -15,7 +15,9 @@ use crate::{
         backup::BackupCommand,
         host::{HostCommand, disk::DiskCommand},
         migration::MigrationCommand,
-        monitoring::{alert::AlertCommand, event::EventCommand, task::TaskCommand},
+        monitoring::{
+            alert::AlertCommand, event::EventCommand, notification::NotificationCommand, task::TaskCommand,
+        },
         network::{self, NetCommand},
         placement::{
             balance::BalanceCommand,
@@ -94,9 +96,12 @@ pub enum Noun {
     /// Show and configure the pool
     #[command(subcommand)]
     Pool(PoolCommand),
-    /// Show the pool's alerts
+    /// Show and silence the pool's alerts
     #[command(subcommand)]
     Alert(AlertCommand),
+    /// Manage the channels that receive alerts: webhooks, Slack, Teams, ntfy and mail
+    #[command(subcommand)]
+    Notification(NotificationCommand),
     /// Control high availability: the restart of VMs after a host failure
     #[command(subcommand)]
     Ha(HaCommand),
@@ -209,6 +214,7 @@ impl Noun {
                 GroupCommand::Create { name, .. }
                 | GroupCommand::Set(group::SetArguments { name: Some(name), .. }),
             ) => (Kind::Group, name),
+            Self::Notification(NotificationCommand::Create { name, .. }) => (Kind::Channel, name),
             Self::Cluster(ClusterCommand::Create { name, .. }) => (Kind::Cluster, name),
             Self::Net(NetCommand::Create(arguments)) => (Kind::Network, &arguments.name),
             Self::Net(NetCommand::Set(network::SetArguments { name: Some(name), .. })) => {

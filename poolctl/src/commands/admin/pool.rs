@@ -13,6 +13,7 @@ use crate::{
 use clap::{Subcommand, ValueHint};
 use proto::{
     ByteCount,
+    units::duration::show_ms,
     v1::{
         self, BackupChunk, BackupRequest, FinishCaRequest, ListHostsRequest, Pool, PoolSetRequest,
         PoolShowRequest, RotateCaRequest, host_service_client::HostServiceClient,
@@ -44,6 +45,8 @@ pub enum PoolCommand {
     ///   scrub-rate=SIZE          Bytes per second to read from each replica, such as 32MiB
     ///   unclaimed-keep=DURATION  Time after which data that no volume claims is deleted, such as 28d, or never
     ///   nbd-listen=DIR,PORTS     Where operators may serve NBD, such as /run/nbd,10809-10899, or any, or none
+    ///   balance-interval=TIME    Time between runs of automatic balancing, such as 1h, or never
+    ///   balance-threshold=NUMBER Difference in memory load between hosts above which it acts, in percent
     #[command(verbatim_doc_comment)]
     Set {
         /// Setting to change, as KEY=VALUE; may be repeated
@@ -114,6 +117,10 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
             Setting::ScrubInterval(interval) => {
                 request.scrub_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
             }
+            Setting::BalanceInterval(interval) => {
+                request.balance_interval_ms = Some(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
+            }
+            Setting::BalanceThreshold(percent) => request.balance_threshold_percent = Some(percent),
             Setting::NbdListen(policy) => request.nbd_listen = policy,
             Setting::ScrubRate(rate) => request.scrub_bytes_per_s = rate.0,
             Setting::UnclaimedKeep(time) => {
@@ -121,15 +128,29 @@ async fn set(settings: Vec<Setting>, session: &mut Session) -> Result<(), Failur
             }
         }
     }
+    let sets_balancing = request.balance_interval_ms.is_some() || request.balance_threshold_percent.is_some();
+    if sets_balancing {
+        require_level(session, LEVEL_OF_0_3, "automatic balancing").await?;
+    }
     if !request.nbd_listen.is_empty() {
         require_level(session, LEVEL_OF_0_3, "setting nbd-listen").await?;
     }
     let pool = call!(session.client, PoolServiceClient, set, request).await?;
-    let sentence = format!(
+    let mut sentence = format!(
         "pool {}: replicas-default {}, cpu-overcommit {}, cpu-profile {}",
         pool.name, pool.replicas_default, pool.cpu_overcommit, pool.cpu_profile
     );
+    if sets_balancing {
+        sentence += &format!(", automatic balancing {}", balancing(&pool));
+    }
     session.output.changed(&pool, &sentence)
+}
+
+fn balancing(pool: &Pool) -> String {
+    match pool.balance_interval_ms {
+        0 => "off".to_owned(),
+        ms => format!("every {} above {} %", show_ms(ms), pool.balance_threshold_percent),
+    }
 }
 
 /// Rejects a setting that is given twice, because the intended value is ambiguous.
@@ -211,6 +232,7 @@ impl Object for v1::Pool {
         "OLD CERTIFICATES",
         "CPU PROFILE",
         "CA ENDS",
+        "BALANCING",
     ];
 
     fn name(&self) -> String {
@@ -239,6 +261,7 @@ impl Object for v1::Pool {
             words(&self.ca_pending),
             self.cpu_profile.clone(),
             utc(self.ca_ends_ms),
+            balancing(self),
         ]
     }
 }
