@@ -44,16 +44,21 @@ const Q35_TOOLS: [(&str, &str); 6] = [
 /// Tools for the long tests that run Python programs on our output.
 const LONG_TOOLS: [(&str, &str); 1] = [("virtualenv", "virtualenv")];
 
+/// The SMTP server that receives notifications, and the tool that creates its certificate.
+const MAIL_TOOLS: [(&str, &str); 2] =
+    [("/usr/lib/python3/dist-packages/aiosmtpd", "python3-aiosmtpd"), ("openssl", "openssl")];
+
 /// The reference reader of backups, and the time zones of backup plans.
 const BACKUP_TOOLS: [(&str, &str); 2] =
     [("restic", "restic"), ("/usr/share/zoneinfo/Europe/Berlin", "tzdata")];
 
-/// S3 servers, which Debian lacks, as pairs of a program and its conda-forge package.
+/// Servers that Debian lacks, as pairs of a program and its conda-forge package.
 const GARAGE: (&str, &str) = ("garage", "garage");
 const MINIO: (&str, &str) = ("minio", "minio-server");
+const NTFY: (&str, &str) = ("ntfy", "ntfy");
 
-/// Timeout for the installation of an S3 server, so that a machine without network access does not stall the check.
-const S3_INSTALL_LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for the installation of a server, so that a machine without network access does not stall the check.
+const SERVER_INSTALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// Tools for the recipes in `tests/systems`.
 const SYSTEMS_TOOLS: [(&str, &str); 2] = [("mcopy", "mtools"), ("dpkg-scanpackages", "dpkg-dev")];
@@ -179,8 +184,8 @@ pub fn prepare_test() -> Result<()> {
     if build::is_prebuilt() {
         return Ok(());
     }
-    install_s3_server(GARAGE);
-    install(&[&CLIENT_TOOLS[..], &BACKUP_TOOLS, &DISK_TOOLS, &Q35_TOOLS, &GRUB_TOOLS].concat())
+    install_server(GARAGE);
+    install(&[&CLIENT_TOOLS[..], &BACKUP_TOOLS, &MAIL_TOOLS, &DISK_TOOLS, &Q35_TOOLS, &GRUB_TOOLS].concat())
 }
 
 /// Ensures that the machine can build the programs and run a pool, without requiring KVM.
@@ -245,7 +250,8 @@ pub fn prepare_logins() -> Result<()> {
 
 /// Ensures that the additional tools for the long tests are installed.
 pub fn prepare_long_tests() -> Result<()> {
-    install_s3_server(MINIO);
+    install_server(MINIO);
+    install_server(NTFY);
     prepare_python()
 }
 
@@ -264,8 +270,8 @@ pub fn prepare_systems() -> Result<()> {
     install(&SYSTEMS_TOOLS)
 }
 
-/// Installs an S3 server where the tests look for it. A failure is only reported, because their S3 parts are optional.
-fn install_s3_server((program, package): (&str, &str)) {
+/// Installs a server where the tests look for it. A failure is only reported, because their S3 parts are optional.
+fn install_server((program, package): (&str, &str)) {
     let prefix = std::env::home_dir().unwrap_or_default().join(".cache/poold-ci/s3");
     if prefix.join("bin").join(program).exists() || is_installed(program) {
         return;
@@ -273,11 +279,9 @@ fn install_s3_server((program, package): (&str, &str)) {
     let mut command = Command::new("micromamba");
     command.arg(if prefix.join("conda-meta").exists() { "install" } else { "create" });
     command.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", package]);
-    let installed = ::tests::output::run(command.arg("--prefix").arg(prefix), S3_INSTALL_LIMIT);
+    let installed = ::tests::output::run(command.arg("--prefix").arg(prefix), SERVER_INSTALL_LIMIT);
     if let Err(error) = installed.and_then(::tests::output::Output::ok) {
-        println!(
-            "the tests with the S3 server {program} are skipped, since it can't be installed: {error:#}"
-        );
+        println!("the tests with the server {program} are skipped, since it can't be installed: {error:#}");
     }
 }
 

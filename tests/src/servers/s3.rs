@@ -1,5 +1,6 @@
 //! Runs real S3 servers (Garage and MinIO) on loopback.
 
+use super::programs::find;
 use crate::fabric::free_loopback_network;
 use crate::process::ProcessId;
 use crate::running::Running;
@@ -7,9 +8,8 @@ use crate::wait::{PATIENCE, wait_for};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -208,16 +208,4 @@ impl S3Server {
             Ok(std::net::TcpStream::connect(self.address).is_ok())
         })
     }
-}
-
-fn find(name: &str) -> Option<PathBuf> {
-    let cache = std::env::home_dir().map(|home| home.join(".cache/poold-ci/s3/bin"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut places = std::env::split_paths(&path).chain(cache).map(|folder| folder.join(name));
-    let found = places.find(|program| Path::is_file(program));
-    if found.is_none() {
-        // Unlike `eprintln`, this is not captured by the test runner.
-        writeln!(std::io::stderr(), "skipped: the S3 server `{name}` is not installed").ok();
-    }
-    found
 }

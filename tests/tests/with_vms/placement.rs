@@ -1,8 +1,8 @@
-//! Tests of clusters and of the support bundle, on real hosts.
+//! Tests of clusters, of automatic balancing and of the support bundle, on real hosts.
 
 use anyhow::{Context, Result};
 use tests::vms::PROBE_LIGHT;
-use tests::wait::PATIENCE;
+use tests::wait::{PATIENCE, wait_for};
 use tests::{Pool, in_turn, pool::Timing};
 
 /// Size limit for the support bundle of three hosts. The per-host limits add up to far less.
@@ -75,5 +75,32 @@ fn bundle(pool: &Pool, dead: &str) -> Result<()> {
     for list in ["pool", "hosts", "vms", "volumes", "clusters", "tasks", "events", "audit"] {
         assert!(bundle[list].as_array().is_some_and(|items| !items.is_empty()), "{list}: {}", bundle[list]);
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "waits for an interval: `cargo xtask test --long`"]
+fn automatic_balancing_evens_out_two_hosts() -> Result<()> {
+    let _turn = in_turn();
+    let pool = Pool::builder().hosts(2).vm_memory_bytes(256 << 20).start()?;
+    for name in ["one", "two"] {
+        pool.start_probe(name, "64MiB", PROBE_LIGHT, Some("h1"))?;
+    }
+    let runs = || -> Result<Vec<_>> {
+        let tasks = pool.items(&["task", "list"])?.into_iter();
+        Ok(tasks
+            .filter(|task| task.to_string().contains("pool.balance"))
+            .map(|task| task["state"].clone())
+            .collect())
+    };
+    pool.refuses("pool set balance-interval=1s", "out of range")?;
+    assert_eq!(
+        pool.run("pool set balance-interval=10s balance-threshold=50")?["balance_interval_ms"],
+        10_000
+    );
+    pool.run("pool set balance-threshold=20%")?;
+    wait_for(PATIENCE, "a run is done", || Ok(runs()? == ["done"]))?;
+    assert_ne!(pool.vm_host("one")?, pool.vm_host("two")?);
+    assert_eq!((runs()?.len(), pool.items(&["migration", "list"])?.len()), (1, 1));
     Ok(())
 }

@@ -5,5 +5,6 @@ mod alerts;
 mod api;
 mod governance;
 mod json_api;
+mod notifications;
 mod ssh_keys;
 mod web_console;
