@@ -184,8 +184,8 @@ export function vms(): void {
 
   test("a cluster gets a host and a VM, and is deleted", async () => {
     const first = (await client(ClusterService).list({})).clusters[0]?.name ?? "";
-    await counted(Cluster.create)({ name: "new", cpuProfile: "x86-64-v2" }, meta());
-    expect(await cluster("new")()).toMatchObject({ cpuProfile: "x86-64-v2" });
+    await counted(Cluster.create)({ name: "new", cpuProfile: "host" }, meta());
+    expect(await cluster("new")()).toMatchObject({ cpuProfile: "host" });
     for (const name of ["new", first]) {
       await answer(Cluster.addHost, cluster(name), "h3");
       await answer(Cluster.addVm, cluster(name), "full");
