@@ -206,7 +206,7 @@ function Create({ onClose }: { onClose: () => void }) {
         {draft.kind === "nat" && (
           <TextField label="Allowed destinations" hint={OPEN_HINT} {...field("open")} />
         )}
-        <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />
+        {draft.kind !== "nat" && <Select label="IPv6 for guests" options={IPV6} {...field("ipv6")} />}
       </Fold>
     </FormDialog>
   );

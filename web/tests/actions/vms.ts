@@ -61,7 +61,7 @@ const kept = (name: string) => async () => {
 export function vms(): void {
   test("a network is created and changed", async () => {
     const blank = { bridge: "", uplink: "", vlan: "", gateway: "", dns: "" };
-    const addresses = { range: "10.77.0.10-10.77.0.99", excluded: "10.77.0.10", ipv6: "off" };
+    const addresses = { range: "10.77.0.10-10.77.0.99", excluded: "10.77.0.10", ipv6: "lan" };
     await counted(Network.create)(
       { ...blank, ...addresses, name: "lan", kind: "nat", subnet: "10.77.0.0/24", open: "10.99.0.254" },
       meta(),

@@ -44,9 +44,12 @@ const isSet = (network: NewNetwork, kind: Kind): boolean => network.kind === kin
 
 const openOf = (network: NewNetwork): string[] => (isSet(network, "nat") ? words(network.open) : []);
 
-/** Clears the fields that the form hides because the pool assigns no addresses. */
-const visible = (network: NewNetwork): NewNetwork =>
-  network.subnet ? network : { ...network, gateway: "", dns: "", range: "", excluded: "" };
+/** Resets the fields that the form hides. */
+const visible = (network: NewNetwork): NewNetwork => ({
+  ...network,
+  ...(!network.subnet && { gateway: "", dns: "", range: "", excluded: "" }),
+  ...(network.kind === "nat" && { ipv6: "lan" }),
+});
 
 export async function create(draft: NewNetwork, meta: Meta): Promise<ActionResult> {
   const network = visible(draft);
