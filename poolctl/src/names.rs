@@ -68,7 +68,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn word(&self) -> &'static str {
+    pub fn word(&self) -> &'static str {
         match self {
             Self::Vm => "vm",
             Self::Host => "host",

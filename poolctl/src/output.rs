@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Value of `apiVersion` in all JSON and YAML output.
-const API_VERSION: &str = "pool/v1";
+pub const API_VERSION: &str = "pool/v1";
 
 /// Output format, selected with `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

@@ -18,7 +18,8 @@ pub fn whole(what: &str, given: ByteCount) -> u64 {
     size
 }
 
-fn rounded(ByteCount(given): ByteCount) -> u64 {
+/// Like [`whole`], without the notice.
+pub fn rounded(ByteCount(given): ByteCount) -> u64 {
     // Don't round an unaligned size below 1 MiB: the user probably forgot the unit, and the pool's error will suggest
     // one.
     if given.is_multiple_of(BLOCK_BYTES as u64) || given < MIB {

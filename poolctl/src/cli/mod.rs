@@ -12,8 +12,10 @@ use crate::{
             pool::PoolCommand, support::SupportCommand, upgrade::UpgradeCommand, user::UserCommand,
             web::WebArguments,
         },
+        apply::{ApplyArguments, edit::EditArguments},
         backup::BackupCommand,
         host::{HostCommand, disk::DiskCommand},
+        inventory::InventoryArguments,
         migration::MigrationCommand,
         monitoring::{
             alert::AlertCommand, event::EventCommand, notification::NotificationCommand, task::TaskCommand,
@@ -164,6 +166,15 @@ pub enum Noun {
     /// Rebalance VMs across hosts
     #[command(subcommand)]
     Balance(BalanceCommand),
+    /// Make VMs, volumes, networks, groups and backup plans match YAML or JSON files
+    ///
+    /// The files have the form that `-o yaml` prints. Absent settings stay unchanged, or get their defaults in a new
+    /// object. All files are checked before the first change, and no VM is rebooted.
+    Apply(ApplyArguments),
+    /// Change the settings of an object in $VISUAL or $EDITOR
+    Edit(EditArguments),
+    /// Print the VMs as a dynamic inventory for Ansible, grouped by label
+    Inventory(InventoryArguments),
     /// Manage users and access tokens
     #[command(subcommand)]
     User(UserCommand),

@@ -1,8 +1,10 @@
 //! The subcommands, grouped by subject. Each file has the arguments of a noun and runs its commands.
 
 pub(crate) mod admin;
+pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod host;
+pub(crate) mod inventory;
 pub(crate) mod labels;
 pub(crate) mod migration;
 pub(crate) mod monitoring;

@@ -1,7 +1,7 @@
 //! The `poolctl backup` commands: targets, plans, backups and restores.
 
 mod files;
-mod plan;
+pub(crate) mod plan;
 mod restore;
 mod target;
 mod view;

@@ -155,7 +155,7 @@ pub async fn run(command: NetCommand, session: &mut Session) -> Result<(), Failu
 }
 
 /// Prints the warnings and per-host problems of a network that was created or changed.
-fn warn(network: &v1::Network) {
+pub fn warn(network: &v1::Network) {
     network.warnings.iter().for_each(|text| warning(&format!("warning: {text}")));
     for at in network.hosts.iter().filter(|at| !at.reason.is_empty()) {
         warning(&format!("warning: {} at host {}: {}", at.state, at.host, at.reason));

@@ -29,7 +29,7 @@ use proto::{
 use std::path::Path;
 
 /// Timeout for a creation in which the pool reads the first disk to choose the machine.
-const INSPECTION_LIMIT: std::time::Duration = std::time::Duration::from_secs(45);
+pub const INSPECTION_LIMIT: std::time::Duration = std::time::Duration::from_secs(45);
 
 /// Arguments of `poolctl vm create`.
 #[derive(Debug, Args)]

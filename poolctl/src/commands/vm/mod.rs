@@ -1,8 +1,8 @@
 //! The `poolctl vm` commands. Live migration is in [`crate::migration`].
 
-mod cloud_init;
+pub(crate) mod cloud_init;
 pub(crate) mod console;
-mod create;
+pub(crate) mod create;
 mod delete;
 mod explain;
 mod export;

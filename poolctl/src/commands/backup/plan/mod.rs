@@ -1,7 +1,7 @@
 //! The `poolctl backup plan` commands.
 
 mod settings;
-mod values;
+pub(crate) mod values;
 
 use super::{TARGET_LIMIT, Waiting, end_of_tasks, find, not_found};
 use crate::{

@@ -1,0 +1,144 @@
+//! The arguments of `poolctl apply`, the course of a run, and its summary.
+
+use super::{
+    current::Current,
+    execute,
+    input::{self, ERRORS_MAX, Input},
+    manifest::Manifest,
+    plan,
+    schema::Kind,
+    step::{Action, Outcome, Step},
+};
+use crate::{
+    commands::{
+        admin::upgrade::{LEVEL_OF_0_3, require_level},
+        labels::selector,
+        volume::redundancy::warn_of_shortage,
+    },
+    failure::{Exit, Failure},
+    input::spawn_reader,
+    output::{self, Format},
+    session::Session,
+};
+use clap::{Args, ValueHint};
+use proto::labels::Selector;
+use std::{collections::BTreeMap, path::PathBuf};
+
+/// The feature level of release 0.2. Older hosts neither print nor change a VM's `spec`.
+const LEVEL_MIN: u32 = 5;
+
+/// Arguments of `poolctl apply`.
+#[derive(Debug, Default, Args)]
+pub struct ApplyArguments {
+    /// YAML or JSON file, directory tree with such files, or `-` for standard input; may be repeated
+    #[arg(short = 'f', long = "file", value_name = "FILE|DIR", required = true, num_args = 1.., value_hint = ValueHint::AnyPath)]
+    files: Vec<PathBuf>,
+    /// Show the differences and which of them need a reboot, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete the objects that the files lack, of the kinds that the files have, unless they are protected or in use
+    #[arg(long)]
+    prune: bool,
+    /// Limit --prune to the VMs and volumes with these labels, such as env=prod
+    #[arg(short = 'l', long, requires = "prune", value_parser = selector)]
+    selector: Option<Selector>,
+}
+
+/// Runs `poolctl apply`.
+///
+/// # Errors
+/// Fails if the files are invalid or any step fails.
+pub async fn run(arguments: ApplyArguments, session: &mut Session) -> Result<(), Failure> {
+    let files = arguments.files.clone();
+    let input =
+        spawn_reader(move || Input::read(&files)).await.map_err(|error| Failure::local("input", error))?;
+    refuse(input.errors, session)?;
+    if arguments.prune {
+        // An empty file may be the trace of a failed export or checkout.
+        refuse(input.empty_files, session)?;
+        if input.manifests.is_empty() {
+            return Err(input::empty("input"));
+        }
+        require_level(session, LEVEL_OF_0_3, "--prune").await?;
+    }
+    apply(input.manifests, arguments, session).await
+}
+
+pub(super) async fn apply(
+    manifests: Vec<Manifest>,
+    arguments: ApplyArguments,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let ApplyArguments { files: _, dry_run, prune, selector } = arguments;
+    require_level(session, LEVEL_MIN, "poolctl apply").await?;
+    let current = Current::read(&session.client, &manifests).await?;
+    let mut steps =
+        match plan::make(manifests, &current, prune.then(|| selector.unwrap_or_default()).as_ref()) {
+            Ok(steps) => steps,
+            Err(errors) => return refuse(errors, session),
+        };
+    let mut errors = Vec::new();
+    for step in &steps {
+        errors.extend(plan::check_permitted(step, &current).err().filter(|_| !dry_run));
+        errors.extend(execute::rehearse(step, &current, &session.client).await?);
+    }
+    refuse(errors, session)?;
+
+    let failures = if dry_run { Vec::new() } else { execute::run(&mut steps, session).await };
+    let is_new_data =
+        |step: &Step| step.action == Action::Create && matches!(step.kind, Kind::Vm | Kind::Volume);
+    if !dry_run && failures.is_empty() && steps.iter().any(is_new_data) {
+        warn_of_shortage(&session.client).await;
+    }
+    let summary = summary(&steps);
+    let printed = match session.output.format() {
+        Format::Table | Format::Wide if dry_run => {
+            let plan: String = steps.iter().map(Step::text).collect();
+            session.output.raw(format!("{plan}dry run: {summary}\n").as_bytes())
+        }
+        Format::Table | Format::Wide => session.output.raw(format!("{summary}\n").as_bytes()),
+        Format::Json | Format::Yaml | Format::Name => session.output.list(current.pool.revision, &steps),
+    };
+    if failures.is_empty() {
+        return printed;
+    }
+    let failure = report(&failures, format!("the files are not fully applied: {summary}"), session);
+    Err(failure.with_remedy("remove the cause and run the command again, which does the rest"))
+}
+
+/// Fails if there are errors, before anything has changed.
+pub(super) fn refuse(mut errors: Vec<Failure>, session: &Session) -> Result<(), Failure> {
+    let count = match errors.len() {
+        0 | 1 => return errors.pop().map_or(Ok(()), Err),
+        count @ ..=ERRORS_MAX => count.to_string(),
+        _ => format!("more than {ERRORS_MAX}"),
+    };
+    errors.truncate(ERRORS_MAX);
+    Err(report(&errors, format!("{count} errors; nothing was changed"), session))
+}
+
+/// Prints failures, and returns one that sums them up with their common exit code.
+fn report(failures: &[Failure], cause: String, session: &Session) -> Failure {
+    for failure in failures {
+        let _ = output::report(failure, session.output.format());
+    }
+    let exit =
+        failures.iter().map(|failure| failure.exit).reduce(|a, b| if a == b { a } else { Exit::Failed });
+    Failure::new(exit.unwrap_or(Exit::Failed), "SOME_FAILED", "", cause)
+}
+
+fn summary(steps: &[Step]) -> String {
+    let mut counts = BTreeMap::new();
+    for step in steps {
+        let [planned, done] = step.action.words();
+        let class = match step.outcome {
+            Outcome::Planned => (Some(step.action), planned),
+            Outcome::Done => (Some(step.action), done),
+            Outcome::Failed => (None, "failed"),
+            Outcome::Skipped => (None, "not done"),
+        };
+        *counts.entry(class).or_insert(0_usize) += 1;
+    }
+    let parts: Vec<String> = counts.iter().map(|((_, word), count)| format!("{count} {word}")).collect();
+    if parts.is_empty() { "no objects".to_owned() } else { parts.join(", ") }
+}

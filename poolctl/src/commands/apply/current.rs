@@ -1,0 +1,178 @@
+//! Reads the part of the pool's state that a plan needs.
+
+use super::{manifest::Manifest, schema::Kind, settings::Settings};
+use crate::{
+    client::{Client, call},
+    commands::admin::upgrade::LEVEL_OF_0_3,
+    failure::{Exit, Failure},
+    freshness, names,
+};
+use proto::{
+    labels::{Labels, parse_pairs},
+    v1::{
+        self, backup_plan_service_client::BackupPlanServiceClient, group_service_client::GroupServiceClient,
+        network_service_client::NetworkServiceClient, pool_service_client::PoolServiceClient,
+        template_service_client::TemplateServiceClient, user_service_client::UserServiceClient,
+        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The pool as the caller sees it.
+#[derive(Default)]
+pub struct Current {
+    pub pool: v1::Pool,
+    /// The labels to which the caller's role is limited.
+    pub scope: Labels,
+    /// The methods that the caller may invoke.
+    pub calls: Vec<String>,
+    pub objects: BTreeMap<(Kind, String), Settings>,
+    pub vms: BTreeMap<String, v1::Vm>,
+    pub volumes: BTreeMap<String, v1::Volume>,
+    pub templates: Vec<v1::Template>,
+    /// The names of all objects, by the word for their kind. Kinds that the caller may not list are absent.
+    names: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+/// A setting's reference to another object.
+pub struct Reference {
+    pub key: &'static str,
+    pub kind: names::Kind,
+    pub name: String,
+}
+
+pub fn references(settings: &Settings) -> Vec<Reference> {
+    let mut all = Vec::new();
+    for (&key, value) in &settings.0 {
+        let kind = match key {
+            "disks" | "volumes" | "pc.firmware_volume" => names::Kind::Volume,
+            "kernel" | "initrd" | "pc.cdroms" | "pc.firmware_image" => names::Kind::Image,
+            "vms" | "except" => names::Kind::Vm,
+            "nics" => names::Kind::Network,
+            "cluster" => names::Kind::Cluster,
+            "hosts" => names::Kind::Host,
+            "groups" => names::Kind::Group,
+            "target" => names::Kind::BackupTarget,
+            _ => continue,
+        };
+        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
+        let named =
+            items.filter_map(|item| item.get("network").unwrap_or(item).as_str()).filter(|it| !it.is_empty());
+        all.extend(named.map(|name| Reference { key, kind: kind.clone(), name: name.to_owned() }));
+    }
+    all
+}
+
+/// Returns whether a VM has a process or saved memory, which keeps the settings that it booted with.
+pub fn is_booted(vm: &v1::Vm) -> bool {
+    !vm.host.is_empty() || vm.state == "suspended"
+}
+
+pub fn vm_settings(vm: &v1::Vm) -> Settings {
+    let mut settings = Settings::of(Kind::Vm, &vm.spec);
+    settings.set_if_absent("machine", "builtin".into());
+    settings.set("labels", &vm.labels);
+    settings.set("description", &vm.description);
+    settings.set("protected", vm.protected);
+    settings
+}
+
+/// Turns the refusal of a call that is not essential into `None`.
+pub fn if_permitted<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.exit == Exit::Denied => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Current {
+    pub async fn read(client: &Client, manifests: &[Manifest]) -> Result<Self, Failure> {
+        let pool = call!(client, PoolServiceClient, show, v1::PoolShowRequest {}).await?;
+        let user = call!(client, UserServiceClient, who_am_i, v1::WhoAmIRequest {}).await?;
+        let scope =
+            parse_pairs(&user.selector).map_err(|error| Failure::local("the role's selector", error))?;
+        let mut current = Self { pool, scope, calls: user.calls, ..Self::default() };
+        for kind in [Kind::Vm, Kind::Volume, Kind::Network, Kind::Group, Kind::BackupPlan] {
+            let listed = current.list(client, kind).await;
+            match manifests.iter().find(|manifest| manifest.kind == kind) {
+                Some(manifest) => listed.map_err(|failure| manifest.locate(failure, &[]))?,
+                None => if_permitted(listed).map(drop)?,
+            }
+        }
+        if manifests.iter().any(|manifest| manifest.settings.has("template")) {
+            current.templates =
+                call!(client, TemplateServiceClient, list, v1::ListTemplatesRequest::default())
+                    .await?
+                    .templates;
+        }
+        let referred = manifests.iter().flat_map(|manifest| references(&manifest.settings));
+        for (word, kind) in referred.map(|it| (it.kind.word(), it.kind)).collect::<BTreeMap<_, _>>() {
+            if !current.names.contains_key(word)
+                && let Some(names) = if_permitted(kind.names(client).await)?
+            {
+                current.names.insert(word, names.into_iter().collect());
+            }
+        }
+        freshness::check_result(Ok(()), false).map(|()| current)
+    }
+
+    async fn list(&mut self, client: &Client, kind: Kind) -> Result<(), Failure> {
+        let objects: Vec<(Settings, String)> = match kind {
+            Kind::Vm => {
+                let list = call!(client, VmServiceClient, list, v1::ListVmsRequest::default()).await?;
+                self.vms = list.vms.into_iter().map(|vm| (vm.name.clone(), vm)).collect();
+                self.vms.values().map(|vm| (vm_settings(vm), vm.name.clone())).collect()
+            }
+            Kind::Volume => {
+                let list =
+                    call!(client, VolumeServiceClient, list, v1::ListVolumesRequest::default()).await?;
+                self.volumes = list.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
+                self.volumes
+                    .values()
+                    .map(|volume| (Settings::of(kind, volume), volume.name.clone()))
+                    .collect()
+            }
+            Kind::Network => {
+                let list =
+                    call!(client, NetworkServiceClient, list, v1::ListNetworksRequest::default()).await?;
+                let object = |network: v1::Network| {
+                    let mut settings = Settings::of(kind, &network);
+                    settings.set("nat", network.kind == "nat");
+                    (settings, network.name)
+                };
+                list.networks.into_iter().map(object).collect()
+            }
+            Kind::Group => {
+                let list = call!(client, GroupServiceClient, list, v1::ListGroupsRequest::default()).await?;
+                list.groups.into_iter().map(|group| (Settings::of(kind, &group), group.name)).collect()
+            }
+            Kind::BackupPlan if self.pool.feature_level < LEVEL_OF_0_3 => Vec::new(),
+            Kind::BackupPlan => {
+                let list =
+                    call!(client, BackupPlanServiceClient, list, v1::ListBackupPlansRequest::default())
+                        .await?;
+                list.plans.into_iter().map(|plan| (Settings::of(kind, &plan.spec), plan.name)).collect()
+            }
+        };
+        self.names.insert(kind.word(), objects.iter().map(|(_, name)| name.clone()).collect());
+        self.objects.extend(objects.into_iter().map(|(settings, name)| ((kind, name), settings)));
+        Ok(())
+    }
+
+    pub fn settings(&self, kind: Kind, name: &str) -> Option<&Settings> {
+        self.objects.get(&(kind, name.to_owned()))
+    }
+
+    /// Returns whether the pool is known to lack an object.
+    pub fn lacks(&self, kind: &names::Kind, name: &str) -> bool {
+        self.names.get(kind.word()).is_some_and(|names| !names.contains(name))
+    }
+
+    /// Resolves NAME or NAME@VERSION.
+    pub fn template(&self, reference: &str) -> Option<&v1::TemplateVersion> {
+        let (name, number) =
+            reference.split_once('@').map_or((reference, None), |(name, it)| (name, Some(it)));
+        let versions = &self.templates.iter().find(|template| template.name == name)?.versions;
+        versions.iter().find(|version| number.is_none_or(|number| number.parse() == Ok(version.number)))
+    }
+}

@@ -1,0 +1,105 @@
+//! The `poolctl edit` command: opens an object's settings in an editor, and applies the edited ones.
+
+use super::{
+    command::{ApplyArguments, apply, refuse},
+    current::Current,
+    input::Input,
+    manifest::Manifest,
+    schema::{Kind, Type, short},
+    settings::{Settings, show},
+};
+use crate::{
+    failure::{Exit, Failure},
+    input::spawn_reader,
+    output::warning,
+    reference,
+    session::Session,
+};
+use clap::Args;
+use nix::sys::signal::SigSet;
+use serde_norway::{Value, to_value};
+use std::{env, error::Error, io, os::unix::process::CommandExt as _, path::Path, process::Command};
+use tempfile::TempPath;
+
+/// Arguments of `poolctl edit`.
+#[derive(Debug, Args)]
+pub struct EditArguments {
+    /// Kind of the object
+    #[arg(value_enum, ignore_case = true)]
+    kind: Kind,
+    /// Full name of the object
+    #[arg(value_parser = reference::name)]
+    name: String,
+}
+
+/// Runs `poolctl edit`.
+///
+/// # Errors
+/// Fails if the object does not exist, the editor fails, or the edits can't be applied.
+pub async fn run(EditArguments { kind, name }: EditArguments, session: &mut Session) -> Result<(), Failure> {
+    let current = Current::read(&session.client, &[]).await?;
+    let before = current.settings(kind, &name).ok_or_else(|| {
+        Failure::new(Exit::NotFound, "NOT_FOUND", "", format!("there is no {} `{name}`", kind.word()))
+            .with_remedy(format!("poolctl {} list", kind.word()))
+    })?;
+    let file = write(kind, &name, before).map_err(|error| Failure::local("temporary file", error))?;
+    let path = file.to_path_buf();
+    let edited = spawn_reader(move || run_editor(&path).map(|()| Input::read(&[path]))).await;
+    let input = edited.map_err(io::Error::other).and_then(|input| input).map_err(|error| {
+        Failure::local("editor", error)
+            .with_remedy("nothing was changed; VISUAL or EDITOR selects the editor")
+    })?;
+    let applied = async {
+        refuse(input.errors, session)?;
+        let only_edits = |mut manifest: Manifest| {
+            manifest.require(
+                (manifest.kind, &manifest.name) == (kind, &name),
+                "name",
+                "`kind` and `name` can't be edited",
+            )?;
+            // Keep the changes that others have made meanwhile.
+            manifest.settings.0.retain(|key, value| value != before.value(key));
+            Ok(manifest)
+        };
+        let manifests = input.manifests.into_iter().map(only_edits).collect::<Result<_, Failure>>()?;
+        apply(manifests, ApplyArguments::default(), session).await
+    };
+    applied.await.inspect_err(|_| {
+        if let Ok(path) = file.keep() {
+            warning(&format!(
+                "your edits are saved; correct them and run `poolctl apply -f {}`",
+                path.display()
+            ));
+        }
+    })
+}
+
+fn write(kind: Kind, name: &str, settings: &Settings) -> Result<TempPath, Box<dyn Error>> {
+    let mut document = Value::Null;
+    document["kind"] = to_value(kind)?;
+    document["name"] = name.into();
+    for (key, of) in kind.settings() {
+        let Some(value) = settings.0.get(key) else { continue };
+        let (key, value) = match of {
+            Type::Size if settings.has(key) => (short(key), show(key, value).into()),
+            _ => (*key, to_value(value)?),
+        };
+        *key.split('.').fold(&mut document, |section, part| &mut section[part]) = value;
+    }
+    let file = tempfile::Builder::new().prefix("poolctl-").suffix(".yaml").tempfile()?;
+    let head = "# Save and quit to apply your edits. A removed field stays unchanged.";
+    std::fs::write(&file, format!("{head}\n{}", serde_norway::to_string(&document)?))?;
+    Ok(file.into_temp_path())
+}
+
+fn run_editor(path: &Path) -> io::Result<()> {
+    let editor =
+        ["VISUAL", "EDITOR"].into_iter().filter_map(|name| env::var(name).ok()).find(|it| !it.is_empty());
+    let editor = editor.as_deref().unwrap_or("vi");
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(path);
+    // SAFETY: setting the signal mask is async-signal-safe. The editor must not inherit the blocked signals.
+    unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
+    let status = command.status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("`{editor}` ended with {status}"))) }
+}

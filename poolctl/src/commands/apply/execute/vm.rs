@@ -1,0 +1,207 @@
+//! The calls for VMs.
+
+use super::objects::{adopt_volume, change_metadata, metadata, resize};
+use crate::{
+    client::{Client, call, new_meta},
+    commands::{
+        apply::{
+            current::{Current, if_permitted},
+            schema::METADATA,
+            settings::{Nic, Settings, list_edits},
+            step::{Phase, Step},
+        },
+        vm::{cloud_init::nic_warning, create::INSPECTION_LIMIT},
+    },
+    failure::{Exit, Failure},
+    output::warning,
+    wait,
+};
+use proto::{
+    TaskId,
+    v1::{
+        self, set_metadata_request::Object, template_service_client::TemplateServiceClient,
+        vm_service_client::VmServiceClient as Vms,
+    },
+};
+
+fn nics(nics: &[Nic]) -> Vec<v1::Nic> {
+    nics.iter().cloned().map(|Nic { network, mac }| v1::Nic { network, mac, ..v1::Nic::default() }).collect()
+}
+
+fn spec(wanted: &Settings) -> v1::VmSpec {
+    let pc = v1::PcSpec {
+        os: wanted.given("pc.os"),
+        firmware: wanted.given("pc.firmware"),
+        secure_boot: wanted.given("pc.secure_boot"),
+        tpm: wanted.given("pc.tpm"),
+        cdroms: wanted.get("pc.cdroms"),
+        boot: wanted.get("pc.boot"),
+        display: wanted.given("pc.display"),
+        disk_model: wanted.given("pc.disk_model"),
+        nic_model: wanted.given("pc.nic_model"),
+        disk_models: wanted.get("pc.disk_models"),
+        nic_models: wanted.get("pc.nic_models"),
+        timezone: wanted.given("pc.timezone"),
+        machine_type: wanted.given("pc.machine_type"),
+        firmware_image: wanted.given("pc.firmware_image"),
+        uuid: wanted.given("pc.uuid"),
+        efi_loader: wanted.given("pc.efi_loader"),
+        firmware_volume: wanted.get("pc.firmware_volume"),
+    };
+    v1::VmSpec {
+        vcpus: wanted.given("vcpus"),
+        memory_bytes: wanted.given("memory_bytes"),
+        memory_max_bytes: wanted.given("memory_max_bytes"),
+        disks: wanted.get("disks"),
+        nics: nics(&wanted.nics()),
+        kernel: wanted.given("kernel"),
+        initrd: wanted.given("initrd"),
+        cmdline: wanted.given("cmdline"),
+        ha: wanted.given("ha"),
+        ha_priority: wanted.given("ha_priority"),
+        cpu_profile: wanted.given("cpu_profile"),
+        cpu_level: wanted.given("cpu_level"),
+        cluster: wanted.given("cluster"),
+        huge_pages: wanted.given("huge_pages"),
+        hostname: wanted.given("hostname"),
+        stop_timeout_s: wanted.given("stop_timeout_s"),
+        freeze: wanted.given("freeze"),
+        bus: wanted.given("bus"),
+        machine: wanted.given("machine"),
+        pc: (pc != v1::PcSpec::default()).then_some(pc),
+        seed: None,
+    }
+}
+
+fn changes_spec(step: &Step) -> bool {
+    step.changed().iter().any(|key| !METADATA.contains(key) && *key != "disk_size_bytes")
+}
+
+/// Lets the pool validate a VM's settings, by planning a VM without the devices, which may not exist yet.
+pub async fn rehearse(step: &Step, current: &Current, client: &Client) -> Result<Option<Failure>, Failure> {
+    let Some(manifest) = step.manifest.as_ref().filter(|_| step.phase == Phase::Vms && changes_spec(step))
+    else {
+        return Ok(None);
+    };
+    let template = current.template(manifest.settings.text("template"));
+    let mut base = template.map_or_else(|| step.current.clone(), |it| Settings::of(step.kind, &it.spec));
+    // The pool adapts these to the given settings, or checks them only when they change.
+    let becomes_q35 = manifest.settings.text("machine") == "q35";
+    base.0.retain(|key, _| !(key.starts_with("pc.") || *key == "hostname" || becomes_q35 && *key == "bus"));
+    let mut after = base.with(&manifest.settings);
+    for key in [
+        "disks",
+        "nics",
+        "kernel",
+        "initrd",
+        "pc.cdroms",
+        "pc.boot",
+        "pc.disk_models",
+        "pc.nic_models",
+        "pc.firmware_volume",
+    ] {
+        after.0.remove(key);
+    }
+    let request = v1::PlanCreateVmRequest { spec: Some(spec(&after)), ..Default::default() };
+    let plan = if_permitted(call!(client, Vms, plan_create, request).await)?.unwrap_or_default();
+    let mut refusals = plan.blockers.into_iter().map(|v1::PlanBlocker { message, detail }| {
+        let v1::ErrorDetail { reason, remedy, .. } = detail.unwrap_or_default();
+        Failure::new(Exit::Usage, if reason.is_empty() { "BAD_FILE" } else { &reason }, "", message)
+            .with_remedy(remedy)
+    });
+    // The planned VM has nothing to boot, and a real creation imports the firmware.
+    let refusal = refusals.find(|it| !matches!(&*it.reason, "VM_WITHOUT_KERNEL" | "FIRMWARE_MISSING"));
+    Ok(refusal.map(|refusal| step.locate(refusal)))
+}
+
+/// Creates a stopped VM. It starts later, when the rules of its groups exist.
+pub async fn create(name: &str, wanted: &Settings, client: &Client) -> Result<(), Failure> {
+    let (meta, spec, metadata, object) =
+        (new_meta(), Some(spec(wanted)), metadata(wanted), format!("vm {name}"));
+    let (name, disk_size_bytes) = (name.to_owned(), wanted.get("disk_size_bytes"));
+    let Some(template) = wanted.given("template") else {
+        let request =
+            v1::CreateVmRequest { meta, name, spec, metadata, disk_size_bytes, ..Default::default() };
+        let vm = call!(client, Vms, create, request, within INSPECTION_LIMIT).await?;
+        vm.notes.iter().for_each(|note| warning(&format!("{object}: {note}")));
+        return Ok(());
+    };
+    let request = v1::CreateVmFromTemplateRequest {
+        meta,
+        name,
+        template,
+        spec,
+        metadata,
+        disk_size_bytes,
+        no_start: true,
+        user: wanted.get("seed.user"),
+        ssh_keys: wanted.get("seed.ssh_keys"),
+        user_data: wanted.text("seed.user_data").into(),
+        network_config: wanted.text("seed.network_config").into(),
+        ..Default::default()
+    };
+    let task = call!(client, TemplateServiceClient, create_vm, request).await?;
+    wait::task(client, TaskId(task.id), &object, &format!("creating {object}")).await
+}
+
+pub async fn change(step: &Step, wanted: &Settings, client: &Client) -> Result<(), Failure> {
+    let Step { name, current, .. } = step;
+    let after = current.with(wanted);
+    let (disks, wanted_nics, cdroms) = (after.names("disks"), after.nics(), after.names("pc.cdroms"));
+    if changes_spec(step) {
+        let (remove_disks, add_disks) = list_edits(&current.names("disks"), &disks);
+        let (remove_nics, add_nics) = list_edits(&current.nics(), &wanted_nics);
+        let keys = wanted.given("seed.ssh_keys").filter(|_| wanted.changes(current, "seed.ssh_keys"));
+        let request = v1::SetVmRequest {
+            meta: new_meta(),
+            vm: name.clone(),
+            spec: Some(v1::VmSpec { disks: add_disks.to_vec(), nics: nics(add_nics), ..spec(wanted) }),
+            remove_disks,
+            remove_nics: remove_nics.into_iter().map(|nic| nic.mac).collect(),
+            eject: current.names("pc.cdroms").into_iter().filter(|image| !cdroms.contains(image)).collect(),
+            seed: keys.map(|ssh_keys| v1::VmSeedChange { ssh_keys, ..Default::default() }),
+            ..Default::default()
+        };
+        let vm = call!(client, Vms, set, request.clone()).await?;
+        if let Some(text) = nic_warning(&request, &vm) {
+            warning(&text);
+        }
+    }
+    if let Some(first) = disks.first().filter(|_| wanted.changes(current, "disk_size_bytes")) {
+        resize(first, wanted.get("disk_size_bytes"), client).await?;
+    }
+    change_metadata(Object::Vm(name.clone()), current, wanted, client).await?;
+    for (disk, labels) in &step.disk_labels {
+        adopt_volume(disk, &Settings([("labels", labels.clone())].into()), client).await?;
+    }
+    Ok(())
+}
+
+/// Starts or resumes a VM.
+pub async fn start(name: &str, client: &Client) -> Result<Option<v1::Task>, Failure> {
+    let (meta, vm) = (new_meta(), name.to_owned());
+    match &*call!(client, Vms, r#where, v1::VmRef { r#ref: vm.clone() }).await?.state {
+        "paused" => call!(client, Vms, resume, v1::VmChangeRequest { meta, vm }).await.map(|_| None),
+        "suspended" => {
+            call!(client, Vms, wake, v1::WakeVmRequest { meta, vm, ..Default::default() }).await.map(Some)
+        }
+        _ => {
+            let request = v1::StartVmRequest { meta, vm, in_turn: true, ..Default::default() };
+            call!(client, Vms, start, request).await.map(Some)
+        }
+    }
+}
+
+pub async fn stop(name: &str, client: &Client) -> Result<v1::Task, Failure> {
+    let request =
+        v1::StopVmRequest { meta: new_meta(), vm: name.to_owned(), in_turn: true, ..Default::default() };
+    call!(client, Vms, stop, request).await
+}
+
+pub async fn warn_of_power_cut(name: &str, client: &Client) {
+    if call!(client, Vms, show, v1::VmRef { r#ref: name.to_owned() }).await.is_ok_and(|vm| vm.power_was_cut) {
+        warning(&format!(
+            "warning: the power of {name} was cut, since its guest did not shut down within `stop_timeout`"
+        ));
+    }
+}

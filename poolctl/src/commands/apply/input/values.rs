@@ -1,0 +1,153 @@
+//! Validates the value of a setting, and converts it to the form that the pool prints.
+
+use super::tree::Node;
+use crate::{
+    commands::{
+        apply::{
+            schema::{RETENTION_RULES, Type},
+            settings::{Nic, is_blank},
+        },
+        backup::plan::values::{days, time_of_day},
+    },
+    reference, sizes,
+};
+use proto::{
+    CpuLevel, CpuProfile, Ipv4Range, Ipv4Subnet, MacAddress,
+    labels::{self, Labels, Selector},
+    units::{duration, number, rate},
+};
+use serde_json::{Map, Value, json};
+use std::{collections::BTreeSet, error::Error, fmt::Display};
+
+/// Maximum length of a list, which is the number of VMs that a pool can have.
+const ITEMS_MAX: usize = 10_000;
+
+pub struct BadValue {
+    pub line: usize,
+    pub cause: String,
+}
+
+fn bad(node: &Node, cause: impl Display) -> BadValue {
+    BadValue { line: node.line, cause: cause.to_string() }
+}
+
+fn text(node: &Node) -> Result<&str, BadValue> {
+    node.text().ok_or_else(|| bad(node, "write a single value, not a list or a mapping"))
+}
+
+fn joined(node: &Node, separator: &str) -> Result<String, BadValue> {
+    Ok(node.items().iter().map(text).collect::<Result<Vec<_>, _>>()?.join(separator))
+}
+
+fn entries(node: &Node) -> Result<impl Iterator<Item = (&str, &Node)>, BadValue> {
+    let entries = node.entries().ok_or_else(|| bad(node, "write a mapping, such as {key: value}"))?;
+    Ok(entries.iter().map(|(key, value)| (&**key, value)))
+}
+
+pub fn parse(of: Type, node: &Node) -> Result<Value, BadValue> {
+    let scalar = |text: &str| scalar(of, text).map_err(|error| bad(node, error));
+    match of {
+        _ if node.items().len() > ITEMS_MAX => {
+            Err(bad(node, format!("a list has at most {ITEMS_MAX} items")))
+        }
+        Type::List(of) => list(*of, node),
+        Type::Map(of) => entries(node)?.map(|(key, value)| Ok((key, parse(*of, value)?))).collect(),
+        Type::Nics => node.items().iter().map(nic).collect(),
+        Type::Labels => label_map(node),
+        Type::Retention => retention(node),
+        Type::SshKeys => scalar(&joined(node, "\n")?),
+        Type::Days => scalar(&joined(node, ",")?),
+        _ => scalar(text(node)?),
+    }
+}
+
+fn scalar(of: Type, text: &str) -> Result<Value, Box<dyn Error>> {
+    Ok(match of {
+        Type::Flag => match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" => json!(true),
+            "false" | "no" | "off" => json!(false),
+            _ => return Err(format!("`{text}` is neither true nor false").into()),
+        },
+        Type::Number(least, most) => json!(number::parse(text, least..=most)?),
+        Type::Size => json!(sizes::rounded(text.parse()?)),
+        Type::Rate => json!(rate::parse(text)?.0),
+        Type::Duration(unit_ms) => {
+            let count = text
+                .parse()
+                .or_else(|_| duration::parse(text).map(|it| it.as_millis().div_ceil(unit_ms.into())))?;
+            // The API has 32 bits for seconds.
+            if count > u128::from(u32::MAX) * u128::from(1000 / unit_ms) {
+                return Err(format!("`{text}` is too long").into());
+            }
+            json!(u64::try_from(count)?)
+        }
+        Type::SshKeys | Type::Days if text.is_empty() => json!([]),
+        _ if text.is_empty() => json!(""),
+        Type::Choice(words) if !words.contains(&text) => {
+            return Err(format!("`{text}` is not one of {}", words.join(", ")).into());
+        }
+        Type::Description => labels::check_description(text).map(|()| json!(text))?,
+        Type::Selector => json!(text.parse::<Selector>()?.to_string()),
+        Type::Mac => json!(text.parse::<MacAddress>()?.to_string()),
+        Type::Address => json!(reference::ipv4(text)?.to_string()),
+        Type::Range => json!(text.parse::<Ipv4Range>()?.to_string()),
+        Type::Subnet => json!(text.parse::<Ipv4Subnet>()?.to_string()),
+        Type::CpuProfile => json!(text.parse::<CpuProfile>()?.to_string()),
+        Type::CpuLevel => json!(text.parse::<CpuLevel>()?.to_string()),
+        Type::Uuid => json!(text.parse::<uuid::Uuid>()?.to_string()),
+        Type::User => json!(reference::new_guest_user(text)?),
+        Type::SshKeys => json!(seed::ssh_keys(text.as_bytes())?),
+        Type::UserData => json!(String::from_utf8(seed::user_data(text.as_bytes())?)?),
+        Type::NetworkConfig => json!(seed::network_config(text.as_bytes())?),
+        Type::TimeOfDay => json!(time_of_day(text)?),
+        Type::Days => json!(days(text)?.0),
+        _ => json!(text),
+    })
+}
+
+fn list(of: Type, node: &Node) -> Result<Value, BadValue> {
+    let (mut items, mut seen) = (Vec::new(), BTreeSet::new());
+    // An empty CD drive is printed as an empty name.
+    for item in node.items().iter().filter(|item| item.text() != Some("")) {
+        items.push(parse(of, item)?);
+        // The pool stores repeated addresses, and so prints them.
+        if !seen.insert(item.text()) && !matches!(of, Type::Address | Type::Range) {
+            return Err(bad(item, format!("`{}` is listed twice", text(item)?)));
+        }
+    }
+    Ok(items.into())
+}
+
+fn nic(node: &Node) -> Result<Value, BadValue> {
+    let mut nic = json!(Nic { network: node.text().unwrap_or_default().to_owned(), mac: String::new() });
+    for (key, value) in entries(node).into_iter().flatten() {
+        match key {
+            "network" => nic[key] = parse(Type::Text, value)?,
+            "mac" => nic[key] = parse(Type::Mac, value)?,
+            "ip" | "guest_addresses" => {}
+            _ => return Err(bad(value, format!("unknown field `{key}`; a NIC has `network` and `mac`"))),
+        }
+    }
+    if is_blank(&nic["network"]) { Err(bad(node, "a NIC needs a `network`")) } else { Ok(nic) }
+}
+
+fn label_map(node: &Node) -> Result<Value, BadValue> {
+    let mut all = Labels::new();
+    for (key, value) in entries(node)? {
+        labels::check_label(key, text(value)?).map_err(|error| bad(value, error))?;
+        all.insert(key.to_owned(), text(value)?.to_owned());
+    }
+    labels::check_labels(&all).map(|()| json!(all)).map_err(|error| bad(node, error))
+}
+
+fn retention(node: &Node) -> Result<Value, BadValue> {
+    let mut rules = Map::new();
+    for (rule, count) in entries(node)? {
+        if !RETENTION_RULES.contains(&rule) {
+            return Err(bad(count, format!("`{rule}` is not one of {}", RETENTION_RULES.join(", "))));
+        }
+        rules.insert(rule.to_owned(), parse(Type::Number(0, u32::MAX.into()), count)?);
+    }
+    rules.retain(|_, count| !is_blank(count));
+    Ok(rules.into())
+}

@@ -1,0 +1,106 @@
+//! Plans the deletion of the objects that the files don't have.
+
+use crate::{
+    commands::apply::{
+        current::{Current, references},
+        manifest::Manifest,
+        schema::Kind,
+        settings::Settings,
+        step::{Action, Phase, Step},
+    },
+    failure::{Exit, Failure},
+};
+use proto::{labels::Selector, v1};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+/// Returns whether a volume holds a template, saved memory or firmware. Release 0.2 reports no `content`.
+pub fn is_internal(volume: &v1::Volume) -> bool {
+    !matches!(&*volume.content, "" | "data") || volume.owner.starts_with("template ")
+}
+
+/// Returns whether a VM has the name that the pool gives to a test restore, which it deletes itself.
+fn is_test_restore(vm: &str) -> bool {
+    vm.strip_prefix("backup-test-").is_some_and(|task| task.parse::<u64>().is_ok())
+}
+
+/// For each object that is needed, as the word for its kind and its name, an object that needs it.
+#[derive(Default)]
+struct Users<'a>(BTreeMap<(&'static str, String), (Kind, &'a str)>);
+
+impl<'a> Users<'a> {
+    fn add(&mut self, user: (Kind, &'a str), settings: &Settings) {
+        self.0.extend(references(settings).into_iter().map(|it| ((it.kind.word(), it.name), user)));
+    }
+}
+
+pub fn steps(
+    manifests: &[Manifest],
+    current: &Current,
+    booted: &BTreeSet<&str>,
+    selector: &Selector,
+) -> Result<Vec<Step>, Vec<Failure>> {
+    let wanted: BTreeMap<_, _> = manifests.iter().map(|it| ((it.kind, &*it.name), &it.settings)).collect();
+    let is_limited = !selector.is_empty() || !current.scope.is_empty();
+    let kinds: BTreeSet<Kind> =
+        manifests.iter().map(|it| it.kind).filter(|kind| kind.has_labels() || !is_limited).collect();
+    let mut users = Users::default();
+    wanted.iter().for_each(|(user, settings)| users.add(*user, settings));
+    let (mut steps, mut errors, mut deleted) = (Vec::new(), Vec::new(), BTreeSet::new());
+    // In reverse order of the kinds, the fate of all users of an object is known before its own.
+    for ((kind, name), settings) in current.objects.iter().rev() {
+        let (kind, name, object) = (*kind, name.as_str(), format!("{} {name}", kind.word()));
+        let volume = current.volumes.get(name).filter(|_| kind == Kind::Volume);
+        let running = current.vms.get(name).filter(|_| kind == Kind::Vm && booted.contains(name));
+        let (manifest, user) = (wanted.get(&(kind, name)), users.0.get(&(kind.word(), name.to_owned())));
+        // The disks of remaining VMs belong to them, and are not worth a line. A deleted VM leaves its firmware volume.
+        let is_implied = volume.is_some_and(|volume| {
+            matches!(user, Some((Kind::Vm, _)))
+                || is_internal(volume) && !deleted.contains(&volume.attached_to)
+        }) || kind == Kind::Vm && is_test_restore(name);
+        if manifest.is_none()
+            && !is_implied
+            && kinds.contains(&kind)
+            && selector.matches(&settings.get("labels"))
+        {
+            let step = Step::new(kind, name, Action::Delete, Phase::Prune(Reverse(kind)));
+            let Some(cause) = reason_to_keep(settings, user, volume) else {
+                errors.extend(running.map(not_stopped));
+                deleted.insert(object);
+                steps.push(step);
+                continue;
+            };
+            steps.push(Step { action: Action::Keep, cause, ..step });
+        }
+        let mut after = manifest.map_or_else(|| settings.clone(), |wanted| settings.with(wanted));
+        // The pool takes a deleted VM or volume out of groups and plans.
+        after.0.retain(|key, _| kind == Kind::Vm || *key == "groups");
+        users.add((kind, name), &after);
+        users.add((kind, name), &Settings::of(Kind::Vm, &running));
+    }
+    steps.reverse();
+    if errors.is_empty() { Ok(steps) } else { Err(errors) }
+}
+
+fn reason_to_keep(
+    settings: &Settings,
+    user: Option<&(Kind, &str)>,
+    volume: Option<&v1::Volume>,
+) -> Option<String> {
+    match (user, volume) {
+        _ if settings.has("protected") => Some("it is protected".to_owned()),
+        (Some((kind, name)), _) => Some(format!("{} {name} refers to it", kind.word())),
+        (_, Some(volume)) if !volume.snapshots.is_empty() => Some("it has snapshots".to_owned()),
+        (_, Some(volume)) if !volume.owner.is_empty() => Some(format!("it is open ({})", volume.owner)),
+        _ => None,
+    }
+}
+
+fn not_stopped(vm: &v1::Vm) -> Failure {
+    let cause =
+        format!("it is not in the files, but it is {} and --prune deletes only stopped VMs", vm.state);
+    Failure::new(Exit::Blocked, "VM_NOT_STOPPED", format!("vm {}", vm.name), cause)
+        .with_remedy("apply it with `power: stopped` before you remove it, or limit --prune with -l")
+}

@@ -1,0 +1,191 @@
+//! Checks an object's settings against each other and against the present ones, and adds those that they imply.
+//!
+//! The pool checks each request again. These rules find the usual mistakes before the first change.
+
+use crate::{
+    commands::{
+        admin::upgrade::LEVEL_OF_0_3,
+        apply::{
+            current::Current,
+            manifest::Manifest,
+            schema::{Kind, short},
+            settings::{Settings, list_edits, show},
+            step::{Action, Step},
+        },
+    },
+    failure::{Exit, Failure},
+};
+use proto::{ByteCount, Ipv4Range, Ipv4Subnet, labels::Labels, limits::VOLUME_BYTES_MIN};
+use serde_json::json;
+use std::collections::BTreeSet;
+
+pub fn not_found(manifest: &Manifest, key: &str, kind: &str, name: &str) -> Failure {
+    let reason = format!("{}_NOT_FOUND", kind.to_uppercase().replace(' ', "_"));
+    let failure =
+        manifest.blocked(key, &reason, format!("there is no {kind} `{name}` in the pool or in the files"));
+    Failure { exit: Exit::NotFound, ..failure }.with_remedy(format!("poolctl {kind} list"))
+}
+
+/// Adds the labels to which the caller's role is limited.
+pub fn scope(manifest: &mut Manifest, scope: &Labels) -> Result<(), Failure> {
+    let Some(mut labels) = manifest.settings.given::<Labels>("labels") else { return Ok(()) };
+    for (key, value) in scope {
+        if labels.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
+            let failure = manifest.blocked(
+                "labels",
+                "PERMISSION_DENIED",
+                format!("your role is limited to {key}={value}"),
+            );
+            return Err(Failure { exit: Exit::Denied, ..failure });
+        }
+    }
+    manifest.settings.set("labels", labels);
+    Ok(())
+}
+
+/// Refuses the settings that a host of release 0.2 would drop without an error.
+pub fn feature_level(manifest: &Manifest, step: &Step, level: u32) -> Result<(), Failure> {
+    let (wanted, is_new) = (&manifest.settings, step.action == Action::Create);
+    let is_newer = |key: &&str| match *key {
+        "labels" | "description" | "protected" | "cpu_level" | "open" => true,
+        "machine" => wanted.text(key) == "q35",
+        "disk_size_bytes" => is_new && !wanted.has("template"),
+        "seed.ssh_keys" => !is_new,
+        // A NIC that is removed and appended again would lose its addresses.
+        "nics" => list_edits(&step.current.nics(), &wanted.nics())
+            .1
+            .iter()
+            .any(|it| step.current.macs().contains(&it.mac)),
+        _ => manifest.kind == Kind::BackupPlan,
+    };
+    let Some(key) = step.changed().into_iter().find(is_newer).filter(|_| level < LEVEL_OF_0_3) else {
+        return Ok(());
+    };
+    let cause = format!("`{key}` needs feature level {LEVEL_OF_0_3}, but the pool is at level {level}");
+    Err(manifest
+        .blocked(key, "LEVEL_TOO_LOW", cause)
+        .with_remedy("upgrade all hosts; `poolctl upgrade status` shows their versions"))
+}
+
+/// Takes over the present order of a list whose order has no meaning.
+pub fn ignore_order(wanted: &mut Settings, before: &Settings, key: &'static str) {
+    if wanted.has(key) && wanted.get::<BTreeSet<String>>(key) == before.get(key) {
+        wanted.set(key, before.value(key));
+    }
+}
+
+/// Checks the size of a volume that has `present` bytes.
+pub fn size(manifest: &Manifest, key: &str, present: u64) -> Result<(), Failure> {
+    let Some(size) = manifest.settings.given::<u64>(key) else { return Ok(()) };
+    let rule = format!(
+        "`{}` must be at least {}; write a unit, such as 10GiB",
+        short(key),
+        ByteCount(VOLUME_BYTES_MIN)
+    );
+    manifest.require(size >= VOLUME_BYTES_MIN, key, rule)?;
+    if size >= present {
+        return Ok(());
+    }
+    let [present, size] = [present, size].map(|bytes| show(key, &bytes.into()));
+    let cause = format!("a volume can't shrink from {present} to {size}");
+    Err(manifest.blocked(key, "VOLUME_WOULD_SHRINK", cause).with_remedy(format!("write at least {present}")))
+}
+
+pub fn volume(manifest: &Manifest, before: &Settings, current: &Current) -> Result<(), Failure> {
+    let (wanted, key, hosts) = (&manifest.settings, "replicas_wanted", current.pool.hosts);
+    manifest.require(before.with(wanted).has("size_bytes"), "size_bytes", "it needs a `size`")?;
+    let replicas: u32 = wanted.get(key);
+    if replicas > hosts.max(before.get(key)) {
+        let cause = format!("{replicas} replicas need as many hosts, but the pool has {hosts}");
+        return Err(manifest.blocked(key, "NOT_ENOUGH_HOSTS", cause));
+    }
+    size(manifest, "size_bytes", before.get("size_bytes"))
+}
+
+pub fn network(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
+    let wanted = &mut manifest.settings;
+    if wanted.has("bridge") {
+        wanted.set_if_absent("vlan", json!(0));
+        wanted.set_if_absent("uplink", json!(""));
+    } else if wanted.has("vlan") {
+        wanted.set_if_absent("bridge", json!(""));
+    }
+    let after = before.with(wanted);
+    let subnet = after.text("subnet").parse::<Ipv4Subnet>().ok();
+    if after.has("nat") && wanted.value("gateway") == "" {
+        wanted.set("gateway", subnet.and_then(|subnet| subnet.hosts().next()));
+    }
+    if !before.0.is_empty() && wanted.changes(before, "nat") {
+        let failure = manifest.blocked("kind", "IMMUTABLE", "a network can't change to or from NAT");
+        return Err(failure.with_remedy("define a network with another name"));
+    }
+    let links = ["bridge", "vlan", "nat"].iter().filter(|key| after.has(key)).count();
+    manifest.require(links == 1, "kind", "it needs exactly one of `bridge`, `vlan` and `nat: true`")?;
+    manifest.require(
+        after.has("vlan") == after.has("uplink"),
+        "vlan",
+        "`vlan` and `uplink` need each other",
+    )?;
+    manifest.require(after.has("nat") || !after.has("open"), "open", "`open` is only for NAT")?;
+    for key in
+        ["nat", "dns", "gateway", "range", "excluded"].into_iter().filter(|key| manifest.settings.has(key))
+    {
+        let subnet = subnet.ok_or_else(|| manifest.invalid(key, format!("`{key}` needs a `subnet`")))?;
+        let texts = after.names(key).into_iter().chain(after.given(key));
+        let mut ranges = texts.filter_map(|text| text.parse::<Ipv4Range>().ok());
+        let is_inside =
+            key == "dns" || ranges.all(|it| subnet.contains(it.first()) && subnet.contains(it.last()));
+        manifest.require(is_inside, key, format!("`{key}` is outside the subnet {subnet}"))?;
+    }
+    Ok(())
+}
+
+pub fn group(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
+    let after = before.with(&manifest.settings);
+    let rule = after.text("rule");
+    manifest.require(!rule.is_empty(), "rule", "it needs a `rule`")?;
+    if rule != "in-order" {
+        manifest.require(
+            !manifest.settings.has("delay_s"),
+            "delay_s",
+            "only the rule in-order has a delay",
+        )?;
+        manifest.settings.0.remove("delay_s");
+        ignore_order(&mut manifest.settings, before, "vms");
+    }
+    ignore_order(&mut manifest.settings, before, "hosts");
+    let fits = rule.ends_with("on-hosts") || !manifest.settings.has("hosts");
+    manifest.require(fits, "hosts", format!("the rule {rule} has no hosts"))
+}
+
+pub fn backup_plan(manifest: &mut Manifest, before: &Settings) -> Result<(), Failure> {
+    let wanted = &mut manifest.settings;
+    if wanted.has("at") {
+        wanted.set_if_absent("every_ms", json!(0));
+    } else if wanted.has("every_ms") {
+        wanted.set_if_absent("at", json!(""));
+        wanted.set_if_absent("days", json!([]));
+    }
+    if wanted.text("timezone").eq_ignore_ascii_case(before.text("timezone")) {
+        wanted.0.remove("timezone");
+    }
+    for key in ["vms", "groups", "volumes", "except"] {
+        ignore_order(wanted, before, key);
+    }
+    let after = before.with(wanted);
+    if !before.0.is_empty() && after.0 == before.0 {
+        // A plan whose last VM was deleted selects nothing, and is printed so.
+        return Ok(());
+    }
+    let selects = ["all", "selector", "vms", "groups", "volumes"].iter().any(|key| after.has(key));
+    manifest.require(selects, "", "it needs `all: true`, a `selector`, `vms`, `groups` or `volumes`")?;
+    manifest.require(after.has("at") != after.has("every_ms"), "at", "it needs either `at` or `every`")?;
+    manifest.require(after.has("at") || !after.has("days"), "days", "`days` needs `at`")?;
+    // A forgotten target must not turn backups into snapshots.
+    manifest.require(
+        after.0.contains_key("target"),
+        "",
+        "it needs a `target`; write \"\" for snapshots within the pool",
+    )?;
+    manifest.require(after.has("target") || after.has("keep"), "target", "a plan for snapshots needs `keep`")
+}

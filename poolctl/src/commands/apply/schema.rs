@@ -1,0 +1,226 @@
+//! The kinds of objects that files can describe, with their settings and status fields.
+//!
+//! A key is the path of a field in the printed object, without `spec`.
+
+use clap::ValueEnum;
+use proto::pc::{BootDevice, DiskModel, DisplayProtocol, Firmware, GuestOs, NicModel};
+use serde::Serialize;
+
+/// The kinds, in the order of their dependencies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
+pub enum Kind {
+    #[value(alias = "net")]
+    Network,
+    Volume,
+    Vm,
+    Group,
+    BackupPlan,
+}
+
+/// The syntax of a setting.
+#[derive(Debug, Clone, Copy)]
+pub enum Type {
+    Text,
+    Flag,
+    /// A whole number with its minimum and maximum.
+    Number(u64, u64),
+    Size,
+    Rate,
+    /// A duration, with the milliseconds of the field's unit.
+    Duration(u64),
+    Choice(&'static [&'static str]),
+    List(&'static Type),
+    Map(&'static Type),
+    Labels,
+    Description,
+    Selector,
+    Nics,
+    Mac,
+    Address,
+    Range,
+    Subnet,
+    CpuProfile,
+    CpuLevel,
+    Uuid,
+    User,
+    SshKeys,
+    UserData,
+    NetworkConfig,
+    TimeOfDay,
+    Days,
+    Retention,
+}
+
+type Table = &'static [(&'static str, Type)];
+
+const NAMES: Type = Type::List(&Type::Text);
+const SECONDS: Type = Type::Duration(1000);
+const POSITIVE: Type = Type::Number(1, u32::MAX as u64);
+
+pub const METADATA: [&str; 3] = ["labels", "description", "protected"];
+pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+const VM: Table = &[
+    ("labels", Type::Labels),
+    ("description", Type::Description),
+    ("protected", Type::Flag),
+    ("power", Type::Choice(&["running", "stopped"])),
+    ("template", Type::Text),
+    ("vcpus", POSITIVE),
+    ("memory_bytes", Type::Size),
+    ("memory_max_bytes", Type::Size),
+    ("disk_size_bytes", Type::Size),
+    ("disks", NAMES),
+    ("nics", Type::Nics),
+    ("kernel", Type::Text),
+    ("initrd", Type::Text),
+    ("cmdline", Type::Text),
+    ("ha", Type::Choice(&["restart", "none"])),
+    ("ha_priority", Type::Number(1, 255)),
+    ("cpu_profile", Type::CpuProfile),
+    ("cpu_level", Type::CpuLevel),
+    ("cluster", Type::Text),
+    ("huge_pages", Type::Flag),
+    ("hostname", Type::Text),
+    ("stop_timeout_s", SECONDS),
+    ("freeze", Type::Flag),
+    ("bus", Type::Choice(&["pci", "mmio"])),
+    ("machine", Type::Choice(&["builtin", "q35"])),
+    ("pc.os", Type::Choice(GuestOs::NAMES)),
+    ("pc.firmware", Type::Choice(Firmware::NAMES)),
+    ("pc.secure_boot", Type::Flag),
+    ("pc.tpm", Type::Flag),
+    ("pc.cdroms", NAMES),
+    ("pc.boot", Type::List(&Type::Choice(BootDevice::NAMES))),
+    ("pc.display", Type::Choice(DisplayProtocol::NAMES)),
+    ("pc.disk_model", Type::Choice(DiskModel::NAMES)),
+    ("pc.nic_model", Type::Choice(NicModel::NAMES)),
+    ("pc.disk_models", Type::Map(&Type::Choice(DiskModel::NAMES))),
+    ("pc.nic_models", Type::Map(&Type::Choice(NicModel::NAMES))),
+    ("pc.timezone", Type::Text),
+    ("pc.machine_type", Type::Text),
+    ("pc.firmware_image", Type::Text),
+    ("pc.uuid", Type::Uuid),
+    ("pc.efi_loader", Type::Text),
+    ("pc.firmware_volume", Type::Text),
+    ("seed.user", Type::User),
+    ("seed.ssh_keys", Type::SshKeys),
+    ("seed.user_data", Type::UserData),
+    ("seed.network_config", Type::NetworkConfig),
+];
+
+const VOLUME: Table = &[
+    ("labels", Type::Labels),
+    ("description", Type::Description),
+    ("protected", Type::Flag),
+    ("size_bytes", Type::Size),
+    ("replicas_wanted", POSITIVE),
+    ("iops_max", Type::Number(0, u64::MAX)),
+    ("bytes_per_s_max", Type::Rate),
+];
+
+const NETWORK: Table = &[
+    ("nat", Type::Flag),
+    ("bridge", Type::Text),
+    ("uplink", Type::Text),
+    ("vlan", Type::Number(0, 4094)),
+    ("subnet", Type::Subnet),
+    ("gateway", Type::Address),
+    ("dns", Type::List(&Type::Address)),
+    ("range", Type::Range),
+    ("excluded", Type::List(&Type::Range)),
+    ("ipv6", Type::Choice(&["lan", "off"])),
+    ("open", Type::List(&Type::Range)),
+];
+
+const GROUP: Table = &[
+    ("rule", Type::Choice(&["together", "apart", "on-hosts", "not-on-hosts", "in-order"])),
+    ("strength", Type::Choice(&["must", "should"])),
+    ("vms", NAMES),
+    ("hosts", NAMES),
+    ("delay_s", SECONDS),
+];
+
+const BACKUP_PLAN: Table = &[
+    ("target", Type::Text),
+    ("all", Type::Flag),
+    ("selector", Type::Selector),
+    ("vms", NAMES),
+    ("groups", NAMES),
+    ("volumes", NAMES),
+    ("except", NAMES),
+    ("at", Type::TimeOfDay),
+    ("days", Type::Days),
+    ("every_ms", Type::Duration(1)),
+    ("timezone", Type::Text),
+    ("keep", Type::Retention),
+    ("test", Type::Choice(&["never", "daily", "weekly", "monthly"])),
+    ("paused", Type::Flag),
+];
+
+impl Kind {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Network => "network",
+            Self::Volume => "volume",
+            Self::Vm => "vm",
+            Self::Group => "group",
+            Self::BackupPlan => "backup plan",
+        }
+    }
+
+    pub fn has_labels(self) -> bool {
+        matches!(self, Self::Vm | Self::Volume)
+    }
+
+    pub fn settings(self) -> Table {
+        match self {
+            Self::Network => NETWORK,
+            Self::Volume => VOLUME,
+            Self::Vm => VM,
+            Self::Group => GROUP,
+            Self::BackupPlan => BACKUP_PLAN,
+        }
+    }
+
+    /// Returns whether a field is printed but can't be set.
+    pub fn is_status(self, key: &str) -> bool {
+        let own = match self {
+            Self::Network => "vms pending_vms hosts in_use warnings isolated mtu",
+            Self::Volume => {
+                "epoch owner replicas isr_version nbd health origin snapshots used_bytes physical_bytes scrub \
+                 last_scrub io problem pending boot outgrows damage attached_to vm_state content below_default \
+                 backup_held_bytes"
+            }
+            Self::Vm => {
+                "state host epoch problem home pending seed boot_notes power_was_cut since_ms guest \
+                 boot_memory_bytes own_disks backup seed.instance_id seed.user_data_bytes \
+                 seed.network_config_bytes seed.keys_replaced_revision seed.network_changed"
+            }
+            Self::Group => "",
+            Self::BackupPlan => "next_ms last_ms selected",
+        };
+        own.split_whitespace().chain(["id", "revision", "created_ms", "stale_since_ms"]).any(|it| it == key)
+    }
+}
+
+/// Returns the short form of a key, such as `memory` for `memory_bytes`.
+pub fn short(key: &str) -> &str {
+    ["_bytes", "_ms", "_s", "_wanted"].iter().find_map(|suffix| key.strip_suffix(suffix)).unwrap_or(key)
+}
+
+/// Returns whether an empty value leaves the choice to the pool, and so equals an absent one.
+pub fn is_chosen_by_pool(key: &str) -> bool {
+    matches!(
+        key,
+        "template"
+            | "disk_size_bytes"
+            | "cluster"
+            | "timezone"
+            | "seed.user"
+            | "pc.boot"
+            | "pc.uuid"
+            | "pc.firmware_image"
+            | "pc.firmware_volume"
+    )
+}
