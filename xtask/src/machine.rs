@@ -14,15 +14,16 @@ const BUILD_TOOLS: [(&str, &str); 1] = [("cc", "gcc libc6-dev")];
 const RUN_TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("nsenter", "util-linux"), ("nft", "nftables"), ("iptables-nft", "iptables")];
 
-/// Tools for the tests: curl, a proxy; NBD clients and disk image tools to test volumes against; GRUB as the reference
+/// Tools for the tests: curl, a proxy, Ansible; NBD clients and disk image tools to test volumes against; GRUB as the reference
 /// for boot menu parsing; tools that create signatures, read seed disks and build a guest that uses them; and the
 /// interpreters of the scripts in `tests/released`.
-const CLIENT_TOOLS: [(&str, &str); 12] = [
+const CLIENT_TOOLS: [(&str, &str); 13] = [
     ("curl", "curl"),
     ("tinyproxy", "tinyproxy-bin"),
     ("nbdinfo", "libnbd-bin"),
     ("qemu-img", "qemu-utils"),
     ("fio", "fio"),
+    ("/usr/bin/ansible-inventory", "ansible-core"),
     ("bsdtar", "libarchive-tools"),
     ("mmdebstrap", "mmdebstrap"),
     ("jq", "jq"),

@@ -3,6 +3,7 @@
 
 mod admin;
 mod appliances;
+mod automation;
 mod host;
 mod q35_imports;
 mod volume;

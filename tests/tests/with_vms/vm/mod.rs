@@ -1,5 +1,6 @@
 //! End-to-end tests of VMs.
 
+mod apply;
 mod clones;
 mod failover;
 mod guest_agent;

@@ -1,0 +1,6 @@
+//! End-to-end tests of `poolctl apply`, `edit` and `inventory`.
+
+mod apply;
+mod inventory;
+mod prune;
+mod support;
