@@ -1,7 +1,21 @@
 //! Helpers that format and filter values for human-readable output.
 
+use crate::failure::Failure;
+use jiff::{Timestamp, tz::TimeZone};
 use proto::ByteCount;
-use time::OffsetDateTime;
+use std::sync::OnceLock;
+
+/// The time zone of `--local-time`.
+static LOCAL_ZONE: OnceLock<TimeZone> = OnceLock::new();
+
+/// Selects this machine's time zone for all times that are formatted from now on.
+pub fn use_local_time() -> Result<(), Failure> {
+    let zone = TimeZone::try_system().map_err(|error| {
+        Failure::local("--local-time", error).with_remedy("set TZ to a time zone, such as Europe/Berlin")
+    })?;
+    LOCAL_ZONE.get_or_init(|| zone);
+    Ok(())
+}
 
 /// Formats a byte count with a unit.
 pub fn bytes(count: u64) -> String {
@@ -35,13 +49,17 @@ pub fn keep_last<T>(items: &mut Vec<T>, last: Option<u32>) {
     items.drain(..surplus);
 }
 
-/// Formats a Unix time in milliseconds as `2026-11-24T09:30:00Z`. Returns an empty string for 0, which means "never".
+/// Formats a Unix time in milliseconds as `2026-11-24T09:30:00Z`, or with `--local-time` as
+/// `2026-11-24T10:30:00+01:00`. Returns an empty string for 0, which means "never".
 #[must_use]
 pub fn utc(unix_ms: u64) -> String {
     // The cast can't overflow: any `u64` divided by 1000 fits into an `i64`.
-    match OffsetDateTime::from_unix_timestamp((unix_ms / 1000) as i64) {
+    match Timestamp::from_second((unix_ms / 1000) as i64) {
         _ if unix_ms == 0 => String::new(),
-        Ok(at) => format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second()),
+        Ok(at) => match LOCAL_ZONE.get() {
+            Some(zone) => at.display_with_offset(zone.to_offset(at)).to_string(),
+            None => at.to_string(),
+        },
         Err(_) => "after the year 9999".to_owned(),
     }
 }

@@ -23,11 +23,11 @@ const LIMIT: Duration = Duration::from_secs(1);
 /// Maps an argument's placeholder in the help text, such as `VM`, to the kind of object to complete.
 fn kind_of(value: &str) -> Option<Kind> {
     Some(match value {
-        "VM" | "VM[@SNAPSHOT]" => Kind::Vm,
+        "VM" | "VM[@SNAPSHOT]" | "[USER@]VM" => Kind::Vm,
         "VM@SNAPSHOT" => Kind::VmSnapshot,
         "HOST" => Kind::Host,
         "DISK" => Kind::Disk,
-        "VOLUME" => Kind::Volume,
+        "VOLUME" | "VOLUME|SIZE" => Kind::Volume,
         "SNAPSHOT" => Kind::Snapshot { volume: String::new() },
         "IMAGE" => Kind::Image,
         "TEMPLATE" => Kind::Template,

@@ -28,6 +28,16 @@ pub fn spawn_reader<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     receiver
 }
 
+/// Guard that ends the terminal's raw mode on drop, even if the command ends during a read.
+pub struct RawModeGuard;
+
+impl Drop for RawModeGuard {
+    fn drop(&mut self) {
+        // Leaving raw mode is a no-op if the terminal is not in raw mode.
+        let _ = crossterm::terminal::disable_raw_mode();
+    }
+}
+
 /// Opens an image for random access. Input that can't seek is first copied to a temporary file.
 ///
 /// # Errors

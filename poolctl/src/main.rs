@@ -44,19 +44,20 @@ mod run;
 mod session;
 mod sink;
 mod sizes;
-mod table;
 #[cfg(test)]
 mod tests;
 mod wait;
+mod watch;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     complete::answer_shell();
     let words = cli::without_line_end(std::env::args_os());
-    let cli = match cli::Cli::try_parse_from(&words) {
-        Ok(cli) => cli,
+    let matches = cli::Cli::command().try_get_matches_from(&words);
+    let (cli, matches) = match matches.and_then(|it| Ok((cli::Cli::from_arg_matches(&it)?, it))) {
+        Ok(parsed) => parsed,
         Err(error) => return output::report_usage(&error, words.into_iter()),
     };
     let format = cli.global.output;
@@ -71,7 +72,7 @@ fn main() -> ExitCode {
     };
     let ended = runtime.block_on(async {
         tokio::select! {
-            result = run::run(cli) => Ok(result),
+            result = run::run(cli, &matches) => Ok(result),
             Ok(signal) = interrupted => Err(signal),
         }
     });

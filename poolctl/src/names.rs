@@ -11,10 +11,10 @@ use proto::{
     MigrationId, TaskId,
     units::name,
     v1::{
-        ListBackupPlansRequest, ListBackupRepositoriesRequest, ListBackupTargetsRequest, ListClustersRequest,
-        ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest, ListMigrationsRequest,
-        ListNetworksRequest, ListSnapshotsRequest, ListTasksRequest, ListTemplatesRequest, ListUsersRequest,
-        ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
+        HostRef, ListBackupPlansRequest, ListBackupRepositoriesRequest, ListBackupTargetsRequest,
+        ListClustersRequest, ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest,
+        ListMigrationsRequest, ListNetworksRequest, ListSnapshotsRequest, ListTasksRequest,
+        ListTemplatesRequest, ListUsersRequest, ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
         backup_plan_service_client::BackupPlanServiceClient, backup_service_client::BackupServiceClient,
         backup_target_service_client::BackupTargetServiceClient,
         cluster_service_client::ClusterServiceClient, disk_service_client::DiskServiceClient,
@@ -144,6 +144,15 @@ impl Kind {
                 names!(TaskServiceClient, request, tasks, |it| TaskId(it.id).to_string())
             }
         })
+    }
+}
+
+/// Resolves the `--host` of a list, so that a mistyped name is an error instead of an empty list.
+pub async fn full_host_name(host: String, client: &Client) -> Result<String, Failure> {
+    match call!(client, HostServiceClient, show, HostRef { r#ref: host.clone() }).await {
+        // A role that is limited to a selector can't look up hosts.
+        Err(failure) if failure.exit == Exit::Denied => Ok(host),
+        found => Ok(found?.name),
     }
 }
 

@@ -290,6 +290,14 @@ pub fn label(text: &str) -> Result<Label, ValueError> {
     }
 }
 
+/// Parses a selector. An empty one is refused, because an unset shell variable would otherwise select everything.
+pub fn selector(text: &str) -> Result<proto::labels::Selector, AnyError> {
+    if text.trim().is_empty() {
+        return Err("the selector is empty; name a label, such as env=prod".into());
+    }
+    Ok(text.parse()?)
+}
+
 /// A pool setting, parsed from a `KEY=VALUE` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setting {

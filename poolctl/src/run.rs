@@ -1,19 +1,20 @@
 //! Runs a parsed command line: local checks, connection, dispatch to the noun's module, and final warnings.
 
 use crate::{
-    cli::{Cli, Noun},
+    broken_pipe, cells,
+    cli::{Cli, Noun, conventions::ListOptions},
     client::{Client, is_change, timed_out},
     commands::{
-        admin::{pool, support, upgrade, user, web},
+        admin::{pool, support, upgrade, user, version, web},
         apply::{self, edit},
         backup,
         host::{self, disk},
         inventory, migration,
-        monitoring::{alert, event, notification, task},
+        monitoring::{alert, event, notification, task, top},
         network,
         placement::{balance, cluster, group, ha},
         template::{self, firmware, image},
-        vm::{self, console},
+        vm::{self, console, ssh_keys},
         volume::{self, snapshot},
     },
     complete, config, deadline,
@@ -21,31 +22,52 @@ use crate::{
     freshness, manual,
     output::{self, Format, Output, warning},
     session::Session,
+    watch,
 };
+use clap::{ArgMatches, FromArgMatches as _};
 use std::time::Duration;
 
 /// Runs the parsed command.
 ///
 /// # Errors
 /// Returns the failure to report to the operator.
-pub async fn run(cli: Cli) -> Result<(), Failure> {
+pub async fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let Cli { global, noun } = cli;
-    let mut output = Output::new(global.output);
+    let list = ListOptions::of(matches);
+    let mut output = Output::new(global.output, list.layout);
+    if global.local_time {
+        cells::use_local_time()?;
+    }
+    let config_path = config::path(global.config, std::env::var_os("POOLCTL_CONFIG"));
     match noun {
         Noun::Completion { shell } => return output.raw(&complete::script(shell)?),
         Noun::Man { dir: Some(dir), .. } => return manual::write_all(&dir),
         Noun::Man { command, .. } => return output.raw(&manual::page(&command)?),
+        Noun::Version { client: is_local } => {
+            let client = (!is_local).then(|| Client::new(&config_path?, global.timeout));
+            return version::run(client, &mut output).await;
+        }
         _ => {}
     }
     let (made, creates_volumes) = (noun.made(), noun.creates_volumes());
     if let Some(made) = &made {
         made.check()?;
     }
-    let config_path = config::path(global.config, std::env::var_os("POOLCTL_CONFIG"))?;
+    let config_path = config_path?;
     let client = Client::new(&config_path, global.timeout)?;
     let mut session = Session { client, output, config_path };
     let stuck = move |limit| end(limit, global.output);
-    let result = deadline::bounded(global.timeout, dispatch(noun, &mut session), stuck).await;
+    let again = async |session: &mut Session| {
+        let noun = Noun::from_arg_matches(matches).map_err(|error| Failure::local("command line", error))?;
+        Box::pin(dispatch(noun, session)).await
+    };
+    let command = async {
+        match list.watch {
+            true => broken_pipe::while_read(watch::run(&mut session, again)).await,
+            false => Box::pin(dispatch(noun, &mut session)).await,
+        }
+    };
+    let result = deadline::bounded(global.timeout, command, stuck).await;
     // Warn of a stale pool state before making any further call, which might reach an up-to-date host and hide the
     // staleness. Skip the warning after a no-quorum failure, so that scripts see only that failure.
     let is_reported = result.as_ref().is_err_and(|failure| failure.exit == Exit::NoQuorum);
@@ -74,6 +96,8 @@ fn end(limit: Duration, format: Format) {
 
 async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
     match noun {
+        Noun::Status => pool::run(pool::PoolCommand::Status, session).await,
+        Noun::Top(arguments) => top::run(arguments, session).await,
         Noun::Pool(command) => pool::run(command, session).await,
         Noun::Ha(command) => ha::run(command, session).await,
         Noun::Host(command) => host::run(command, session).await,
@@ -85,6 +109,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::Firmware(command) => firmware::run(command, session).await,
         Noun::Template(command) => template::run(command, session).await,
         Noun::Vm(command) => vm::run(command, session).await,
+        Noun::SshKey(command) => ssh_keys::run(command, session).await,
         Noun::Migration(command) => migration::run(command, session).await,
         Noun::Console(command) => console::run(command, session).await,
         Noun::Web(arguments) => web::run(arguments, session).await,
@@ -102,7 +127,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::User(command) => user::run(command, session).await,
         Noun::Upgrade(command) => upgrade::run(command, session).await,
         Noun::Support(command) => support::run(command, session).await,
-        // Not reached: `run` handles the completion and man page commands before it creates a session.
-        Noun::Completion { .. } | Noun::Man { .. } => Ok(()),
+        // Not reached: `run` handles these commands before it creates a session.
+        Noun::Completion { .. } | Noun::Man { .. } | Noun::Version { .. } => Ok(()),
     }
 }

@@ -1,6 +1,7 @@
 //! Top-level clap definition of the command line: one noun per kind of object, with its subcommands in that noun's
 //! module. All validation that needs no pool happens during parsing.
 
+pub mod conventions;
 #[cfg(test)]
 mod page;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use crate::{
         migration::MigrationCommand,
         monitoring::{
             alert::AlertCommand, event::EventCommand, notification::NotificationCommand, task::TaskCommand,
+            top::TopArguments,
         },
         network::{self, NetCommand},
         placement::{
@@ -28,7 +30,7 @@ use crate::{
             ha::HaCommand,
         },
         template::{TemplateCommand, firmware::FirmwareCommand, image::ImageCommand},
-        vm::{VmCommand, console::ConsoleCommand},
+        vm::{VmCommand, console::ConsoleCommand, disks::has_size, ssh_keys::SshKeyCommand},
         volume::{self, VolumeCommand, snapshot::SnapshotCommand},
     },
     names::{Kind, NewObject},
@@ -67,6 +69,7 @@ pub fn without_line_end(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 not possible in the current state, \
 5 no quorum, 6 timeout (the task continues), 7 permission denied, 128+N ended by signal N."
 )]
+#[command(mut_subcommands = conventions::apply)]
 pub struct Cli {
     /// Options that apply to every command.
     #[command(flatten)]
@@ -90,11 +93,21 @@ pub struct Global {
     /// Maximum time for the whole command, such as 30s; tasks that have started continue
     #[arg(long, global = true, value_name = "DURATION", value_parser = reference::duration_ms)]
     pub timeout: Option<Duration>,
+    /// Show times in this machine's time zone instead of UTC
+    #[arg(long, global = true)]
+    pub local_time: bool,
 }
 
 /// Top-level commands, one for each kind of object.
 #[derive(Debug, Subcommand)]
 pub enum Noun {
+    /// Show the pool and its hosts, like `pool status`
+    Status,
+    /// Show the load of hosts and VMs
+    ///
+    /// On a terminal, the display is updated until you press q. Otherwise, one sample is printed. A VM's CPU is the share
+    /// of all its vCPUs, and its memory is the part that is resident on the host.
+    Top(TopArguments),
     /// Show and configure the pool
     #[command(subcommand)]
     Pool(PoolCommand),
@@ -116,7 +129,7 @@ pub enum Noun {
     /// Manage replicated volumes
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Manage snapshots of volumes
+    /// Manage snapshots of single volumes; for whole VMs, see `vm snapshot` and `vm snapshots`
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Back up and restore VMs, volumes and single files
@@ -138,6 +151,9 @@ pub enum Noun {
     /// Manage virtual machines
     #[command(subcommand)]
     Vm(VmCommand),
+    /// Manage your saved SSH public keys, for new VMs
+    #[command(subcommand)]
+    SshKey(SshKeyCommand),
     /// Show, plan and cancel live migrations
     #[command(subcommand)]
     Migration(MigrationCommand),
@@ -184,6 +200,12 @@ pub enum Noun {
     /// Collect diagnostics
     #[command(subcommand)]
     Support(SupportCommand),
+    /// Show the versions of poolctl and of the hosts
+    Version {
+        /// Show only the version of poolctl, without connecting to the pool
+        #[arg(long)]
+        client: bool,
+    },
     /// Print a shell completion script, for example for `source <(poolctl completion bash)`
     ///
     /// The script completes commands and the names of the pool's objects.
@@ -242,7 +264,10 @@ impl Noun {
     #[must_use]
     pub fn creates_volumes(&self) -> bool {
         match self {
-            Self::Vm(VmCommand::Create(arguments)) => arguments.from.from.is_some(),
+            Self::Vm(VmCommand::Create(arguments)) => {
+                arguments.from.from.is_some() || has_size(&arguments.disks)
+            }
+            Self::Vm(VmCommand::Set(arguments)) => has_size(&arguments.add_disks),
             Self::Vm(VmCommand::Snapshot(arguments)) => arguments.memory,
             Self::Vm(VmCommand::Clone { .. } | VmCommand::Import(_) | VmCommand::Suspend { .. })
             | Self::Volume(VolumeCommand::Clone { detach: true, .. })

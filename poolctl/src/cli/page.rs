@@ -1,6 +1,9 @@
 //! Generates `docs/cli.md` from the clap definition and checks that it is up to date.
 
-use super::Cli;
+use super::{
+    Cli,
+    conventions::{LIST_HEADING, list_arguments},
+};
 use clap::{Arg, Command, CommandFactory as _, builder::StyledStr};
 use std::fmt::Write as _;
 
@@ -34,6 +37,8 @@ fn page() -> String {
     let global: Vec<&Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).collect();
     arguments(&mut page, &global);
     let _ = write!(page, "\n{}\n", text(command.get_after_help()));
+    let _ = write!(page, "\n## {LIST_HEADING}\n");
+    arguments(&mut page, &list_arguments().each_ref());
     for noun in nouns() {
         section(&mut page, &command, noun, "##");
     }
@@ -44,11 +49,15 @@ fn page() -> String {
 fn section(page: &mut String, parent: &Command, command: &Command, level: &str) {
     let name = command.get_bin_name().unwrap_or_default();
     let _ = write!(page, "\n{level} `{name}`\n\n{}\n", about(command));
+    for alias in command.get_visible_aliases() {
+        let _ = write!(page, "\nAlias: `{alias}`\n");
+    }
     let below: Vec<&Command> =
         command.get_subcommands().filter(|command| command.get_name() != "help").collect();
     let own = |arg: &&Arg| {
         let is_inherited = parent.get_arguments().any(|it| it.is_global_set() && it.get_id() == arg.get_id());
-        !is_inherited && !matches!(arg.get_id().as_str(), "help" | "version")
+        let is_shared = is_inherited || arg.get_help_heading() == Some(LIST_HEADING);
+        !is_shared && !matches!(arg.get_id().as_str(), "help" | "version")
     };
     let own: Vec<&Arg> = command.get_arguments().filter(own).collect();
     if !own.is_empty() {

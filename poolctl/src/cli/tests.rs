@@ -354,6 +354,22 @@ fn a_selector_is_never_empty_and_excludes_names() {
 }
 
 #[test]
+fn an_alias_means_the_same_as_its_command() {
+    for (alias, command) in [
+        ("backup plan ls", "backup plan list"),
+        ("group rm a", "group delete a"),
+        ("host rm a", "host remove a"),
+        ("user token rm 9", "user token revoke 9"),
+        ("vm restart a", "vm reboot a"),
+        ("vm shutdown a", "vm stop a"),
+        ("vm move a", "vm migrate a"),
+        ("vm exec a -- ls -l", "vm ssh a -- ls -l"),
+    ] {
+        assert_eq!(format!("{:?}", parse(alias).unwrap()), format!("{:?}", parse(command).unwrap()));
+    }
+}
+
+#[test]
 fn a_list_is_as_good_as_a_repeated_flag() {
     let Noun::Vm(VmCommand::Create(vm)) =
         parse("vm create a --vcpus 1 --memory 1GiB --disk a,b --disk \"c, d\" --net lan,wan").unwrap().noun

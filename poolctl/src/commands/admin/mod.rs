@@ -4,4 +4,5 @@ pub(crate) mod pool;
 pub(crate) mod support;
 pub(crate) mod upgrade;
 pub(crate) mod user;
+pub(crate) mod version;
 pub(crate) mod web;

@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod disk;
+mod system;
 mod token;
 
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
     cells::{bytes, utc, words},
     client::{call, new_meta},
     commands::{labels::LabelFilter, monitoring::task::end_of_pool_task},
-    failure::{Exit, Failure},
+    failure::Failure,
     names::COMPARE_LIMIT,
     output::{Object, warning},
     reference::{self, Label},
@@ -47,11 +48,20 @@ pub enum HostCommand {
         #[arg(long, value_parser = STATES, value_delimiter = ',')]
         state: Vec<String>,
     },
-    /// Show hosts
+    /// Show hosts, with their CPU model, kernel, uptime and network interfaces
     Show {
         /// Name or ID of each host
         #[arg(required = true, value_name = "HOST", value_parser = reference::name)]
         hosts: Vec<String>,
+    },
+    /// Show the end of the log of a host's daemon
+    Log {
+        /// Name or ID of the host
+        #[arg(value_parser = reference::name)]
+        host: String,
+        /// Show only this many of the newest lines
+        #[arg(long, value_name = "NUMBER", value_parser = reference::whole(1, u32::MAX))]
+        last: Option<u32>,
     },
     /// Test a host: boot Linux, migrate it, and measure network, disks and clock
     ///
@@ -166,13 +176,8 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
             hosts.hosts.retain(|host| labels.matches(&host.labels.clone().into_iter().collect()));
             session.output.list(hosts.revision, &hosts.hosts)
         }
-        HostCommand::Show { hosts } => {
-            let show = async |session: &mut Session, host: String| {
-                let host = call!(session.client, HostServiceClient, show, HostRef { r#ref: host }).await?;
-                session.output.show(&host)
-            };
-            batch::each(session, hosts, show).await
-        }
+        HostCommand::Show { hosts } => batch::each(session, hosts, system::show).await,
+        HostCommand::Log { host, last } => system::log(session, host, last).await,
         HostCommand::Check(arguments) => check::run(arguments, session).await,
         HostCommand::Label { host, labels } => label(host, labels, session).await,
         HostCommand::Cordon { hosts } => {
@@ -251,15 +256,6 @@ pub async fn run(command: HostCommand, session: &mut Session) -> Result<(), Fail
             };
             broken_pipe::while_read(client.follow(open, print)).await
         }
-    }
-}
-
-/// Resolves the `--host` of a list, so that a mistyped name is an error instead of an empty list.
-pub async fn full_name(host: String, session: &Session) -> Result<String, Failure> {
-    match call!(session.client, HostServiceClient, show, HostRef { r#ref: host.clone() }).await {
-        // A role that is limited to a selector can't look up hosts.
-        Err(failure) if failure.exit == Exit::Denied => Ok(host),
-        found => Ok(found?.name),
     }
 }
 

@@ -1,11 +1,12 @@
 //! The `label` commands, and the metadata options of `create` and `set`.
 
-use super::{Labeled, selector};
+use super::Labeled;
 use crate::{
     batch,
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
+    reference,
     session::Session,
 };
 use clap::Args;
@@ -56,7 +57,7 @@ pub struct LabelArguments {
     #[arg(required_unless_present = "selector")]
     labels: Vec<String>,
     /// Change all objects with matching labels, such as env=prod; then omit the name
-    #[arg(short = 'l', long, value_parser = selector)]
+    #[arg(short = 'l', long, value_parser = reference::selector)]
     selector: Option<Selector>,
 }
 

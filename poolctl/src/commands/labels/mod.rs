@@ -4,7 +4,7 @@ mod change;
 mod select;
 
 pub use change::{Change, LabelArguments, NewMetadata, SetMetadata, label};
-pub use select::{LabelFilter, VmSelection, confirm_deletion, selector};
+pub use select::{LabelFilter, VmSelection, confirm_deletion};
 
 use proto::labels::{Labels, format_pairs};
 

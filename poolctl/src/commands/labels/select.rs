@@ -20,19 +20,11 @@ use proto::{
     },
 };
 
-/// Parses a selector. An empty one is refused, because an unset shell variable would otherwise select everything.
-pub fn selector(text: &str) -> Result<Selector, reference::AnyError> {
-    if text.trim().is_empty() {
-        return Err("the selector is empty; name a label, such as env=prod".into());
-    }
-    Ok(text.parse()?)
-}
-
 /// The `--selector` option of a list.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct LabelFilter {
     /// List only objects with matching labels, such as env=prod,tier!=db
-    #[arg(short = 'l', long, value_parser = selector)]
+    #[arg(short = 'l', long, value_parser = reference::selector)]
     selector: Option<Selector>,
 }
 
@@ -108,7 +100,7 @@ pub struct VmSelection {
     #[arg(required_unless_present = "selector", value_name = "VM", value_parser = reference::name)]
     pub vms: Vec<String>,
     /// Act on all VMs with matching labels, such as env=prod,tier!=db
-    #[arg(short = 'l', long, conflicts_with = "vms", value_parser = selector)]
+    #[arg(short = 'l', long, conflicts_with = "vms", value_parser = reference::selector)]
     pub selector: Option<Selector>,
 }
 

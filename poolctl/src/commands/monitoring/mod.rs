@@ -4,3 +4,4 @@ pub(crate) mod alert;
 pub(crate) mod event;
 pub(crate) mod notification;
 pub(crate) mod task;
+pub(crate) mod top;

@@ -1,6 +1,7 @@
 //! The `poolctl vm create` command: creates a VM from volumes or from a template.
 
 use super::{
+    disks::take_sizes,
     from,
     from::FromArguments,
     nics::{self, NewNics},
@@ -45,8 +46,9 @@ pub struct CreateArguments {
     /// Memory, such as 2GiB [default with --from: the template's]
     #[arg(long, required_unless_present = "from", value_parser = reference::size)]
     pub memory: Option<ByteCount>,
-    /// Volume to attach as a disk (vda, vdb, …); may be repeated or a comma-separated list
-    #[arg(long = "disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
+    /// Volume to attach as a disk (vda, vdb, …), or the size of a new one, such as 10GiB; may be repeated or a
+    /// comma-separated list
+    #[arg(long = "disk", value_name = "VOLUME|SIZE", value_parser = reference::name, value_delimiter = ',')]
     pub disks: Vec<String>,
     /// Network to attach a NIC to, with its options; may be repeated or a comma-separated list
     #[arg(long = "net", value_name = "NETWORK[,mac=MAC]", value_parser = nics::new_nics)]
@@ -80,7 +82,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         from,
         vcpus,
         memory,
-        disks,
+        mut disks,
         nets,
         macs,
         kernel,
@@ -94,6 +96,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
     let mut spec = v1::VmSpec::from(settings);
     let metadata = metadata.check(session).await?.map(v1::Metadata::from);
     require_support(session, &spec).await?;
+    let new_disk_bytes = take_sizes(&mut disks, session).await?;
     if let Some(template) = &from.from {
         let spec = v1::VmSpec {
             vcpus,
@@ -110,6 +113,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
             template: template.clone(),
             spec: Some(spec),
             metadata,
+            new_disk_bytes,
             ..Default::default()
         };
         return from::run(base, from, session).await;
@@ -140,7 +144,7 @@ pub async fn run(arguments: CreateArguments, session: &mut Session) -> Result<()
         spec: Some(spec),
         disk_size_bytes: from.disk_size.map_or(0, |size| sizes::whole("disk size", size)),
         metadata,
-        new_disk_bytes: Vec::new(),
+        new_disk_bytes,
     };
     send(request, session).await
 }

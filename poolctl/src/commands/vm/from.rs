@@ -3,7 +3,10 @@
 use super::{address, pc, state_and_host, warn_of_macs};
 use crate::{
     client::{call, new_meta},
-    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
+    commands::admin::{
+        upgrade::{LEVEL_OF_0_3, require_level},
+        user::read_password_file,
+    },
     failure::{Exit, Failure},
     input,
     output::warning,
@@ -16,7 +19,8 @@ use clap::{Args, ValueHint};
 use proto::{
     ByteCount, TaskId, files,
     v1::{
-        self, CreateVmFromTemplateRequest, VmRef, template_service_client::TemplateServiceClient,
+        self, CreateVmFromTemplateRequest, ListSshKeysRequest, VmRef,
+        ssh_key_service_client::SshKeyServiceClient, template_service_client::TemplateServiceClient,
         vm_service_client::VmServiceClient,
     },
 };
@@ -45,6 +49,12 @@ pub struct FromArguments {
     /// SSH public key to authorize, as a file or as text; may be repeated
     #[arg(long = "ssh-key", value_name = "FILE|KEY", requires = "from", value_hint = ValueHint::FilePath)]
     ssh_keys: Vec<String>,
+    /// Key from `ssh-key list` to authorize; may be repeated or a comma-separated list
+    #[arg(long = "saved-key", value_name = "NAME", requires = "from", value_parser = reference::name, value_delimiter = ',')]
+    saved_keys: Vec<String>,
+    /// File with the password of the login user; `-` for a prompt or standard input
+    #[arg(long, value_name = "FILE", requires = "from", value_hint = ValueHint::FilePath)]
+    password_file: Option<PathBuf>,
     /// Remove the user's other SSH keys, such as those on the template's disk
     #[arg(long, requires = "from")]
     replace_keys: bool,
@@ -57,6 +67,9 @@ pub struct FromArguments {
     /// File with a network configuration for cloud-init [default: DHCP on all NICs]
     #[arg(long, value_name = "FILE", requires = "from", value_hint = ValueHint::FilePath)]
     network_config: Option<PathBuf>,
+    /// Host to start the VM on; without --from, use `vm start --host` [default: chosen by the pool]
+    #[arg(long, requires = "from", conflicts_with = "no_start", value_parser = reference::name)]
+    host: Option<String>,
     /// Create the VM without starting it
     #[arg(long, requires = "from")]
     no_start: bool,
@@ -112,6 +125,26 @@ pub fn all_ssh_keys(given: &[String]) -> Result<Vec<String>, Failure> {
     Ok(keys)
 }
 
+/// Returns the saved keys with these names, as lines of authorized_keys.
+async fn saved_ssh_keys(names: &[String], session: &Session) -> Result<Vec<String>, Failure> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let keys = call!(session.client, SshKeyServiceClient, list, ListSshKeysRequest::default()).await?.keys;
+    let find = |name: &String| {
+        keys.iter().find(|key| key.name == *name).map(|key| key.key.clone()).ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                "SSH_KEY_NOT_FOUND",
+                format!("SSH key {name}"),
+                "you have no saved key of this name",
+            )
+            .with_remedy("poolctl ssh-key list")
+        })
+    };
+    names.iter().map(find).collect()
+}
+
 /// Reads and validates a cloud-init network configuration file.
 ///
 /// # Errors
@@ -123,18 +156,32 @@ pub fn network_config(path: &Path) -> Result<Vec<u8>, Failure> {
 impl FromArguments {
     /// Builds the request that creates a VM from a template. Rejects cloud-init input that the guest would silently
     /// ignore.
-    fn request(self, base: CreateVmFromTemplateRequest) -> Result<CreateVmFromTemplateRequest, Failure> {
+    async fn request(
+        self,
+        base: CreateVmFromTemplateRequest,
+        session: &Session,
+    ) -> Result<CreateVmFromTemplateRequest, Failure> {
         let Self {
             from: _,
             disk_size,
             ssh_keys: given,
+            saved_keys,
+            password_file,
             replace_keys,
             user,
             user_data,
             network_config,
+            host,
             no_start,
         } = self;
-        let keys = all_ssh_keys(&given)?;
+        let files = [&password_file, &user_data, &network_config].into_iter().flatten().map(PathBuf::as_path);
+        if files.chain(given.iter().map(Path::new)).filter(|path| *path == Path::new(input::STANDARD)).count()
+            > 1
+        {
+            return Err(Failure::new(Exit::Usage, "USAGE", "standard input", "several options read it")
+                .with_remedy("give `-` to only one of them"));
+        }
+        let mut keys = all_ssh_keys(&given)?;
         let user_data = match user_data {
             Some(path) => seed::user_data(&read(&path)?).map_err(|error| bad_file(&path, error))?,
             None => Vec::new(),
@@ -145,6 +192,14 @@ impl FromArguments {
             );
         }
         let network_config = network_config.as_deref().map(self::network_config).transpose()?;
+        keys.extend(saved_ssh_keys(&saved_keys, session).await?);
+        if password_file.is_some() || host.is_some() {
+            require_level(session, LEVEL_OF_0_3, "--password-file and --host").await?;
+        }
+        let password = match password_file {
+            Some(path) => read_password_file(&path).await?,
+            None => String::new(),
+        };
         Ok(CreateVmFromTemplateRequest {
             meta: new_meta(),
 
@@ -155,6 +210,8 @@ impl FromArguments {
             user_data,
             network_config: network_config.unwrap_or_default(),
             replace_ssh_keys: replace_keys,
+            password,
+            host: host.unwrap_or_default(),
             ..base
         })
     }
@@ -172,7 +229,7 @@ pub async fn run(
     let (name, spec) = (base.name.clone(), base.spec.clone().unwrap_or_default());
     let starts = !arguments.no_start;
     let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
-    let request = arguments.request(base)?;
+    let request = arguments.request(base, session).await?;
     if request.replace_ssh_keys {
         require_level(session, LEVEL_OF_0_3, "--replace-keys").await?;
     }

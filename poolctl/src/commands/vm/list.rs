@@ -1,10 +1,7 @@
 //! The `poolctl vm list` command.
 
 use crate::{
-    commands::{host, labels::LabelFilter},
-    failure::Failure,
-    reference,
-    session::Session,
+    commands::labels::LabelFilter, failure::Failure, names::full_host_name, reference, session::Session,
 };
 use clap::Args;
 
@@ -38,7 +35,7 @@ pub async fn run(Filter { labels, state, host }: Filter, session: &mut Session) 
     let mut list = labels.vms(session).await?;
     list.vms.retain(|vm| state.is_empty() || state.contains(&vm.state));
     if let Some(host) = host {
-        let host = host::full_name(host, session).await?;
+        let host = full_host_name(host, &session.client).await?;
         list.vms.retain(|vm| vm.host == host);
     }
     session.output.list(list.revision, &list.vms)

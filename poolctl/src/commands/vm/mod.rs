@@ -4,6 +4,7 @@ pub(crate) mod cloud_init;
 pub(crate) mod console;
 pub(crate) mod create;
 mod delete;
+pub(crate) mod disks;
 mod explain;
 mod export;
 mod from;
@@ -16,6 +17,8 @@ pub mod power;
 mod set;
 pub(crate) mod settings;
 mod snapshots;
+mod ssh;
+pub(crate) mod ssh_keys;
 mod stats;
 mod suspend;
 
@@ -77,6 +80,7 @@ pub enum VmCommand {
     /// The command presses the virtual power button. The guest then has its shutdown timeout: 75 seconds, or the value
     /// of `vm set --stop-timeout`. A longer `--timeout` extends this to almost that duration. After the timeout, the VM
     /// is powered off and the command prints a warning.
+    #[command(visible_alias = "shutdown")]
     Stop {
         #[command(flatten)]
         vms: VmSelection,
@@ -88,6 +92,7 @@ pub enum VmCommand {
         detach: bool,
     },
     /// Shut down a VM and start it again on the same host
+    #[command(visible_alias = "restart")]
     Reboot {
         #[command(flatten)]
         vms: VmSelection,
@@ -129,6 +134,7 @@ pub enum VmCommand {
         detach: bool,
     },
     /// Live-migrate a running VM to another host
+    #[command(visible_alias = "move")]
     Migrate(MigrateArguments),
     /// List VMs
     List(list::Filter),
@@ -180,7 +186,7 @@ pub enum VmCommand {
     /// If the guest runs qemu-guest-agent, its file systems are frozen briefly, which makes the snapshot file-system
     /// consistent.
     Snapshot(SnapshotArguments),
-    /// List snapshots of VMs
+    /// List snapshots of whole VMs; `snapshot list` lists those of single volumes
     Snapshots {
         /// Name or ID of the VM [default: all VMs]
         #[arg(value_parser = reference::name)]
@@ -206,6 +212,17 @@ pub enum VmCommand {
         #[arg(required = true, value_name = "VM@SNAPSHOT", value_parser = reference::name)]
         snapshots: Vec<String>,
     },
+    /// Open the screen of a VM, or its serial console if it has no screen
+    Console {
+        /// Name or ID of the VM
+        #[arg(value_parser = reference::name)]
+        vm: String,
+    },
+    /// Log in to a VM or run a command in it, with this machine's `ssh`
+    ///
+    /// The VM's address must be reachable from here. Once `ssh` has started, its exit code is the command's.
+    #[command(visible_alias = "exec")]
+    Ssh(ssh::SshArguments),
     /// Set the password of a user in a running guest
     ///
     /// The guest must run qemu-guest-agent. The password is read from the terminal or from standard input.
@@ -282,6 +299,8 @@ pub async fn run(command: VmCommand, session: &mut Session) -> Result<(), Failur
         VmCommand::DeleteSnapshot { snapshots } => snapshots::delete(session, snapshots).await,
         VmCommand::Import(arguments) => import::run(arguments, session).await,
         VmCommand::Export(arguments) => export::run(arguments, session).await,
+        VmCommand::Console { vm } => console::attach(vm, session).await,
+        VmCommand::Ssh(arguments) => ssh::run(arguments, session).await,
         VmCommand::Password(arguments) => login::password(arguments, session).await,
         VmCommand::SshKey(arguments) => login::ssh_key(arguments, session).await,
         VmCommand::List(filter) => list::run(filter, session).await,

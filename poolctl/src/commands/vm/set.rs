@@ -3,6 +3,7 @@
 use super::{
     cloud_init::{self, SeedArguments},
     create::import_first,
+    disks::take_sizes,
     nics::{self, NewNics},
     pc,
     settings::{Settings, require_support},
@@ -48,9 +49,10 @@ pub struct SetArguments {
     /// Memory, such as 2GiB
     #[arg(long, value_parser = reference::size)]
     memory: Option<ByteCount>,
-    /// Volume to attach as the last disk; may be repeated or a comma-separated list
-    #[arg(long = "add-disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
-    add_disks: Vec<String>,
+    /// Volume to attach as the last disk, or the size of a new one, such as 10GiB; may be repeated or a
+    /// comma-separated list
+    #[arg(long = "add-disk", value_name = "VOLUME|SIZE", value_parser = reference::name, value_delimiter = ',')]
+    pub add_disks: Vec<String>,
     /// Disk to detach, keeping its volume; may be repeated or a comma-separated list
     #[arg(long = "remove-disk", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     remove_disks: Vec<String>,
@@ -170,7 +172,7 @@ fn changes(request: &SetVmRequest) -> bool {
 /// Fails if no setting is given or the pool rejects the request.
 pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), Failure> {
     let metadata = arguments.metadata.check(session).await?;
-    let request = SetVmRequest { meta: new_meta(), ..arguments.try_into()? };
+    let mut request = SetVmRequest { meta: new_meta(), ..arguments.try_into()? };
     if !changes(&request) {
         let change = metadata.ok_or_else(|| Failure::no_change("vm", &request.vm))?;
         return change.run(Labeled::Vm, request.vm, session).await;
@@ -178,7 +180,8 @@ pub async fn run(arguments: SetArguments, session: &mut Session) -> Result<(), F
     if request.seed.is_some() || !request.change_nics.is_empty() {
         require_level(session, LEVEL_OF_0_3, "--nic, --ssh-key and --network-config").await?;
     }
-    if let Some(spec) = &request.spec {
+    if let Some(spec) = &mut request.spec {
+        request.new_disk_bytes = take_sizes(&mut spec.disks, session).await?;
         require_support(session, spec).await?;
     }
     let sent = request.clone();

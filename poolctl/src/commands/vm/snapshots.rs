@@ -5,10 +5,7 @@ use crate::{
     batch,
     cells::{utc, words},
     client::{call, new_meta},
-    commands::{
-        labels::{self, Labeled},
-        monitoring::task::end_of_pool_task,
-    },
+    commands::{labels::Labeled, monitoring::task::end_of_pool_task},
     failure::Failure,
     output::{Object, warning},
     reference,
@@ -35,7 +32,7 @@ pub struct SnapshotArguments {
     #[arg(required_unless_present = "selector", value_parser = reference::name)]
     name: Option<String>,
     /// Take a snapshot of each VM with matching labels, such as env=prod; then give only the snapshot's name
-    #[arg(short = 'l', long, conflicts_with = "name", value_parser = labels::selector)]
+    #[arg(short = 'l', long, conflicts_with = "name", value_parser = reference::selector)]
     selector: Option<Selector>,
     /// Do not freeze the file systems of the guest
     #[arg(long, conflicts_with = "memory")]

@@ -2,10 +2,7 @@
 
 use super::redundancy;
 use crate::{
-    commands::{host, labels::LabelFilter},
-    failure::Failure,
-    reference,
-    session::Session,
+    commands::labels::LabelFilter, failure::Failure, names::full_host_name, reference, session::Session,
 };
 use clap::{Args, ValueEnum};
 
@@ -50,7 +47,7 @@ pub async fn run(
         state.is_empty() || state.iter().any(applies)
     });
     if let Some(host) = host {
-        let host = host::full_name(host, session).await?;
+        let host = full_host_name(host, &session.client).await?;
         answer.volumes.retain(|volume| volume.replicas.iter().any(|replica| replica.host == host));
     }
     if let Some(content) = content {

@@ -241,7 +241,7 @@ pub enum VolumeCommand {
         #[arg(required_unless_present = "selector", value_name = "VOLUME", value_parser = reference::name)]
         volumes: Vec<String>,
         /// Delete all volumes with matching labels, such as env=test
-        #[arg(short = 'l', long, conflicts_with = "volumes", value_parser = labels::selector)]
+        #[arg(short = 'l', long, conflicts_with = "volumes", value_parser = reference::selector)]
         selector: Option<Selector>,
         /// Delete by selector without a confirmation prompt
         #[arg(long)]

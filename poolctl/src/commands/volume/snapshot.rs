@@ -24,7 +24,7 @@ use proto::{
 /// `poolctl snapshot …`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// List snapshots
+    /// List snapshots of single volumes; `vm snapshots` lists those of whole VMs
     List {
         /// List only snapshots of this volume
         #[arg(long, value_parser = reference::name)]

@@ -78,6 +78,10 @@ fn options_that_older_hosts_would_ignore_are_refused_before_anything_changes() -
         "template create new --from-vm web --label a=1",
         "user create ann --role viewer -l a=1 --password-file -",
         "user role admin viewer -l a=1",
+        "vm create new --from base --host h1",
+        "vm create new --from base --password-file -",
+        "vm create new --from base --disk 1GiB",
+        "vm set web --add-disk 1GiB",
         "user token create admin --role viewer -l a=1",
     ] {
         pool.refuses(line, "feature level 6 is needed")?;

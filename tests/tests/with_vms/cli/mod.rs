@@ -1,6 +1,8 @@
 //! End-to-end tests of `poolctl`'s own features.
 
+mod guests;
 mod labels;
+mod lists;
 
 use anyhow::Result;
 use tests::{Pool, output::Output};

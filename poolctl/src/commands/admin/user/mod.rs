@@ -3,6 +3,7 @@
 
 mod password;
 mod scope;
+mod sessions;
 mod token;
 
 use crate::{
@@ -92,6 +93,9 @@ pub enum UserCommand {
     /// Manage access tokens for programs without a certificate
     #[command(subcommand)]
     Token(UserTokenCommand),
+    /// List and end logins to the web console
+    #[command(subcommand)]
+    Session(sessions::SessionCommand),
 }
 
 /// Runs a `poolctl user` subcommand.
@@ -139,6 +143,7 @@ pub async fn run(command: UserCommand, session: &mut Session) -> Result<(), Fail
             batch::each(session, names, delete).await
         }
         UserCommand::Token(command) => token::run(command, session).await,
+        UserCommand::Session(command) => sessions::run(command, session).await,
         UserCommand::Renew => renew(session).await,
         UserCommand::Password(arguments) => password::run(arguments, session).await,
         UserCommand::Whoami => {

@@ -68,7 +68,7 @@ pub async fn run(arguments: PasswordArguments, session: &mut Session) -> Result<
 /// Fails if the password can't be read, the two entries differ, or it is empty. `if_empty` is the remedy for the last
 /// case.
 pub async fn read(if_empty: &str) -> Result<String, Failure> {
-    let _terminal = EchoGuard;
+    let _terminal = input::RawModeGuard;
     let password = spawn_reader(entered).await.map_err(|panic| Failure::local("the password", panic))??;
     non_empty(password, if_empty)
 }
@@ -98,16 +98,6 @@ fn non_empty(password: String, if_empty: &str) -> Result<String, Failure> {
         return Err(Failure::new(Exit::Usage, "NO_PASSWORD", "the password", problem).with_remedy(if_empty));
     }
     Ok(password)
-}
-
-/// Guard that restores the terminal's echo on drop, even if the command ends during the prompt.
-struct EchoGuard;
-
-impl Drop for EchoGuard {
-    fn drop(&mut self) {
-        // Leaving raw mode is a no-op if the terminal is not in raw mode.
-        let _ = crossterm::terminal::disable_raw_mode();
-    }
 }
 
 /// Reads the password without validating it. Blocks the calling thread.

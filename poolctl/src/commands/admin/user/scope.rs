@@ -1,12 +1,9 @@
 //! The `--selector` option, which limits the role of a user or access token.
 
 use crate::{
-    commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
-        labels,
-    },
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::Failure,
-    reference::AnyError,
+    reference::{self, AnyError},
     session::Session,
 };
 use clap::Args;
@@ -21,7 +18,7 @@ pub struct Scope {
 }
 
 fn pairs(text: &str) -> Result<String, AnyError> {
-    labels::selector(text)?;
+    reference::selector(text)?;
     Ok(format_pairs(&parse_pairs(text)?))
 }
 

@@ -2,7 +2,6 @@
 
 use super::values::{self, Days};
 use crate::{
-    commands::labels,
     failure::{Exit, Failure},
     reference,
 };
@@ -35,7 +34,7 @@ pub struct Settings {
     #[arg(long = "volume", value_name = "VOLUME", value_parser = reference::name, value_delimiter = ',')]
     volumes: Option<Vec<String>>,
     /// Select the VMs, and the volumes without a VM, whose labels match at each run, such as env=prod
-    #[arg(short = 'l', long, value_parser = labels::selector)]
+    #[arg(short = 'l', long, value_parser = reference::selector)]
     selector: Option<Selector>,
     /// Leave a VM out of --all, --group and --selector; may be repeated or a comma-separated list
     #[arg(long, value_name = "VM", value_parser = reference::name, value_delimiter = ',')]

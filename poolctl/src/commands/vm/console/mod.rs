@@ -67,7 +67,7 @@ pub async fn run(command: ConsoleCommand, session: &mut Session) -> Result<(), F
     }
 }
 
-/// Attaches to a VM that has just started: to its screen if it has one, else to its serial console.
+/// Attaches to a running VM: to its screen if it has one, else to its serial console.
 ///
 /// # Errors
 /// Fails if the pool is unreachable or rejects the request.

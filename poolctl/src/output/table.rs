@@ -1,9 +1,7 @@
 //! Renders objects as borderless tables, and sorts them by a column.
 
-use crate::{
-    failure::{Exit, Failure},
-    output::{Format, Object},
-};
+use super::object::{Format, Object};
+use crate::failure::{Exit, Failure};
 use comfy_table::{ContentArrangement, Table, presets};
 use proto::ByteCount;
 use std::cmp::Reverse;

@@ -3,55 +3,28 @@
 //! The JSON output is a stable interface: objects have `apiVersion` and `kind` (for a network, `kind` is its link
 //! type), lists have `items`, and fields are only ever added.
 
-use clap::{ValueEnum, error::ErrorKind};
+pub mod frame;
+mod object;
+pub mod table;
+
+use clap::error::ErrorKind;
+pub use object::{Format, Object};
 use serde::Serialize;
 use std::{
     ffi::OsString,
     io::{self, IsTerminal as _, Write},
     process::ExitCode,
 };
+use table::{Layout, cells, fields, vertical};
 
 use crate::{
     broken_pipe,
     failure::{Exit, Failure},
     freshness,
-    table::{Layout, cells, fields, vertical},
 };
 
 /// Value of `apiVersion` in all JSON and YAML output.
 pub const API_VERSION: &str = "pool/v1";
-
-/// Output format, selected with `--output`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Format {
-    /// Table
-    #[default]
-    Table,
-    /// Table with additional columns
-    Wide,
-    /// JSON
-    Json,
-    /// YAML
-    Yaml,
-    /// Names only, one per line
-    Name,
-}
-
-/// An object that can be printed in every output format.
-pub trait Object: Serialize {
-    /// Value of the `kind` key in the object's JSON output. A list of such objects has `List` appended to it.
-    const KIND: &'static str;
-    /// Column headings of the default table output.
-    const COLUMNS: &'static [&'static str];
-    /// Additional column headings for `-o wide`.
-    const WIDE: &'static [&'static str];
-    /// Columns of `WIDE` that are appended to the default table if any object has a value in them.
-    const WHEN_SET: &'static [&'static str] = &[];
-    /// Returns the text that `-o name` prints.
-    fn name(&self) -> String;
-    /// Returns the object's table row: the cells for `COLUMNS`, followed by those for `WIDE`.
-    fn cells(&self) -> Vec<String>;
-}
 
 #[derive(Serialize)]
 struct One<'a, T> {
@@ -94,8 +67,8 @@ pub struct Output<W: Write> {
 impl Output<io::Stdout> {
     /// Creates an output that writes to standard output.
     #[must_use]
-    pub fn new(format: Format) -> Self {
-        Self { writer: io::stdout(), format, layout: Layout::default(), is_begun: false, dated_ms: None }
+    pub fn new(format: Format, layout: Layout) -> Self {
+        Self { writer: io::stdout(), format, layout, is_begun: false, dated_ms: None }
     }
 }
 
@@ -136,11 +109,17 @@ impl<W: Write> Output<W> {
     /// # Errors
     /// Fails if the output can't be written.
     pub fn list<T: Object>(&mut self, revision: u64, items: &[T]) -> Result<(), Failure> {
-        self.print_stale_notice()?;
         let items = self.layout.sorted(items)?;
         let many = || many(revision, &items);
+        let is_watched = frame::capture(|frame| frame.add_list(&many()));
+        if is_watched {
+            // Each frame needs its own notice.
+            self.dated_ms = None;
+        }
+        self.print_stale_notice()?;
         let text = match self.format {
             Format::Table | Format::Wide => self.layout.table(&items, self.format)?,
+            Format::Json if is_watched => json_line(&many())?,
             Format::Json => json(&many())?,
             Format::Yaml => yaml(&many())?,
             Format::Name => items.iter().map(|item| item.name() + "\n").collect(),
@@ -209,6 +188,9 @@ impl<W: Write> Output<W> {
     /// # Errors
     /// Fails if the output can't be written.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        if frame::capture(|frame| frame.text += &String::from_utf8_lossy(bytes)) {
+            return Ok(());
+        }
         let written = self.writer.write_all(bytes).and_then(|()| self.writer.flush());
         written.map_err(|error| broken_pipe::write_failure(&error))
     }
@@ -261,13 +243,15 @@ fn yaml(value: &impl Serialize) -> Result<String, Failure> {
 /// Prints a hint to standard error if that is a terminal.
 pub fn hint(text: &str) {
     if io::stderr().is_terminal() {
-        writeln!(io::stderr(), "{text}").ok();
+        warning(text);
     }
 }
 
 /// Prints a warning to standard error, whether or not that is a terminal.
 pub fn warning(text: &str) {
-    writeln!(io::stderr(), "{text}").ok();
+    if !frame::capture(|frame| frame.warnings.push(text.to_owned())) {
+        writeln!(io::stderr(), "{text}").ok();
+    }
 }
 
 /// Writes a failure to standard error and returns the exit code.
@@ -338,9 +322,6 @@ fn advice(kind: ErrorKind, words: &[String]) -> Option<String> {
         let flag = flag.trim_start_matches(['-', '–', '—', '‐', '−']);
         let hyphens = if flag.chars().count() == 1 { "-" } else { "--" };
         return Some(format!("`{word}` begins with a dash; write hyphens: {hyphens}{flag}"));
-    }
-    if kind == ErrorKind::InvalidSubcommand && words.windows(2).any(|pair| pair == ["vm", "move"]) {
-        return Some("use `poolctl vm migrate VM --to HOST` for a live migration".to_owned());
     }
     let takes_snapshot = |pair: &[String]| {
         matches!(
@@ -532,8 +513,6 @@ mod tests {
         {
             assert_eq!(told(line), "", "{line}");
         }
-        let unknown = advice(ErrorKind::InvalidSubcommand, &words("poolctl vm move web h2"));
-        assert!(unknown.unwrap().contains("poolctl vm migrate"));
         assert_eq!(advice(ErrorKind::InvalidValue, &words("poolctl volume revert data monday")), None);
     }
 
