@@ -45,6 +45,8 @@ fn pool() {
         ca_ends_ms: 6,
         nbd_listen: "any".into(),
         replica_shortage: "short".into(),
+        balance_interval_ms: 7,
+        balance_threshold_percent: 20,
     };
     let upgrade = UpgradeView::new(&pool, Vec::new());
     assert_eq!(
@@ -58,7 +60,7 @@ fn pool() {
             "replicas_default": 3, "cpu_overcommit": 4, "ca_rotating": true, "ca_pending": ["h2"],
             "cpu_profile": "host-common", "scrub_interval_ms": 1000, "scrub_bytes_per_s": 64,
             "unclaimed_keep_ms": 5, "warnings": ["renew"], "ca_ends_ms": 6, "nbd_listen": "any",
-            "replica_shortage": "short"})
+            "replica_shortage": "short", "balance_interval_ms": 7, "balance_threshold_percent": 20})
     );
 }
 
@@ -216,7 +218,7 @@ fn volume_and_image() {
             "scrub": scrub("task-30", 5, 0, 0, 10.1, 0), "last_scrub": scrub("task-29", 9, 2, 1, 100.0, 7),
             "io": {"reads": 1, "read_bytes": 2, "writes": 3, "written_bytes": 4},
             "isr_version": 3, "nbd": nbd, "iops_max": 50, "bytes_per_s_max": 0, "revision": 8,
-            "content": "data", "below_default": false,
+            "content": "data", "below_default": false, "labels": {}, "description": "", "protected": false,
             "created_ms": 7})
     );
     let image = v1::Image {
@@ -277,6 +279,9 @@ fn vm_and_console() {
         own_disks: vec!["data".into()],
         machine: "builtin".into(),
         pc: None,
+        labels: [("env".into(), "prod".into())].into(),
+        description: "Shop".into(),
+        protected: true,
     };
     assert_eq!(vm::state_and_host(&vm), "running on h2");
     let spec = json!({"vcpus": 2, "memory_bytes": null, "disks": [], "kernel": null, "initrd": null, "cmdline": null,
@@ -292,7 +297,7 @@ fn vm_and_console() {
             "cpu_profile": "host", "boot_notes": ["root=LABEL=r is from /etc/fstab"], "created_ms": 6, "power_was_cut": true,
             "since_ms": 8, "boot_memory_bytes": 256 << 20, "own_disks": ["data"], "machine": "builtin", "pc": null,
             "cluster": "default", "huge_pages": true, "pending": ["vcpus"], "seed": "unread",
-            "spec": spec, "guest": null})
+            "spec": spec, "guest": null, "labels": {"env": "prod"}, "description": "Shop", "protected": true})
     );
     let piece = v1::ConsoleLogResponse { data: b"hi\xff".to_vec(), offset: 4 };
     assert_eq!(shape(&ConsoleView::new("a", &piece)), json!({"vm": "a", "offset": 4, "text": "hi\u{fffd}"}));
@@ -506,11 +511,13 @@ fn groups_users_audit_and_plans() {
         calls: Vec::new(),
         has_password: true,
         has_totp: false,
+        selector: "team=a".into(),
+        oidc: false,
     };
     assert_eq!(
         shape(&user),
         json!({"name": "ann", "role": "viewer", "created_ms": 3, "tokens": 1, "certificate_ends_ms": 4,
-            "has_password": true, "has_totp": false})
+            "has_password": true, "has_totp": false, "selector": "team=a", "oidc": false})
     );
     let found = v1::LostFound { id: 80, host: "h1".into(), state: "kept".into(), ..v1::LostFound::default() };
     assert_eq!(
@@ -535,7 +542,7 @@ fn groups_users_audit_and_plans() {
         ..v1::AccessToken::default()
     };
     let shown = json!({"id": "token-7", "user": "ann", "role": "viewer", "created_ms": 1, "expires_ms": 2,
-        "state": "valid", "restricted": false});
+        "state": "valid", "restricted": false, "selector": ""});
     assert_eq!(shape(&token), shown);
     let record = v1::AuditRecord {
         revision: 9,
