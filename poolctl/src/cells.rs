@@ -52,7 +52,7 @@ pub fn keep_last<T>(items: &mut Vec<T>, last: Option<u32>) {
 /// Formats a Unix time in milliseconds as `2026-11-24T09:30:00Z`, or with `--local-time` as
 /// `2026-11-24T10:30:00+01:00`. Returns an empty string for 0, which means "never".
 #[must_use]
-pub fn utc(unix_ms: u64) -> String {
+pub fn timestamp(unix_ms: u64) -> String {
     // The cast can't overflow: any `u64` divided by 1000 fits into an `i64`.
     match Timestamp::from_second((unix_ms / 1000) as i64) {
         _ if unix_ms == 0 => String::new(),
@@ -70,10 +70,10 @@ mod tests {
 
     #[test]
     fn points_in_time_are_dates() {
-        assert_eq!(utc(0), "");
-        assert_eq!(utc(951_782_400_000), "2000-02-29T00:00:00Z");
-        assert_eq!(utc(1_795_512_600_000), "2026-11-24T09:30:00Z");
-        assert_eq!(utc(4_107_542_399_000), "2100-02-28T23:59:59Z");
-        assert_eq!(utc(u64::MAX), "after the year 9999");
+        assert_eq!(timestamp(0), "");
+        assert_eq!(timestamp(951_782_400_000), "2000-02-29T00:00:00Z");
+        assert_eq!(timestamp(1_795_512_600_000), "2026-11-24T09:30:00Z");
+        assert_eq!(timestamp(4_107_542_399_000), "2100-02-28T23:59:59Z");
+        assert_eq!(timestamp(u64::MAX), "after the year 9999");
     }
 }

@@ -6,7 +6,7 @@
 //! person nor a script mistakes stale data for current data.
 
 use crate::{
-    cells::utc,
+    cells::timestamp,
     failure::{Exit, Failure},
 };
 use std::{
@@ -49,7 +49,7 @@ pub fn sentence(since_ms: u64) -> String {
     if since_ms < NO_STATE_MS {
         return "this host has no state of the pool yet, and has no quorum".to_owned();
     }
-    format!("as of {}: the pool has no quorum", utc(since_ms))
+    format!("as of {}: the pool has no quorum", timestamp(since_ms))
 }
 
 /// Turns a command's result into a no-quorum failure if it was based on stale state. Changes are exempt, because

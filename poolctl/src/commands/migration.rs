@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::labels::VmSelection,
     failure::{Exit, Failure},
@@ -261,8 +261,8 @@ impl Object for v1::Migration {
             TaskId(self.task).to_string(),
             self.waits_for.clone(),
             self.error.clone(),
-            utc(self.started_ms),
-            utc(self.ended_ms),
+            timestamp(self.started_ms),
+            timestamp(self.ended_ms),
         ]
     }
 }

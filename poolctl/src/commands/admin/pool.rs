@@ -1,7 +1,7 @@
 //! The `poolctl pool` commands: status, settings, CA rotation and backup of the pool's state.
 
 use crate::{
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
@@ -260,7 +260,7 @@ impl Object for v1::Pool {
             self.cpu_overcommit.to_string(),
             words(&self.ca_pending),
             self.cpu_profile.clone(),
-            utc(self.ca_ends_ms),
+            timestamp(self.ca_ends_ms),
             balancing(self),
         ]
     }

@@ -1,14 +1,14 @@
 //! Formats backups and repositories. Their texts come from the target or the guest, so they are escaped.
 
 use crate::{
-    cells::{bytes, printable, utc, words},
+    cells::{bytes, printable, timestamp, words},
     output::Object,
 };
 use proto::v1::{Backup, BackupDisk, BackupRepository};
 
 /// Names a backup in a sentence.
 pub fn title(backup: &Backup) -> String {
-    format!("backup {}@{} of {}", printable(&backup.name), backup.id, utc(backup.created_ms))
+    format!("backup {}@{} of {}", printable(&backup.name), backup.id, timestamp(backup.created_ms))
 }
 
 /// Returns the SOURCE that selects exactly this repository, even after its VM's name has been reused.
@@ -33,12 +33,12 @@ impl Object for BackupRepository {
             format!("{}{}", self.content, if self.orphaned { ",orphaned" } else { "" }),
             self.target.clone(),
             self.backups.to_string(),
-            utc(self.last_ms),
+            timestamp(self.last_ms),
             bytes(self.stored_bytes),
             problems.map(|text| printable(text)).collect::<Vec<_>>().join("; "),
             printable(&self.path),
-            utc(self.verified_ms),
-            utc(self.tested_ms),
+            timestamp(self.verified_ms),
+            timestamp(self.tested_ms),
         ]
     }
 }
@@ -58,7 +58,7 @@ impl Object for Backup {
         let disk = |disk: &BackupDisk| format!("{} {} {}", disk.folder, disk.volume, bytes(disk.size_bytes));
         let cells = [
             self.id.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             self.target.clone(),
             if self.frozen { "yes" } else { "no" }.to_owned(),
             bytes(self.disks.iter().map(|disk| disk.size_bytes).fold(0, u64::saturating_add)),

@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{bytes, utc},
+    cells::{bytes, timestamp},
     client::{call, new_meta},
     commands::monitoring::task::end_of_pool_task,
     failure::{Exit, Failure},
@@ -236,7 +236,7 @@ impl Object for v1::Disk {
             StoreId(self.id).to_string(),
             self.host.clone(),
             self.path.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
         ]
     }
 }

@@ -7,7 +7,7 @@ mod token;
 
 use crate::{
     batch, broken_pipe,
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::{labels::LabelFilter, monitoring::task::end_of_pool_task},
     failure::Failure,
@@ -458,8 +458,8 @@ impl Object for v1::Host {
             if self.migration_ports.is_empty() { "any" } else { &self.migration_ports }.to_owned(),
             self.web_url.clone(),
             self.web_fingerprint.clone(),
-            utc(self.joined_ms),
-            utc(self.certificate_ends_ms),
+            timestamp(self.joined_ms),
+            timestamp(self.certificate_ends_ms),
             self.qemu.as_ref().map(describe_qemu).unwrap_or_default(),
         ]
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     batch,
-    cells::utc,
+    cells::timestamp,
     client::{call, new_meta},
     failure::Failure,
     output::{Object, hint},
@@ -50,7 +50,7 @@ pub async fn run(command: TokenCommand, session: &mut Session) -> Result<(), Fai
             let token = call!(session.client, HostServiceClient, create_join_token, request).await?;
             // Print only the token on standard output, so that scripts can capture it.
             if session.output.is_human_readable() {
-                hint(&format!("valid for one host until {}; run on that host:", utc(token.expires_ms)));
+                hint(&format!("valid for one host until {}; run on that host:", timestamp(token.expires_ms)));
                 hint("  poold join --data DIR --host-name NAME --listen IP:PORT TOKEN");
             }
             session.output.changed(&token, &token.token)
@@ -90,7 +90,7 @@ pub async fn rekey(host: String, ttl: Duration, session: &mut Session) -> Result
     if session.output.is_human_readable() {
         hint(&format!(
             "valid for host {host} until {}; the current key stops working when the token is used. Run on that host:",
-            utc(token.expires_ms)
+            timestamp(token.expires_ms)
         ));
         hint("  poold rekey --data DIR TOKEN");
     }
@@ -109,7 +109,7 @@ impl Object for v1::JoinToken {
     }
 
     fn cells(&self) -> Vec<String> {
-        let times = [self.expires_ms, self.created_ms].map(utc);
+        let times = [self.expires_ms, self.created_ms].map(timestamp);
         [TokenId(self.id).to_string(), self.state.clone()].into_iter().chain(times).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{printable, utc},
+    cells::{printable, timestamp},
     client::{call, new_meta},
     failure::Failure,
     output::{Format, Object},
@@ -77,7 +77,8 @@ pub async fn run(command: AlertCommand, session: &mut Session) -> Result<(), Fai
                 duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
             };
             let silence = call!(session.client, SilenceServiceClient, create, request).await?;
-            let sentence = format!("silence {} created; it ends at {}", silence.id, utc(silence.ends_ms));
+            let sentence =
+                format!("silence {} created; it ends at {}", silence.id, timestamp(silence.ends_ms));
             session.output.changed(&silence, &sentence)
         }
         AlertCommand::Silences => {
@@ -110,7 +111,7 @@ async fn list(session: &mut Session) -> Result<(), Failure> {
         for alert in alerts {
             let silence = match alert.silenced_until_ms {
                 0 => String::new(),
-                ms => format!(" (silenced until {})", utc(ms)),
+                ms => format!(" (silenced until {})", timestamp(ms)),
             };
             text += &wrapped(&format!("{}: {}{silence}", alert.object, alert.message));
         }
@@ -145,7 +146,7 @@ impl Object for v1::Alert {
             self.alert.clone(),
             self.severity.clone(),
             self.object.clone(),
-            utc(self.since_ms),
+            timestamp(self.since_ms),
             if self.silenced_until_ms == 0 { self.state.clone() } else { "silenced".to_owned() },
             printable(&self.message),
             self.remedy.clone(),
@@ -168,7 +169,7 @@ impl Object for v1::Silence {
             self.name(),
             or_all(&self.alert),
             or_all(&self.object),
-            utc(self.ends_ms),
+            timestamp(self.ends_ms),
             self.principal.clone(),
             self.comment.clone(),
         ]

@@ -2,7 +2,7 @@
 
 use crate::{
     broken_pipe,
-    cells::{is_kind, is_object, keep_last, utc},
+    cells::{is_kind, is_object, keep_last, timestamp},
     client::call,
     failure::Failure,
     output::Object,
@@ -134,7 +134,7 @@ impl Object for v1::Event {
 
     fn cells(&self) -> Vec<String> {
         vec![
-            utc(self.time_ms),
+            timestamp(self.time_ms),
             self.revision.to_string(),
             self.kind.clone(),
             self.object.clone(),
@@ -155,7 +155,7 @@ impl Object for v1::AuditRecord {
 
     fn cells(&self) -> Vec<String> {
         vec![
-            utc(self.time_ms),
+            timestamp(self.time_ms),
             self.principal.clone(),
             self.action.clone(),
             self.object.clone(),

@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::utc,
+    cells::timestamp,
     client::{call, new_meta},
     failure::{Exit, Failure},
     input::spawn_reader,
@@ -233,7 +233,7 @@ impl Object for NotificationChannel {
             self.destination.clone(),
             spec.severity,
             if self.problem.is_empty() { "ok" } else { "failing" }.to_owned(),
-            utc(self.sent_ms),
+            timestamp(self.sent_ms),
             spec.mail.unwrap_or_default().server,
         ]
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     batch, broken_pipe,
-    cells::{is_kind, is_object, keep_last, utc, words},
+    cells::{is_kind, is_object, keep_last, timestamp, words},
     client::{call, new_meta},
     failure::Failure,
     output::Object,
@@ -190,9 +190,9 @@ impl Object for v1::Task {
             self.error.clone(),
             self.principal.clone(),
             self.executor.clone(),
-            utc(self.created_ms),
-            utc(self.deadline_ms),
-            utc(self.ended_ms),
+            timestamp(self.created_ms),
+            timestamp(self.deadline_ms),
+            timestamp(self.ended_ms),
         ]
     }
 }

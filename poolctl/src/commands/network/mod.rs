@@ -4,7 +4,7 @@ mod set;
 
 use crate::{
     batch,
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     failure::Failure,
     output::{Object, warning},
@@ -257,7 +257,7 @@ impl Object for v1::Network {
             words(&self.in_use),
             self.ipv6.clone(),
             unready.join("; "),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             if self.mtu == 0 { String::new() } else { self.mtu.to_string() },
             if self.kind == "nat" && !self.isolated { "all hosts".to_owned() } else { words(&self.open) },
         ]

@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     commands::placement::group::Members,
     failure::{Exit, Failure},
@@ -173,7 +173,7 @@ impl Object for v1::Cluster {
     fn cells(&self) -> Vec<String> {
         let vms = self.vms.len().to_string();
         let id = if self.id == 0 { String::new() } else { ClusterId(self.id).to_string() };
-        let created = utc(self.created_ms);
+        let created = timestamp(self.created_ms);
         vec![self.name.clone(), self.cpu_profile.clone(), words(&self.hosts), vms, id, created]
     }
 }

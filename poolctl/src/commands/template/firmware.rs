@@ -1,7 +1,7 @@
 //! The `poolctl firmware` commands: import and list the firmware images of q35 VMs.
 
 use crate::{
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
@@ -100,6 +100,6 @@ impl Object for FirmwareRow {
 
     fn cells(&self) -> Vec<String> {
         let Image { name, firmware, created_ms, size_bytes, hosts, .. } = &self.0;
-        vec![name.clone(), words(firmware), utc(*created_ms), bytes(*size_bytes), words(hosts)]
+        vec![name.clone(), words(firmware), timestamp(*created_ms), bytes(*size_bytes), words(hosts)]
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{Client, call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
@@ -199,7 +199,7 @@ impl Object for v1::Image {
             words(&self.hosts),
             ImageId(self.id).to_string(),
             self.blake3.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
         ]
     }
 }

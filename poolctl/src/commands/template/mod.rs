@@ -6,7 +6,7 @@ mod system;
 
 use crate::{
     batch,
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::labels::{self, Change, LabelArguments, LabelFilter, Labeled, NewMetadata, SetMetadata},
     commands::vm::{pc::PcSettings, settings::require_support},
@@ -356,7 +356,7 @@ impl Object for Template {
             words(&numbers.collect::<Vec<_>>()),
             words(&disks.collect::<Vec<_>>()),
             newest.user,
-            utc(newest.created_ms),
+            timestamp(newest.created_ms),
             words(&self.vms),
             TemplateId(self.id).to_string(),
             spec.vcpus().to_string(),

@@ -24,7 +24,7 @@ mod suspend;
 
 use crate::{
     batch,
-    cells::{bytes, printable, utc, words},
+    cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
     commands::{
         admin::upgrade::{LEVEL_OF_0_3, require_level},
@@ -446,7 +446,7 @@ impl Object for v1::Vm {
             self.seed.clone(),
             self.boot_notes.join("; "),
             self.guest.as_ref().map(guest).unwrap_or_default(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             pc::describe(self),
             self.pc.as_ref().map(pc::cdroms).unwrap_or_default(),
             set::pending(self),
@@ -458,7 +458,7 @@ impl Object for v1::Vm {
 
 /// Formats the time and target of a VM's newest backup, and the problem of its backups if there is one.
 fn last_backup(v1::VmBackup { last_ms, target, problem }: &v1::VmBackup) -> String {
-    let last = if *last_ms == 0 { "none".to_owned() } else { format!("{} on {target}", utc(*last_ms)) };
+    let last = if *last_ms == 0 { "none".to_owned() } else { format!("{} on {target}", timestamp(*last_ms)) };
     if problem.is_empty() { last } else { format!("{last} ({})", printable(problem)) }
 }
 

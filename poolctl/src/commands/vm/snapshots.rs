@@ -3,7 +3,7 @@
 use super::{cloud_init::has_removed_keys, power::Wait, tell};
 use crate::{
     batch,
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     commands::{labels::Labeled, monitoring::task::end_of_pool_task},
     failure::Failure,
@@ -158,12 +158,12 @@ impl Object for v1::VmSnapshot {
             self.name.clone(),
             self.state.clone(),
             if self.frozen { "yes" } else { "no" }.to_owned(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             VmSnapshotId(self.id).to_string(),
             words(&self.disks),
             if self.memory { "yes" } else { "no" }.to_owned(),
             self.not_frozen.clone(),
-            utc(self.delete_ms),
+            timestamp(self.delete_ms),
         ]
     }
 }

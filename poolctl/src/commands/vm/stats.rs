@@ -1,7 +1,7 @@
 //! The `poolctl vm stats` command: a VM's counters, the rates between two samples, and its metrics history.
 
 use crate::{
-    cells::{bytes, utc},
+    cells::{bytes, timestamp},
     client::call,
     failure::Failure,
     output::{Object, warning},
@@ -69,7 +69,7 @@ impl Object for v1::FiguresPoint {
     const WIDE: &'static [&'static str] = &["READS", "WRITES"];
 
     fn name(&self) -> String {
-        utc(self.time_ms)
+        timestamp(self.time_ms)
     }
 
     fn cells(&self) -> Vec<String> {
@@ -77,7 +77,7 @@ impl Object for v1::FiguresPoint {
         let percent = |permille: u32| format!("{:.1} %", f64::from(permille) / 10.0);
         let rate = |count: u64| format!("{}/s", bytes(count));
         vec![
-            utc(self.time_ms),
+            timestamp(self.time_ms),
             self.host.clone(),
             percent(mean.cpu_permille),
             percent(peak.cpu_permille),

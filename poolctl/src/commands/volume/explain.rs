@@ -1,6 +1,6 @@
 //! The `poolctl volume explain` command: explains why a volume is not healthy.
 
-use crate::{cells::utc, output::Object};
+use crate::{cells::timestamp, output::Object};
 use proto::v1;
 
 /// Formats a volume's explanation as human-readable lines.
@@ -8,7 +8,8 @@ pub fn text(answer: &v1::VolumeExplanation) -> String {
     let mut text = format!("volume {} is {}\n", answer.volume, answer.health);
     text.extend(answer.reasons.iter().map(|reason| format!("  {reason}\n")));
     if !answer.next.is_empty() {
-        let when = if answer.next_ms == 0 { String::new() } else { format!(" ({})", utc(answer.next_ms)) };
+        let when =
+            if answer.next_ms == 0 { String::new() } else { format!(" ({})", timestamp(answer.next_ms)) };
         text += &format!("next: {}{when}\n", answer.next);
     }
     text.extend(answer.remedies.iter().map(|remedy| format!("you can: {remedy}\n")));

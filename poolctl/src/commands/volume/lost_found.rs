@@ -1,7 +1,7 @@
 //! The `poolctl volume lost-found` commands: list, restore and delete data on hosts that belongs to no volume.
 
 use crate::{
-    cells::{bytes, utc},
+    cells::{bytes, timestamp},
     client::{call, new_meta},
     confirm::confirm,
     failure::Failure,
@@ -114,8 +114,8 @@ impl Object for LostFound {
             self.name.clone(),
             bytes(self.used_bytes),
             self.state.clone(),
-            if self.ends_ms == 0 { "never".to_owned() } else { utc(self.ends_ms) },
-            utc(self.since_ms),
+            if self.ends_ms == 0 { "never".to_owned() } else { timestamp(self.ends_ms) },
+            timestamp(self.since_ms),
         ]
     }
 }

@@ -2,7 +2,7 @@
 //! in-sync replica is left.
 
 use crate::{
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     client::{call, new_meta},
     confirm::confirm,
     failure::Failure,
@@ -140,7 +140,7 @@ impl Object for VolumeCopy {
     }
 
     fn cells(&self) -> Vec<String> {
-        let written = if self.written_ms == 0 { "unknown".to_owned() } else { utc(self.written_ms) };
+        let written = if self.written_ms == 0 { "unknown".to_owned() } else { timestamp(self.written_ms) };
         vec![
             self.host.clone(),
             self.state.clone(),

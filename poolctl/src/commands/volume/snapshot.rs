@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::{bytes, utc},
+    cells::{bytes, timestamp},
     client::{call, new_meta},
     commands::monitoring::task::end_of_pool_task,
     failure::{Exit, Failure},
@@ -165,7 +165,7 @@ impl Object for v1::Snapshot {
             self.name.clone(),
             bytes(self.size_bytes),
             self.state.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             SnapshotId(self.id).to_string(),
         ]
     }

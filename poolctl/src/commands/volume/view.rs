@@ -1,7 +1,7 @@
 //! Formats volumes for tables and messages.
 
 use crate::{
-    cells::{bytes, utc, words},
+    cells::{bytes, timestamp, words},
     commands::labels,
     output::Object,
 };
@@ -46,10 +46,10 @@ impl Object for v1::Volume {
             self.isr_version.to_string(),
             nbd_uri(self).to_owned(),
             self.physical_bytes.map(bytes).unwrap_or_default(),
-            self.last_scrub.as_ref().map(|scrub| utc(scrub.ended_ms)).unwrap_or_default(),
+            self.last_scrub.as_ref().map(|scrub| timestamp(scrub.ended_ms)).unwrap_or_default(),
             self.problem.clone(),
             self.pending.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             self.damage.as_ref().map(|damage| damage.summary.clone()).unwrap_or_default(),
             self.backup_held_bytes.map(bytes).unwrap_or_default(),
         ];

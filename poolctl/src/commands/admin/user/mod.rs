@@ -8,7 +8,7 @@ mod token;
 
 use crate::{
     batch,
-    cells::utc,
+    cells::timestamp,
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     config::{Config, NewFile},
@@ -240,12 +240,12 @@ impl Object for v1::User {
     fn cells(&self) -> Vec<String> {
         let ends = match self.certificate_ends_ms {
             0 => "unknown".to_owned(),
-            ends_ms => utc(ends_ms),
+            ends_ms => timestamp(ends_ms),
         };
         vec![
             self.name.clone(),
             self.role.clone(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             ends,
             self.tokens.to_string(),
             self.selector.clone(),

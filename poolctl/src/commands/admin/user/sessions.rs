@@ -2,7 +2,7 @@
 
 use crate::{
     batch,
-    cells::utc,
+    cells::timestamp,
     client::{call, new_meta},
     failure::Failure,
     output::Object,
@@ -76,7 +76,7 @@ impl Object for Login {
     fn cells(&self) -> Vec<String> {
         [
             [self.name(), self.user.clone(), self.role.clone()],
-            [self.created_ms, self.used_ms, self.ends_ms].map(utc),
+            [self.created_ms, self.used_ms, self.ends_ms].map(timestamp),
         ]
         .concat()
     }

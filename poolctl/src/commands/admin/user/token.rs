@@ -3,7 +3,7 @@
 use super::scope::Scope;
 use crate::{
     batch,
-    cells::utc,
+    cells::timestamp,
     client::{call, new_meta},
     commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     config::{Config, NewFile},
@@ -106,7 +106,7 @@ pub async fn run(command: UserTokenCommand, session: &mut Session) -> Result<(),
                         .changed(&shown, &format!("{object} written; keep it secret: it contains the token"))
                 }
                 None => {
-                    let expires = utc(made.expires_ms);
+                    let expires = timestamp(made.expires_ms);
                     hint(&format!(
                         "displayed only once, valid until {expires}; send it in the header `authorization: Bearer TOKEN`"
                     ));
@@ -212,8 +212,8 @@ impl Object for v1::AccessToken {
             self.user.clone(),
             self.role.clone(),
             self.state.clone(),
-            utc(self.expires_ms),
-            utc(self.created_ms),
+            timestamp(self.expires_ms),
+            timestamp(self.created_ms),
             if self.restricted { "yes" } else { "no" }.to_owned(),
             self.selector.clone(),
         ]

@@ -6,7 +6,7 @@ pub(crate) mod values;
 use super::{TARGET_LIMIT, Waiting, end_of_tasks, find, not_found};
 use crate::{
     batch,
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     failure::Failure,
     output::Object,
@@ -167,7 +167,7 @@ fn report(session: &mut Session, plan: &BackupPlan, outcome: &str) -> Result<(),
     let next = match plan.next_ms {
         _ if spec.paused => "it is paused".to_owned(),
         0 => format!("schedule: {}", schedule(&spec)),
-        next_ms => format!("next run at {}", utc(next_ms)),
+        next_ms => format!("next run at {}", timestamp(next_ms)),
     };
     let (name, selected, keep) = (&plan.name, plan.selected, values::show_retention(spec.keep));
     let sentence =
@@ -203,8 +203,8 @@ impl Object for BackupPlan {
             self.selected.to_string(),
             schedule(&spec),
             values::show_retention(spec.keep),
-            utc(self.last_ms),
-            if spec.paused { "paused".to_owned() } else { utc(self.next_ms) },
+            timestamp(self.last_ms),
+            if spec.paused { "paused".to_owned() } else { timestamp(self.next_ms) },
             BackupPlanId(self.id).to_string(),
             if spec.all { "(all)".to_owned() } else { words(&spec.vms) },
             words(&spec.groups),

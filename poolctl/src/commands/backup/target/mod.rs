@@ -6,7 +6,7 @@ mod secrets;
 use super::{TARGET_LIMIT, find};
 use crate::{
     batch,
-    cells::{bytes, printable, utc, words},
+    cells::{bytes, printable, timestamp, words},
     client::{call, new_meta},
     confirm::confirm,
     failure::{Exit, Failure},
@@ -198,7 +198,7 @@ impl Object for BackupTarget {
                 0 => "unlimited".to_owned(),
                 limit => format!("{}/s", bytes(limit)),
             },
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             words(&hosts),
             problems(self),
         ]

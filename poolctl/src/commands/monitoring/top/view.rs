@@ -1,7 +1,7 @@
 //! Merges the updates of the live stream, and formats them for `poolctl top`.
 
 use crate::{
-    cells::{bytes, utc},
+    cells::{bytes, timestamp},
     commands::labels::LabelFilter,
     failure::Failure,
     output::{Format, Object, table::Layout},
@@ -93,7 +93,7 @@ impl Sample {
             Layout::default().table(&rows.iter().collect::<Vec<_>>(), Format::Table)
         }
         let hosts = if self.hosts.is_empty() { String::new() } else { table(&self.hosts)? + "\n" };
-        Ok(format!("{}\n\n{hosts}{}", utc(self.time_ms), table(&self.vms)?))
+        Ok(format!("{}\n\n{hosts}{}", timestamp(self.time_ms), table(&self.vms)?))
     }
 }
 
@@ -107,7 +107,7 @@ impl Object for Sample {
     }
 
     fn cells(&self) -> Vec<String> {
-        vec![utc(self.time_ms)]
+        vec![timestamp(self.time_ms)]
     }
 }
 

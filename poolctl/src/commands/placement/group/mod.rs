@@ -4,7 +4,7 @@ mod set;
 
 use crate::{
     batch,
-    cells::{utc, words},
+    cells::{timestamp, words},
     client::{call, new_meta},
     commands::vm::power::{self, StartOrder, Wait},
     failure::Failure,
@@ -250,7 +250,7 @@ impl Object for v1::Group {
             words(&self.vms),
             words(&self.hosts),
             GroupId(self.id).to_string(),
-            utc(self.created_ms),
+            timestamp(self.created_ms),
             if self.rule == "in-order" { format!("{}s", self.delay_s) } else { String::new() },
         ]
     }
