@@ -2,10 +2,7 @@
 
 use crate::{
     client::call,
-    commands::{
-        admin::upgrade::{LEVEL_OF_0_3, require_level},
-        labels,
-    },
+    commands::admin::upgrade::{LEVEL_OF_0_3, require_level},
     failure::{Exit, Failure},
     reference,
     session::Session,
@@ -32,7 +29,7 @@ pub struct InventoryArguments {
     #[arg(long, value_name = "VM", value_parser = reference::name)]
     host: Option<String>,
     /// Include only the VMs with these labels, such as env=prod
-    #[arg(short = 'l', long, value_parser = labels::selector)]
+    #[arg(short = 'l', long, value_parser = reference::selector)]
     selector: Option<Selector>,
 }
 

@@ -12,12 +12,12 @@ use super::{
 use crate::{
     commands::{
         admin::upgrade::{LEVEL_OF_0_3, require_level},
-        labels::selector,
         volume::redundancy::warn_of_shortage,
     },
     failure::{Exit, Failure},
     input::spawn_reader,
     output::{self, Format},
+    reference::selector,
     session::Session,
 };
 use clap::{Args, ValueHint};
