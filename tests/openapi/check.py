@@ -15,8 +15,8 @@ START_SECONDS_MAX = 120
 
 # Streams that need not end, which Schemathesis would read forever.
 ENDLESS = "Watch|Follow|Screen"
-# Calls that would take away the objects, or the host, that the other calls need. They are fuzzed last.
-DESTRUCTIVE = "Delete.*|Remove|Replace|Leave|Retire|Cordon|Drain|Rekey|RotateCa|FinishCa"
+# Calls that would occupy or remove the objects that the other calls need. They are fuzzed last.
+DESTRUCTIVE = "Start|Reboot|Wake|Delete.*|Remove|Replace|Leave|Retire|Cordon|Drain|Rekey|RotateCa|FinishCa"
 
 
 def start_pool() -> dict[str, str]:

@@ -2,14 +2,20 @@
 
 import json
 import os
+import random
 from typing import Any
 
 import schemathesis
 
 OWN_TOKEN = int(os.environ["TOKEN_ID"].removeprefix("token-"))
 
-# Fields that name an object. With random names, a request would hardly ever get past the lookup.
-REFERENCES = {"ref", "vm", "volume", "host", "network", "group", "user"}
+# Valid values of common fields. A request that is random throughout hardly ever gets past the first check.
+VALID = {
+    "string": dict.fromkeys(["ref", "vm", "volume", "host", "network", "group", "user", "name"], "fuzz")
+    | {"snapshot": "fuzz@fuzz", "role": "viewer", "rule": "in-order", "subnet": "10.7.0.0/24"},
+    "integer": {"vcpus": 1, "memory_bytes": 128 << 20, "size_bytes": 16 << 20},
+    "boolean": {"nat": True},
+}
 
 
 @schemathesis.serializer("application/x-ndjson")
@@ -28,13 +34,17 @@ def before_load_schema(context: schemathesis.HookContext, description: dict[str,
 
 @schemathesis.hook
 def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwargs: dict[str, Any]) -> None:
-    """Points absent references at existing objects, and keeps the fuzzer from revoking its own token."""
+    """Makes most requests valid except for one field, and keeps the fuzzer from revoking its own token."""
     if not isinstance(case.body, dict) or case.media_type != "application/json":
         return
+    chance = random.Random(repr(case.body))
+    if case.body and chance.random() < 0.7:
+        case.body = dict([chance.choice(list(case.body.items()))])
     description = case.operation.schema.raw_schema
     request = description["paths"][case.path]["post"]["requestBody"]["content"][case.media_type]["schema"]["$ref"]
     for name, field in description["components"]["schemas"][request.split("/")[-1]]["properties"].items():
-        if name in REFERENCES and field.get("type") == "string":
-            case.body.setdefault(name, "fuzz")
+        if value := VALID.get(field.get("type"), {}).get(name):
+            is_new_name = name == "name" and ("Create" in case.path or "Clone" in case.path) and chance.random() < 0.8
+            case.body.setdefault(name, f"new-{chance.getrandbits(32)}" if is_new_name else value)
     if case.path.endswith("/RevokeToken") and case.body.get("id") in (OWN_TOKEN, str(OWN_TOKEN)):
         case.body["id"] = 0
