@@ -91,5 +91,7 @@ pub fn found<T>(result: Result<T, impl Refusal>) -> Result<T, Status> {
 /// Returns the status for an outcome that doesn't match the command, because its request ID was used for another
 /// command.
 pub fn unexpected(outcome: Outcome) -> Status {
-    Status::internal(format!("unexpected outcome for this command: {outcome:?}"))
+    let message = format!("the request ID belongs to another change, whose outcome was {outcome:?}");
+    let remedy = "use a new request ID for a new change";
+    detailed(Code::FailedPrecondition, "REQUEST_ID_REUSED", "the request", remedy, &message)
 }

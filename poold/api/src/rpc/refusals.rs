@@ -37,6 +37,10 @@ use tower::{Layer, Service};
 /// Size of the gRPC message prefix: a compression flag and a length.
 const FRAME_BYTES: usize = 5;
 
+/// The message for a request whose ID has been used up. Resending it can't succeed, despite its gRPC code.
+pub const DONE_BEFORE: &str =
+    "a request with this ID has already completed; it was another change, or its object no longer exists";
+
 /// The common prefix of all change requests, used to decode only their `meta` field.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RequestPrefix {
@@ -233,7 +237,7 @@ fn done_before(id: &str) -> Status {
         "OUTCOME_UNKNOWN",
         &format!("request {id}"),
         "check the object; use a new request ID for a new change",
-        "this request has already completed, and its object no longer exists",
+        DONE_BEFORE,
     )
 }
 

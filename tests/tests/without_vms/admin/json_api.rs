@@ -192,6 +192,7 @@ fn changes_are_idempotent_and_audited(admin: &Client) -> Result<()> {
         admin.post_file("VolumeService/Create", "--http1.1", &from_windows)?.json(200)?["id"],
         volume["id"]
     );
+    admin.post("PoolService/HaResume", &json!({ "meta": request["meta"] }))?.json(409)?;
     request["meta"] = Value::Null;
     admin.post("VolumeService/Create", &request)?.json(409)?;
     let audit = admin.send("EventService/Audit", &[])?.json(200)?.to_string();
@@ -201,8 +202,11 @@ fn changes_are_idempotent_and_audited(admin: &Client) -> Result<()> {
         page["volumes"].as_array().is_some_and(|it| it.len() == 1) && page["next_page_token"] != "",
         "{page}"
     );
-    let task =
-        admin.post("SnapshotService/Create", &json!({ "volume": "data", "name": "first" }))?.json(200)?;
+    let meta = json!({ "request_id": "snapshot" });
+    let task = admin
+        .post("SnapshotService/Create", &json!({ "meta": meta, "volume": "data", "name": "first" }))?
+        .json(200)?;
+    admin.post("RecoveryService/Recover", &json!({ "meta": meta }))?.json(409)?;
     let updates = admin.send(&format!("TaskService/Watch?id={}", task["id"]), &[])?.lines()?;
     assert_eq!(updates.last().context("an update")?["result"]["state"], "done");
     Ok(())

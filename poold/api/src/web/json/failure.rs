@@ -1,6 +1,7 @@
 //! Errors of the JSON API, with their HTTP status codes.
 
 use super::response_of;
+use crate::rpc::refusals::DONE_BEFORE;
 use crate::web::http_errors::{code_of, error_json};
 use poold_core::status::detailed;
 use tonic::body::Body;
@@ -26,6 +27,7 @@ impl From<Status> for Failure {
             Code::Aborted => StatusCode::CONFLICT,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::DeadlineExceeded if status.message() == DONE_BEFORE => StatusCode::CONFLICT,
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             _ => code_of(&status),
         };
