@@ -13,6 +13,7 @@
 //! ```
 //! Invariant: VM processes keep running when the node stops, and the next daemon adopts them.
 
+use poold_api::admin::oidc::{self, OidcApi};
 use poold_api::admin::sessions::{self, SessionApi};
 use poold_api::admin::ssh_keys::SshKeyApi;
 use poold_api::admin::support::SupportApi;
@@ -66,8 +67,11 @@ use poold_host::transfers::{Uploads, VolumeTransfers};
 use poold_host::workloads::Executor;
 use poold_host::{backup, evacuation, images, lease, replica, workloads};
 use proto::v1::{
-    notification_service_server::NotificationServiceServer, silence_service_server::SilenceServiceServer,
+    confirmation_service_server::ConfirmationServiceServer,
+    notification_service_server::NotificationServiceServer, oidc_service_server::OidcServiceServer,
+    silence_service_server::SilenceServiceServer,
 };
+
 use proto::{
     limits::{CHECK_MESSAGE_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX},
     v1::{
@@ -274,7 +278,8 @@ fn routes(
     let volumes = VolumeServiceServer::new(volumes);
     let templates = TemplateServiceServer::new(TemplateApi::new(context.clone(), supervisor.clone()));
     let vms = VmServiceServer::new(VmApi::new(context.clone(), supervisor.clone(), agents.clone()));
-    Routes::new(vms.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    login_routes(context)
+        .add_service(vms.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(volumes.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(templates.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(ImageServiceServer::new(image).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
@@ -305,13 +310,18 @@ fn routes(
             reporter.clone(),
         )))
         .add_service(UserServiceServer::new(UserApi::new(context.clone())))
-        .add_service(
-            SessionServiceServer::new(SessionApi::new(context.clone()))
-                .max_decoding_message_size(sessions::REQUEST_BYTES_MAX),
-        )
         .add_service(ConsoleServiceServer::new(ConsoleApi::new(context.clone(), agents.clone())))
         .add_service(AgentServiceServer::new(agent).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(LeaseServiceServer::new(LeaseApi::new(context.clone(), leader.clone())))
+}
+
+/// Returns the login services. Anonymous callers reach them, so their requests are kept small.
+fn login_routes(context: &NodeContext) -> Routes {
+    let (api, bytes_max) = (Arc::new(SessionApi::new(context.clone())), sessions::REQUEST_BYTES_MAX);
+    let oidc = OidcServiceServer::new(OidcApi::new(context.clone()));
+    Routes::new(oidc.max_decoding_message_size(oidc::REQUEST_BYTES_MAX))
+        .add_service(SessionServiceServer::from_arc(api.clone()).max_decoding_message_size(bytes_max))
+        .add_service(ConfirmationServiceServer::from_arc(api).max_decoding_message_size(bytes_max))
 }
 
 /// Waits for a requested shutdown or a fatal failure, then stops the tasks and the block store.

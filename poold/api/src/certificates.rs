@@ -223,6 +223,7 @@ mod tests {
                 end_warned_ms,
                 ssh_keys: [].into(),
                 login: None,
+                oidc: None,
             };
             state.users.insert(name.to_owned(), user);
         }

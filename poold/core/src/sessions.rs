@@ -139,6 +139,7 @@ mod tests {
             expires_ms: 1_000,
             session_ends_ms,
             restricted: false,
+            confirmation: None,
         };
         state.access_tokens.insert(TokenId(31), session(31, Some(5_000)));
         state.access_tokens.insert(TokenId(32), session(32, None));

@@ -132,6 +132,8 @@ pub enum Feature {
     NatIsolation,
     /// Access tokens can lack the right to create credentials, and the pool records which token created a credential.
     TokenOrigins,
+    /// Users can log in by OpenID Connect, confirm a session, and be created with a password.
+    Logins,
     /// Administrators can restrict the NBD servers of operators to a directory and a port range.
     NbdPolicy,
     /// Hosts that are drained or down count when choosing a volume's replica count, and an alert lists volumes with
@@ -219,6 +221,7 @@ impl Feature {
             | Self::GuestSettings
             | Self::NatIsolation
             | Self::TokenOrigins
+            | Self::Logins
             | Self::NbdPolicy
             | Self::WantedReplicas
             | Self::RecoveredOperations

@@ -107,6 +107,14 @@ limits! {
     pub const SESSION_IDLE_MS: u64 = 12 * 3_600_000;
     /// Longest lifetime of a session regardless of use, in milliseconds.
     pub const SESSION_LIFE_MS: u64 = 7 * 24 * 3_600_000;
+    /// Time for which a confirmed session may grant lasting access, in milliseconds.
+    pub const CONFIRMATION_MS: u64 = 5 * 60_000;
+    /// Lifetime of a session from an OpenID provider, in milliseconds. The pool learns of a lost group only at a login.
+    pub const OIDC_SESSION_LIFE_MS: u64 = 12 * 3_600_000;
+    /// Maximum number of users of an OpenID provider, which leaves places for local users.
+    pub const OIDC_USERS_MAX: usize = USERS_MAX / 2;
+    /// Maximum number of sessions from an OpenID provider, which leaves places for local logins and tokens.
+    pub const OIDC_SESSIONS_MAX: usize = ACCESS_TOKENS_MAX / 2;
     /// Largest password hash in bytes, including its salt and parameters.
     pub const PASSWORD_HASH_BYTES_MAX: usize = 256;
     /// Largest TOTP secret in bytes; authenticator apps use 20.

@@ -1,14 +1,22 @@
-//! Calls that grant persistent access, such as new credentials. Sessions and restricted tokens may not make them, so
-//! their access can't outlive them.
+//! Calls that grant persistent access, such as new credentials. Restricted tokens may not make them, and sessions only
+//! just after their user has confirmed the login, so a stolen one can't outlive itself.
 
 use pool_state::PoolState;
+use pool_state::features::Feature;
+use pool_state::state::AccessToken;
 use poold_core::auth::Principal;
+use poold_core::clock::pool_ms;
+use poold_core::sessions::BINDING_HEADER;
 use poold_core::status::detailed;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::{Code, Status};
 
 pub(super) const CALLS: &[&str] = &[
+    // The key of a target opens all later backups.
+    "/pool.v1.BackupTargetService/Add",
     "/pool.v1.HostService/CreateJoinToken",
     "/pool.v1.HostService/Rekey",
+    "/pool.v1.OidcService/Set",
     "/pool.v1.PoolService/Backup",
     "/pool.v1.UserService/Create",
     "/pool.v1.UserService/CreateToken",
@@ -20,20 +28,38 @@ pub(super) const CALLS: &[&str] = &[
     "/pool.v1.VolumeService/ServeNbd",
 ];
 
-/// Refuses a call that grants persistent access if the principal may not grant it.
+/// Identifies the browser that sent a request, by the value to which its session cookie is bound.
+#[must_use]
+pub fn browser_of(headers: &HeaderMap) -> [u8; 32] {
+    blake3::hash(headers.get(BINDING_HEADER).map_or(&[][..], HeaderValue::as_bytes)).into()
+}
+
+fn token_of<'s>(state: &'s PoolState, principal: &Principal) -> Option<&'s AccessToken> {
+    let Principal::Token { token, .. } = principal else { return None };
+    state.access_tokens.get(token)
+}
+
+/// Returns whether a call grants persistent access, and not even a confirmation would let the principal make it.
+#[must_use]
+pub fn is_barred(state: &PoolState, principal: &Principal, path: &str) -> bool {
+    let never_grants =
+        |token: &AccessToken| token.restricted || (token.is_session() && !state.has_feature(Feature::Logins));
+    CALLS.contains(&path) && token_of(state, principal).is_some_and(never_grants)
+}
+
+/// Checks that the sender of a request may grant persistent access.
 ///
 /// # Errors
-/// The call grants persistent access, and the principal is a session or a restricted token.
-pub fn check_grant(state: &PoolState, principal: &Principal, path: &str) -> Result<(), Status> {
-    let Principal::Token { token, .. } = principal else { return Ok(()) };
-    let token = state.access_tokens.get(token).filter(|token| !token.may_grant() && CALLS.contains(&path));
+/// The principal is an unconfirmed session or a restricted token.
+pub fn check_grant(state: &PoolState, principal: &Principal, headers: &HeaderMap) -> Result<(), Status> {
+    let token = token_of(state, principal).filter(|token| !token.may_grant(&browser_of(headers), pool_ms()));
     let (reason, object, remedy, message) = match token {
         None => return Ok(()),
         Some(token) if token.is_session() => (
             "CERTIFICATE_NEEDED",
             "the session".to_owned(),
-            "use `poolctl`, which authenticates with your certificate",
-            "a password login is not enough for a call that grants lasting access",
+            "confirm your login, or use `poolctl`, which authenticates with your certificate",
+            "a session needs a recent confirmation to grant lasting access",
         ),
         Some(token) => (
             "TOKEN_RESTRICTED",

@@ -31,7 +31,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use granting::check_grant;
+pub use granting::{browser_of, check_grant, is_barred};
 pub use scoped::check_scope;
 
 /// Returns the names of all gRPC services in the access table.
@@ -194,7 +194,9 @@ fn check<A>(
             };
             match bearer {
                 Some(bearer) => {
-                    check_grant(&state, &bearer.principal, path)?;
+                    if granting::CALLS.contains(&path) && permits(access, Caller::User(bearer.role)) {
+                        check_grant(&state, &bearer.principal, request.headers())?;
+                    }
                     let found = (bearer.principal.to_string(), Caller::User(bearer.role));
                     request.extensions_mut().insert::<Bearer>(bearer);
                     found

@@ -40,6 +40,18 @@ pub(super) const PUBLIC: &[(&str, Methods)] = &[
         "pool.v1.SessionService",
         &[("Login", OPEN), ("Continue", OPEN), ("Logout", VIEW), ("List", VIEW), ("End", VIEW)],
     ),
+    ("pool.v1.ConfirmationService", &[("Confirm", VIEW)]),
+    (
+        "pool.v1.OidcService",
+        &[
+            ("Set", ADMIN),
+            ("Show", ADMIN),
+            ("Disable", ADMIN),
+            ("Provider", OPEN),
+            ("Begin", OPEN),
+            ("Finish", OPEN),
+        ],
+    ),
     (
         "pool.v1.PoolService",
         &[

@@ -55,7 +55,9 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let internal = UNIFORM.iter().any(|(name, _)| *name == service);
         // These methods allow anonymous callers: a joining host has no certificate yet, and a browser has no
         // credentials before login.
-        let joins = ["PreflightJoin", "Join", "ReplaceKey", "Login", "Continue"].contains(&method.as_str());
+        let joins =
+            ["PreflightJoin", "Join", "ReplaceKey", "Login", "Continue", "Provider", "Begin", "Finish"]
+                .contains(&method.as_str());
         let name = format!("{service}/{method}");
         assert!(may(Host), "{name}");
         assert_eq!((may(Anonymous), may(Invalid)), (joins, joins), "{name}");
@@ -64,7 +66,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             continue;
         }
         assert!(may(User(Role::Admin)), "{name}");
-        let own = ["WhoAmI", "Renew", "SetPassword", "SetTotp"];
+        let own = ["WhoAmI", "Renew", "SetPassword", "SetTotp", "Confirm"];
         let of_admins = service.ends_with("UserService") && !own.contains(&method.as_str());
         let of_members = ["CreateJoinToken", "ListJoinTokens", "RevokeJoinToken", "Rekey", "Leave", "Retire"];
         let of_disks = service.ends_with("DiskService") && !["List", "Show"].contains(&method.as_str());
@@ -77,6 +79,7 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
             || of_backups
             || of_disks
             || (service.ends_with("NotificationService") && method != "List")
+            || (service.ends_with("OidcService") && !joins)
             || of_members.contains(&method.as_str())
             || ["Backup", "Audit", "RotateCa", "FinishCa"].contains(&method.as_str())
             || [

@@ -53,6 +53,7 @@ fn view(state: &PoolState, granted: &Granted) -> Grant {
             ("role", format!("the role of user {user}, which was {}", before.as_str()), none())
         }
         Granted::Password(name) => ("password", format!("the password of user {name}"), none()),
+        Granted::Oidc => ("oidc", "the login by OpenID Connect".to_owned(), none()),
         Granted::AccessToken(id) => ("access-token", format!("access token {id}"), none()),
         Granted::JoinToken(id) => match state.tokens.get(id).map(|token| &token.state) {
             Some(TokenState::Used { host }) => {

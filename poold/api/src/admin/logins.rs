@@ -1,5 +1,6 @@
 //! Authorization and validation for changes to a user's password and second factor (TOTP).
 
+use crate::access::check_grant;
 use crate::admin::passwords::{
     self, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, step_of_code, verify_password,
 };
@@ -11,6 +12,7 @@ use poold_core::auth::Principal;
 use poold_core::clock::unix_ms;
 use poold_core::status::{detailed, found};
 use std::time::Instant;
+use tonic::codegen::http::HeaderMap;
 use tonic::{Code, Status};
 
 /// Allowed length of a TOTP secret in bytes, as authenticator apps accept for SHA-1 (RFC 4226: at least 16).
@@ -28,7 +30,7 @@ fn refused(code: Code, reason: &str, name: &str, remedy: &str, message: &str) ->
 /// The user does not exist, the caller is not allowed to change that login, or the caller's current password is wrong.
 pub async fn target_user(
     state: &PoolState,
-    (principal, role): (&Principal, Option<Role>),
+    (principal, role, headers): (&Principal, Option<Role>, &HeaderMap),
     wanted: &str,
     current_password: String,
     attempts: &Attempts<String>,
@@ -43,6 +45,7 @@ pub async fn target_user(
         (wanted, _) => wanted.to_owned(),
     };
     let name = found(state.resolve_user(&name))?.name;
+    found(state.local_user(&name))?;
     let Some(own) = own else { return Ok(name) };
     if let Principal::Token { token, .. } = principal {
         // An access token expires and has a limited role; a password set with it would escape both limits.
@@ -56,17 +59,12 @@ pub async fn target_user(
                 "an access token can't change logins",
             ));
         }
-        // Require the current password, so that an unattended browser can't be used to take over the account.
-        if !attempts.may_try(own, Instant::now()) {
-            let message = "too many wrong passwords within a minute";
-            return Err(refused(Code::PermissionDenied, "TOO_MANY_ATTEMPTS", own, "wait a minute", message));
+        if state.user(own).is_ok_and(|user| user.oidc.is_some()) {
+            // A provider's user has no password to enter.
+            check_grant(state, principal, headers)?;
+        } else {
+            check_current_password(state, own, current_password, attempts).await?;
         }
-        let hash = state.user(own).ok().and_then(|user| user.login).map(|login| login.password_hash);
-        if current_password.len() > PASSWORD_BYTES_MAX || !verify_password(current_password, hash).await {
-            let message = "your current password is wrong";
-            return Err(refused(Code::PermissionDenied, "WRONG_PASSWORD", own, "enter it again", message));
-        }
-        attempts.was_right(own);
     }
     let role = role.or_else(|| state.user(own).ok()?.role);
     if name != *own && role != Some(Role::Admin) {
@@ -82,11 +80,31 @@ pub async fn target_user(
     Ok(name)
 }
 
+/// Requires the caller's password, so that an unattended browser can't be used to take over the account.
+async fn check_current_password(
+    state: &PoolState,
+    own: &String,
+    password: String,
+    attempts: &Attempts<String>,
+) -> Result<(), Status> {
+    if !attempts.may_try(own, Instant::now()) {
+        let message = "too many wrong passwords within a minute";
+        return Err(refused(Code::PermissionDenied, "TOO_MANY_ATTEMPTS", own, "wait a minute", message));
+    }
+    let hash = state.user(own).ok().and_then(|user| user.login).map(|login| login.password_hash);
+    if password.len() > PASSWORD_BYTES_MAX || !verify_password(password, hash).await {
+        let message = "your current password is wrong";
+        return Err(refused(Code::PermissionDenied, "WRONG_PASSWORD", own, "enter it again", message));
+    }
+    attempts.was_right(own);
+    Ok(())
+}
+
 /// Validates and hashes a new password. An empty password returns `None`, which removes the user's password.
 ///
 /// # Errors
 /// The password is too short or too long.
-pub async fn hash_of(name: &str, password: String) -> Result<Option<Secret<String>>, Status> {
+pub async fn hash_of(name: &str, password: String, salt: [u8; 16]) -> Result<Option<Secret<String>>, Status> {
     let length = password.chars().count();
     if length == 0 {
         return Ok(None);
@@ -98,7 +116,7 @@ pub async fn hash_of(name: &str, password: String) -> Result<Option<Secret<Strin
         );
         return Err(refused(Code::InvalidArgument, "BAD_PASSWORD", name, remedy, &message));
     }
-    let hash = passwords::hash(password).await;
+    let hash = passwords::hash(password, salt).await;
     hash.map(|hash| Some(Secret(hash))).ok_or_else(|| Status::internal("the password can't be hashed"))
 }
 

@@ -2,6 +2,7 @@
 
 mod grants;
 mod logins;
+pub mod oidc;
 mod passwords;
 pub mod pool;
 mod rate_limit;

@@ -47,8 +47,8 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// Hashes a password to a string of the form `$argon2id$…`. Returns `None` if hashing fails.
-pub async fn hash(password: String) -> Option<String> {
-    run_blocking(move || hash_now(&password, *uuid::Uuid::new_v4().as_bytes()).ok()).await?
+pub async fn hash(password: String, salt: [u8; 16]) -> Option<String> {
+    run_blocking(move || hash_now(&password, salt).ok()).await?
 }
 
 /// Returns whether a password matches the hash. No password matches if `hash` is `None`.
@@ -119,7 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_fits_its_own_hash_and_nobody_has_none() {
-        let known = hash("correct horse".to_owned()).await.unwrap();
+        let known = hash("correct horse".to_owned(), [1; 16]).await.unwrap();
         assert!(known.starts_with("$argon2id$"));
         assert!(verify_password("correct horse".to_owned(), Some(known.clone())).await);
         assert!(!verify_password("correct horsf".to_owned(), Some(known)).await);

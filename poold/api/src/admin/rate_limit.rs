@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -81,10 +81,14 @@ impl<K: Hash + Eq + Clone> Attempts<K> {
     }
 }
 
+/// Returns the rate-limiting key for the sender of a request.
+pub fn origin_of_request<T>(request: &tonic::Request<T>) -> IpAddr {
+    origin_of(request.remote_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |from| from.ip()))
+}
+
 /// Returns the rate-limiting key for a client address. For IPv6 this is the /64 prefix, in which a client can use any
 /// number of addresses.
-#[must_use]
-pub fn origin_of(address: IpAddr) -> IpAddr {
+fn origin_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
         address => address,

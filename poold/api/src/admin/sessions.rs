@@ -1,7 +1,8 @@
-//! The gRPC service `SessionService`: password login to the web console, and failover of sessions to other hosts.
+//! The gRPC services `SessionService` and `ConfirmationService`: password login to the web console, its confirmation, and
+//! failover of sessions to other hosts.
 
 use crate::admin::passwords::{PASSWORD_BYTES_MAX, step_of_code, verify_password};
-use crate::admin::rate_limit::{Attempts, WRONG_MAX, origin_of};
+use crate::admin::rate_limit::{Attempts, WRONG_MAX, origin_of_request};
 use crate::{access, rpc::pagination, views};
 use pool_state::command::{Govern, UserCommand};
 use pool_state::state::{AccessToken, Login, Role};
@@ -14,10 +15,11 @@ use poold_core::status::{detailed, found, reason};
 use proto::TokenId;
 use proto::limits::is_valid_name;
 use proto::v1::{
-    ContinueRequest, EndSessionRequest, ListSessionsRequest, ListSessionsResponse, LoginRequest,
-    LogoutRequest, LogoutResponse, Session, session_service_server::SessionService,
+    ConfirmRequest, Confirmation, ContinueRequest, EndSessionRequest, ListSessionsRequest,
+    ListSessionsResponse, LoginRequest, LogoutRequest, LogoutResponse, Session,
+    confirmation_service_server::ConfirmationService, session_service_server::SessionService,
 };
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
@@ -34,7 +36,7 @@ const ATTEMPTS_MAX: usize = 30;
 const CODES_PER_HOUR_MAX: usize = 20;
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// gRPC service `SessionService`.
+/// gRPC services `SessionService` and `ConfirmationService`, which share their rate limits.
 pub struct SessionApi {
     context: NodeContext,
     attempts: Attempts<IpAddr>,
@@ -55,6 +57,52 @@ impl SessionApi {
         }
     }
 
+    /// Verifies a password and code within the rate limits. Returns the stored credentials and the code's time step.
+    async fn verify(
+        &self,
+        from: IpAddr,
+        name: &str,
+        password: String,
+        code: &str,
+    ) -> Result<(Login, Option<u64>), Status> {
+        // Reject an invalid user name or an oversized password first, so that it costs no memory or time and isn't
+        // echoed back.
+        if !is_valid_name(name) || password.len() > PASSWORD_BYTES_MAX {
+            return Err(failed("?"));
+        }
+        let (now, who) = (Instant::now(), (from, name.to_owned()));
+        if !self.attempts.may_try(&from, now) {
+            return Err(too_many(name));
+        }
+        let state = self.context.read().await?;
+        if !self.passwords.may_try(&who, now) {
+            return Err(too_many(name));
+        }
+        let login = state.user(name).ok().and_then(|user| user.login);
+        // Don't log an unknown name: it may be a password typed into the wrong field.
+        let known = if state.user(name).is_ok() { name } else { "unknown" };
+        let wrong = || {
+            tracing::info!(user = known, %from, "a login failed");
+            failed(name)
+        };
+        let is_right =
+            verify_password(password, login.as_ref().map(|login| login.password_hash.clone())).await;
+        let Some(login) = login.filter(|_| is_right) else { return Err(wrong()) };
+        self.passwords.was_right(&who);
+        let step = match &login.totp {
+            None => None,
+            Some(_) if code.is_empty() => {
+                let remedy = "enter the code that your authenticator app shows; if you have lost it, an admin can run `poolctl user password USER --remove-second-factor`";
+                return Err(refused("CODE_MISSING", name, remedy, "a code is also required"));
+            }
+            Some(totp) => {
+                self.codes.count(name, now)?;
+                Some(step_of_code(&totp.secret, code, unix_ms() / 1000).ok_or_else(wrong)?)
+            }
+        };
+        Ok((*login, step))
+    }
+
     /// Opens a session for a user who has just logged in. `shown` holds the stored credentials that the login was
     /// verified against.
     ///
@@ -68,17 +116,11 @@ impl SessionApi {
         step: Option<u64>,
         headers: &HeaderMap,
     ) -> Result<Response<Session>, Status> {
-        let mut nonce = [0; 32];
-        for half in nonce.chunks_exact_mut(16) {
-            half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
-        }
+        let nonce = new_nonce();
         let principal = Principal::User(name.to_owned());
         let command = Command::User(UserCommand::OpenSession { name: name.to_owned(), nonce, step });
         let opened = self.context.change(&principal, None, command).await;
-        let (outcome, state) = opened.map_err(|status| match reason(&status).as_str() {
-            "CODE_USED" | "NO_PASSWORD" => failed(name),
-            _ => status,
-        })?;
+        let (outcome, state) = opened.map_err(|status| as_failed_login(status, name))?;
         let Outcome::Token(id) = outcome else { return Err(views::unexpected(outcome)) };
         let session = state.access_tokens.get(&id).ok_or_else(access::session_ended)?;
         // Recheck the credentials now that the session exists. A password change ends only existing sessions, so it
@@ -102,6 +144,15 @@ impl SessionApi {
         }
         Ok(())
     }
+}
+
+/// Returns the random bytes of a new session.
+pub(super) fn new_nonce() -> [u8; 32] {
+    let mut nonce = [0; 32];
+    for half in nonce.chunks_exact_mut(16) {
+        half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+    }
+    nonce
 }
 
 /// Returns the credentials that a login requires: the password hash and the TOTP secret.
@@ -151,6 +202,13 @@ fn failed(name: &str) -> Status {
     refused("LOGIN_FAILED", name, remedy, "the user name, the password or the code is wrong")
 }
 
+fn as_failed_login(status: Status, name: &str) -> Status {
+    match reason(&status).as_str() {
+        "CODE_USED" | "NO_PASSWORD" => failed(name),
+        _ => status,
+    }
+}
+
 fn too_many(name: &str) -> Status {
     refused("TOO_MANY_ATTEMPTS", name, "wait a minute", "too many attempts within a minute")
 }
@@ -168,7 +226,7 @@ fn view(session: &AccessToken, current: Option<TokenId>) -> Session {
 }
 
 /// Builds an API response that describes a web session and sets its cookie.
-fn with_cookie(
+pub(super) fn with_cookie(
     state: &PoolState,
     session: &AccessToken,
     request: &HeaderMap,
@@ -206,45 +264,10 @@ fn session_scope(state: &PoolState, request: &tonic::Extensions, principal: &Pri
 #[tonic::async_trait]
 impl SessionService for SessionApi {
     async fn login(&self, request: Request<LoginRequest>) -> Result<Response<Session>, Status> {
-        let from =
-            origin_of(request.remote_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |from| from.ip()));
+        let from = origin_of_request(&request);
         let headers = request.metadata().clone().into_headers();
         let LoginRequest { user: name, password, code } = request.into_inner();
-        // Reject an invalid user name or an oversized password first, so that it costs no memory or time and isn't
-        // echoed back.
-        if !is_valid_name(&name) || password.len() > PASSWORD_BYTES_MAX {
-            return Err(failed("?"));
-        }
-        let (now, who) = (Instant::now(), (from, name.clone()));
-        if !self.attempts.may_try(&from, now) {
-            return Err(too_many(&name));
-        }
-        let state = self.context.read().await?;
-        if !self.passwords.may_try(&who, now) {
-            return Err(too_many(&name));
-        }
-        let login = state.user(&name).ok().and_then(|user| user.login);
-        // Don't log an unknown name: it may be a password typed into the wrong field.
-        let known = if state.user(&name).is_ok() { name.as_str() } else { "unknown" };
-        let wrong = || {
-            tracing::info!(user = known, %from, "a login failed");
-            failed(&name)
-        };
-        let is_right =
-            verify_password(password, login.as_ref().map(|login| login.password_hash.clone())).await;
-        let Some(login) = login.filter(|_| is_right) else { return Err(wrong()) };
-        self.passwords.was_right(&who);
-        let step = match &login.totp {
-            None => None,
-            Some(_) if code.is_empty() => {
-                let remedy = "enter the code that your authenticator app shows; if you have lost it, an admin can run `poolctl user password USER --remove-second-factor`";
-                return Err(refused("CODE_MISSING", &name, remedy, "a code is also required"));
-            }
-            Some(totp) => {
-                self.codes.count(&name, now)?;
-                Some(step_of_code(&totp.secret, &code, unix_ms() / 1000).ok_or_else(wrong)?)
-            }
-        };
+        let (login, step) = self.verify(from, &name, password, &code).await?;
         let answer = self.open(&name, &login, step, &headers).await?;
         if step.is_some() {
             self.codes.was_right(&name);
@@ -321,6 +344,32 @@ impl SessionService for SessionApi {
         let command = Command::Govern(Govern::DeleteAccessToken { token: session.id });
         self.context.change(&principal, meta, command).await?;
         Ok(Response::new(view(session, None)))
+    }
+}
+
+#[tonic::async_trait]
+impl ConfirmationService for SessionApi {
+    async fn confirm(&self, request: Request<ConfirmRequest>) -> Result<Response<Confirmation>, Status> {
+        let (principal, from) = (require_user(&request)?, origin_of_request(&request));
+        let browser = access::browser_of(request.metadata().as_ref());
+        let ConfirmRequest { password, code } = request.into_inner();
+        let state = self.context.consensus.local();
+        let token = token_of(&principal).and_then(|id| state.access_tokens.get(&id));
+        let Some(AccessToken { id, user, .. }) = token.filter(|token| token.is_session()) else {
+            let (remedy, message) =
+                ("make the call without a confirmation", "only a session can be confirmed");
+            return Err(detailed(Code::FailedPrecondition, "NO_SESSION", "the caller", remedy, message));
+        };
+        found(state.local_user(user))?;
+        let (_, step) = self.verify(from, user, password, &code).await?;
+        let command = UserCommand::ConfirmSession { session: *id, browser, step };
+        let confirmed = self.context.change(&principal, None, command.into()).await;
+        let (_, state) = confirmed.map_err(|status| as_failed_login(status, user))?;
+        if step.is_some() {
+            self.codes.was_right(user);
+        }
+        let confirmation = state.access_tokens.get(id).and_then(|session| session.confirmation);
+        Ok(Response::new(Confirmation { ends_ms: confirmation.ok_or_else(access::session_ended)?.ends_ms }))
     }
 }
 

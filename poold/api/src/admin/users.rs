@@ -1,7 +1,7 @@
 //! The gRPC service `UserService`: users, roles, certificates, passwords and access tokens. Clients generate their own
 //! keys; the pool sees and signs only public keys.
 
-use crate::access::{Caller, calls_of, check_grant, check_scope};
+use crate::access::{Caller, calls_of, check_scope, is_barred};
 use crate::admin::rate_limit::{Attempts, WRONG_MAX};
 use crate::token_secret;
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 use pool_state::{
     Command, Outcome, PoolState, Rejection,
     command::{Govern, UserCommand},
-    state::{self, AccessToken, Role},
+    state::{self, AccessToken, NO_KEY, Role},
 };
 use poold_core::auth::{Bearer, Principal, require_user};
 use poold_core::auth::{TOKEN_PREFIX, principal_in, principal_of};
@@ -60,6 +60,7 @@ fn view(user: &state::User) -> User {
         created_ms: user.created_ms,
         certificate_ends_ms,
         selector: format_pairs(&user.scope),
+        oidc: user.oidc.is_some(),
         has_password: user.login.is_some(),
         has_totp: user.login.as_ref().is_some_and(|login| login.totp.is_some()),
         ..User::default()
@@ -88,6 +89,15 @@ fn token_view(token: &AccessToken) -> v1::AccessToken {
         selector: format_pairs(&token.scope),
         ..v1::AccessToken::default()
     }
+}
+
+/// Returns the salt for a new password. A retry gets the same one, so that it proposes the same command.
+fn salt(state: &PoolState, meta: Option<&v1::RequestMeta>) -> [u8; 16] {
+    let Some(meta) = meta.filter(|meta| !meta.request_id.is_empty()) else {
+        return uuid::Uuid::new_v4().into_bytes();
+    };
+    let derived = token_secret::derive(token_secret::SALT, state, &meta.request_id);
+    std::array::from_fn(|index| derived[index])
 }
 
 /// Signs a certificate for a user's public key. Fails if the key is invalid.
@@ -126,7 +136,8 @@ fn certificate(state: &PoolState, name: &str, certificate_pem: String) -> Result
 impl UserService for UserApi {
     async fn create(&self, request: Request<CreateUserRequest>) -> Result<Response<UserCertificate>, Status> {
         let principal = require_user(&request)?;
-        let CreateUserRequest { meta, name, role: word, public_key, selector, .. } = request.into_inner();
+        let CreateUserRequest { meta, name, role: word, public_key, selector, password } =
+            request.into_inner();
         let state = self.context.read().await?;
         if !is_valid_name(&name) {
             // Truncate the invalid name before quoting it in the error, since an error response has a limited size.
@@ -134,15 +145,19 @@ impl UserService for UserApi {
             return views::found(Err(Rejection::BadName { name }));
         }
         // Sign the certificate first, so that an invalid public key creates no user.
-        let pem = sign(&state, &name, &public_key)?;
-        let key_hash = *blake3::hash(&public_key).as_bytes();
-        let command = Command::User(UserCommand::CreateUser {
-            name: name.clone(),
-            role: role(&word)?,
-            key_hash,
-            scope: metadata::scope(&selector)?,
-        });
-        let (_, state) = self.context.change(&principal, meta, command).await?;
+        let (pem, key_hash) = if public_key.is_empty() && !password.is_empty() {
+            (String::new(), NO_KEY)
+        } else {
+            (sign(&state, &name, &public_key)?, *blake3::hash(&public_key).as_bytes())
+        };
+        let (role, scope) = (role(&word)?, metadata::scope(&selector)?);
+        let command = match logins::hash_of(&name, password, salt(&state, meta.as_ref())).await? {
+            None => UserCommand::CreateUser { name: name.clone(), role, key_hash, scope },
+            Some(hash) => {
+                UserCommand::CreateUserWithPassword { name: name.clone(), role, key_hash, scope, hash }
+            }
+        };
+        let (_, state) = self.context.change(&principal, meta, command.into()).await?;
         certificates::signed(&self.context.consensus, &name, &pem).await;
         Ok(Response::new(certificate(&state, &name, pem)?))
     }
@@ -152,6 +167,7 @@ impl UserService for UserApi {
         let RotateUserRequest { meta, name, public_key } = request.into_inner();
         let state = self.context.read().await?;
         views::found(state.resolve_user(&name))?;
+        views::found(state.local_user(&name))?;
         let pem = sign(&state, &name, &public_key)?;
         let key_hash = *blake3::hash(&public_key).as_bytes();
         let command = Command::User(UserCommand::RotateUser { name: name.clone(), key_hash });
@@ -207,7 +223,7 @@ impl UserService for UserApi {
             }
         };
         let mut calls = calls_of(caller);
-        calls.retain(|call| check_grant(&state, &principal, &format!("/{call}")).is_ok());
+        calls.retain(|call| !is_barred(&state, &principal, &format!("/{call}")));
         calls.retain(|call| check_scope(&state, &principal.to_string(), &format!("/{call}")).is_ok());
         let selector = format_pairs(&poold_core::scope::current());
         Ok(Response::new(User { calls, selector, ..user }))
@@ -216,11 +232,12 @@ impl UserService for UserApi {
     async fn set_password(&self, request: Request<SetPasswordRequest>) -> Result<Response<User>, Status> {
         let principal = require_user(&request)?;
         let role = request.extensions().get::<Bearer>().map(|bearer| bearer.role);
-        let SetPasswordRequest { meta, user, password, current_password } = request.into_inner();
+        let (headers, _, SetPasswordRequest { meta, user, password, current_password }) =
+            request.into_parts();
+        let caller = (&principal, role, headers.as_ref());
         let state = self.context.read().await?;
-        let name =
-            logins::target_user(&state, (&principal, role), &user, current_password, &self.passwords).await?;
-        let hash = logins::hash_of(&name, password).await?;
+        let name = logins::target_user(&state, caller, &user, current_password, &self.passwords).await?;
+        let hash = logins::hash_of(&name, password, salt(&state, meta.as_ref())).await?;
         let command =
             UserCommand::SetPassword { name: name.clone(), hash, keep: sessions::token_of(&principal) };
         let (_, state) = self.context.change(&principal, meta, Command::User(command)).await?;
@@ -230,10 +247,11 @@ impl UserService for UserApi {
     async fn set_totp(&self, request: Request<SetTotpRequest>) -> Result<Response<User>, Status> {
         let principal = require_user(&request)?;
         let role = request.extensions().get::<Bearer>().map(|bearer| bearer.role);
-        let SetTotpRequest { meta, user, secret, code, current_password } = request.into_inner();
+        let (headers, _, SetTotpRequest { meta, user, secret, code, current_password }) =
+            request.into_parts();
+        let caller = (&principal, role, headers.as_ref());
         let state = self.context.read().await?;
-        let name =
-            logins::target_user(&state, (&principal, role), &user, current_password, &self.passwords).await?;
+        let name = logins::target_user(&state, caller, &user, current_password, &self.passwords).await?;
         let (secret, step) = logins::verify_totp(&name, secret, &code)?;
         let command = Command::User(UserCommand::SetTotp { name: name.clone(), secret, step });
         let (_, state) = self.context.change(&principal, meta, command).await?;

@@ -167,11 +167,11 @@ impl BackupService for BackupApi {
     type FilesStream = BoxStream<'static, Result<v1::BackupFilesPart, Status>>;
 
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> Answer<v1::Task> {
-        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let (principal, (headers, _, request)) = (require_user(&request)?, request.into_parts());
         let state = self.0.context.read().await?;
         let source = lookup::live_source(&state, &request.source)?;
         if source == BackupSource::Pool {
-            check_pool_state_access(&state, &principal)?;
+            check_pool_state_access(&state, &principal, &headers)?;
         }
         let target = lookup::target(&state, &request.target)?.map_or_else(|| only_target(&state), Ok)?;
         self.refresh_reach(target).await;

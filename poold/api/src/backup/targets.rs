@@ -14,7 +14,7 @@ use pool_state::{
 use poold_core::{
     auth::{Principal, require_user},
     clock::pool_ms,
-    status::{detail, detailed, reason},
+    status::{detail, detailed},
 };
 use poold_host::backup::{Targets, descriptor, unexpected_reply};
 use proto::{
@@ -22,7 +22,7 @@ use proto::{
     v1::{self, backup_target_service_server::BackupTargetService},
 };
 use std::collections::BTreeMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 /// The region that S3 servers without regions expect.
 const REGION_DEFAULT: &str = "us-east-1";
@@ -121,9 +121,15 @@ impl BackupTargetApi {
     }
 
     /// Inspects a target that was added or taken over, and begins the daily backups of the pool state.
-    async fn begin_use(&self, principal: &Principal, state: &PoolState, target: &BackupTarget) -> Answer {
+    async fn begin_use(
+        &self,
+        principal: &Principal,
+        headers: &MetadataMap,
+        state: &PoolState,
+        target: &BackupTarget,
+    ) -> Answer {
         let inspected = self.inspect(target).await;
-        if target.foreign_owner.is_none() && check_pool_state_access(state, principal).is_ok() {
+        if target.foreign_owner.is_none() && check_pool_state_access(state, principal, headers).is_ok() {
             let run = BackupCommand::Run {
                 source: BackupSource::Pool,
                 target: target.id,
@@ -150,14 +156,8 @@ impl BackupTargetApi {
 #[tonic::async_trait]
 impl BackupTargetService for BackupTargetApi {
     async fn add(&self, request: Request<v1::AddBackupTargetRequest>) -> Answer {
-        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let (principal, (headers, _, request)) = (require_user(&request)?, request.into_parts());
         let mut state = self.0.context.read().await?;
-        // Whoever has a target's key has lasting access. A session may add one, so that the web console can.
-        if let Err(status) = check_pool_state_access(&state, &principal)
-            && reason(&status) == "TOKEN_RESTRICTED"
-        {
-            return Err(status);
-        }
         if views::answered(&state, request.meta.as_ref()).is_none() {
             let add = BackupCommand::AddTarget(Box::new(self.open(&state, &request).await?));
             (_, state) = self.0.context.change(&principal, request.meta, add.into()).await?;
@@ -168,7 +168,7 @@ impl BackupTargetService for BackupTargetApi {
                 "this request ID has added the target with another key",
             )));
         }
-        self.begin_use(&principal, &state, target).await
+        self.begin_use(&principal, &headers, &state, target).await
     }
 
     async fn list(
@@ -213,7 +213,7 @@ impl BackupTargetService for BackupTargetApi {
     }
 
     async fn take_over(&self, request: Request<v1::BackupTargetRef>) -> Answer {
-        let (principal, request) = (require_user(&request)?, request.into_inner());
+        let (principal, (headers, _, request)) = (require_user(&request)?, request.into_parts());
         let target = found(self.0.context.read().await?.resolve_backup_target(&request.target))?.id;
         self.0.ask(target, &protocol::Request::TakeOver).await?;
         // Learn what the previous owner has added and deleted, or its expired backups would count as missing.
@@ -221,7 +221,7 @@ impl BackupTargetService for BackupTargetApi {
         let _ = self.0.scan(target).await;
         let command = BackupCommand::TakeOverTarget { target };
         let (_, state) = self.0.context.change(&principal, request.meta, command.into()).await?;
-        self.begin_use(&principal, &state, found(state.backup_target(target))?).await
+        self.begin_use(&principal, &headers, &state, found(state.backup_target(target))?).await
     }
 
     async fn remove(&self, request: Request<v1::BackupTargetRef>) -> Answer {

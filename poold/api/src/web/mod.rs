@@ -17,6 +17,7 @@ pub mod redirect;
 mod tests;
 
 use crate::access::is_upload;
+use crate::admin::oidc::CALLBACK_PATH;
 use crate::metrics::Health;
 use bytes::Bytes;
 use files::File;
@@ -163,6 +164,7 @@ fn answer(
             answer
         }
         "" => page(headers),
+        _ if path == CALLBACK_PATH => page(headers),
         file => match files::file(file) {
             Some(found) if file.starts_with("assets/") => send(&found, headers, CACHE_IMMUTABLE),
             Some(found) => send(&found, headers, CACHE_REVALIDATE),

@@ -43,7 +43,7 @@ pub use notifications::NotificationCommand;
 pub use pool::{InitPool, PoolCommand};
 pub use templates::{TemplateCommand, UpdateStep, Updates};
 pub use unclaimed::{ChosenCopy, ChosenSnapshot, RecoverVolume, RestoreVolume, UnclaimedCommand};
-pub use users::{Secret, UserCommand};
+pub use users::{OidcLogin, Secret, UserCommand};
 pub use vms::{
     CloneSource, CreateVm, ImportedDisk, MemoryStep, RestartCause, SetVm, StopReason, TakenDisk, VmCommand,
     VmMemoryMoved, VmSnapshotTaken,

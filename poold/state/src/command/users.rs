@@ -1,7 +1,7 @@
 //! Commands for users, passwords and login sessions.
 
 use crate::form::is_default;
-use crate::state::Role;
+use crate::state::{OidcIdentity, OidcSettings, Role};
 use serde::{Deserialize, Serialize};
 use types::TokenId;
 use types::labels::Labels;
@@ -70,6 +70,40 @@ pub enum UserCommand {
     },
     /// Reports that a login session is in use, which extends its idle timeout.
     UseSession { session: TokenId },
+    /// Creates a user and sets its password. Unlike `CreateUser`, it rejects any existing user.
+    CreateUserWithPassword {
+        name: String,
+        role: Role,
+        key_hash: [u8; 32],
+        scope: Labels,
+        hash: Secret<String>,
+    },
+    /// Records that a session's user has logged in again.
+    ConfirmSession {
+        session: TokenId,
+        /// Hash of the browser's binding.
+        browser: [u8; 32],
+        /// The 30-second time step of the TOTP code that the user entered.
+        step: Option<u64>,
+    },
+    /// Replaces the settings of the OpenID provider; `None` disables that login.
+    SetOidc { settings: Option<Box<OidcSettings>> },
+    /// Opens a session for a user of the OpenID provider. Returns `Outcome::Token`.
+    OidcLogin(Box<OidcLogin>),
+}
+
+/// A verified login at the OpenID provider.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OidcLogin {
+    /// Fingerprint of the settings with which the login was verified.
+    pub settings: [u8; 32],
+    /// The user's name, if this is its first login.
+    pub name: String,
+    pub identity: OidcIdentity,
+    /// Random bytes from which the browser's session cookie is derived.
+    pub nonce: [u8; 32],
+    /// The browser's session, which is returned instead of a new one unless the user's rights have changed.
+    pub keep: Option<TokenId>,
 }
 
 /// Wrapper that hides a secret from `Debug` output, so that it can't reach a log.

@@ -66,6 +66,12 @@ pub enum GovernRejection {
     /// The TOTP code is missing or was already used; codes are single-use to prevent replay.
     #[error("this code of user {user} was used already, or is missing")]
     CodeUsed { user: String },
+    /// A password, key or role of its own would outlive the provider's decisions about a user.
+    #[error("user {user} logs in by OpenID Connect, so the provider determines its credentials and role")]
+    OidcUser { user: String },
+    /// A login was verified with settings that no longer apply.
+    #[error("the OpenID Connect settings changed during the login")]
+    OidcChanged,
 }
 
 impl GovernRejection {
@@ -86,6 +92,8 @@ impl GovernRejection {
             Self::RefusedBefore { .. } => "REQUEST_REFUSED_BEFORE",
             Self::NoPassword { .. } => "NO_PASSWORD",
             Self::CodeUsed { .. } => "CODE_USED",
+            Self::OidcUser { .. } => "OIDC_USER",
+            Self::OidcChanged => "OIDC_CHANGED",
         }
     }
 
@@ -108,7 +116,10 @@ impl GovernRejection {
             | Self::OldCertificate { host }
             | Self::TokenRekeys { host }
             | Self::KeyInUse { host } => format!("host {host}"),
-            Self::RoleTooHigh { user, .. } | Self::NoPassword { user } | Self::CodeUsed { user } => {
+            Self::RoleTooHigh { user, .. }
+            | Self::NoPassword { user }
+            | Self::CodeUsed { user }
+            | Self::OidcUser { user } => {
                 format!("user {user}")
             }
             Self::RefusedBefore { request_id } => format!("request {request_id}"),
@@ -141,6 +152,10 @@ impl GovernRejection {
             Self::RefusedBefore { .. } => "run the command again; it gets a new request ID".into(),
             Self::NoPassword { user } => format!("set one with `poolctl user password {user}`"),
             Self::CodeUsed { .. } => "wait for the next code of the app".into(),
+            Self::OidcUser { .. } => {
+                "change the user at the provider, or its role with `poolctl oidc set --map`".into()
+            }
+            Self::OidcChanged => "log in again".into(),
         }
     }
 }

@@ -31,7 +31,8 @@ pub use admin::notification::{
     AlertSilence, Channel, ChannelSettings, ChannelTransport, Delivery, Mail, MailSecurity, Webhook,
     WebhookFormat,
 };
-pub use admin::user::{AccessToken, FOUNDER, Login, Role, Totp, User};
+pub use admin::oidc::{OIDC_USER_PREFIX, OidcIdentity, OidcMapping, OidcSettings};
+pub use admin::user::{AccessToken, Confirmation, FOUNDER, Login, NO_KEY, Role, Totp, User};
 pub use backup::job::{
     BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
 };
@@ -255,6 +256,9 @@ pub struct Settings {
     /// virtio-mmio.
     #[serde(default, skip_serializing_if = "is_default")]
     pub predates_pci: bool,
+    /// The OpenID provider; `None` if that login is disabled.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub oidc: Option<Box<OidcSettings>>,
     /// The ports and directories at which operators may serve volumes over NBD.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nbd_policy: NbdPolicy,

@@ -7,7 +7,7 @@ use crate::{
     },
     command::{Govern, PoolCommand, UserCommand},
     features::Feature,
-    rejection::Rejection,
+    rejection::{ObjectKind, Rejection},
     state::PoolState,
 };
 
@@ -49,6 +49,18 @@ impl Change<'_> {
             }
             UserCommand::OpenSession { name, nonce, step } => self.open_session(name, *nonce, *step),
             UserCommand::UseSession { session } => self.use_session(*session),
+            UserCommand::CreateUserWithPassword { name, role, key_hash, scope, hash } => {
+                if self.state.user(name).is_ok() {
+                    return Err(Rejection::NameTaken { kind: ObjectKind::User, name: name.clone() });
+                }
+                self.create_user(name, *role, *key_hash, scope)?;
+                self.set_password(name, Some(&hash.0), None)
+            }
+            UserCommand::ConfirmSession { session, browser, step } => {
+                self.confirm_session(*session, *browser, *step)
+            }
+            UserCommand::SetOidc { settings } => self.set_oidc(settings.as_deref()),
+            UserCommand::OidcLogin(login) => self.oidc_login(login),
         }
     }
 }
@@ -89,6 +101,10 @@ pub(crate) fn user_feature(command: &UserCommand) -> Feature {
         | UserCommand::SetTotp { .. }
         | UserCommand::OpenSession { .. }
         | UserCommand::UseSession { .. } => Feature::Sessions,
+        UserCommand::CreateUserWithPassword { .. }
+        | UserCommand::ConfirmSession { .. }
+        | UserCommand::SetOidc { .. }
+        | UserCommand::OidcLogin(_) => Feature::Logins,
         _ => Feature::Base,
     }
 }
@@ -97,7 +113,9 @@ pub(crate) fn user_feature(command: &UserCommand) -> Feature {
 pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
     let user = |name: &str| format!("user {name}");
     Some(match command {
-        UserCommand::CreateUser { name, .. } => ("user.create", user(name)),
+        UserCommand::CreateUser { name, .. } | UserCommand::CreateUserWithPassword { name, .. } => {
+            ("user.create", user(name))
+        }
         UserCommand::SetUserRole { name, .. } => ("user.role", user(name)),
         UserCommand::RotateUser { name, .. } => ("user.rotate", user(name)),
         UserCommand::DeleteUser { name } => ("user.delete", user(name)),
@@ -106,6 +124,10 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
         UserCommand::SetPassword { name, .. } => ("user.password", user(name)),
         UserCommand::SetTotp { name, .. } => ("user.totp", user(name)),
         UserCommand::OpenSession { name, .. } => ("user.login", user(name)),
+        UserCommand::OidcLogin(login) => ("user.login", user(&login.name)),
+        UserCommand::ConfirmSession { session, .. } => ("user.confirm", session.to_string()),
+        UserCommand::SetOidc { settings: Some(settings) } => ("oidc.set", settings.issuer.clone()),
+        UserCommand::SetOidc { settings: None } => ("oidc.disable", "the OpenID provider".to_owned()),
         _ => return None,
     })
 }

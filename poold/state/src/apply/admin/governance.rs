@@ -75,6 +75,7 @@ impl Change<'_> {
                     created_ms: self.time_ms,
                     expires_ms: self.time_ms.saturating_add(*ttl_ms),
                     session_ends_ms: None,
+                    confirmation: None,
                     restricted: *restricted,
                     scope: scope.clone(),
                 };

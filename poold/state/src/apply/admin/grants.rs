@@ -13,7 +13,10 @@ use crate::{
     outcome::Outcome,
     rejection::{ObjectKind, Rejection},
     scope::{covers, parse_principal},
-    state::{BackupSource, EventKind, Grant, Granted, PoolState, ServiceWanted, TokenState, User},
+    state::{
+        BackupSource, EventKind, Grant, Granted, NO_KEY, OIDC_USER_PREFIX, PoolState, ServiceWanted,
+        TokenState, User,
+    },
 };
 use std::{collections::BTreeSet, mem::discriminant};
 use types::TokenId;
@@ -21,9 +24,6 @@ use types::TokenId;
 /// Maximum number of access tokens that a grant records as its origins. A program that keeps creating a new token with
 /// its current one builds an endless chain, so only the oldest and newest tokens are kept.
 const ORIGINS_MAX: usize = 32;
-
-/// A hash that matches no key: a user with this hash can't authenticate with any certificate.
-const NO_KEY: [u8; 32] = [0; 32];
 
 /// Returns whether two grants give the same access. Grants of the same kind to the same user count as equal, whatever
 /// role the user had before.
@@ -44,15 +44,19 @@ impl PoolState {
     #[must_use]
     pub fn origins_of(&self, principal: &str) -> BTreeSet<TokenId> {
         let Some((user, token)) = parse_principal(principal) else { return BTreeSet::new() };
-        let token = token.filter(|id| self.access_tokens.get(id).is_some_and(|token| !token.is_session()));
+        let token = token.and_then(|id| self.access_tokens.get(&id));
+        // A session counts as an origin once it has been confirmed.
+        let own = token.filter(|it| !it.is_session() || it.confirmation.is_some()).map(|it| it.id);
+        let token = token.filter(|it| !it.is_session()).map(|it| it.id);
         // Select the grants that gave the principal its access. An access token inherits the origins of its creator.
         // A user who presents a certificate or a session inherits the origins of all grants to that user.
         let enables = |grant: &&Grant| match (token, &grant.granted) {
             (Some(_), Granted::Key(_) | Granted::Password(_)) => false,
             (Some(token), Granted::AccessToken(created)) => token == *created,
+            (_, Granted::Oidc) => user.starts_with(OIDC_USER_PREFIX),
             (_, granted) => granted.user() == Some(user),
         };
-        self.grants.values().filter(enables).flat_map(|grant| &grant.origins).copied().chain(token).collect()
+        self.grants.values().filter(enables).flat_map(|grant| &grant.origins).copied().chain(own).collect()
     }
 
     fn is_in_force(&self, granted: &Granted, now_ms: u64) -> bool {
@@ -72,6 +76,7 @@ impl PoolState {
                 let service = self.volumes.get(id).and_then(|volume| volume.service.as_ref());
                 service.is_some_and(|it| it.nbd.is_some() && it.wanted != ServiceWanted::Closed)
             }
+            Granted::Oidc => self.settings.oidc.is_some(),
             Granted::GuestLogin(vm) => self.vms.contains(vm),
             Granted::Backup(ca) => {
                 let old = self.settings.old_ca.as_ref().map(|old| blake3::hash(old.cert_pem.as_bytes()));
@@ -94,9 +99,9 @@ impl Change<'_> {
             return Ok(None);
         }
         let granted = match command {
-            Command::User(UserCommand::CreateUser { name, .. }) if state.user(name).is_err() => {
-                Granted::User(name.clone())
-            }
+            Command::User(
+                UserCommand::CreateUser { name, .. } | UserCommand::CreateUserWithPassword { name, .. },
+            ) if state.user(name).is_err() => Granted::User(name.clone()),
             Command::User(UserCommand::RotateUser { name, .. }) => Granted::Key(name.clone()),
             Command::User(UserCommand::SetUserRole { name, role, scope }) => {
                 let user = state.user(name)?;
@@ -109,6 +114,7 @@ impl Change<'_> {
             Command::User(UserCommand::SetPassword { name, hash: Some(_), .. }) => {
                 Granted::Password(name.clone())
             }
+            Command::User(UserCommand::SetOidc { settings: Some(_) }) => Granted::Oidc,
             Command::Govern(Govern::CreateAccessToken { .. }) => Granted::AccessToken(TokenId(self.index)),
             Command::Govern(Govern::CreateKeyToken { .. })
             | Command::Pool(PoolCommand::CreateToken { .. }) => Granted::JoinToken(TokenId(self.index)),
@@ -203,6 +209,7 @@ impl Change<'_> {
             {
                 self.revoke_token(*id)
             }
+            Granted::Oidc => self.set_oidc(None),
             Granted::Nbd(volume) => self.stop_serving_volume(*volume),
             Granted::JoinToken(_) | Granted::GuestLogin(_) | Granted::Backup(_) => Ok(Outcome::Done),
         }

@@ -5,6 +5,7 @@ pub(super) mod commands;
 mod governance;
 mod grants;
 pub(super) mod notifications;
+mod oidc;
 mod pool;
 mod sessions;
 mod ssh_keys;

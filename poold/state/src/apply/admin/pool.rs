@@ -41,6 +41,7 @@ impl Change<'_> {
             scrub_bytes_per_s: SCRUB_BYTES_PER_S,
             unclaimed_keep_ms: None,
             ca_end_warned_ms: None,
+            oidc: None,
             predates_pci: false,
             nbd_policy: NbdPolicy::Any,
             access_keys: Default::default(),

@@ -57,17 +57,7 @@ impl PoolState {
 const DAY_MS: u64 = 24 * 3_600_000;
 
 fn founder() -> User {
-    User {
-        name: FOUNDER.to_owned(),
-        role: Some(Role::Admin),
-        key_hash: None,
-        created_ms: 0,
-        certificate_ends_ms: None,
-        end_warned_ms: None,
-        ssh_keys: BTreeMap::new(),
-        login: None,
-        scope: Default::default(),
-    }
+    User { name: FOUNDER.to_owned(), role: Some(Role::Admin), ..User::default() }
 }
 
 /// Names a role with its scope, for events.
@@ -103,16 +93,13 @@ impl Change<'_> {
             key_hash: Some(key_hash),
             created_ms: self.time_ms,
             scope: scope.clone(),
-            certificate_ends_ms: None,
-            end_warned_ms: None,
-            ssh_keys: BTreeMap::new(),
-            login: None,
+            ..User::default()
         };
         self.put_user(user, &format!("created as {}", limited(role, scope)))
     }
 
     pub(crate) fn set_user_role(&mut self, name: &str, role: Role, scope: Option<&Labels>) -> Applied {
-        let user = self.state.user(name)?;
+        let user = self.state.local_user(name)?;
         self.check_admin_stays(name, Some(role))?;
         let scope = scope.unwrap_or(&user.scope).clone();
         let message = format!("is {} now", limited(role, &scope));
@@ -120,7 +107,7 @@ impl Change<'_> {
     }
 
     pub(crate) fn rotate_user(&mut self, name: &str, key_hash: [u8; 32]) -> Applied {
-        let user = self.state.user(name)?;
+        let user = self.state.local_user(name)?;
         self.put_user(User { key_hash: Some(key_hash), ..user }, "has another key now")
     }
 
@@ -198,10 +185,10 @@ impl Change<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Checks that at least one administrator remains after a user's role is changed or the user is deleted.
+    /// Checks that at least one local administrator remains after a user's role is changed or the user is deleted.
     fn check_admin_stays(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
         let users = self.state.present_users();
-        let other = |user: &User| user.name != name && user.role == Some(Role::Admin);
+        let other = |user: &User| user.name != name && user.oidc.is_none() && user.role == Some(Role::Admin);
         if role == Some(Role::Admin) || users.iter().any(other) {
             Ok(())
         } else {

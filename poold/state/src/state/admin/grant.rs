@@ -44,6 +44,8 @@ pub enum Granted {
     /// A backup of the pool state was downloaded, which includes the CA's private key. The value is the hash of that
     /// CA's certificate.
     Backup([u8; 32]),
+    /// The login by OpenID Connect was set up or changed.
+    Oidc,
 }
 
 impl Granted {
@@ -56,7 +58,8 @@ impl Granted {
             | Self::JoinToken(_)
             | Self::Nbd(_)
             | Self::GuestLogin(_)
-            | Self::Backup(_) => None,
+            | Self::Backup(_)
+            | Self::Oidc => None,
         }
     }
 }

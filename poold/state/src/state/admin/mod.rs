@@ -5,4 +5,5 @@ pub mod audit;
 pub mod grant;
 pub mod nbd_policy;
 pub mod notification;
+pub mod oidc;
 pub mod user;

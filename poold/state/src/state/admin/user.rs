@@ -1,5 +1,6 @@
 //! Users, roles and credentials for the API.
 
+use super::oidc::OidcIdentity;
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -10,8 +11,11 @@ use types::labels::Labels;
 /// user is first modified.
 pub const FOUNDER: &str = "admin";
 
+/// A hash that matches no key: a user with this hash can't authenticate with any certificate.
+pub const NO_KEY: [u8; 32] = [0; 32];
+
 /// A user, identified by the key of a client certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// Name, unique among users.
     pub name: String,
@@ -38,6 +42,9 @@ pub struct User {
     /// The labels to which the role is limited; empty for the whole pool.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Labels,
+    /// The user's identity at the OpenID provider; `None` for a local user.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub oidc: Option<Box<OidcIdentity>>,
 }
 
 /// A user's credentials for password login.
@@ -97,6 +104,17 @@ pub struct AccessToken {
     /// The labels to which the token is limited, in addition to its user's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Labels,
+    /// A session's last confirmation, which may have expired.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub confirmation: Option<Confirmation>,
+}
+
+/// A repeated login, which lets a session grant lasting access for a short time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confirmation {
+    /// Hash of the confirming browser's binding. Another browser can get the same session from a failover pass.
+    pub browser: [u8; 32],
+    pub ends_ms: u64,
 }
 
 impl AccessToken {
@@ -108,8 +126,12 @@ impl AccessToken {
 
     /// Returns whether the token may make calls that grant lasting access, such as creating users and tokens.
     #[must_use]
-    pub fn may_grant(&self) -> bool {
-        !self.is_session() && !self.restricted
+    pub fn may_grant(&self, browser: &[u8; 32], now_ms: u64) -> bool {
+        if self.is_session() {
+            self.confirmation.is_some_and(|it| it.browser == *browser && now_ms < it.ends_ms)
+        } else {
+            !self.restricted
+        }
     }
 }
 

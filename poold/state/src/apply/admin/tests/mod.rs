@@ -3,5 +3,6 @@
 mod governance;
 mod grants;
 mod notifications;
+mod oidc;
 mod pool;
 mod users;
