@@ -1,5 +1,7 @@
 //! Opens input files for imports, with `-` for standard input.
 
+use crate::failure::Failure;
+use proto::{files, units::text};
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read as _, Seek as _, SeekFrom, Write as _},
@@ -7,7 +9,7 @@ use std::{
         fd::AsFd as _,
         unix::{ffi::OsStrExt as _, fs::FileTypeExt as _},
     },
-    path::Path,
+    path::{Path, PathBuf},
 };
 use tokio::sync::oneshot;
 
@@ -36,6 +38,26 @@ impl Drop for RawModeGuard {
         // Leaving raw mode is a no-op if the terminal is not in raw mode.
         let _ = crossterm::terminal::disable_raw_mode();
     }
+}
+
+/// Reads an option's file. Errors omit the path, which may be the secret itself.
+pub async fn read_value(option: &str, path: Option<PathBuf>) -> Result<Option<String>, Failure> {
+    let Some(path) = path else { return Ok(None) };
+    let content = spawn_reader(move || {
+        let bytes = match path.to_str() {
+            Some("-") => files::read_open(
+                &File::from(io::stdin().as_fd().try_clone_to_owned()?),
+                files::TEXT_BYTES_MAX,
+            )?,
+            _ => files::read(&path, files::TEXT_BYTES_MAX)?,
+        };
+        match text::decode(bytes).map_err(io::Error::other)?.trim_matches(['\u{feff}', '\r', '\n']) {
+            "" => Err(io::Error::other("the file is empty")),
+            text => Ok(Some(text.to_owned())),
+        }
+    });
+    let content = content.await.map_err(|panic| Failure::local(option, panic))?;
+    content.map_err(|error| Failure::local(option, error).with_remedy("name a file that contains the value"))
 }
 
 /// Opens an image for random access. Input that can't seek is first copied to a temporary file.

@@ -5,7 +5,7 @@ use crate::{
     cli::{Cli, Noun, conventions::ListOptions},
     client::{Client, is_change, timed_out},
     commands::{
-        admin::{pool, support, upgrade, user, version, web},
+        admin::{oidc, pool, support, upgrade, user, version, web},
         apply::{self, edit},
         backup,
         host::{self, disk},
@@ -125,6 +125,7 @@ async fn dispatch(noun: Noun, session: &mut Session) -> Result<(), Failure> {
         Noun::Net(command) => network::run(command, session).await,
         Noun::Balance(command) => balance::run(command, session).await,
         Noun::User(command) => user::run(command, session).await,
+        Noun::Oidc(command) => oidc::run(command, session).await,
         Noun::Upgrade(command) => upgrade::run(command, session).await,
         Noun::Support(command) => support::run(command, session).await,
         // Not reached: `run` handles these commands before it creates a session.

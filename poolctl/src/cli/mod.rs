@@ -10,8 +10,8 @@ mod tests;
 use crate::{
     commands::{
         admin::{
-            pool::PoolCommand, support::SupportCommand, upgrade::UpgradeCommand, user::UserCommand,
-            web::WebArguments,
+            oidc::OidcCommand, pool::PoolCommand, support::SupportCommand, upgrade::UpgradeCommand,
+            user::UserCommand, web::WebArguments,
         },
         apply::{ApplyArguments, edit::EditArguments},
         backup::BackupCommand,
@@ -194,6 +194,9 @@ pub enum Noun {
     /// Manage users and access tokens
     #[command(subcommand)]
     User(UserCommand),
+    /// Manage single sign-on to the web console with OpenID Connect
+    #[command(subcommand)]
+    Oidc(OidcCommand),
     /// Show the progress of an upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),

@@ -1,5 +1,6 @@
 //! Commands for the pool, its users, upgrades and diagnostics.
 
+pub(crate) mod oidc;
 pub(crate) mod pool;
 pub(crate) mod support;
 pub(crate) mod upgrade;

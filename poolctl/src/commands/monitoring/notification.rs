@@ -5,7 +5,7 @@ use crate::{
     cells::timestamp,
     client::{call, new_meta},
     failure::{Exit, Failure},
-    input::spawn_reader,
+    input::read_value,
     output::{Object, hint, warning},
     reference,
     session::Session,
@@ -16,8 +16,7 @@ use proto::v1::{
     NotificationChannelRef, NotificationChannelRequest, NotificationChannelSpec,
     notification_service_client::NotificationServiceClient,
 };
-use proto::{files, units::text};
-use std::{fs::File, io, os::fd::AsFd as _, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 /// Longer than a host waits for the receiver, so that no retry sends a second test message.
 const TEST_LIMIT: Duration = Duration::from_secs(30);
@@ -113,8 +112,8 @@ impl ChannelOptions {
     async fn applied(self, mut spec: NotificationChannelSpec) -> Result<NotificationChannelSpec, Failure> {
         if let Some(options) = self.webhook {
             let mut webhook = spec.webhook.unwrap_or_default();
-            webhook.url = read("--url-file", options.url_file).await?.unwrap_or_default();
-            webhook.token = read("--token-file", options.token_file).await?.unwrap_or_default();
+            webhook.url = read_value("--url-file", options.url_file).await?.unwrap_or_default();
+            webhook.token = read_value("--token-file", options.token_file).await?.unwrap_or_default();
             webhook.format = options.format.unwrap_or(webhook.format);
             (spec.webhook, spec.mail) = (Some(webhook), None);
         }
@@ -123,35 +122,15 @@ impl ChannelOptions {
             mail.server = options.smtp.unwrap_or(mail.server);
             mail.security = options.security.unwrap_or(mail.security);
             mail.user = options.user.unwrap_or(mail.user);
-            mail.password = read("--password-file", options.password_file).await?.unwrap_or_default();
+            mail.password = read_value("--password-file", options.password_file).await?.unwrap_or_default();
             mail.from = options.from.unwrap_or(mail.from);
             mail.to = options.to.unwrap_or(mail.to);
             (spec.webhook, spec.mail) = (None, Some(mail));
         }
         spec.severity = self.severity.unwrap_or(spec.severity);
-        spec.ca_pem = read("--ca-file", self.ca_file).await?.unwrap_or(spec.ca_pem);
+        spec.ca_pem = read_value("--ca-file", self.ca_file).await?.unwrap_or(spec.ca_pem);
         Ok(spec)
     }
-}
-
-/// Reads an option's file. Errors omit the path, which may be the secret itself.
-async fn read(option: &str, path: Option<PathBuf>) -> Result<Option<String>, Failure> {
-    let Some(path) = path else { return Ok(None) };
-    let content = spawn_reader(move || {
-        let bytes = match path.to_str() {
-            Some("-") => files::read_open(
-                &File::from(io::stdin().as_fd().try_clone_to_owned()?),
-                files::TEXT_BYTES_MAX,
-            )?,
-            _ => files::read(&path, files::TEXT_BYTES_MAX)?,
-        };
-        match text::decode(bytes).map_err(io::Error::other)?.trim_matches(['\u{feff}', '\r', '\n']) {
-            "" => Err(io::Error::other("the file is empty")),
-            text => Ok(Some(text.to_owned())),
-        }
-    });
-    let content = content.await.map_err(|panic| Failure::local(option, panic))?;
-    content.map_err(|error| Failure::local(option, error).with_remedy("name a file that contains the value"))
 }
 
 /// Runs a `poolctl notification` subcommand.
