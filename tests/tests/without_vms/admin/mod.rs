@@ -5,6 +5,7 @@ mod alerts;
 mod api;
 mod governance;
 mod json_api;
+mod login;
 mod notifications;
 mod ssh_keys;
 mod web_console;

@@ -1,0 +1,5 @@
+//! Tests of logins to the web console.
+
+mod browser;
+mod confirmation;
+mod oidc;
