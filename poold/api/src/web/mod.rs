@@ -17,7 +17,6 @@ pub mod redirect;
 mod tests;
 
 use crate::access::is_upload;
-use crate::admin::oidc::CALLBACK_PATH;
 use crate::metrics::Health;
 use bytes::Bytes;
 use files::File;
@@ -62,6 +61,9 @@ fn policy(state: &PoolState) -> String {
         connect_sources(state)
     )
 }
+
+/// The console's page to which an OpenID provider returns the browser.
+pub(crate) const CALLBACK_PATH: &str = "/oidc/callback";
 
 /// First path segment of each page of the web console, as defined in `web/src/routes.tsx`.
 const SECTIONS: [&str; 11] = [

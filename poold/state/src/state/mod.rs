@@ -31,8 +31,8 @@ pub use admin::notification::{
     AlertSilence, Channel, ChannelSettings, ChannelTransport, Delivery, Mail, MailSecurity, Webhook,
     WebhookFormat,
 };
-pub use admin::oidc::{OIDC_USER_PREFIX, OidcIdentity, OidcMapping, OidcSettings};
-pub use admin::user::{AccessToken, Confirmation, FOUNDER, Login, NO_KEY, Role, Totp, User};
+pub use admin::oidc::{OIDC_USER_PREFIX, OidcMapping, OidcSettings};
+pub use admin::user::{AccessToken, Confirmation, FOUNDER, Login, NO_KEY, OidcIdentity, Role, Totp, User};
 pub use backup::job::{
     BackupJob, BackupWork, Capture, JobAttempt, JobFailure, JobOrigin, Replacement, RestoreOptions,
 };

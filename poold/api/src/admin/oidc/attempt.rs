@@ -7,7 +7,8 @@
 //! secret, the provider, the page's origin and the browser's binding, so a callback URL is useless in another browser.
 
 use super::error::OidcError;
-use super::settings::{CALLBACK_PATH, is_secure};
+use super::settings::is_secure;
+use crate::web::CALLBACK_PATH;
 use blake3::{Hash, Hasher};
 use openidconnect::url::Url;
 use openidconnect::{CsrfToken, Nonce, PkceCodeVerifier, RedirectUrl};

@@ -16,4 +16,3 @@ mod service;
 mod settings;
 
 pub use service::{OidcApi, REQUEST_BYTES_MAX};
-pub(crate) use settings::CALLBACK_PATH;

@@ -1,6 +1,7 @@
 //! Validates the provider's settings, and converts them from and to API messages.
 
 use super::error::OidcError;
+use crate::web::CALLBACK_PATH;
 use catalogue::tls::check_ca;
 use openidconnect::url::{Host, Url};
 use pool_state::PoolState;
@@ -9,9 +10,6 @@ use pool_state::state::{OidcMapping, OidcSettings, Role};
 use proto::backup::SecretText;
 use proto::labels::{format_pairs, parse_pairs};
 use proto::v1;
-
-/// The console's page to which the provider returns the browser.
-pub const CALLBACK_PATH: &str = "/oidc/callback";
 
 /// Limits of the lists, which an admin must be able to review.
 const MAPPINGS_MAX: usize = 200;

@@ -33,15 +33,6 @@ pub struct OidcMapping {
     pub scope: Labels,
 }
 
-/// The provider's statement about a user at the last login.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OidcIdentity {
-    /// The provider's permanent ID of the user. Names can change and need not be unique.
-    pub subject: String,
-    /// Kept so that changed mappings apply without another login.
-    pub groups: Vec<String>,
-}
-
 impl OidcSettings {
     /// Returns the first mapping that names one of the groups.
     #[must_use]
@@ -49,7 +40,7 @@ impl OidcSettings {
         self.mappings.iter().find(|mapping| groups.contains(&mapping.group))
     }
 
-    /// Hashes the settings that give an [`OidcIdentity`] its meaning. Subjects may differ between clients.
+    /// Hashes the settings that give a user's subject and groups their meaning. Subjects may differ between clients.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         let Self { issuer, client_id, groups_claim, .. } = self;

@@ -1,6 +1,5 @@
 //! Users, roles and credentials for the API.
 
-use super::oidc::OidcIdentity;
 use crate::form::is_default;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -45,6 +44,15 @@ pub struct User {
     /// The user's identity at the OpenID provider; `None` for a local user.
     #[serde(default, skip_serializing_if = "is_default")]
     pub oidc: Option<Box<OidcIdentity>>,
+}
+
+/// The OpenID provider's statement about a user at the last login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OidcIdentity {
+    /// The provider's permanent ID of the user. Names can change and need not be unique.
+    pub subject: String,
+    /// Kept so that changed mappings apply without another login.
+    pub groups: Vec<String>,
 }
 
 /// A user's credentials for password login.
