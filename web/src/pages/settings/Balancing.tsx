@@ -17,7 +17,7 @@ export function Balancing() {
     <>
       <p>
         {pool.balanceIntervalMs > 0n
-          ? `Every ${duration(pool.balanceIntervalMs)}, VMs are live-migrated if the load of two hosts differs by ${pool.balanceThresholdPercent} % or more.`
+          ? `Every ${duration(pool.balanceIntervalMs)}, VMs are live-migrated if the reserved memory of two hosts differs by more than ${pool.balanceThresholdPercent} percentage points.`
           : "Off. VMs are balanced only when you choose “Rebalance”."}
       </p>
       <div className="acts" style={{ marginTop: 12 }}>
@@ -46,7 +46,7 @@ function Edit({ pool, onClose }: { pool: Pool; onClose: () => void }) {
       <TextField label="Interval" hint="For example, 15m, 1h or “never”." {...field("balanceInterval")} />
       <TextField
         label="Threshold"
-        hint="The difference in load between hosts, in percent, at which VMs are migrated."
+        hint="VMs are migrated if two hosts' reserved memory differs by more percentage points than this."
         inputMode="numeric"
         {...field("balanceThreshold")}
       />
