@@ -1,1 +1,0 @@
-var e=(e,t)=>({...e,run:async(n,r)=>{let i=await e.run(n,r);return t(i),i}});export{e as t};

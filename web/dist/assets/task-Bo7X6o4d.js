@@ -1,1 +1,0 @@
-import{B as e,Y as t}from"./Form-BlWp84Lj.js";var n={name:`Cancel`,call:`TaskService/Cancel`,role:`operator`,disabledReason:e=>e.state===`running`?``:`The task has ended`,run:async(n,r)=>(await t(e).cancel({meta:r,id:n.id}),{}),command:e=>[`task`,`cancel`,`task-${e.id}`]};export{n as t};
