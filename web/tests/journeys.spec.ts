@@ -374,7 +374,8 @@ test("hostile names are shown as text and never executed", async context => {
   }
   await page.goto(`${inject("fake")}/vms`);
   for (const name of HOSTILE) {
-    await page.getByRole("searchbox").fill(name.slice(0, 30));
+    // With "=", a word would be a label selector.
+    await page.getByRole("searchbox").fill(name.slice(0, 30).replaceAll("=", " "));
     const link = page.locator("tbody a").first();
     await link.click();
     // The VM's page opens, whatever special characters its name has.
