@@ -16,7 +16,7 @@ use crate::{
     GovernRejection, PoolState, Rejection,
     command::{
         AlertCommand, ClusterCommand, Command, Govern, GroupCommand, HostCommand, MigrationCommand,
-        NetworkCommand, TemplateCommand, VmCommand,
+        NetworkCommand, TemplateCommand, UserCommand, VmCommand,
     },
     spec::{PciBus, VmSpec, vm::level_of},
     state::GroupRule,
@@ -313,6 +313,13 @@ impl PoolState {
                 let of_nbd = set.nbd_policy.as_ref().map(|_| Feature::NbdPolicy.level());
                 set.unclaimed_keep_ms.map(|_| Feature::ChosenCopies.level()).max(of_profile).max(of_nbd)
             }
+            Command::User(UserCommand::CreateUser { scope, .. })
+            | Command::Govern(Govern::CreateAccessToken { scope, .. })
+                if !scope.is_empty() =>
+            {
+                Some(Feature::Labels.level())
+            }
+            Command::User(UserCommand::SetUserRole { scope: Some(_), .. }) => Some(Feature::Labels.level()),
             Command::Govern(Govern::CreateAccessToken { restricted: true, .. }) => {
                 Some(Feature::TokenOrigins.level())
             }

@@ -45,6 +45,7 @@ fn sample(level: u32) -> PoolState {
         name: "ann".into(),
         role: Role::Viewer,
         key_hash: [6; 32],
+        scope: Default::default(),
     }));
     let (user, role) = ("ann".to_owned(), Role::Viewer);
     pool.accept(Command::Govern(Govern::CreateAccessToken {
@@ -53,6 +54,7 @@ fn sample(level: u32) -> PoolState {
         secret_hash: [7; 32],
         ttl_ms,
         restricted: false,
+        scope: Default::default(),
     }));
     let volume = pool.volume("data");
     pool.accept(VolumeCommand::TakeSnapshot { volume, name: "monday".into() }.into());

@@ -82,25 +82,26 @@ impl PoolState {
 
     /// Returns the labels that govern access to an object that is named as in events.
     pub(crate) fn named_owner(&self, object: &str) -> Option<&Labels> {
-        let vm = |name: &str| self.vms.values().find(|it| it.name == name).map(|vm| &vm.metadata.labels);
-        let volume =
-            |name: &str| self.volumes.values().find(|it| it.name == name).map(|it| self.volume_owner(it));
+        let vm = |name: &str| self.vms.values().find(|it| it.name == name);
+        let volume = |name: &str| self.volumes.values().find(|it| it.name == name);
         match object.split_once(' ')? {
-            ("vm", name) => vm(name),
-            ("volume", name) => volume(name),
+            ("vm", name) => vm(name).map(|vm| &vm.metadata.labels),
+            ("volume", name) => volume(name).map(|volume| self.volume_owner(volume)),
             ("template", name) => {
                 self.templates.values().find(|it| it.name == name).map(|it| &it.metadata.labels)
             }
             ("task", id) => self.tasks.get(&id.parse().ok()?).map(|task| &task.metadata.labels),
             // A VM and a volume of different owners may have the same name.
-            ("snapshot", name) => match (self.resolve_vm_snapshot(name), self.resolve_snapshot(name)) {
-                (Err(_), Ok(_)) => volume(name.split_once('@')?.0),
-                (Ok(_), Err(_)) => vm(name.split_once('@')?.0),
-                (Ok(_), Ok(_)) => {
-                    name.split_once('@').and_then(|(name, _)| vm(name).filter(|it| Some(*it) == volume(name)))
+            ("snapshot", name) => {
+                let (of, name) = name.split_once('@')?;
+                let vm = vm(of).filter(|vm| self.snapshots_of_vm(vm.id).any(|it| it.name == name));
+                let volume =
+                    volume(of).filter(|volume| self.snapshots_of(volume.id).any(|it| it.name == name));
+                match (vm.map(|vm| &vm.metadata.labels), volume.map(|volume| self.volume_owner(volume))) {
+                    (Some(one), Some(other)) if self.access_labels(one) != self.access_labels(other) => None,
+                    (one, other) => one.or(other),
                 }
-                (Err(_), Err(_)) => None,
-            },
+            }
             _ => None,
         }
     }

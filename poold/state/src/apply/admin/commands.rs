@@ -93,8 +93,6 @@ pub(crate) fn describe_pool(state: &PoolState, command: &PoolCommand) -> Option<
 /// Returns the feature that the pool must have enabled before it accepts this user command.
 pub(crate) fn user_feature(command: &UserCommand) -> Feature {
     match command {
-        UserCommand::CreateUser { scope, .. } if !scope.is_empty() => Feature::Labels,
-        UserCommand::SetUserRole { scope: Some(_), .. } => Feature::Labels,
         UserCommand::UserCertificate { .. } => Feature::CertificateEnds,
         UserCommand::AddSshKey { .. } | UserCommand::DeleteSshKey { .. } => Feature::SavedSshKeys,
         UserCommand::SetPassword { .. }
@@ -135,7 +133,6 @@ pub(crate) fn describe_user(command: &UserCommand) -> Option<Action> {
 /// Returns the pool feature that introduced a `Govern` command.
 pub(crate) fn governance_feature(command: &Govern) -> Feature {
     match command {
-        Govern::CreateAccessToken { scope, .. } if !scope.is_empty() => Feature::Labels,
         Govern::WarnOfExpiry { .. } => Feature::CertificateEnds,
         Govern::RevokeWithGrants { .. } | Govern::RecordBackup => Feature::TokenOrigins,
         _ => Feature::Base,

@@ -84,6 +84,8 @@ impl Change<'_> {
                 .vms
                 .insert(old, Vm { name: retired_name, desired: Desired::Stopped, problem: None, ..retired });
             self.hand_over(old, new)?;
+            self.relabel_own_disks(old)?;
+            self.relabel_own_disks(new)?;
         }
         note_new_macs(self.vm_mut(new)?, &macs);
         self.state.temporary_vms.remove(&new);
@@ -103,5 +105,13 @@ impl Change<'_> {
         self.source_keys(BackupSource::Vm(old))
             .iter()
             .try_for_each(|key| self.set_source(key, Some(BackupSource::Vm(new))))
+    }
+
+    fn relabel_own_disks(&mut self, vm: VmId) -> Result<(), Rejection> {
+        let vm = self.state.vm(vm)?.clone();
+        for disk in self.state.own_disks(&vm).map(|disk| disk.id).collect::<Vec<_>>() {
+            self.volume_mut(disk)?.metadata.labels.clone_from(&vm.metadata.labels);
+        }
+        Ok(())
     }
 }

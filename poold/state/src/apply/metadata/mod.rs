@@ -6,6 +6,8 @@ mod access;
 mod inheritance;
 mod protection;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 use super::{Applied, Change, audit::Action};
 use crate::{

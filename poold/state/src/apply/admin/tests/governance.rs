@@ -156,6 +156,7 @@ fn an_access_token_can_do_no_more_than_its_user_and_not_for_ever() {
             secret_hash: [secret; 32],
             ttl_ms,
             restricted: false,
+            scope: Default::default(),
         })
     };
     assert_eq!(pool.reject(token(Role::Viewer, 1, 1_000)), "USER_NOT_FOUND");
@@ -163,6 +164,7 @@ fn an_access_token_can_do_no_more_than_its_user_and_not_for_ever() {
         name: "ann".into(),
         role: Role::Operator,
         key_hash: [1; 32],
+        scope: Default::default(),
     }));
     assert_eq!(pool.reject(token(Role::Admin, 1, 1_000)), "ROLE_TOO_HIGH");
     assert_eq!(pool.reject(token(Role::Viewer, 1, 0)), "OUT_OF_RANGE");
@@ -176,7 +178,11 @@ fn an_access_token_can_do_no_more_than_its_user_and_not_for_ever() {
     assert_eq!(may(&pool, 2, now_ms), Some(Role::Viewer));
     assert_eq!(may(&pool, 3, now_ms), None);
     assert_eq!(may(&pool, 1, now_ms + 1_000), None, "expired");
-    pool.accept(Command::User(UserCommand::SetUserRole { name: "ann".into(), role: Role::Viewer }));
+    pool.accept(Command::User(UserCommand::SetUserRole {
+        name: "ann".into(),
+        role: Role::Viewer,
+        scope: None,
+    }));
     assert_eq!(may(&pool, 1, now_ms), Some(Role::Viewer), "its user has less now");
     let first = *pool.state.access_tokens.keys().next().expect("there are two");
     pool.accept(Command::Govern(Govern::DeleteAccessToken { token: first }));

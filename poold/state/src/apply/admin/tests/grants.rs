@@ -16,7 +16,14 @@ fn apply_as(pool: &mut Pool, principal: &str, command: impl Into<Command>) -> Re
 
 fn new_token(user: &str, ttl_ms: u64) -> Govern {
     let user = user.to_owned();
-    Govern::CreateAccessToken { user, role: Role::Admin, secret_hash: [1; 32], ttl_ms, restricted: false }
+    Govern::CreateAccessToken {
+        user,
+        role: Role::Admin,
+        secret_hash: [1; 32],
+        ttl_ms,
+        restricted: false,
+        scope: Default::default(),
+    }
 }
 
 /// Creates an access token with the admin role, and returns it with its principal.
@@ -26,7 +33,7 @@ fn token(pool: &mut Pool, by: &str, user: &str, ttl_ms: u64) -> (TokenId, String
 }
 
 fn new_user(name: &str, role: Role) -> UserCommand {
-    UserCommand::CreateUser { name: name.into(), role, key_hash: [2; 32] }
+    UserCommand::CreateUser { name: name.into(), role, key_hash: [2; 32], scope: Default::default() }
 }
 
 fn cascade(pool: &mut Pool, token: TokenId) {
@@ -46,8 +53,8 @@ fn a_cascade_undoes_what_a_token_granted_and_nothing_else() {
     let listen = "127.0.0.1:10809".parse().unwrap();
     let steps: [(&str, Command); 9] = [
         (&thief, new_user("bob", Role::Admin).into()),
-        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Operator }.into()),
-        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Admin }.into()),
+        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Operator, scope: None }.into()),
+        (&thief, UserCommand::SetUserRole { name: "eve".into(), role: Role::Admin, scope: None }.into()),
         (&thief, UserCommand::RotateUser { name: "kim".into(), key_hash: [3; 32] }.into()),
         (&thief, VolumeCommand::ServeVolume { volume, host: FIRST_HOST, listen }.into()),
         ("user-bob", UserCommand::SetPassword { name: "admin".into(), hash, keep: None }.into()),
@@ -128,7 +135,14 @@ fn level_5_records_no_grants_and_refuses_the_new_options() {
     assert!(pool.state.grants.is_empty());
     let (user, role) = ("admin".to_owned(), Role::Admin);
     for command in [
-        Govern::CreateAccessToken { user, role, secret_hash: [1; 32], ttl_ms: 1, restricted: true },
+        Govern::CreateAccessToken {
+            user,
+            role,
+            secret_hash: [1; 32],
+            ttl_ms: 1,
+            restricted: true,
+            scope: Default::default(),
+        },
         Govern::RevokeWithGrants { token: leaked },
         Govern::SetPool(PoolChange { nbd_policy: Some(NbdPolicy::Any), ..PoolChange::default() }),
     ] {

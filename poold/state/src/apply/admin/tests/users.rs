@@ -12,7 +12,7 @@ const KEY: [u8; 32] = [1; 32];
 const OTHER: [u8; 32] = [2; 32];
 
 fn create(name: &str, role: Role, key_hash: [u8; 32]) -> Command {
-    Command::User(UserCommand::CreateUser { name: name.into(), role, key_hash })
+    Command::User(UserCommand::CreateUser { name: name.into(), role, key_hash, scope: Default::default() })
 }
 
 #[test]
@@ -24,7 +24,11 @@ fn a_user_is_known_by_its_key_until_it_is_replaced_or_deleted() {
     assert_eq!(pool.reject(create("ann", Role::Viewer, KEY)), "NAME_TAKEN");
     assert_eq!(pool.state.role_of("ann", &KEY), Some(Role::Operator));
     assert_eq!(pool.state.role_of("ann", &OTHER), None);
-    pool.accept(Command::User(UserCommand::SetUserRole { name: "ann".into(), role: Role::Viewer }));
+    pool.accept(Command::User(UserCommand::SetUserRole {
+        name: "ann".into(),
+        role: Role::Viewer,
+        scope: None,
+    }));
     assert_eq!(pool.state.role_of("ann", &KEY), Some(Role::Viewer));
     pool.accept(Command::User(UserCommand::RotateUser { name: "ann".into(), key_hash: OTHER }));
     assert_eq!(pool.state.role_of("ann", &KEY), None);
@@ -54,7 +58,8 @@ fn the_founder_is_an_admin_until_another_takes_over() {
     let mut pool = Pool::new(1);
     assert_eq!(pool.state.role_of("admin", &KEY), Some(Role::Admin));
     assert_eq!(pool.reject(Command::User(UserCommand::DeleteUser { name: "admin".into() })), "LAST_ADMIN");
-    let demote = Command::User(UserCommand::SetUserRole { name: "admin".into(), role: Role::Viewer });
+    let demote =
+        Command::User(UserCommand::SetUserRole { name: "admin".into(), role: Role::Viewer, scope: None });
     assert_eq!(pool.reject(demote), "LAST_ADMIN");
     pool.accept(create("ann", Role::Admin, OTHER));
     pool.accept(Command::User(UserCommand::DeleteUser { name: "admin".into() }));
