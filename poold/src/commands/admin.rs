@@ -120,7 +120,9 @@ async fn make(
         made => return made.map(tonic::Response::into_inner),
     }
     let (name, role) = (args.name.clone(), ADMIN.to_owned());
-    users.set_role(SetUserRoleRequest { meta: None, name: name.clone(), role, selector: None }).await?;
+    users
+        .set_role(SetUserRoleRequest { meta: None, name: name.clone(), role, selector: Some(String::new()) })
+        .await?;
     Ok(users.rotate(RotateUserRequest { meta: None, name, public_key }).await?.into_inner())
 }
 
