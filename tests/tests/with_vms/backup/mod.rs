@@ -7,4 +7,4 @@ mod random;
 mod runs;
 mod support;
 
-pub(crate) use support::Folder;
+pub(crate) use support::{Folder, wait_idle};

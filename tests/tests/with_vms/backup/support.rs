@@ -94,7 +94,7 @@ pub(super) fn names(pool: &Pool, kind: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-pub(super) fn wait_idle(pool: &Pool) -> Result<()> {
+pub(crate) fn wait_idle(pool: &Pool) -> Result<()> {
     wait_for(PATIENCE, "no task runs", || {
         Ok(pool.items(&["task", "list"])?.iter().all(|task| task["state"] != "running"))
     })

@@ -1,0 +1,124 @@
+//! A gRPC client that makes any call by its name, with messages in JSON.
+
+use anyhow::{Context as _, Result};
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use proto::v1::ErrorDetail;
+use serde_json::Value;
+use std::{path::Path, sync::LazyLock};
+use tests::wait::PATIENCE;
+use tokio::{runtime::Runtime, time::timeout};
+use tonic::{
+    Request, Status, Streaming,
+    client::Grpc,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    transport::Channel,
+};
+
+static API: LazyLock<DescriptorPool> = LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap());
+
+/// Returns every method of the API with its name, such as `VmService/Start`.
+pub fn methods() -> Vec<(String, MethodDescriptor)> {
+    let all = API.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    all.map(|method| (format!("{}/{}", method.parent_service().name(), method.name()), method)).collect()
+}
+
+#[derive(Clone)]
+struct JsonCodec(MessageDescriptor);
+
+impl Codec for JsonCodec {
+    type Encode = DynamicMessage;
+    type Decode = Value;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        self.clone()
+    }
+
+    fn decoder(&mut self) -> Self {
+        self.clone()
+    }
+}
+
+impl Encoder for JsonCodec {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        item.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl Decoder for JsonCodec {
+    type Item = Value;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Value>, Status> {
+        Ok(Some(serde_json::to_value(DynamicMessage::decode(self.0.clone(), buffer).unwrap()).unwrap()))
+    }
+}
+
+/// Formats everything that a caller learns from an error.
+fn describe(status: Status) -> anyhow::Error {
+    let ErrorDetail { reason, object, remedy } = ErrorDetail::decode(status.details()).unwrap_or_default();
+    anyhow::anyhow!("{:?} {reason}: {object}: {}; {remedy}", status.code(), status.message())
+}
+
+pub struct Client {
+    channel: Channel,
+    runtime: Runtime,
+}
+
+impl Client {
+    pub fn connect(config: &Path) -> Result<Self> {
+        let runtime = Runtime::new()?;
+        let channel =
+            runtime.block_on(tests::api::connect(&config.to_string_lossy()))?.pop().context("a host")?;
+        Ok(Self { channel, runtime })
+    }
+
+    /// Sends one or more JSON messages, and returns the response stream.
+    pub fn open(&self, call: &str, messages: &str) -> Result<Streaming<Value>> {
+        let (_, method) = methods().into_iter().find(|(name, _)| name == call).expect(call);
+        let messages = serde_json::Deserializer::from_str(messages).into_iter::<Value>();
+        let messages: Vec<_> = messages
+            .map(|it| DynamicMessage::deserialize(method.input(), it.expect(call)).expect(call))
+            .collect();
+        self.runtime.block_on(async {
+            let mut grpc = Grpc::new(self.channel.clone());
+            grpc.ready().await?;
+            let (request, path) =
+                (Request::new(futures::stream::iter(messages)), format!("/pool.v1.{call}").parse()?);
+            let response =
+                timeout(PATIENCE, grpc.streaming(request, path, JsonCodec(method.output()))).await?;
+            Ok(response.map_err(describe)?.into_inner())
+        })
+    }
+
+    /// Reads messages until one satisfies `is_last`, and returns all of them.
+    pub fn read(
+        &self,
+        stream: &mut Streaming<Value>,
+        is_last: impl Fn(&Value) -> bool,
+    ) -> Result<Vec<Value>> {
+        let read = async {
+            let mut messages = Vec::new();
+            while !messages.last().is_some_and(&is_last) {
+                messages.push(stream.message().await.map_err(describe)?.context("the stream has ended")?);
+            }
+            Ok(messages)
+        };
+        self.runtime.block_on(async { timeout(PATIENCE, read).await })?
+    }
+
+    /// Returns the first message of a call's response.
+    pub fn call(&self, call: &str, messages: &str) -> Result<Value> {
+        Ok(self.read(&mut self.open(call, messages)?, |_| true)?.remove(0))
+    }
+
+    /// Returns the first message or the error as text.
+    pub fn answer(&self, call: &str, messages: &str) -> String {
+        self.call(call, messages).map_or_else(|error| error.to_string(), |message| format!("OK {message}"))
+    }
+}
