@@ -224,6 +224,7 @@ mod tests {
                 ssh_keys: [].into(),
                 login: None,
                 oidc: None,
+                scope: [].into(),
             };
             state.users.insert(name.to_owned(), user);
         }

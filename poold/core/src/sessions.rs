@@ -140,6 +140,7 @@ mod tests {
             session_ends_ms,
             restricted: false,
             confirmation: None,
+            scope: [].into(),
         };
         state.access_tokens.insert(TokenId(31), session(31, Some(5_000)));
         state.access_tokens.insert(TokenId(32), session(32, None));

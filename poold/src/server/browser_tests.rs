@@ -185,6 +185,7 @@ async fn a_client_of_http_1_gets_health_checks_and_uploads() {
         secret_hash,
         ttl_ms: 3_600_000,
         restricted: true,
+        scope: [].into(),
     };
     pool.hosts[0].consensus().propose(token.into(), by_admin()).await.unwrap();
     let ask = async |offers: &[&str], line: &str, rest: &str| {

@@ -190,9 +190,15 @@ async fn a_watch_ends_when_its_reader_may_not_have_it_any_more() {
     };
     let secret_hash = *blake3::hash(&[5; 32]).as_bytes();
     let (user, role) = ("admin".to_owned(), Role::Viewer);
-    let made =
-        propose(Govern::CreateAccessToken { user, role, secret_hash, ttl_ms: 3_600_000, restricted: false })
-            .await;
+    let made = propose(Govern::CreateAccessToken {
+        user,
+        role,
+        secret_hash,
+        ttl_ms: 3_600_000,
+        restricted: false,
+        scope: [].into(),
+    })
+    .await;
     let Outcome::Token(token) = made else { panic!("{made:?}") };
     let mut request = tonic::Request::new(ListHostsRequest::default());
     let shown = format!("Bearer pooltoken-{}", "05".repeat(32));
@@ -256,12 +262,23 @@ async fn every_call_is_guarded_at_the_port_for_every_kind_of_caller() {
         let name = format!("a-{}", role.as_str());
         let (key, cert) = pool.ca.issue_user(&name).unwrap();
         let key_hash = key_hash_of(&CertificateDer::from_pem_slice(cert.as_bytes()).unwrap()).unwrap();
-        propose(pool_state::Command::User(UserCommand::CreateUser { name: name.clone(), role, key_hash }))
-            .await;
+        propose(pool_state::Command::User(UserCommand::CreateUser {
+            name: name.clone(),
+            role,
+            key_hash,
+            scope: [].into(),
+        }))
+        .await;
         callers.push((Caller::User(role), pool.channel(0, Some(Identity::from_pem(cert, key))).await, None));
         let secret_hash = *blake3::hash(&[role as u8; 32]).as_bytes();
-        let token =
-            Govern::CreateAccessToken { user: name, role, secret_hash, ttl_ms: 3_600_000, restricted: false };
+        let token = Govern::CreateAccessToken {
+            user: name,
+            role,
+            secret_hash,
+            ttl_ms: 3_600_000,
+            restricted: false,
+            scope: [].into(),
+        };
         propose(pool_state::Command::Govern(token)).await;
         let hex: String = [role as u8; 32].iter().map(|byte| format!("{byte:02x}")).collect();
         callers.push((Caller::User(role), pool.channel(0, None).await, Some(format!("pooltoken-{hex}"))));

@@ -10,7 +10,7 @@ use tonic::Status;
 type Calls = &'static [(&'static str, &'static str)];
 
 /// Calls on the caller's own objects, and reads of the infrastructure that all users share.
-pub(super) const ALLOWED: Calls = &[
+const ALLOWED: Calls = &[
     ("AlertService", "List"),
     ("BackupService", "Run ListRepositories List Show Restore Test Verify Files"),
     ("BackupTargetService", "List"),
@@ -40,7 +40,7 @@ pub(super) const ALLOWED: Calls = &[
 ];
 
 /// Calls on the caller's own account. A token with a narrower scope than its user may not make them.
-pub(super) const ACCOUNT: Calls = &[
+const ACCOUNT: Calls = &[
     ("ConfirmationService", "Confirm"),
     ("SessionService", "Logout List End"),
     ("SshKeyService", "Add Delete"),

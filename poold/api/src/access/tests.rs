@@ -132,7 +132,7 @@ fn a_deleted_user_and_a_replaced_key_are_void_at_once() {
             command,
         };
         state.apply(index, &entry).unwrap();
-        state.clone()
+        std::sync::Arc::new(state.clone())
     };
     accept(Command::Pool(PoolCommand::InitPool(Box::new(InitPool {
         pool_id: "p".to_owned(),
@@ -156,19 +156,22 @@ fn a_deleted_user_and_a_replaced_key_are_void_at_once() {
         name: name(),
         role: Role::Operator,
         key_hash: [1; 32],
+        scope: [].into(),
     }));
     assert_eq!(caller_of(&made, &ann, &[1; 32]), Caller::User(Role::Operator));
     assert_eq!(caller_of(&made, &ann, &[2; 32]), Caller::Invalid);
     // Simulate a long-running call by Ann, such as following a console; it must lose its authorization when she is
     // demoted.
     let admitted = StreamCredential::Certificate { name: ann.clone(), key_hash: [1; 32] };
-    let reader = AuthorizedCall {
+    let mut reader = AuthorizedCall {
+        scope: super::AdmittedScope::new(&made, "user-ann", "/pool.v1.ConsoleService/Follow"),
         credential: admitted,
         access: Access::User(Role::Operator),
         object: "user-ann".to_owned(),
     };
     assert!(reader.check(&made, 1).is_ok());
-    let demoted = accept(Command::User(UserCommand::SetUserRole { name: name(), role: Role::Viewer }));
+    let demoted =
+        accept(Command::User(UserCommand::SetUserRole { name: name(), role: Role::Viewer, scope: None }));
     assert_eq!(reader.check(&demoted, 1).unwrap_err().code(), Code::PermissionDenied);
     let rotated = accept(Command::User(UserCommand::RotateUser { name: name(), key_hash: [2; 32] }));
     assert_eq!(caller_of(&rotated, &ann, &[1; 32]), Caller::Invalid);

@@ -137,7 +137,15 @@ mod tests {
 
     fn event(revision: u64, ordinal: u32, object: &str) -> state::Event {
         let (object, message) = (object.to_owned(), String::new());
-        state::Event { revision, ordinal, time_ms: 0, kind: state::EventKind::VmRunning, object, message }
+        state::Event {
+            revision,
+            ordinal,
+            time_ms: 0,
+            kind: state::EventKind::VmRunning,
+            object,
+            message,
+            labels: [].into(),
+        }
     }
 
     #[test]

@@ -324,6 +324,7 @@ mod tests {
             name: "golden".to_owned(),
             versions: vec![version],
             update_at_ms: None,
+            metadata: state::Metadata::default(),
         };
         let mut state = PoolState::default();
         state.templates.insert(golden.id, golden);
