@@ -1,4 +1,4 @@
-import { lazy, Suspense, useEffect, useState } from "react";
+import { lazy, Suspense, useDeferredValue, useEffect, useState } from "react";
 import { Route, Routes, useMatch } from "react-router";
 import { Frame } from "./frame/Frame.tsx";
 import { takePass } from "./live/failover.ts";
@@ -29,6 +29,9 @@ function Console() {
   const connection = useConnection();
   const user = useUser();
   const [hasUserFailed, setUserFailed] = useState(false);
+  // Pages wait for the user, so that they make only the calls that the user may make. The value is deferred because
+  // React keeps a Suspense fallback on the screen for at least 300 ms.
+  const isUserKnown = useDeferredValue(Boolean(user) || hasUserFailed);
   useEffect(() => {
     if (!pass) begin();
   }, [pass]);
@@ -52,27 +55,24 @@ function Console() {
       </Suspense>
     );
   }
-  // Pages wait for the user, so that they make only the calls that the user may make.
-  if (!user && !hasUserFailed)
-    return (
-      <Frame>
-        <Loading />
-      </Frame>
-    );
   return (
     <Frame>
       <Suspense fallback={<Loading />}>
-        <Routes>
-          {PAGES.map(({ path, Component }) => (
-            <Route key={path} path={path} element={<Component />} />
-          ))}
-          <Route
-            path="*"
-            element={
-              <Empty title="Page not found">Choose a page from the navigation, or press / to search.</Empty>
-            }
-          />
-        </Routes>
+        {isUserKnown ? (
+          <Routes>
+            {PAGES.map(({ path, Component }) => (
+              <Route key={path} path={path} element={<Component />} />
+            ))}
+            <Route
+              path="*"
+              element={
+                <Empty title="Page not found">Choose a page from the navigation, or press / to search.</Empty>
+              }
+            />
+          </Routes>
+        ) : (
+          <Loading />
+        )}
       </Suspense>
     </Frame>
   );

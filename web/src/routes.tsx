@@ -8,7 +8,7 @@ export interface Page {
   name?: string;
   count?: (pool: Snapshot) => number;
   /** The call that reads the page. The navigation omits the page for users who may not make it. */
-  call?: string;
+  reads?: string;
 }
 
 const Settings = lazy(() => import("./pages/Settings.tsx"));
@@ -36,7 +36,7 @@ export const PAGES: readonly Page[] = [
   {
     path: "/storage",
     name: "Storage",
-    call: "DiskService/List",
+    reads: "DiskService/List",
     Component: lazy(() => import("./pages/Storage.tsx")),
   },
   {

@@ -271,7 +271,7 @@ pub fn prepare_systems() -> Result<()> {
     install(&SYSTEMS_TOOLS)
 }
 
-/// Installs a server where the tests look for it. A failure is only reported, because their S3 parts are optional.
+/// Installs a server where the tests look for it. A failure is only reported, because the tests can do without it.
 fn install_server((program, package): (&str, &str)) {
     let prefix = std::env::home_dir().unwrap_or_default().join(".cache/poold-ci/s3");
     if prefix.join("bin").join(program).exists() || is_installed(program) {

@@ -78,7 +78,7 @@ function Side() {
         </svg>
         <Text>{pool || "Pool"}</Text>
       </Link>
-      {PAGES.filter(page => page.name && (!page.call || may(page.call))).map(page => {
+      {PAGES.filter(page => page.name && (!page.reads || may(page.reads))).map(page => {
         const isHere = pathname === page.path || pathname.startsWith(`${page.path}/`);
         return (
           <Link key={page.path} to={page.path} aria-current={isHere ? "page" : undefined}>

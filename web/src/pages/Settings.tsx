@@ -19,14 +19,14 @@ import { Tokens } from "./settings/Tokens.tsx";
 import { Users } from "./settings/Users.tsx";
 import { Versions } from "./settings/Versions.tsx";
 
-/** A tab with a call is shown only to the users who may make it. */
+/** A tab that `reads` by a call is shown only to the users who may make it. */
 const TABS = [
-  { path: "", name: "General", call: "", Content: General },
-  { path: "placement", name: "Placement", call: "GroupService/List", Content: Placement },
-  { path: "users", name: "Users and tokens", call: "UserService/List", Content: Access },
-  { path: "sso", name: "Single sign-on", call: "OidcService/Show", Content: SingleSignOn },
-  { path: "certificates", name: "Certificates", call: "", Content: Certificates },
-  { path: "account", name: "Your account", call: "", Content: Account },
+  { path: "", name: "General", reads: "", Content: General },
+  { path: "placement", name: "Placement", reads: "GroupService/List", Content: Placement },
+  { path: "users", name: "Users and tokens", reads: "UserService/List", Content: Access },
+  { path: "sso", name: "Single sign-on", reads: "OidcService/Show", Content: SingleSignOn },
+  { path: "certificates", name: "Certificates", reads: "", Content: Certificates },
+  { path: "account", name: "Your account", reads: "", Content: Account },
 ];
 
 export default function Settings() {
@@ -34,7 +34,7 @@ export default function Settings() {
   const user = useUser();
   const may = useMay();
   const { tab = "" } = useParams();
-  const tabs = TABS.filter(({ path, call }) => (user?.selector ? path === "account" : !call || may(call)));
+  const tabs = TABS.filter(({ path, reads }) => (user?.selector ? path === "account" : !reads || may(reads)));
   const current = tabs.find(each => each.path === tab) ?? tabs[0];
   const [fault, setFault] = useState<Fault>();
   const logout = async () => {

@@ -2665,7 +2665,7 @@ export type CreateVmRequest = Message<"pool.v1.CreateVmRequest"> & {
   metadata?: Metadata | undefined;
 
   /**
-   * Sizes of further new, empty disks, which follow the listed volumes. Only for `Create`.
+   * Sizes of further new, empty disks, which precede the listed volumes. Only for `Create`.
    *
    * @generated from field: repeated uint64 new_disk_bytes = 141;
    */
