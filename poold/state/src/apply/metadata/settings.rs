@@ -7,7 +7,11 @@ use crate::{
     rejection::{MetadataRejection, ObjectKind, Rejection},
     state::{EventKind, Labelled, Metadata, Role},
 };
-use types::labels::{Labels, check_description, check_labels};
+use std::collections::BTreeSet;
+use types::{
+    VmId,
+    labels::{Labels, check_description, check_labels},
+};
 
 pub(super) fn check_metadata(metadata: &Metadata, object: impl FnOnce() -> String) -> Result<(), Rejection> {
     check_labels(&metadata.labels)
@@ -67,22 +71,37 @@ impl Change<'_> {
                 EventKind::VolumeChanged
             }
             Labelled::Vm(id) => {
-                // Access labels follow on all disks. Other labels follow on the VM's own disks, unless these differ.
-                let access_keys = self.state.settings.access_keys.clone();
-                for disk in self.state.vm(id)?.attached() {
-                    let disk = self.volume_mut(disk)?;
-                    let (is_own, had) = (disk.created_with == Some(id), disk.metadata.labels.clone());
-                    let follows = |key: &String| {
-                        access_keys.contains(key) || (is_own && had.get(key) == old.labels.get(key))
-                    };
-                    relabel(&mut disk.metadata.labels, change.labels.iter().filter(|(key, _)| follows(key)));
-                    check_metadata(&disk.metadata, || format!("volume {}", disk.name))?;
-                }
+                self.relabel_volumes_of(id, &old.labels, change)?;
                 EventKind::VmChanged
             }
         };
         self.event(kind, name, format!("{} by {}", truncate_text(&summary(change)), self.principal));
         Ok(Outcome::Done)
+    }
+
+    /// Repeats a VM's label change on its volumes. Access labels follow on all of them. Other labels follow on its own disks
+    /// and saved memory, where these had the VM's `old` value.
+    fn relabel_volumes_of(
+        &mut self,
+        id: VmId,
+        old: &Labels,
+        change: &MetadataChange,
+    ) -> Result<(), Rejection> {
+        let (vm, access_keys) = (self.state.vm(id)?, self.state.settings.access_keys.clone());
+        let of_snapshots = self.state.snapshots_of_vm(id).filter_map(|it| Some(it.memory.as_ref()?.volume));
+        let memory: BTreeSet<_> = of_snapshots.chain(vm.memory_volume()).collect();
+        for volume in vm.attached().union(&memory) {
+            let Some(volume) = self.state.volumes.get_mut(volume) else { continue };
+            let (is_own, had) = (
+                volume.created_with == Some(id) || memory.contains(&volume.id),
+                volume.metadata.labels.clone(),
+            );
+            let follows =
+                |key: &String| access_keys.contains(key) || (is_own && had.get(key) == old.get(key));
+            relabel(&mut volume.metadata.labels, change.labels.iter().filter(|(key, _)| follows(key)));
+            check_metadata(&volume.metadata, || format!("volume {}", volume.name))?;
+        }
+        Ok(())
     }
 
     /// Checks that a role of `user` can be limited to `scope`, and records the scope's keys as those of access labels.

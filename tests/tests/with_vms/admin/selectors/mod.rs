@@ -109,6 +109,7 @@ fn a_limited_role_reaches_only_its_own_objects_in_every_call() -> Result<()> {
 fn a_reused_name_reveals_no_history(pool: &Pool, ann: &Client) -> Result<()> {
     pool.run("vm delete secret-cold")?;
     ann.call("VmService/Set", r#"{"vm": "clone", "name": "secret-cold"}"#)?;
+    ann.call("MetadataService/Set", r#"{"vm": "secret-cold", "description": "reused"}"#)?;
     let events = ann.answer("EventService/List", r#"{"object": "vm secret-cold"}"#);
     ensure!(events.contains("user-ann") && !events.contains("user-admin"), "{events}");
     assert_eq!(ann.answer("BackupService/List", r#"{"source": "secret-cold"}"#), "OK {}");
@@ -144,6 +145,7 @@ fn everything_created_belongs_to_the_team(pool: &Pool, ann: &Client) -> Result<(
 }
 
 fn streams_end_when_access_ends(pool: &Pool, ann: &Client) -> Result<()> {
+    pool.run("vm snapshot ours-vm warm --memory")?;
     for (call, request, change) in [
         ("ConsoleService/Follow", r#"{"ref": "ours-vm"}"#, "vm label ours-vm team=secret"),
         ("EventService/Watch", "{}", "user role ann operator --selector team=third"),
@@ -152,7 +154,8 @@ fn streams_end_when_access_ends(pool: &Pool, ann: &Client) -> Result<()> {
         pool.run(change)?;
         let end = ann.read(&mut stream, |_| false).unwrap_err().to_string();
         ensure!(end.contains("has changed"), "{call}: {end}");
-        ensure!(ann.answer("VolumeService/Show", r#"{"ref": "ours-vm-disk"}"#).contains("NOT_FOUND"));
+        let volumes = ann.answer("VolumeService/List", "{}");
+        ensure!(!volumes.contains("ours-vm-disk") && !volumes.contains("memory"), "{volumes}");
     }
     Ok(())
 }
