@@ -190,7 +190,18 @@ fn a_command_that_level_5_lacks_needs_a_later_level() {
 fn a_command_that_came_later_says_its_level_and_is_never_written_by_position() {
     let known: BTreeSet<&str> = written(LEVEL_4, "entry").map(|(name, ..)| name).collect();
     let mut seen = BTreeSet::new();
-    for command in all_commands() {
+    for mut command in all_commands() {
+        // The samples have scopes, which the positional form must refuse rather than drop.
+        let sample = command.clone();
+        match &mut command {
+            Command::User(UserCommand::CreateUser { scope, .. })
+            | Command::Govern(Govern::CreateAccessToken { scope, .. }) => scope.clear(),
+            Command::User(UserCommand::SetUserRole { scope, .. }) => *scope = None,
+            _ => {}
+        }
+        if sample != command {
+            assert!(Entry { form: EntryForm::Positions, ..Pool::new(1).entry(sample) }.encode().is_err());
+        }
         let name = name(&command);
         let is_old = known.contains(name.as_str());
         let entry = Entry { form: EntryForm::Positions, ..Pool::new(1).entry(command.clone()) };
