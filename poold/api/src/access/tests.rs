@@ -55,8 +55,8 @@ fn each_role_may_do_what_its_name_says_and_no_more() {
         let internal = UNIFORM.iter().any(|(name, _)| *name == service);
         // These methods allow anonymous callers: a joining host has no certificate yet, and a browser has no
         // credentials before login.
-        let joins =
-            ["PreflightJoin", "Join", "ReplaceKey", "Login", "Continue", "Provider", "Begin", "Finish"]
+        let joins = !internal
+            && ["PreflightJoin", "Join", "ReplaceKey", "Login", "Continue", "Provider", "Begin", "Finish"]
                 .contains(&method.as_str());
         let name = format!("{service}/{method}");
         assert!(may(Host), "{name}");
