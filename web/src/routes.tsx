@@ -1,9 +1,10 @@
-import { type ComponentType, type LazyExoticComponent, lazy } from "react";
+import { type ComponentType, lazy } from "react";
 import type { Snapshot } from "./live/store.ts";
+import Pool from "./pages/Pool.tsx";
 
 export interface Page {
   path: string;
-  Component: LazyExoticComponent<ComponentType>;
+  Component: ComponentType;
   /** Label in the navigation. Pages without a label are reached through links. */
   name?: string;
   count?: (pool: Snapshot) => number;
@@ -13,9 +14,9 @@ export interface Page {
 
 const Settings = lazy(() => import("./pages/Settings.tsx"));
 
-/** Pages and navigation. Each page is loaded when it is opened. */
+/** Pages and navigation. The first page is loaded with the console, and the others when they are opened. */
 export const PAGES: readonly Page[] = [
-  { path: "/", name: "Pool", Component: lazy(() => import("./pages/Pool.tsx")) },
+  { path: "/", name: "Pool", Component: Pool },
   {
     path: "/vms",
     name: "VMs",

@@ -28,7 +28,7 @@ const kilobytes = (files: Iterable<string>): number =>
   [...files].reduce((sum, file) => sum + gzipSync(readFileSync(new URL(file, ASSETS))).length, 0) / 1000;
 
 test("each page stays within its size budget", () => {
-  const first = withImports(codeOf("Pool"), withImports(codeOf("index")));
+  const first = withImports(codeOf("index"));
   const styles = FILES.filter(file => file.startsWith("index-") && file.endsWith(".css"));
   expect(first.size).toBeGreaterThan(2);
   expect(kilobytes([...first, ...styles])).toBeLessThan(230);

@@ -126,16 +126,18 @@ function Filled<Row>(table: Properties<Row> & { rows: readonly Row[] }) {
 
   const body = useRef<HTMLTableSectionElement>(null);
   const [margin, setMargin] = useState(0);
-  // Measure after every render, because content above the table may change height.
-  useLayoutEffect(() => {
-    const top = body.current ? body.current.getBoundingClientRect().top + window.scrollY : 0;
-    if (Math.abs(top - margin) > 1) setMargin(top);
-  });
   const virtual = useWindowVirtualizer({
     count: shown.length,
     estimateSize: () => ROW_PX,
     overscan: 6,
     scrollMargin: margin,
+  });
+  // Measure after every render, because content above the table may change height. Skip it while scrolling,
+  // since it forces a layout.
+  useLayoutEffect(() => {
+    if (virtual.isScrolling) return;
+    const top = body.current ? body.current.getBoundingClientRect().top + window.scrollY : 0;
+    if (Math.abs(top - margin) > 1) setMargin(top);
   });
   const visible = virtual.getVirtualItems();
   const above = visible[0] ? visible[0].start - margin : 0;

@@ -1,1 +1,0 @@
-import{U as e,X as t}from"./Form-ByCRC-3q.js";var n={name:`Cancel`,call:`TaskService/Cancel`,role:`operator`,disabledReason:e=>e.state===`running`?``:`The task has ended`,run:async(n,r)=>(await t(e).cancel({meta:r,id:n.id}),{}),command:e=>[`task`,`cancel`,`task-${e.id}`]};export{n as t};

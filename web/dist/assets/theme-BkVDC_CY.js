@@ -1,1 +1,0 @@
-var e=`theme`;function t(){let t=localStorage.getItem(e);return t===`light`||t===`dark`?t:``}function n(t){t?localStorage.setItem(e,t):localStorage.removeItem(e),r()}function r(){let e=t();e?document.documentElement.dataset.theme=e:delete document.documentElement.dataset.theme}export{n,t as r,r as t};

@@ -1,1 +1,0 @@
-import{r as e}from"./jsx-runtime-D5cxsdgm.js";import{T as t,bt as n}from"./Form-ByCRC-3q.js";var r=e(n(),1);function i(e){let[n,i]=r.useState(Date.now);return r.useEffect(()=>{let t=setInterval(()=>i(Date.now()),e);return()=>clearInterval(t)},[e]),n+t(e=>e.clockAheadMs)}export{i as t};
