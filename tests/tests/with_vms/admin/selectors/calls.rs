@@ -1,4 +1,4 @@
-//! What a role that is limited to a selector may call. The test expects every other call of the API to be refused.
+//! The API calls that a selector-limited role may make. The test expects every other call to be refused.
 //!
 //! Each line has a call, a text that the answer must contain, and a request. `$` stands for the prefix of a team's
 //! objects, and `#` for the ID of its migration and task. The lines run in order, and the tasks of each must succeed.
