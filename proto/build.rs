@@ -23,6 +23,14 @@ const JSON_MESSAGES: &[&str] = &[
     "ByteRange",
     "CheckFinding",
     "Cluster",
+    "ContainerArguments",
+    "ContainerFile",
+    "ContainerHealthCheck",
+    "ContainerImage",
+    "ContainerMount",
+    "ContainerProcess",
+    "ContainerSpec",
+    "ContainerStatus",
     "Disk",
     "Event",
     "Figures",
@@ -56,9 +64,11 @@ const JSON_MESSAGES: &[&str] = &[
     "PcSpec",
     "PlannedMove",
     "Pool",
+    "Registry",
     "Replica",
     "ReplicaSync",
     "RoundRecord",
+    "Secret",
     "Silence",
     "Snapshot",
     "SshKey",
@@ -95,6 +105,8 @@ const KEYS: &[(&str, &str)] = &[
     ("BackupPlan.id", "serialize_with = \"crate::json::backup_plan\""),
     ("BackupTarget.id", "serialize_with = \"crate::json::backup_target\""),
     ("Cluster.id", "serialize_with = \"crate::json::cluster\""),
+    ("ContainerFile.content", "skip"),
+    ("ContainerMount.size_bytes", "skip"),
     ("Disk.id", "serialize_with = \"crate::json::disk\""),
     // Rename this field, because the JSON key `kind` is reserved for the object's type.
     ("Event.kind", "rename = \"event\""),
@@ -135,8 +147,11 @@ const KEYS: &[(&str, &str)] = &[
     // Omit `User.calls` when empty: it is filled only for the calling user.
     ("User.calls", "skip_serializing_if = \"Vec::is_empty\""),
     ("Vm.backup", "skip_serializing_if = \"Option::is_none\""),
+    ("Vm.container", "skip_serializing_if = \"Option::is_none\""),
     ("Vm.id", "serialize_with = \"crate::json::vm\""),
     ("Vm.notes", "skip"),
+    ("Vm.undo_until_ms", "skip_serializing_if = \"Option::is_none\""),
+    ("VmSpec.container", "skip_serializing_if = \"Option::is_none\""),
     ("VmSnapshot.id", "serialize_with = \"crate::json::vm_snapshot\""),
     ("Volume.backup_held_bytes", "skip_serializing_if = \"Option::is_none\""),
     ("Volume.id", "serialize_with = \"crate::json::volume\""),
@@ -174,8 +189,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Box the large fields of the import header, which shares an enum with the data chunks and would inflate them.
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.template");
     builder = builder.boxed(".pool.v1.ImportVolumeHeader.vms");
+    builder = builder.boxed(".pool.v1.VmSpec.container");
+    builder = builder.btree_map(".pool.v1.ContainerProcess.env").btree_map(".pool.v1.StartExecRequest.env");
+    builder = builder.message_attribute(".pool.v1.ContainerArguments", "#[serde(transparent)]");
     builder = builder.bytes(".pool.v1.ReadRangeResponse.data");
-    for message in ["Metadata", "SetMetadataRequest", "Template", "Vm", "Volume"] {
+    for message in ["Metadata", "Secret", "SetMetadataRequest", "Template", "Vm", "Volume"] {
         builder = builder.btree_map(format!(".pool.v1.{message}.labels"));
     }
     builder.compile_fds(descriptors)?;

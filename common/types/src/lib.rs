@@ -17,6 +17,7 @@
 //! - [`sabotage`]: safety rules that a build for chaos campaigns can leave out.
 
 pub mod backup;
+pub mod container;
 pub mod cpu;
 pub mod disk_faults;
 pub mod files;

@@ -1,0 +1,3 @@
+//! The CSI driver, which gives Kubernetes the pool's volumes.
+
+fn main() {}

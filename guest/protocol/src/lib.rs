@@ -1,0 +1,1 @@
+//! The settings of a container's agent, and its protocol with the VM process.
