@@ -7,8 +7,8 @@ use proto::{
     ProcessState, VmId,
     limits::CONSOLE_RING_BYTES,
     v1::{
-        AgentConsole, AgentConsoleType, AgentKeptConsole, AgentScreen, AgentScreenInput, ChangeGuestRequest,
-        MachineStats, MachineTypeRequest, NicStats, ScreenInputResponse,
+        AgentConsole, AgentConsoleType, AgentExecCall, AgentKeptConsole, AgentScreen, AgentScreenInput,
+        ChangeGuestRequest, ContainerOutput, MachineStats, MachineTypeRequest, NicStats, ScreenInputResponse,
     },
 };
 use std::time::Duration;
@@ -62,6 +62,7 @@ pub async fn kept(supervisor: &Supervisor, vm: VmId) -> Result<AgentKeptConsole,
         data: kept.data,
         offset: kept.offset,
         epoch: kept.key.epoch.0,
+        container: None,
     };
     Ok(kept.map(message).unwrap_or_default())
 }
@@ -172,6 +173,16 @@ pub async fn change_guest(
         error @ MachineError::TooOld { .. } => Status::failed_precondition(error.to_string()),
         error => Status::unavailable(error.to_string()),
     })
+}
+
+/// Passes a call to a container's agent.
+///
+/// # Errors
+/// The container does not run on this host now, or its agent refuses the call.
+pub async fn exec(supervisor: &Supervisor, request: AgentExecCall) -> Result<ContainerOutput, Status> {
+    let machine = machine_of(supervisor, VmId(request.vm_id))
+        .map_err(|status| Status::unavailable(status.message()))?;
+    machine.exec(request.call.unwrap_or_default()).await
 }
 
 async fn read(machine: &Machine, offset: u64) -> Result<AgentConsole, Status> {

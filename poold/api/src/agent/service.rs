@@ -14,14 +14,14 @@ use proto::{
     MigrationPart, VmId, VolumeId,
     v1::{
         AgentConsole, AgentConsoleType, AgentConsoleTyped, AgentCopy, AgentCopyRequest, AgentDiskAnswer,
-        AgentDiskRequest, AgentEvacuateRequest, AgentEvacuation, AgentFacts, AgentFactsRequest, AgentFigures,
-        AgentFiguresRequest, AgentFirmware, AgentFirmwareRequest, AgentGuestChange, AgentHistory,
-        AgentHistoryRequest, AgentImageAck, AgentImageChunk, AgentImageRequest, AgentKeptConsole,
-        AgentMigrationProgress, AgentOpenPort, AgentOpenPortRequest, AgentReachRequest, AgentReached,
-        AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput, AgentSnapshotRequest, AgentVmRequest,
-        ChangeGuestResponse, ListRangesRequest, ListRangesResponse, MachineStats, MigrationRecord,
-        ReadRangeRequest, ReadRangeResponse, ScreenInputResponse, VolumePiece, VolumeReadRequest,
-        agent_service_server::AgentService,
+        AgentDiskRequest, AgentEvacuateRequest, AgentEvacuation, AgentExecCall, AgentFacts,
+        AgentFactsRequest, AgentFigures, AgentFiguresRequest, AgentFirmware, AgentFirmwareRequest,
+        AgentGuestChange, AgentHistory, AgentHistoryRequest, AgentImageAck, AgentImageChunk,
+        AgentImageRequest, AgentKeptConsole, AgentMigrationProgress, AgentOpenPort, AgentOpenPortRequest,
+        AgentReachRequest, AgentReached, AgentReport, AgentReportRequest, AgentScreen, AgentScreenInput,
+        AgentSnapshotRequest, AgentVmRequest, ChangeGuestResponse, ContainerOutput, ListRangesRequest,
+        ListRangesResponse, MachineStats, MigrationRecord, ReadRangeRequest, ReadRangeResponse,
+        ScreenInputResponse, VolumePiece, VolumeReadRequest, agent_service_server::AgentService,
     },
 };
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -278,6 +278,11 @@ impl AgentService for AgentApi {
         let AgentGuestChange { vm_id, change } = request.into_inner();
         console::change_guest(&self.supervisor, VmId(vm_id), change.unwrap_or_default()).await?;
         Ok(Response::new(ChangeGuestResponse {}))
+    }
+
+    async fn exec(&self, request: Request<AgentExecCall>) -> Result<Response<ContainerOutput>, Status> {
+        require_host(&request)?;
+        console::exec(&self.supervisor, request.into_inner()).await.map(Response::new)
     }
 
     async fn vm_stats(&self, request: Request<AgentVmRequest>) -> Result<Response<MachineStats>, Status> {

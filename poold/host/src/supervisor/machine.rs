@@ -335,6 +335,13 @@ impl Machine {
         self.call("ChangeGuest", GUEST_TIMEOUT, client.change_guest(request)).await
     }
 
+    /// Passes a call to a container's agent. The status is kept, since its code tells the client whether to retry.
+    pub async fn exec(&self, call: v1::ExecCall) -> Result<v1::ContainerOutput, Status> {
+        let answer = tokio::time::timeout(CHANGE_TIMEOUT, self.bulk().exec(call)).await;
+        let late = |_| Status::unavailable(format!("{} did not answer within {CHANGE_TIMEOUT:?}", self.key));
+        answer.map_err(late)?.map(Response::into_inner)
+    }
+
     /// Starts or continues saving the VM's memory to a volume.
     pub async fn save_memory(&self, volume: v1::VolumeAttachment) -> Result<MachineStatus, MachineError> {
         let mut client = self.client.clone();

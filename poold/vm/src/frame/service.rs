@@ -362,6 +362,10 @@ impl machine_server::Machine for MachineService {
         self.ask_vm(|reply| VmRequest::ChangeGuest(request.into_inner(), reply)).await
     }
 
+    async fn exec(&self, _: tonic::Request<v1::ExecCall>) -> Result<Response<v1::ContainerOutput>, Status> {
+        Err(Status::failed_precondition("the VM is not a container"))
+    }
+
     async fn snapshot_disks(
         &self,
         request: tonic::Request<v1::SnapshotDisksRequest>,
