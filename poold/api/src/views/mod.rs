@@ -94,6 +94,8 @@ fn vm_name(state: &PoolState, vm: VmId) -> String {
 pub fn vm(state: &PoolState, vm: &Vm) -> v1::Vm {
     let machine = spec::message(state, vm.running_spec());
     v1::Vm {
+        container: None,
+        undo_until_ms: None,
         id: vm.id.0,
         notes: Vec::new(),
         name: vm.name.clone(),

@@ -54,6 +54,7 @@ pub fn with_changes(state: &PoolState, mut spec: VmSpec, named: v1::VmSpec) -> R
         freeze,
         bus,
         memory_max_bytes,
+        container: _,
     } = named;
     spec.vcpus = vcpus.unwrap_or(spec.vcpus);
     spec.memory = memory_bytes.map_or(spec.memory, ByteCount);
@@ -223,6 +224,7 @@ pub fn message(state: &PoolState, spec: &VmSpec) -> v1::VmSpec {
         pc,
     } = spec;
     v1::VmSpec {
+        container: None,
         machine: Some(if pc.is_some() { pc::Q35 } else { pc::BUILTIN }.to_owned()),
         pc: pc.as_deref().map(|pc| pc::message(state, pc)),
         vcpus: Some(*vcpus),

@@ -49,6 +49,7 @@ fn spec(wanted: &Settings) -> v1::VmSpec {
         firmware_volume: wanted.get("pc.firmware_volume"),
     };
     v1::VmSpec {
+        container: None,
         vcpus: wanted.given("vcpus"),
         memory_bytes: wanted.given("memory_bytes"),
         memory_max_bytes: wanted.given("memory_max_bytes"),
