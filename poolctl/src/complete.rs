@@ -23,14 +23,15 @@ const LIMIT: Duration = Duration::from_secs(1);
 /// Maps an argument's placeholder in the help text, such as `VM`, to the kind of object to complete.
 fn kind_of(value: &str) -> Option<Kind> {
     Some(match value {
-        "VM" | "VM[@SNAPSHOT]" | "[USER@]VM" => Kind::Vm,
+        "VM" | "CONTAINER" | "VM[@SNAPSHOT]" | "[USER@]VM" => Kind::Vm,
         "VM@SNAPSHOT" => Kind::VmSnapshot,
         "HOST" => Kind::Host,
         "DISK" => Kind::Disk,
         "VOLUME" | "VOLUME|SIZE" => Kind::Volume,
         "SNAPSHOT" => Kind::Snapshot { volume: String::new() },
         "IMAGE" => Kind::Image,
-        "TEMPLATE" => Kind::Template,
+        "TEMPLATE" | "IMAGE|TEMPLATE" => Kind::Template,
+        "SECRET" => Kind::Secret,
         "GROUP" => Kind::Group,
         "CHANNEL" => Kind::Channel,
         "CLUSTER" => Kind::Cluster,

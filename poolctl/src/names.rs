@@ -13,17 +13,17 @@ use proto::{
     v1::{
         HostRef, ListBackupPlansRequest, ListBackupRepositoriesRequest, ListBackupTargetsRequest,
         ListClustersRequest, ListDisksRequest, ListGroupsRequest, ListHostsRequest, ListImagesRequest,
-        ListMigrationsRequest, ListNetworksRequest, ListSnapshotsRequest, ListTasksRequest,
-        ListTemplatesRequest, ListUsersRequest, ListVmSnapshotsRequest, ListVmsRequest, ListVolumesRequest,
-        backup_plan_service_client::BackupPlanServiceClient, backup_service_client::BackupServiceClient,
-        backup_target_service_client::BackupTargetServiceClient,
+        ListMigrationsRequest, ListNetworksRequest, ListSecretsRequest, ListSnapshotsRequest,
+        ListTasksRequest, ListTemplatesRequest, ListUsersRequest, ListVmSnapshotsRequest, ListVmsRequest,
+        ListVolumesRequest, backup_plan_service_client::BackupPlanServiceClient,
+        backup_service_client::BackupServiceClient, backup_target_service_client::BackupTargetServiceClient,
         cluster_service_client::ClusterServiceClient, disk_service_client::DiskServiceClient,
         group_service_client::GroupServiceClient, host_service_client::HostServiceClient,
         image_service_client::ImageServiceClient, migration_service_client::MigrationServiceClient,
-        network_service_client::NetworkServiceClient, snapshot_service_client::SnapshotServiceClient,
-        task_service_client::TaskServiceClient, template_service_client::TemplateServiceClient,
-        user_service_client::UserServiceClient, vm_service_client::VmServiceClient,
-        volume_service_client::VolumeServiceClient,
+        network_service_client::NetworkServiceClient, secret_service_client::SecretServiceClient,
+        snapshot_service_client::SnapshotServiceClient, task_service_client::TaskServiceClient,
+        template_service_client::TemplateServiceClient, user_service_client::UserServiceClient,
+        vm_service_client::VmServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -47,6 +47,7 @@ pub enum Kind {
     /// A kernel or initrd image.
     Image,
     Template,
+    Secret,
     Group,
     Cluster,
     /// A notification channel.
@@ -77,6 +78,7 @@ impl Kind {
             Self::Snapshot { .. } | Self::VmSnapshot => "snapshot",
             Self::Image => "image",
             Self::Template => "template",
+            Self::Secret => "secret",
             Self::Group => "group",
             Self::Channel => "channel",
             Self::Cluster => "cluster",
@@ -115,6 +117,7 @@ impl Kind {
             }
             Self::Image => names!(ImageServiceClient, ListImagesRequest, images),
             Self::Template => names!(TemplateServiceClient, ListTemplatesRequest, templates),
+            Self::Secret => names!(SecretServiceClient, ListSecretsRequest, secrets),
             Self::Group => names!(GroupServiceClient, ListGroupsRequest, groups),
             Self::Channel => names!(NotificationServiceClient, ListNotificationChannelsRequest, channels),
             Self::Cluster => names!(ClusterServiceClient, ListClustersRequest, clusters),

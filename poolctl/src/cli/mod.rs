@@ -15,6 +15,7 @@ use crate::{
         },
         apply::{ApplyArguments, edit::EditArguments},
         backup::BackupCommand,
+        container::{ContainerCommand, secret::SecretCommand},
         host::{HostCommand, disk::DiskCommand},
         inventory::InventoryArguments,
         migration::MigrationCommand,
@@ -151,6 +152,12 @@ pub enum Noun {
     /// Manage virtual machines
     #[command(subcommand)]
     Vm(VmCommand),
+    /// Manage containers, which are small VMs that run a Docker image or a root archive
+    #[command(subcommand)]
+    Container(ContainerCommand),
+    /// Manage secrets for containers
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Manage your saved SSH public keys, for new VMs
     #[command(subcommand)]
     SshKey(SshKeyCommand),
@@ -232,6 +239,8 @@ impl Noun {
     pub fn made(&self) -> Option<NewObject> {
         let (kind, name) = match self {
             Self::Vm(VmCommand::Create(arguments)) => (Kind::Vm, &arguments.name),
+            Self::Container(ContainerCommand::Run(arguments)) => (Kind::Vm, &arguments.name),
+            Self::Secret(SecretCommand::Create { name, .. }) => (Kind::Secret, name),
             Self::Vm(VmCommand::Clone { name, .. }) => (Kind::Vm, name),
             Self::Volume(
                 VolumeCommand::Create { name, .. }
@@ -274,6 +283,7 @@ impl Noun {
             Self::Vm(VmCommand::Snapshot(arguments)) => arguments.memory,
             Self::Vm(VmCommand::Clone { .. } | VmCommand::Import(_) | VmCommand::Suspend { .. })
             | Self::Volume(VolumeCommand::Clone { detach: true, .. })
+            | Self::Container(ContainerCommand::Run(_))
             | Self::Backup(BackupCommand::Restore(_))
             | Self::Template(
                 TemplateCommand::Import { .. }

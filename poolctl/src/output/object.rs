@@ -33,4 +33,8 @@ pub trait Object: Serialize {
     fn name(&self) -> String;
     /// Returns the object's table row: the cells for `COLUMNS`, followed by those for `WIDE`.
     fn cells(&self) -> Vec<String>;
+    /// Returns further headings and values for `show`, which only some objects of this kind have.
+    fn details(&self) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
 }

@@ -88,13 +88,19 @@ fn sort_key(cell: &str) -> Vec<KeyPart> {
 
 /// Returns an object's cells, with a placeholder in the empty ones.
 pub fn cells<T: Object>(object: &T) -> Vec<String> {
-    let cells = object.cells().into_iter();
-    cells.map(|cell| if cell.is_empty() { NONE.to_owned() } else { cell }).collect()
+    object.cells().into_iter().map(or_none).collect()
+}
+
+fn or_none(cell: String) -> String {
+    if cell.is_empty() { NONE.to_owned() } else { cell }
 }
 
 /// Returns an object's headings, each with its cell.
 pub fn fields<T: Object>(object: &T) -> impl Iterator<Item = (&'static str, String)> {
-    headings::<T>().zip(cells(object))
+    headings::<T>()
+        .zip(object.cells())
+        .chain(object.details())
+        .map(|(heading, cell)| (heading, or_none(cell)))
 }
 
 /// Renders one field in each row.

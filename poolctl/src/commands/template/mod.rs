@@ -9,7 +9,7 @@ use crate::{
     cells::{bytes, timestamp, words},
     client::{call, new_meta},
     commands::labels::{self, Change, LabelArguments, LabelFilter, Labeled, NewMetadata, SetMetadata},
-    commands::vm::{pc::PcSettings, settings::require_support},
+    commands::vm::{container, pc::PcSettings, settings::require_support},
     commands::volume::{DiskFormat, upload},
     failure::Failure,
     output::Object,
@@ -336,11 +336,12 @@ impl Object for Template {
         "HOSTS",
         "SYSTEM",
         "UPDATE",
+        "IMAGE",
         "LABELS",
         "PROTECTED",
         "DESCRIPTION",
     ];
-    const WHEN_SET: &'static [&'static str] = &["LABELS"];
+    const WHEN_SET: &'static [&'static str] = &["IMAGE", "LABELS"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -366,7 +367,13 @@ impl Object for Template {
             words(&newest.hosts),
             newest.system,
             self.update.clone(),
+            spec.container.as_deref().map(container::image).unwrap_or_default(),
         ];
         labels::with_cells(row, (&self.labels, self.protected, &self.description))
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let spec = self.versions.first().and_then(|newest| newest.spec.as_ref()?.container.as_deref());
+        spec.map(container::process_rows).unwrap_or_default()
     }
 }

@@ -48,6 +48,9 @@ pub fn seed_of(vm: &v1::Vm) -> Option<&v1::VmSeed> {
 
 /// Returns warnings about settings that a clone inherits from its origin but probably should not.
 pub fn clone_warnings(origin: &v1::Vm, clone: &str, change: &v1::VmSeedChange) -> Vec<String> {
+    if origin.container.is_some() {
+        return Vec::new();
+    }
     let name = &origin.name;
     let what = "the host name, users and SSH host keys";
     let Some(seed) = seed_of(origin) else {
@@ -88,6 +91,8 @@ pub fn nic_warning(request: &v1::SetVmRequest, vm: &v1::Vm) -> Option<String> {
     let changes_mac = request.change_nics.iter().any(|change| !change.mac.is_empty());
     let is_given = request.seed.as_ref().is_some_and(|seed| seed.network_config.is_some());
     match seed_of(vm).filter(|_| vm.seed != "unread") {
+        // A container's agent configures its NICs.
+        _ if vm.container.is_some() => None,
         Some(seed) if seed.network_config_bytes > 0 && !is_given => (adds || removes || !request.change_nics.is_empty())
             .then(|| {
                 format!(

@@ -50,18 +50,22 @@ pub async fn run(arguments: DeleteArguments, session: &mut Session) -> Result<()
             deleted => format!("vm {} deleted with {}", vm.name, volumes(deleted)),
         };
         session.output.changed(&vm, &sentence)?;
-        let kept = kept_disks(&vm, deleted);
-        if !kept.is_empty() {
-            let why = if disks { ", since not recorded as created with the VM" } else { "" };
-            warning(&format!(
-                "kept{why}: {}; delete with `poolctl volume delete {}`",
-                volumes(&kept),
-                kept.join(" ")
-            ));
-        }
+        warn_of_kept(&vm, deleted, if disks { ", since not recorded as created with the VM" } else { "" });
         Ok(())
     };
     batch::each(session, vms, delete).await
+}
+
+/// Names the disks of a deleted VM that still exist.
+pub fn warn_of_kept(vm: &Vm, deleted: &[String], why: &str) {
+    let kept = kept_disks(vm, deleted);
+    if !kept.is_empty() {
+        warning(&format!(
+            "kept{why}: {}; delete with `poolctl volume delete {}`",
+            volumes(&kept),
+            kept.join(" ")
+        ));
+    }
 }
 
 fn kept_disks(vm: &Vm, deleted: &[String]) -> Vec<String> {

@@ -226,28 +226,34 @@ pub async fn run(
     arguments: FromArguments,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let (name, spec) = (base.name.clone(), base.spec.clone().unwrap_or_default());
     let starts = !arguments.no_start;
-    let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     let request = arguments.request(base, session).await?;
     if request.replace_ssh_keys {
         require_level(session, LEVEL_OF_0_3, "--replace-keys").await?;
     }
-    let asked = request.template.clone();
-    let task = call!(session.client, TemplateServiceClient, create_vm, request).await;
-    let task = task.map_err(|failure| fetch_first(failure, &asked))?;
-    wait::task(&session.client, TaskId(task.id), &format!("vm {name}"), &format!("creating {name}")).await?;
-    let mut vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name }).await?;
-    warn_of_macs(&vm, &macs);
-    if let Some(reason) = pc::why_q35(&spec, &vm) {
-        warning(&reason);
-    }
+    let mut vm = provision(request, session).await?;
     if starts && allows_login(&vm) {
         vm = with_address(vm, session).await;
     }
     let then = if starts { login(&vm) } else { format!("Start it with `poolctl vm start {}`", vm.name) };
     let sentence = format!("vm {} is {}. {then}", vm.name, state_and_host(&vm));
     session.output.changed(&vm, &sentence)
+}
+
+/// Sends a request for a VM from a template, and waits until it is carried out.
+pub async fn provision(request: CreateVmFromTemplateRequest, session: &Session) -> Result<v1::Vm, Failure> {
+    let (name, spec) = (request.name.clone(), request.spec.clone().unwrap_or_default());
+    let macs: Vec<String> = spec.nics.iter().map(|nic| nic.mac.clone()).collect();
+    let asked = request.template.clone();
+    let task = call!(session.client, TemplateServiceClient, create_vm, request).await;
+    let task = task.map_err(|failure| fetch_first(failure, &asked))?;
+    wait::task(&session.client, TaskId(task.id), &format!("vm {name}"), &format!("creating {name}")).await?;
+    let vm = call!(session.client, VmServiceClient, show, VmRef { r#ref: name }).await?;
+    warn_of_macs(&vm, &macs);
+    if let Some(reason) = pc::why_q35(&spec, &vm) {
+        warning(&reason);
+    }
+    Ok(vm)
 }
 
 /// Returns whether a login over the network may be possible: the VM has SSH keys, or user data that could set up a
@@ -291,8 +297,11 @@ async fn with_address(mut vm: v1::Vm, session: &Session) -> v1::Vm {
 /// Returns instructions for logging in to a VM, including its IP address if known.
 fn login(vm: &v1::Vm) -> String {
     let seed = vm.spec.as_ref().and_then(|spec| spec.seed.clone()).unwrap_or_default();
-    let console = format!("`poolctl console serial {}`", vm.name);
-    let user = if seed.user.is_empty() { "USER" } else { &seed.user };
+    let (console, default_user) = match vm.container {
+        Some(_) => (format!("`poolctl container exec -it {}`", vm.name), "root"),
+        None => (format!("`poolctl console serial {}`", vm.name), "USER"),
+    };
+    let user = if seed.user.is_empty() { default_user } else { &seed.user };
     let Some(first) = vm.nics.first() else {
         return format!("It has no network interface; log in with {console}");
     };

@@ -4,6 +4,7 @@ use crate::{
     commands::labels::LabelFilter, failure::Failure, names::full_host_name, reference, session::Session,
 };
 use clap::Args;
+use proto::v1::ListVmsResponse;
 
 const STATES: [&str; 9] = [
     "running",
@@ -30,13 +31,22 @@ pub struct Filter {
     host: Option<String>,
 }
 
-/// Lists the VMs that pass all filters.
-pub async fn run(Filter { labels, state, host }: Filter, session: &mut Session) -> Result<(), Failure> {
-    let mut list = labels.vms(session).await?;
-    list.vms.retain(|vm| state.is_empty() || state.contains(&vm.state));
-    if let Some(host) = host {
-        let host = full_host_name(host, &session.client).await?;
-        list.vms.retain(|vm| vm.host == host);
+impl Filter {
+    /// Fetches the VMs that pass all filters.
+    pub async fn vms(self, session: &Session) -> Result<ListVmsResponse, Failure> {
+        let Self { labels, state, host } = self;
+        let mut list = labels.vms(session).await?;
+        list.vms.retain(|vm| state.is_empty() || state.contains(&vm.state));
+        if let Some(host) = host {
+            let host = full_host_name(host, &session.client).await?;
+            list.vms.retain(|vm| vm.host == host);
+        }
+        Ok(list)
     }
+}
+
+/// Lists the VMs that pass all filters.
+pub async fn run(filter: Filter, session: &mut Session) -> Result<(), Failure> {
+    let list = filter.vms(session).await?;
     session.output.list(list.revision, &list.vms)
 }

@@ -2,16 +2,17 @@
 
 pub(crate) mod cloud_init;
 pub(crate) mod console;
+pub(crate) mod container;
 pub(crate) mod create;
-mod delete;
+pub(crate) mod delete;
 pub(crate) mod disks;
 mod explain;
 mod export;
-mod from;
+pub(crate) mod from;
 mod import;
-mod list;
+pub(crate) mod list;
 mod login;
-mod nics;
+pub(crate) mod nics;
 pub(crate) mod pc;
 pub mod power;
 mod set;
@@ -429,7 +430,7 @@ impl Object for v1::Vm {
             self.nics.iter().find_map(address).unwrap_or_default().to_owned(),
             self.vcpus.to_string(),
             bytes(self.memory_bytes),
-            self.problem.clone(),
+            container::problem(self),
             VmId(self.id).to_string(),
             self.epoch.to_string(),
             self.ha.clone(),
@@ -454,6 +455,10 @@ impl Object for v1::Vm {
         ];
         labels::with_cells(row, (&self.labels, self.protected, &self.description))
     }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        container::rows(self)
+    }
 }
 
 /// Formats the time and target of a VM's newest backup, and the problem of its backups if there is one.
@@ -474,7 +479,7 @@ fn warn_of_macs(vm: &v1::Vm, wanted: &[String]) {
 }
 
 /// Returns a NIC's IP address: the one assigned by the pool, or else the first that the guest has reported.
-fn address(nic: &v1::Nic) -> Option<&str> {
+pub fn address(nic: &v1::Nic) -> Option<&str> {
     if nic.ip.is_empty() { nic.guest_addresses.first().map(String::as_str) } else { Some(&nic.ip) }
 }
 

@@ -29,9 +29,9 @@ pub enum Bus {
     Mmio,
 }
 
-/// VM settings, one per flag. An omitted setting stays unchanged, or gets its default in a new VM.
+/// The settings that `container run` has too.
 #[derive(Debug, Args)]
-pub struct Settings {
+pub struct CommonSettings {
     /// Kernel command line; appended to the disk's own when the VM boots from its disk
     #[arg(long, allow_hyphen_values = true)]
     cmdline: Option<String>,
@@ -56,6 +56,13 @@ pub struct Settings {
     /// Shutdown timeout, after which the VM is powered off, such as 10m; "default" for 75 seconds
     #[arg(long, value_name = "DURATION", value_parser = stop_timeout_s)]
     stop_timeout: Option<u32>,
+}
+
+/// VM settings, one per flag. An omitted setting stays unchanged, or gets its default in a new VM.
+#[derive(Debug, Args)]
+pub struct Settings {
+    #[command(flatten)]
+    common: CommonSettings,
     /// Whether the guest agent freezes file systems for snapshots [default for a new VM: on]
     #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
     freeze: Option<bool>,
@@ -98,9 +105,9 @@ fn cpu_level(text: &str) -> Result<String, proto::cpu::ParseCpuLevelError> {
     if text == "none" { Ok(String::new()) } else { text.parse::<proto::CpuLevel>().map(|it| it.to_string()) }
 }
 
-impl From<Settings> for v1::VmSpec {
-    fn from(settings: Settings) -> Self {
-        let Settings {
+impl From<CommonSettings> for v1::VmSpec {
+    fn from(settings: CommonSettings) -> Self {
+        let CommonSettings {
             cmdline,
             ha,
             ha_priority,
@@ -109,16 +116,7 @@ impl From<Settings> for v1::VmSpec {
             cluster,
             hostname,
             stop_timeout,
-            freeze,
-            bus,
-            memory_max,
-            pc,
-            firmware_volume,
         } = settings;
-        let mut machine = pc.into_spec();
-        if let Some(volume) = firmware_volume {
-            machine.pc.get_or_insert_default().firmware_volume = volume;
-        }
         Self {
             cmdline,
             ha: ha.map(reference::word),
@@ -128,10 +126,24 @@ impl From<Settings> for v1::VmSpec {
             cluster,
             hostname,
             stop_timeout_s: stop_timeout,
+            ..Self::default()
+        }
+    }
+}
+
+impl From<Settings> for v1::VmSpec {
+    fn from(Settings { common, freeze, bus, memory_max, pc, firmware_volume }: Settings) -> Self {
+        let Self { machine, mut pc, .. } = pc.into_spec();
+        if let Some(volume) = firmware_volume {
+            pc.get_or_insert_default().firmware_volume = volume;
+        }
+        Self {
             freeze,
             bus: bus.map(reference::word),
             memory_max_bytes: memory_max.map(|max| sizes::whole("maximum memory", max)),
-            ..machine
+            machine,
+            pc,
+            ..common.into()
         }
     }
 }
