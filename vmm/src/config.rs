@@ -1,8 +1,7 @@
 //! The configuration from which a machine is built.
 
 use crate::exit::GuestExit;
-use crate::virtio::SeedState;
-use guest_io::{BlockBackend, ConsoleRing, MachineBus};
+use guest_io::{BlockBackend, ConsoleRing, MachineBus, Seed};
 use guest_net::NetConfig;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -10,15 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Sender;
 use types::{ByteCount, CpuFeatures, MachineVersion, MemoryPages};
-
-/// The cloud-init seed that gives a new guest its initial settings.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seed {
-    /// Content of the seed disk.
-    pub disk: SeedState,
-    /// Machine UUID, which the guest reads from SMBIOS.
-    pub uuid: [u8; 16],
-}
 
 /// The VMM's configuration of a virtual machine.
 pub struct MachineConfig {

@@ -55,11 +55,12 @@ pub mod virtio;
 
 pub use activity::VcpuActivity;
 pub use boot::{BootConfig, BootError, DiskBootError};
-pub use config::{MachineConfig, Seed};
+pub use config::MachineConfig;
 pub use cpu::{HostCpuError, host_cpu};
 pub use demand::DemandPaging;
 pub use error::MachineError;
 pub use exit::GuestExit;
+pub use guest_io::Seed;
 pub use huge_pages::{HugeMemory, huge_memory};
 pub use machine::Machine;
 pub use memory::Memory;

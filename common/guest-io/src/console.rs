@@ -18,9 +18,36 @@ struct Ring {
     bytes: VecDeque<u8>,
     /// Total number of bytes ever written to the console.
     end: u64,
+    /// Offset in a container's log up to which it has been copied here.
+    log_end: Option<u64>,
+}
+
+impl Ring {
+    fn push(&mut self, bytes: &[u8]) {
+        self.end += bytes.len() as u64;
+        self.bytes.extend(bytes);
+        self.bytes.drain(..self.bytes.len().saturating_sub(CONSOLE_RING_BYTES));
+    }
 }
 
 impl ConsoleRing {
+    /// Appends the bytes at `offset` of a container's log, except those that the console got on an earlier host. Lines end
+    /// as on a terminal.
+    pub fn write_log(&self, offset: u64, bytes: &[u8]) {
+        let mut ring = self.ring();
+        let Some(new) = bytes.get(ring.log_end.unwrap_or(0).saturating_sub(offset) as usize..) else {
+            return;
+        };
+        ring.log_end = Some(offset.saturating_add(bytes.len() as u64));
+        for (index, line) in new.split(|byte| *byte == b'\n').enumerate() {
+            if index > 0 {
+                let has_return = ring.bytes.back() == Some(&b'\r');
+                ring.push(if has_return { b"\n" } else { b"\r\n" });
+            }
+            ring.push(line);
+        }
+    }
+
     /// Returns the total number of bytes ever written to the console.
     #[must_use]
     pub fn end(&self) -> u64 {
@@ -41,7 +68,7 @@ impl ConsoleRing {
     #[must_use]
     pub fn history(&self) -> ConsoleHistory {
         let ring = self.ring();
-        ConsoleHistory { bytes: ring.bytes.iter().copied().collect(), end: ring.end }
+        ConsoleHistory { bytes: ring.bytes.iter().copied().collect(), end: ring.end, log_end: ring.log_end }
     }
 
     /// Replaces the buffer with the history of another console, so that output continues at the same offset.
@@ -57,6 +84,7 @@ impl ConsoleRing {
         ring.bytes.clear();
         ring.bytes.extend(&history.bytes);
         ring.end = history.end;
+        ring.log_end = history.log_end;
         Ok(())
     }
 
@@ -69,18 +97,17 @@ impl ConsoleRing {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ConsoleHistory {
     /// The most recent console output.
-    bytes: Bytes,
+    pub bytes: Bytes,
     /// Total number of bytes ever written to the console.
-    end: u64,
+    pub end: u64,
+    /// Offset in a container's log up to which the console has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<u64>,
 }
 
 impl io::Write for ConsoleRing {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut ring = self.ring();
-        ring.end += bytes.len() as u64;
-        ring.bytes.extend(bytes);
-        let surplus = ring.bytes.len().saturating_sub(CONSOLE_RING_BYTES);
-        ring.bytes.drain(..surplus);
+        self.ring().push(bytes);
         Ok(bytes.len())
     }
 
@@ -113,7 +140,7 @@ mod tests {
         new.restore(&old.history()).unwrap();
         new.write_all(b"def").unwrap();
         assert_eq!(new.read_from(old.end() - 1), (b"cdef".to_vec(), old.end() - 1));
-        let forged = ConsoleHistory { bytes: Bytes::from_static(b"abc"), end: 2 };
+        let forged = ConsoleHistory { bytes: Bytes::from_static(b"abc"), end: 2, log_end: None };
         assert!(new.restore(&forged).is_err());
     }
 }

@@ -4,7 +4,7 @@
 //! - [`ConsoleRing`]: the recent output of the serial console.
 //! - [`PortLink`]: the byte stream to the guest agent.
 //! - [`MachineBus`], [`DevicePosition`]: the positions of disks and NICs.
-//! - [`SeedDisk`]: the cloud-init seed. [`serials`]: the disks' serial numbers. [`tap`]: the host side of a NIC.
+//! - [`SeedDisk`]: the guest's settings. [`serials`]: the disks' serial numbers. [`tap`]: the host side of a NIC.
 //!
 //! The crate depends on no hypervisor. Network functions are in the crate `guest-net`.
 
@@ -22,4 +22,4 @@ pub use boot::GuestDisk;
 pub use bus::{DISKS_MAX, DevicePlugState, DevicePosition, MachineBus, NICS_MAX, PciPositions};
 pub use console::{ConsoleHistory, ConsoleRing};
 pub use port::{PortFull, PortLink};
-pub use seed::{SeedDisk, SeedExtent, SeedState};
+pub use seed::{Seed, SeedDisk, SeedExtent, SeedState};

@@ -1,4 +1,4 @@
-//! The seed disk, which holds a guest's initial cloud-init settings. It is read-only and has no volume.
+//! The seed disk, which holds the settings for cloud-init or a container's agent. It is read-only and has no volume.
 //!
 //! Its content migrates with the machine, because the guest may have it mounted, and a target with another release or
 //! newer settings would generate different bytes.
@@ -6,8 +6,21 @@
 use crate::{BlockBackend, BlockCompletion, BlockError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The seed that gives a guest its initial settings.
+#[derive(Debug, Clone)]
+pub struct Seed {
+    pub disk: SeedState,
+    /// An immutable image that is the start of the disk. Every host has it, so it is not part of the saved state.
+    pub base: Option<Arc<File>>,
+    /// Machine UUID, which the guest reads from SMBIOS.
+    pub uuid: [u8; 16],
+}
 
 /// Content and saved state of a seed disk. Field names and types are part of both engines' state formats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,28 +73,44 @@ impl SeedExtent {
     }
 }
 
-/// An in-memory, read-only block backend for the seed disk.
-pub struct SeedDisk(Mutex<SeedState>);
+/// A read-only block backend for the seed disk.
+pub struct SeedDisk {
+    state: Mutex<SeedState>,
+    base: Option<Arc<File>>,
+}
 
 impl SeedDisk {
     /// Creates a seed disk with this content.
     pub fn new(state: SeedState) -> Self {
-        Self(Mutex::new(state))
+        Self { state: Mutex::new(state), base: None }
+    }
+
+    /// Sets the image with which the disk starts; see [`Seed::base`].
+    #[must_use]
+    pub fn with_base(self, base: Option<Arc<File>>) -> Self {
+        Self { base, ..self }
     }
 
     fn state(&self) -> MutexGuard<'_, SeedState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads `len` bytes at `offset`.
-    pub fn read_at(&self, offset: u64, len: usize) -> Bytes {
+    ///
+    /// # Errors
+    /// The base image can't be read.
+    pub fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let mut data = vec![0; len];
+        if let Some(base) = &self.base {
+            let present = len.min(base.metadata()?.len().saturating_sub(offset) as usize);
+            base.read_exact_at(&mut data[..present], offset)?;
+        }
         let mut state = self.state();
         state.extents.iter().for_each(|extent| extent.put(offset, &mut data));
         if (offset..offset.saturating_add(len as u64)).contains(&state.settings_offset) {
             state.reads = state.reads.saturating_add(1);
         }
-        data.into()
+        Ok(data.into())
     }
 
     /// Returns how many times the guest has read its settings from the cloud-init seed disk.
@@ -107,7 +136,7 @@ impl BlockBackend for SeedDisk {
     }
 
     fn read(&self, offset: u64, len: usize, done: BlockCompletion<Bytes>) {
-        done(Ok(self.read_at(offset, len)));
+        done(self.read_at(offset, len).map_err(|error| BlockError::Io { cause: error.to_string() }));
     }
 
     fn write(&self, _: u64, _: Bytes, done: BlockCompletion<()>) {
@@ -130,7 +159,6 @@ impl BlockBackend for SeedDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
 
     fn disk() -> SeedDisk {
         SeedDisk::new(SeedState::new(2048, 1024, [(2, b"head".to_vec()), (1024, b"settings".to_vec())]))
@@ -152,6 +180,16 @@ mod tests {
         assert_eq!(read(&disk, 6, 2), [0; 2]);
         let whole = read(&disk, 0, 2048);
         assert_eq!((&whole[1024..1032], &whole[1032..]), (b"settings".as_slice(), [0; 1016].as_slice()));
+    }
+
+    #[test]
+    fn the_base_image_is_read_but_not_saved() {
+        let base = vmm_sys_util::tempfile::TempFile::new().unwrap().into_file();
+        base.write_all_at(b"tools", 1017).unwrap();
+        let based = disk().with_base(Some(Arc::new(base)));
+        assert_eq!(based.save(), disk().save());
+        assert_eq!(read(&based, 1017, 10), b"tools\0\0set");
+        assert_eq!(read(&based, u64::MAX - 1, 2), [0; 2]);
     }
 
     #[test]

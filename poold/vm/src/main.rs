@@ -4,7 +4,7 @@
 //! ```text
 //!  daemon ──gRPC, unix socket──▶ frame: requests, phases, lease, stop
 //!                                  ├─ vm: lifecycle, devices, migration, suspend ─┬─ engine: runs the guest
-//!                                  │                                              └─ guest_agent
+//!                                  │                                              └─ guest_agent, container
 //!                                  ├─ nbd_export: serves a volume without a VM
 //!                                  └─ volumes: the owner's side of the replicated store
 //! ```
@@ -14,6 +14,7 @@
 //! once, so an epoch never runs twice; the process ends when its VM does.
 
 mod confine;
+mod container;
 mod directory;
 mod download;
 mod engine;

@@ -1,5 +1,6 @@
 //! Requests from the control service to the process's main task, and the reasons for refusing them.
 
+use crate::container::Container;
 use crate::guest_agent::AgentError;
 use proto::{StopMode, Subject, v1};
 use std::sync::Arc;
@@ -101,6 +102,8 @@ pub enum VmRequest {
     UseMemory(Reply),
     /// Applies a change in the guest through the guest agent.
     ChangeGuest(v1::ChangeGuestRequest, Answer<v1::ChangeGuestResponse>),
+    /// Returns the client of a container's agent.
+    Container(Answer<Arc<Container>>),
     /// Snapshots all of the VM's disks at the same instant.
     SnapshotDisks(v1::SnapshotDisksRequest, Answer<v1::SnapshotDisksResponse>),
 }
@@ -121,6 +124,7 @@ impl VmRequest {
             | Self::TakeBack(_, reply) => drop(reply.send(Err(refusal))),
             Self::Type(_, answer) => drop(answer.send(Err(refusal))),
             Self::Screen(_, answer) => drop(answer.send(Err(refusal))),
+            Self::Container(answer) => drop(answer.send(Err(refusal))),
             Self::Stats(answer) => drop(answer.send(Err(refusal))),
             Self::PrepareIncoming(_, answer) => drop(answer.send(Err(refusal))),
             Self::KeepMemory(_, answer) => drop(answer.send(Err(refusal))),

@@ -17,7 +17,7 @@ pub fn with_user_data(name: &str, user_data: &str) -> vmm::Seed {
     let image = seed.image();
     let parts = image.extents.into_iter().map(|part| (part.offset, part.data));
     let disk = SeedState::new(image.bytes, image.settings_offset, parts);
-    vmm::Seed { disk, uuid: seed.machine_uuid() }
+    vmm::Seed { disk, base: None, uuid: seed.machine_uuid() }
 }
 
 /// Reads the cloud-init seed disk in the guest as a booting system would, and checks how often the VMM counted the

@@ -110,7 +110,10 @@ impl Machine {
         msrs::filter(&vm).map_err(kvm("filter MSRs"))?;
         reset::enable_notify_exits(&vm)?;
         let cpu = CpuModel::of_host(kvm_fd, config.cpu, config.vcpus, config.version)?;
-        let seed = config.seed.take().map(|seed| (Arc::new(SeedDisk::new(seed.disk)), seed.uuid));
+        let seed = config
+            .seed
+            .take()
+            .map(|seed| (Arc::new(SeedDisk::new(seed.disk).with_base(seed.base)), seed.uuid));
         let agent = (config.version >= MachineVersion::AGENT).then(PortLink::new);
         let seed_disk = seed.as_ref().map(|(disk, _)| disk);
         let (workers, devices, connector) =

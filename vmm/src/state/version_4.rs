@@ -29,9 +29,15 @@ struct Read {
     vcpus: Vec<VcpuState>,
     chips: ChipState,
     serial: SerialRegisters,
+    #[serde(deserialize_with = "console")]
     console: ConsoleHistory,
     cmos_index: u8,
     devices: Vec<MmioState>,
+}
+
+/// Reads the fields that a console has in this version.
+fn console<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ConsoleHistory, D::Error> {
+    Deserialize::deserialize(deserializer).map(|(bytes, end)| ConsoleHistory { bytes, end, log_end: None })
 }
 
 /// Appends the state to `bytes` in the version 4 format.

@@ -21,7 +21,7 @@ use crate::frame::fence::{SharedGate, lock};
 use crate::frame::gate::{Hold, Vcpus};
 use crate::volumes::DiskBackend;
 use departure::Mobility;
-use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink, SeedState};
+use guest_io::{BlockBackend, ConsoleRing, MachineBus, PortLink, Seed};
 use guest_net::NetConfig;
 use proto::pc::DisplayProtocol;
 use proto::{ByteCount, CpuFeatures, MacAddress, MachineVersion, MemoryPages};
@@ -106,7 +106,7 @@ pub struct EngineConfig {
     /// CPU features exposed to the guest; if unknown, all features of the host.
     pub cpu: CpuFeatures,
     pub disks: Vec<DiskBackend>,
-    pub seed: Option<SeedConfig>,
+    pub seed: Option<Seed>,
     /// Configuration and tap of each NIC.
     pub nics: Vec<(NetConfig, OwnedFd)>,
     /// Receives the serial console's output.
@@ -121,22 +121,6 @@ impl EngineConfig {
     /// Returns the size of guest memory in pages, including the hot-plug area.
     pub fn page_count(&self) -> u64 {
         proto::page::whole_size(self.memory, self.memory_max, self.pages).0 / migrate::PAGE_BYTES as u64
-    }
-}
-
-/// The cloud-init seed of a VM.
-#[derive(Debug, Clone)]
-pub struct SeedConfig {
-    /// Content of the VM's read-only cloud-init seed disk.
-    pub image: seed::Image,
-    /// Machine UUID that the firmware reports.
-    pub uuid: [u8; 16],
-}
-
-impl SeedConfig {
-    fn into_state(self) -> SeedState {
-        let extents = self.image.extents.into_iter().map(|extent| (extent.offset, extent.data));
-        SeedState::new(self.image.bytes, self.image.settings_offset, extents)
     }
 }
 

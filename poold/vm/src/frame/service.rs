@@ -362,8 +362,16 @@ impl machine_server::Machine for MachineService {
         self.ask_vm(|reply| VmRequest::ChangeGuest(request.into_inner(), reply)).await
     }
 
-    async fn exec(&self, _: tonic::Request<v1::ExecCall>) -> Result<Response<v1::ContainerOutput>, Status> {
-        Err(Status::failed_precondition("the VM is not a container"))
+    async fn exec(
+        &self,
+        request: tonic::Request<v1::ExecCall>,
+    ) -> Result<Response<v1::ContainerOutput>, Status> {
+        // The caller retries: a container that is starting or arriving has its agent shortly.
+        let container = self
+            .ask_vm(VmRequest::Container)
+            .await
+            .map_err(|status| Status::unavailable(status.message()))?;
+        container.get_ref().serve(request.into_inner()).await.map(Response::new)
     }
 
     async fn snapshot_disks(

@@ -25,7 +25,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub use commands::{Change, NamedNic};
+pub use commands::{Change, NamedNic, plain};
 pub use freeze::Frozen;
 
 use guest_io::{PortFull, PortLink};

@@ -3,6 +3,7 @@
 use super::Event;
 use super::spec::{LeaseNeed, MachineSpec};
 use super::superseded;
+use crate::container::Container;
 use crate::engine::qemu::{Keeper, QemuConfig};
 use crate::engine::{Engine, EngineConfig, EngineError, blocking};
 use crate::frame::fence::{Fence, SharedGate, holds_of, lock};
@@ -11,7 +12,7 @@ use crate::guest_agent::{GuestAgent, Limits};
 use crate::request::Refusal;
 use crate::volumes::VolumeSet;
 use crate::volumes::attachment::Attachment;
-use guest_io::{ConsoleRing, PortLink};
+use guest_io::ConsoleRing;
 use migrate::{Identity, IdentityError};
 use proto::{Epoch, v1};
 use std::io;
@@ -45,6 +46,8 @@ pub(super) struct Vm {
     pub(super) engine: Option<Arc<dyn Engine>>,
     /// The guest agent client; `None` if the guest booted without an agent port.
     pub(super) agent: Option<GuestAgent>,
+    /// The client of a container's agent.
+    pub(super) container: Option<Arc<Container>>,
 }
 
 impl Vm {
@@ -72,18 +75,23 @@ impl Vm {
             identity,
             engine: None,
             agent: None,
+            container: None,
         })
     }
 
     /// Stores the built VM and starts the client for its guest agent.
-    pub(super) fn set_engine(&mut self, engine: Arc<dyn Engine>) {
+    pub(super) fn set_engine(&mut self, engine: Arc<dyn Engine>, console: &ConsoleRing) {
         let gate = Arc::downgrade(&self.gate);
         let runs = move || {
             let holds = gate.upgrade().and_then(|gate| holds_of(&gate));
             holds.is_some_and(|holds| holds.is_empty())
         };
-        let follow = |port: Arc<PortLink>| GuestAgent::spawn(port, Box::new(runs), Limits::default());
-        self.agent = engine.agent_port().map(follow);
+        let container_port = engine.agent_port().filter(|_| self.config.container.is_some());
+        self.container = container_port.map(|port| Container::spawn(port, console.clone()));
+        self.agent = engine.agent_port().map(|port| match &self.container {
+            Some(container) => GuestAgent::spawn(container.link.clone(), Box::new(runs), Limits::default()),
+            None => GuestAgent::spawn(port, Box::new(runs), Limits::default()),
+        });
         self.engine = Some(engine);
     }
 

@@ -10,9 +10,11 @@
 //! - [`lifecycle`]: boot, pause, shutdown and status. [`devices`]: taps, console input and hot-plug.
 //! - [`migration`], [`suspend`]: the requests for live migration, suspend and resume.
 //! - [`guest`]: requests that involve the guest agent. [`superseded`]: split-brain protection.
+//! - [`container`]: the agent of a container.
 //!
 //! The process's phases are those of [`proto::process`]. Only the gate decides whether the vCPUs run, never the phase.
 
+mod container;
 pub mod devices;
 mod guest;
 mod lifecycle;
@@ -222,7 +224,7 @@ impl Workload for Process {
 
     fn started(&mut self, engine: Arc<dyn Engine>) {
         if let Some(vm) = &mut self.vm {
-            vm.set_engine(engine);
+            vm.set_engine(engine, &self.console);
         }
         if let Some(MemoryVolumeJob::Loading(loading)) = &self.stored {
             loading.note_loaded();
@@ -265,10 +267,15 @@ impl Workload for Process {
         self.switch_off()
     }
 
+    fn clean_up(&mut self) {
+        self.save_container_output();
+    }
+
     /// Announces the guest's MAC addresses to the network whenever its NICs' link comes up: after a boot, an incoming
     /// migration or a renewed lease. Also pauses the guest while storage has no space for its writes.
     fn follow_up(&mut self) {
         self.release_disks();
+        self.update_presence();
         let Some(vm) = &self.vm else { return };
         if let (ProcessPhase::Live, Some(engine)) = (self.frame.phase(), &vm.engine) {
             engine.resend_hotplug_events();
@@ -293,6 +300,7 @@ impl Workload for Process {
             // Ignore errors when sending a reply: a caller that has disconnected will repeat its request.
             VmRequest::Type(request, answer) => drop(answer.send(self.type_in(&request))),
             VmRequest::Screen(request, answer) => self.open_screen(request, answer),
+            VmRequest::Container(answer) => drop(answer.send(self.container())),
             VmRequest::Stats(answer) => drop(answer.send(self.stats())),
             VmRequest::PrepareIncoming(request, answer) => self.prepare_incoming(&request, answer),
             VmRequest::StartOutgoing(request, reply) => {

@@ -48,7 +48,7 @@ impl BuiltinEngine {
             memory_file,
             cpu: config.cpu,
             disks: config.disks.into_iter().map(|disk| (disk.name, disk.backend)).collect(),
-            seed: config.seed.map(|seed| vmm::Seed { uuid: seed.uuid, disk: seed.into_state() }),
+            seed: config.seed,
             nics: config.nics,
             console: config.console,
             lease_deadline_ns: config.lease_deadline_ns,

@@ -85,7 +85,11 @@ impl Export for MediumExport {
                     });
                     read.await.ok().flatten().ok_or(ExportError::Io)
                 }
-                Medium::Seed(seed) => Ok(seed.read_at(offset, len)),
+                Medium::Seed(seed) => {
+                    let seed = seed.clone();
+                    let read = tokio::task::spawn_blocking(move || seed.read_at(offset, len).ok());
+                    read.await.ok().flatten().ok_or(ExportError::Io)
+                }
                 Medium::Variables(nvram) => nvram.read_variables(offset as usize, len).ok_or(ExportError::Io),
             }
         })

@@ -23,6 +23,7 @@ use qemu::qmp::commands::{Capabilities, QueryCpus};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +87,10 @@ impl QemuEngine {
             }
         }
         let mut fds = InheritedFds::default();
-        let backends = self.connect(resources, &mut layout, loader.as_deref(), &mut fds)?;
+        let (kernel, kernel_copy) =
+            self.open_kernel(&mut fds).map_err(failed("read the kernel or the initrd"))?.unzip();
+        let backends =
+            Backends { kernel, ..self.connect(resources, &mut layout, loader.as_deref(), &mut fds)? };
         *lock(&self.layout) = layout;
         let machine = &self.config.machine;
         let arguments = command_line::arguments(machine, &backends, self.keeper.accelerator, start);
@@ -98,6 +102,7 @@ impl QemuEngine {
             return Err(QemuError::Launch { cause });
         }
         tracing::info!(version = %self.qmp.version(), "QEMU is ready");
+        kernel_copy.as_ref().map_or(Ok(()), release_elf).map_err(failed("release the copy of the kernel"))?;
         self.supervise(events)
     }
 
@@ -133,7 +138,7 @@ impl QemuEngine {
             firmware: self.connect_firmware(&image, loader, fds)?,
             vga_bios: fds.add(firmware_file(&image, FirmwareFile::VgaBios)?),
             tpm: self.start_tpm()?.map(|socket| fds.add(socket)),
-            kernel: self.open_kernel(fds).map_err(failed("read the kernel or the initrd"))?,
+            kernel: None,
             disks: Vec::new(),
             cdroms: cdroms.into_iter().map(|medium| medium.map(|socket| fds.add(socket))).collect(),
             seed: seed.transpose()?.map(|socket| fds.add(socket)),
@@ -201,12 +206,26 @@ impl QemuEngine {
         tpm::start(self.shared(), nvram).map(Some)
     }
 
-    fn open_kernel(&self, fds: &mut InheritedFds) -> io::Result<Option<Kernel>> {
+    /// Also returns the copy of the kernel that QEMU reads.
+    fn open_kernel(&self, fds: &mut InheritedFds) -> io::Result<Option<(Kernel, File)>> {
         let Some(kernel) = &self.config.kernel else { return Ok(None) };
-        let mut copy = |path: &Path| File::open(path).and_then(memory_file).map(|file| fds.add(file));
-        let (image, initrd) = (copy(kernel)?, self.config.initrd.as_deref().map(copy).transpose()?);
-        Ok(Some(Kernel { image, initrd, cmdline: self.config.cmdline.clone() }))
+        let copy = |path: &Path| File::open(path).and_then(memory_file);
+        let (kernel, initrd) = (copy(kernel)?, self.config.initrd.as_deref().map(copy).transpose()?);
+        let (image, initrd) = (fds.add(kernel.try_clone()?), initrd.map(|file| fds.add(file)));
+        Ok(Some((Kernel { image, initrd, cmdline: self.config.cmdline.clone() }, kernel)))
     }
+}
+
+/// Frees the copy of an uncompressed kernel. QEMU has loaded it into the guest's memory once it is ready, and would read
+/// it again only at a reset, which ends this process instead. Other kernels are read later, by the firmware.
+fn release_elf(kernel: &File) -> io::Result<()> {
+    let (mut magic, bytes) = ([0; 4], kernel.metadata()?.len());
+    kernel.read_at(&mut magic, 0)?;
+    if magic == *b"\x7fELF" {
+        kernel.set_len(0)?;
+        kernel.set_len(bytes)?;
+    }
+    Ok(())
 }
 
 fn read_firmware(path: &Path) -> Result<FirmwareImage, QemuError> {

@@ -140,7 +140,7 @@ impl QemuEngine {
             .into_iter()
             .zip(config.nics)
             .map(|(at, (nic, tap))| Tap::new(tap).map(|tap| (at, nic, tap)));
-        let seed = config.seed.map(super::SeedConfig::into_state);
+        let (seed, base) = config.seed.map(|seed| (seed.disk, seed.base)).unzip();
         let resources = Resources {
             qmp: qmp_for_qemu,
             serial: serial_for_qemu,
@@ -166,7 +166,9 @@ impl QemuEngine {
             last_unplug_request: Mutex::new(Instant::now()),
             plugged_memory: AtomicU64::new(0),
             page_count,
-            seed: Arc::new(SeedDisk::new(seed.unwrap_or_else(|| SeedState::new(0, 0, [])))),
+            seed: Arc::new(
+                SeedDisk::new(seed.unwrap_or_else(|| SeedState::new(0, 0, []))).with_base(base.flatten()),
+            ),
             serial,
             agent: PortLink::new(),
             vcpu_stats: Mutex::default(),

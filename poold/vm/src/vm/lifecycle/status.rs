@@ -33,6 +33,7 @@ impl Process {
         if let Some(vm) = &self.vm {
             status.vm_id = vm.spec.vm.0;
             status.certificate_sha256 = vm.identity.fingerprint().0.to_vec();
+            status.container = vm.container.as_ref().and_then(|container| container.status());
             if let Some(engine) = &vm.engine {
                 let guest = engine.status();
                 status.seed = guest.seed_reads.map(|reads| v1::SeedStatus { reads });

@@ -132,7 +132,7 @@ impl Process {
             if Sabotage::ResumeBeforeCommit.is_on() {
                 tokio::spawn(resume_early(phase.clone(), vm.gate.clone()));
             }
-            vm.set_engine(engine);
+            vm.set_engine(engine, &self.console);
         }
         let answer = endpoint(&handle);
         let incoming = Incoming { migration, handle, phase, stage: Stage::Receiving, waiting: Vec::new() };

@@ -7,12 +7,11 @@ mod seed;
 pub(super) mod stored_memory;
 
 use crate::confine::SandboxPaths;
-use crate::engine::SeedConfig;
 use crate::engine::qemu::PcConfig;
 use crate::frame::lease::{FENCE_EXIT_MS_MAX, LeaseGuard};
 use crate::request::{Refusal, check};
 use crate::volumes::attachment::Attachment;
-use guest_io::{MachineBus, PciPositions};
+use guest_io::{MachineBus, PciPositions, Seed};
 use guest_net::NetConfig;
 use proto::cpu::{CPU_WORDS, LATER_WORDS_COUNT, MITIGATION_WORDS_COUNT, Mitigations};
 use proto::{ByteCount, CpuFeatures, Epoch, LaterFeatures, MachineVersion, MemoryPages, Sabotage, VmId, v1};
@@ -67,7 +66,7 @@ pub struct MachineSpec {
     pub pc: Option<PcConfig>,
     pub nics: Vec<NetConfig>,
     /// Seed disk with the guest's initial settings, if any.
-    pub seed: Option<SeedConfig>,
+    pub seed: Option<Seed>,
     /// VM generation ID, which changes when the guest's disks or memory are reverted.
     pub generation: [u8; 16],
     /// Saved memory from which the guest resumes; `None` for a cold boot.
@@ -152,7 +151,7 @@ impl MachineSpec {
         )?;
         let (disks, firmware_volume) = volumes(config)?;
         let nics: Vec<_> = config.nics.iter().map(nics::from_message).collect::<Result<_, _>>()?;
-        let seed = config.seed.as_ref().map(|seed| seed::from_message(seed, &nics)).transpose()?;
+        let seed = seed::of_config(config, &nics, views)?;
         let own = config.seed.as_ref().map_or(&config.identity, |seed| &seed.instance_id);
         let identified = machine_id::cmdline(&config.cmdline, own, CMDLINE_BYTES_MAX);
         let lease = if config.lease_exempt || Sabotage::LeaseIgnored.is_on() {

@@ -1,23 +1,52 @@
-//! Builds the cloud-init seed disk from the VM's settings. The same settings give the same disk at every boot; a
+//! Builds the seed disk from the VM's settings. The same settings give the same disk at every boot; a
 //! migration transfers the disk with which the guest booted.
 
-use crate::engine::SeedConfig;
+use crate::confine::SandboxPaths;
 use crate::request::{Refusal, check};
+use guest_io::SeedState;
 use guest_net::NetConfig;
 use proto::v1;
 use seed::{
     KEYS_BYTES_MAX, KeyReset, NETWORK_CONFIG_BYTES_MAX, REWRITE_NETWORK_ARGUMENT, Seed, USER_DATA_BYTES_MAX,
     host_name_of,
 };
+use std::{fs::File, io, sync::Arc};
 
 /// Maximum size in bytes of the seed's short text fields, more than the pool itself accepts.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// Builds the seed disk for a VM with the given NICs.
+/// Maximum size of a container's settings. They are part of the VM's saved state, with the console and the vCPUs.
+const SETTINGS_BYTES_MAX: usize = 1536 << 10;
+
+/// Builds the seed disk, if the VM has one.
 ///
 /// # Errors
-/// A field is too large, or the instance id is missing.
-pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<SeedConfig, Refusal> {
+/// A field is missing or too large, or a container's tools image can't be opened.
+pub fn of_config(
+    config: &v1::MachineConfig,
+    nics: &[NetConfig],
+    views: &SandboxPaths,
+) -> Result<Option<guest_io::Seed>, Refusal> {
+    let Some(v1::MachineContainer { tools_path, settings }) = &config.container else {
+        return config.seed.as_ref().map(|seed| cloud_init(seed, nics)).transpose();
+    };
+    check(settings.len() <= SETTINGS_BYTES_MAX, "container.settings", || {
+        format!("{} bytes exceed the limit of {SETTINGS_BYTES_MAX}", settings.len())
+    })?;
+    let field = "container.tools_path";
+    let unreadable =
+        |error: io::Error| Refusal::Invalid { field, problem: format!("`{tools_path}`: {error}") };
+    let tools = File::open(super::path(field, tools_path, views)?).map_err(unreadable)?;
+    let (offset, extent) =
+        guest_protocol::boot::settings_extent(tools.metadata().map_err(unreadable)?.len(), settings);
+    Ok(Some(guest_io::Seed {
+        disk: SeedState::new(offset + extent.len() as u64, offset, [(offset, extent)]),
+        base: Some(Arc::new(tools)),
+        uuid: seed::machine_uuid(&format!("{} {}", config.identity, config.vm_id)),
+    }))
+}
+
+fn cloud_init(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<guest_io::Seed, Refusal> {
     check(!message.instance_id.is_empty(), "seed.instance_id", || "is missing".to_owned())?;
     let resets = message.key_resets.iter().flat_map(|it| it.ssh_keys.iter().chain([&it.user]));
     let sizes = [
@@ -53,7 +82,10 @@ pub fn from_message(message: &v1::MachineSeed, nics: &[NetConfig]) -> Result<See
         network_changed: message.network_changed,
         key_resets: message.key_resets.iter().map(reset).collect(),
     };
-    Ok(SeedConfig { image: seed.image(), uuid: seed.machine_uuid() })
+    let image = seed.image();
+    let extents = image.extents.into_iter().map(|extent| (extent.offset, extent.data));
+    let disk = SeedState::new(image.bytes, image.settings_offset, extents);
+    Ok(guest_io::Seed { disk, base: None, uuid: seed.machine_uuid() })
 }
 
 /// Appends the kernel argument for a changed cloud-init network configuration, if one is needed and fits in
