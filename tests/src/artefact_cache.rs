@@ -28,6 +28,10 @@ impl CacheEntry {
     /// same kind that were built from other inputs.
     pub fn make(&self, cache: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
         let made = self.path(cache);
+        fs::create_dir_all(cache).with_context(|| format!("create {}", cache.display()))?;
+        // Concurrent tests wait for the one that builds the entry.
+        let lock = fs::File::create(cache.join(format!("{}.lock", self.kind)))?;
+        lock.lock().context("lock the cache")?;
         if !made.is_dir() {
             let unfinished = cache.join(format!("{}.unfinished", self.kind));
             drop(fs::remove_dir_all(&unfinished));

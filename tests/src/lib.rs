@@ -23,6 +23,7 @@ pub mod artefact_cache;
 pub mod binaries;
 pub mod clock;
 pub mod console;
+pub mod containers;
 pub mod contents;
 mod cuts;
 pub mod debian;

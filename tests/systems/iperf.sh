@@ -1,7 +1,7 @@
 # Builds linux and initrd: Debian's cloud kernel, which runs an iperf3 server at the kernel argument `address`.
 root=$work/root boot=$work/boot
 use_archive bookworm main
-unpack "$boot" "$(own_apt install --simulate linux-image-cloud-amd64 | awk '/^Inst linux-image-[0-9]/ { print $2 }')"
+unpack "$boot" "$(cloud_kernel)"
 fetch_with_dependencies busybox-static libiperf0
 unpack "$root" iperf3
 rm -r "$root"/usr/share "$root"/usr/lib/*/gconv

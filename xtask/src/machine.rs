@@ -100,6 +100,18 @@ const LAB_TOOLS: [(&str, &str); 7] = [
     ("sfdisk", "fdisk"),
 ];
 
+/// Tools that pack the guest files of containers.
+const GUEST_TOOLS: [(&str, &str); 5] = [
+    ("/usr/share/keyrings/debian-archive-keyring.gpg", "debian-archive-keyring"),
+    ("mksquashfs", "squashfs-tools"),
+    ("/sbin/depmod", "kmod"),
+    ("lz4", "lz4"),
+    ("strip", "binutils"),
+];
+
+/// Tools that build container images.
+const IMAGE_TOOLS: [(&str, &str); 2] = [("umoci", "umoci"), ("skopeo", "skopeo")];
+
 /// Tools for every package format. Debian's tools are listed separately, because the tarball can be built without them.
 const PACKAGE_TOOLS: [(&str, &str); 2] = [("strip", "binutils"), ("gzip", "gzip")];
 const DEBIAN_PACKAGE_TOOLS: [(&str, &str); 2] = [("dpkg-deb", "dpkg"), ("dpkg-shlibdeps", "dpkg-dev")];
@@ -114,7 +126,7 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// All lists of required tools. Installing a package must not remove any of their programs.
-const ALL_TOOLS: [&[(&str, &str)]; 20] = [
+const ALL_TOOLS: &[&[(&str, &str)]] = &[
     &BACKUP_TOOLS,
     &BENCH_BACKUP_TOOLS,
     &Q35_TOOLS,
@@ -128,6 +140,8 @@ const ALL_TOOLS: [&[(&str, &str)]; 20] = [
     &BENCH_STORAGE_TOOLS,
     &BENCH_CEPH_TOOLS,
     &LAB_TOOLS,
+    &GUEST_TOOLS,
+    &IMAGE_TOOLS,
     &PACKAGE_TOOLS,
     &DEBIAN_PACKAGE_TOOLS,
     &PACKAGE_TEST_TOOLS,
@@ -226,7 +240,7 @@ pub fn prepare_ceph() -> Result<()> {
 pub fn prepare_lab() -> Result<()> {
     install(&BUILD_TOOLS)?;
     install(&RUN_TOOLS)?;
-    install(&LAB_TOOLS)
+    install(&[&LAB_TOOLS[..], &GUEST_TOOLS, &IMAGE_TOOLS].concat())
 }
 
 /// Ensures that the tools needed to build the lab's Debian images are installed.

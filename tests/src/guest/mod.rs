@@ -1,6 +1,8 @@
-//! Access to guests: the probe's memory and console output, and logins by serial console or SSH.
+//! Guests: their kernels and systems, the probe's memory and console output, and logins by serial console or SSH.
 
+pub mod cpio;
 pub mod grub;
+pub mod kernel;
 pub mod memory;
 pub mod noise;
 pub mod probe;

@@ -17,6 +17,9 @@ const RECIPE_DEADLINE: Duration = Duration::from_secs(1800);
 /// # Errors
 /// Fails if the recipe fails; the error includes its output.
 pub fn build(name: &'static str) -> Result<PathBuf> {
+    if let Some(lab) = lab_dir() {
+        return Ok(lab.join("systems").join(name));
+    }
     let scripts = ["apt", name].map(|name| workspace_dir().join(format!("tests/systems/{name}.sh")));
     let recipe = scripts.iter().map(fs::read_to_string).collect::<Result<String, _>>();
     let recipe = recipe.with_context(|| format!("read {scripts:?}"))?;
@@ -25,6 +28,12 @@ pub fn build(name: &'static str) -> Result<PathBuf> {
         bash.args(["-c", r#". "$1"; . "$2""#, name]).args(&scripts).current_dir(folder);
         output::run(&mut bash, RECIPE_DEADLINE)?.ok().map(drop)
     })
+}
+
+/// Inside the lab machine, which can't build anything, returns the directory of the files that were packed for it.
+#[must_use]
+pub fn lab_dir() -> Option<PathBuf> {
+    std::env::var_os("LAB_DIR").map(PathBuf::from)
 }
 
 /// Returns the path of the QEMU from Debian's backports.

@@ -2,7 +2,6 @@
 //! and boot menu.
 
 use super::disk;
-use super::kernel::only_entry;
 use crate::{build, machine};
 use anyhow::{Context, Result};
 use std::fs;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tests::artefact_cache::CacheEntry;
 use tests::debian::bootstrap;
+use tests::guest::kernel::only_entry;
 
 const RELEASE: &str = "bookworm";
 

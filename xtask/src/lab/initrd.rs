@@ -8,15 +8,15 @@
 //! ```
 
 use super::WITHOUT_KVM;
-use super::cpio::Archive;
 use super::debian::Debian;
-use super::kernel::Kernel;
 use super::programs::{self, Kind, Program, Programs};
 use super::scenarios::{Need, SCENARIOS, Scenario};
 use crate::build::Profile;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
+use tests::guest::cpio::Archive;
+use tests::guest::kernel::Kernel;
 
 /// Kernel modules of the lab machine: KVM, its own disks, loop devices for host disks, and networking between and out
 /// of namespaces.

@@ -3,7 +3,7 @@
 //! guest code.
 //!
 //! ```text
-//!  kernel.rs  Debian's kernel package ──┐
+//!  Debian's kernel package ─────────────┐
 //!  debian.rs  a disk with Debian ───────┤
 //!  cloud.rs   Debian's cloud image ─────┤
 //!  booted.rs  the same, booted once ────┤
@@ -21,12 +21,10 @@
 
 mod booted;
 mod cloud;
-mod cpio;
 mod debian;
 mod disk;
 mod grub;
 mod initrd;
-mod kernel;
 pub mod processors;
 mod programs;
 mod qemu;
@@ -40,7 +38,6 @@ use anyhow::{Context, Result, bail};
 use cloud::Cloud;
 use debian::Debian;
 use initrd::Contents;
-use kernel::Kernel;
 use qemu::{Console, Ending, LabMachine, TimeLimit};
 use results::Results;
 use scenarios::{Need, QUICK, QUICK_SECONDS_MAX, SCENARIOS, STAND_IN, Scenario, named};
@@ -49,6 +46,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use tests::guest::kernel::Kernel;
 
 /// Size of the lab machine's scratch disk: enough for three replicas of a Debian disk, plus spare space.
 const SCRATCH_BYTES: u64 = 8 << 30;
@@ -154,7 +152,7 @@ fn execute(scenarios: &[&'static Scenario], how: &RunOptions) -> Result<()> {
     machine::prepare_lab()?;
     let cache = cache();
     fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
-    let kernel = Kernel::fetch(&cache)?;
+    let kernel = Kernel::fetch()?;
     let needs = |need| scenarios.iter().any(|scenario| scenario.needs(need));
     let debian = if needs(Need::Debian) { Some(Debian::make(&cache)?) } else { None };
     let cloud = if needs(Need::Cloud) { Some(Cloud::make(&cache)?) } else { None };

@@ -8,15 +8,15 @@
 //! ```
 //! The image is rebuilt for every run, which takes less than a second.
 
-use super::cpio::Archive;
 use super::disk;
 use super::initrd::{BUSYBOX, GUEST_MODULES, pack_busybox, pack_modules};
-use super::kernel::Kernel;
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use tests::guest::cpio::Archive;
+use tests::guest::kernel::Kernel;
 
 const DISK_BYTES: u64 = 64 << 20;
 

@@ -1,13 +1,9 @@
-//! Downloads Debian's cloud kernel package once and unpacks it into the lab's cache.
+//! Debian's cloud kernel and its modules, for the lab and for containers.
 
-use crate::build;
+use super::systems;
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-/// The metapackage that depends on the release's newest kernel.
-const META_PACKAGE: &str = "linux-image-cloud-amd64";
 
 /// An unpacked kernel package.
 #[derive(Debug, Clone)]
@@ -19,25 +15,9 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Returns the kernel in `cache`, downloading it if necessary.
-    pub fn fetch(cache: &Path) -> Result<Self> {
-        let root = cache.join("kernel");
-        if !root.is_dir() {
-            let package = newest_package()?;
-            println!("fetching {package}");
-            let downloads = cache.join("kernel.download");
-            drop(fs::remove_dir_all(&downloads));
-            fs::create_dir_all(&downloads)?;
-            build::run(Command::new("apt-get").args(["-qq", "download", &package]).current_dir(&downloads))?;
-            let file = only_entry(&downloads, "")?;
-            let unpacked = cache.join("kernel.unpacked");
-            drop(fs::remove_dir_all(&unpacked));
-            build::run(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&unpacked))?;
-            fs::remove_dir_all(&downloads)?;
-            // Move the unpacked kernel into place only now, so that an interrupted run leaves no incomplete kernel in
-            // the cache.
-            fs::rename(&unpacked, &root)?;
-        }
+    /// Returns the kernel, downloading it if necessary.
+    pub fn fetch() -> Result<Self> {
+        let root = systems::build("guest")?.join("kernel");
         let image = only_entry(&root.join("boot"), "vmlinuz-")?;
         Ok(Self { image, modules: only_entry(&root.join("lib/modules"), "")? })
     }
@@ -93,26 +73,6 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the name of the newest kernel package. Runs `apt-get update` if needed, since a fresh machine may lack the
-/// package lists.
-fn newest_package() -> Result<String> {
-    if let Ok(package) = listed_package() {
-        return Ok(package);
-    }
-    build::run(Command::new("apt-get").args(["update", "-qq"]))?;
-    listed_package()
-}
-
-fn listed_package() -> Result<String> {
-    let output =
-        Command::new("apt-cache").args(["depends", META_PACKAGE]).output().context("start apt-cache")?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let found = text.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
-    found
-        .map(str::to_owned)
-        .with_context(|| format!("{META_PACKAGE} was not found: the lab needs Debian's main archive"))
-}
-
 /// Returns the one directory entry whose name starts with `prefix`; fails if there is not exactly one.
 pub fn only_entry(folder: &Path, prefix: &str) -> Result<PathBuf> {
     let entries = fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))?;
@@ -125,10 +85,6 @@ pub fn only_entry(folder: &Path, prefix: &str) -> Result<PathBuf> {
     }
     match found.as_slice() {
         [only] => Ok(only.clone()),
-        _ => bail!(
-            "{} has {} entries `{prefix}*` instead of one: remove target/lab",
-            folder.display(),
-            found.len()
-        ),
+        _ => bail!("{} has {} entries `{prefix}*` instead of one", folder.display(), found.len()),
     }
 }

@@ -1,5 +1,7 @@
 //! A test pool of real `poold` daemons, and its builder.
 
+mod logs;
+
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::fs;
@@ -73,6 +75,7 @@ pub struct PoolBuilder {
     memory_verification: MemoryVerification,
     injection: Injection,
     qemu: Option<Accelerator>,
+    has_guest_files: bool,
     root: PathBuf,
     binaries: Option<Binaries>,
 }
@@ -162,6 +165,13 @@ impl PoolBuilder {
         self
     }
 
+    /// Gives the hosts the guest files that containers need (default: no).
+    #[must_use]
+    pub fn containers(mut self) -> Self {
+        self.has_guest_files = true;
+        self
+    }
+
     /// Sets the parent directory of the run (default: `/tmp/pool-tests`). Keep it short, because Unix sockets are
     /// created below it.
     #[must_use]
@@ -236,6 +246,7 @@ impl Pool {
             memory_verification: MemoryVerification::Full,
             injection: Injection::None,
             qemu: None,
+            has_guest_files: false,
             root: PathBuf::from(RUNS_DIR),
             binaries: None,
         }
@@ -455,6 +466,10 @@ impl Pool {
         if let Some(accelerator) = self.settings.qemu {
             host.enable_qemu(accelerator)?;
         }
+        if self.settings.has_guest_files {
+            let files = crate::containers::guest_files_of(&self.binaries.poold.with_file_name(""))?;
+            host.configure("guest_dir", files.to_string_lossy())?;
+        }
         host.start_daemon()?;
         if index == 0 {
             wait_for(HOST_UP_DEADLINE, "the first host leads", || {
@@ -569,30 +584,5 @@ impl Drop for Pool {
         }
         self.fabric.remove();
         leftovers::remove_run(&self.run.dir);
-    }
-}
-
-impl Pool {
-    /// Copies the logs of the daemons and of the VM processes to `logs/NAME` next to the run, for a post-mortem.
-    fn save_logs(&self, name: &str) {
-        let kept = self.run.dir.with_file_name("logs").join(name);
-        fs::remove_dir_all(&kept).ok();
-        self.copy_logs(&kept);
-        #[expect(clippy::print_stderr, reason = "the reader of a failed test needs the place of the logs")]
-        {
-            eprintln!("logs of the pool: {}", kept.display());
-        }
-    }
-
-    /// Copies the logs of the daemons and VM processes into a directory.
-    pub fn copy_logs(&self, to: &Path) {
-        fs::create_dir_all(to).ok();
-        for host in &self.hosts {
-            fs::copy(&host.log_path, to.join(format!("{}.log", host.name))).ok();
-            for entry in fs::read_dir(host.data_dir.join("vms")).into_iter().flatten().flatten() {
-                let name = entry.file_name().to_string_lossy().into_owned();
-                fs::copy(entry.path().join("log"), to.join(format!("{}-{name}.log", host.name))).ok();
-            }
-        }
     }
 }
