@@ -1,5 +1,6 @@
 #!/bin/sh
-# Installs or upgrades the programs under /usr/local, with manual pages, shell completions and a systemd unit.
+# Installs or upgrades the programs under /usr/local, with manual pages, shell completions, a systemd unit and the
+# guest files of containers.
 # `--remove` uninstalls them. The host's data in /var/lib/poold is not touched. To install into a system image:
 # DESTDIR=DIRECTORY ./install.sh
 set -eu
@@ -44,7 +45,7 @@ case "${1:-}" in
         systemctl disable --now poold.service
     fi
     (cd "$from" && find . -type f) | while read -r file; do rm -f "$to/$file"; done
-    rm -rf "$to/share/doc/poold" "$to/share/doc/poolctl"
+    rm -rf "$to/share/doc/poold" "$to/share/doc/poolctl" "$to/share/doc/poold-guest" "$to/share/poold"
     if has_systemd; then systemctl daemon-reload; fi
     echo "Removed. The data of this host stays in /var/lib/poold."
     ;;

@@ -14,4 +14,5 @@ use_archive bookworm main bookworm-security
 fetch_with_dependencies podman crun netavark iptables
 mv "$work"/archives/*.deb "$root/tmp"
 DEBIAN_FRONTEND=noninteractive chroot "$root" sh -c 'dpkg --force-unsafe-io --install /tmp/*.deb && rm /tmp/*.deb'
+rm -r "$root/etc/systemd/system/default.target.wants"
 tar -C "$root" --numeric-owner --xattrs -c . | gzip -1 > root.tar.gz

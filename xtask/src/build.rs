@@ -11,8 +11,8 @@ use std::process::Command;
 
 /// The packages of a release. Cargo unifies the features of all packages in a build, and the simulations enable
 /// features that can switch safety rules off, so a release is built from these packages alone.
-pub const RELEASED_PACKAGES: [&str; 8] =
-    ["-p", "poold", "-p", "poold-vm", "-p", "poold-backup", "-p", "poolctl"];
+pub const RELEASED_PACKAGES: [&str; 10] =
+    ["-p", "poold", "-p", "poold-vm", "-p", "poold-backup", "-p", "poolctl", "-p", "poold-guest"];
 
 /// The Cargo profile and features with which the programs are built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

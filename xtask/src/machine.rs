@@ -161,6 +161,11 @@ pub fn prepare_package() -> Result<()> {
     install(&PACKAGE_TOOLS)
 }
 
+/// Ensures that the tools needed to pack the guest files of containers are installed.
+pub fn prepare_guest_files() -> Result<()> {
+    install(&GUEST_TOOLS)
+}
+
 /// Ensures that the tools needed to build Debian packages are installed.
 pub fn prepare_debian_package() -> Result<()> {
     install(&DEBIAN_PACKAGE_TOOLS)

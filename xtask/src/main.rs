@@ -56,7 +56,7 @@ enum Command {
     TestStep { name: String },
     /// Builds the programs and the probe guest
     Build {
-        /// Builds only poold, poold-vm, poold-backup and poolctl, optimised, as they are packaged
+        /// Builds only the programs that are packaged, optimised
         #[arg(long)]
         release: bool,
     },

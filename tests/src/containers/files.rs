@@ -58,10 +58,7 @@ pub fn pack_guest_files(programs: &Path, to: &Path) -> Result<()> {
 }
 
 /// Writes an initramfs with the agent in `programs`, which loads `modules` in this order.
-///
-/// # Errors
-/// Fails if the agent is missing, or a write fails.
-pub fn pack_initrd(programs: &Path, modules: &[PathBuf], to: &Path) -> Result<()> {
+fn pack_initrd(programs: &Path, modules: &[PathBuf], to: &Path) -> Result<()> {
     let agent = tempfile::NamedTempFile::new()?;
     output::run(Command::new("strip").arg(programs.join(AGENT)).arg("-o").arg(agent.path()), PATIENCE)?
         .ok()?;

@@ -3,5 +3,5 @@
 mod files;
 mod image;
 
-pub use files::{GUEST_FILES, INSTALLED, guest_files, guest_files_of, pack_guest_files, pack_initrd};
+pub use files::{GUEST_FILES, INSTALLED, guest_files, guest_files_of, pack_guest_files};
 pub use image::Image;

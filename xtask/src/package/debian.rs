@@ -5,7 +5,7 @@
 //! use.
 
 use super::files::{Package, copy, place, write};
-use super::{Packer, VERSION, output};
+use super::{Packer, VERSION, guest, output};
 use crate::build::{self, Profile};
 use ::tests::binaries::workspace_dir;
 use anyhow::{Context, Result};
@@ -46,7 +46,8 @@ pub fn pack(packer: &Packer<'_>, package: &Package) -> Result<PathBuf> {
     let tree = packer.tree(package.name)?;
     package.stage(packer, &tree)?;
     let doc = format!("usr/share/doc/{}", package.name);
-    write(&place(&tree, &format!("{doc}/copyright"))?, COPYRIGHT)?;
+    let others = if package.name == guest::NAME { guest::COPYRIGHT } else { "" };
+    write(&place(&tree, &format!("{doc}/copyright"))?, &[COPYRIGHT, others].concat())?;
     let changelog = place(&tree, &format!("{doc}/changelog"))?;
     write(&changelog, &self::changelog(packer, package)?)?;
     build::run(Command::new("gzip").arg("-n9").arg(changelog))?;
@@ -98,7 +99,11 @@ fn control(packer: &Packer<'_>, package: &Package, tree: &Path, size: u64) -> Re
         ("Architecture", ARCHITECTURE.to_owned()),
         ("Maintainer", maintainer()),
         ("Installed-Size", size.to_string()),
-        ("Depends", libraries(packer, package, tree)?),
+        if package.name == guest::NAME {
+            ("Built-Using", guest::built_using()?)
+        } else {
+            ("Depends", depends(packer, package, tree)?)
+        },
         ("Recommends", package.recommends.to_owned()),
         ("Suggests", package.suggests.to_owned()),
         ("Section", "admin".to_owned()),
@@ -113,8 +118,8 @@ fn control(packer: &Packer<'_>, package: &Package, tree: &Path, size: u64) -> Re
     Ok(text)
 }
 
-/// Returns the `Depends` field: the library packages that the programs load, with minimum versions.
-fn libraries(packer: &Packer<'_>, package: &Package, tree: &Path) -> Result<String> {
+/// Returns the `Depends` field: the library packages that the programs load, with minimum versions, and tools.
+fn depends(packer: &Packer<'_>, package: &Package, tree: &Path) -> Result<String> {
     // `dpkg-shlibdeps` expects a source package, so create a minimal `debian/control`.
     let source = packer.tree("source")?;
     let text = format!("Source: pool\n\nPackage: {}\nArchitecture: any\n", package.name);
@@ -129,7 +134,7 @@ fn libraries(packer: &Packer<'_>, package: &Package, tree: &Path) -> Result<Stri
     let needs = output(Command::new("readelf").args(["--version-info", "--wide"]).args(&programs))?;
     let is_libc = |one: &&str| one.starts_with("libc6 ") && needs.contains("GLIBC_ABI_DT_RELR");
     let found = found.split(", ").map(|one| if is_libc(&one) { "libc6 (>= 2.36)" } else { one });
-    Ok(found.collect::<Vec<_>>().join(", "))
+    Ok(found.chain(package.depends.iter().copied()).collect::<Vec<_>>().join(", "))
 }
 
 fn changelog(packer: &Packer<'_>, package: &Package) -> Result<String> {

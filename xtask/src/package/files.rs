@@ -1,6 +1,6 @@
 //! The files of each package and their locations. The Debian packages and the tarball share this table.
 
-use super::{Packer, notices, output};
+use super::{Packer, guest, notices, output};
 use crate::build;
 use ::tests::binaries::workspace_dir;
 use anyhow::{Context, Result};
@@ -22,6 +22,8 @@ pub struct Package {
     completions: &'static [(&'static str, &'static str)],
     /// Repository directory that holds the maintainer scripts and lintian overrides.
     pub debian: &'static str,
+    /// Required packages besides the programs' libraries.
+    pub depends: &'static [&'static str],
     /// Debian's `Recommends` field: packages that only some features need.
     pub recommends: &'static str,
     pub suggests: &'static str,
@@ -29,8 +31,8 @@ pub struct Package {
     pub description: &'static [&'static str],
 }
 
-/// The definitions of the `poold` and `poolctl` packages.
-pub const PACKAGES: [Package; 2] = [
+/// The definitions of all packages.
+pub const PACKAGES: [Package; 3] = [
     Package {
         name: "poold",
         programs: &["poold", "poold-vm", "poold-backup"],
@@ -50,9 +52,11 @@ pub const PACKAGES: [Package; 2] = [
         ],
         completions: &[],
         debian: "poold/dist/debian",
+        // mke2fs turns container images into disks.
+        depends: &["e2fsprogs"],
         // nftables is needed for NAT networks, gpgv verifies distributors' images, and poolctl is the command-line
         // client. Backup plans need tzdata, and S3 targets need ca-certificates.
-        recommends: "nftables, gpgv, poolctl, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7), tzdata, ca-certificates",
+        recommends: "nftables, gpgv, poolctl, poold-guest, qemu-system-x86 (>= 1:7.2), ovmf, swtpm (>= 0.7), tzdata, ca-certificates",
         // restic restores backups without a pool.
         suggests: "restic",
         summary: "daemon for a pool of virtual machines",
@@ -75,6 +79,7 @@ pub const PACKAGES: [Package; 2] = [
             ("fish", "usr/share/fish/vendor_completions.d/poolctl.fish"),
         ],
         debian: "poolctl/dist/debian",
+        depends: &[],
         recommends: "",
         // qemu-utils converts image formats that the pool cannot read.
         suggests: "poold, qemu-utils",
@@ -82,6 +87,23 @@ pub const PACKAGES: [Package; 2] = [
         description: &[
             "Manages the hosts, virtual machines, volumes and networks of a pool of",
             "virtual machines. It runs on any computer that reaches one of the hosts.",
+        ],
+    },
+    Package {
+        name: guest::NAME,
+        programs: &[],
+        manual: "",
+        copies: &[],
+        completions: &[],
+        debian: "guest/dist/debian",
+        depends: &[],
+        recommends: "",
+        suggests: "poold",
+        summary: "kernel and agent for the containers of a pool",
+        description: &[
+            "A pool runs each container as a small virtual machine. This package contains",
+            "the files that such a machine boots: Debian's cloud kernel, an initramfs with",
+            "the pool's agent, and a disk with kernel modules, BusyBox and mke2fs.",
         ],
     },
 ];
@@ -98,6 +120,20 @@ pub const ZSH: &str = "usr/share/zsh/vendor-completions/_poolctl";
 impl Package {
     /// Copies all files of the package into `tree`, laid out as below `/`.
     pub fn stage(&self, packer: &Packer<'_>, tree: &Path) -> Result<()> {
+        let notices = if self.name == guest::NAME {
+            guest::stage(packer, tree)?
+        } else {
+            self.stage_programs(packer, tree)?
+        };
+        let libraries = place(tree, &format!("usr/share/doc/{}/libraries", self.name))?;
+        write(&libraries, &notices)?;
+        build::run(Command::new("gzip").arg("-n9").arg(libraries))?;
+        // Make the permissions independent of the caller's umask.
+        build::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(tree))
+    }
+
+    /// Copies the programs and their documentation into `tree`, and returns their licence notices.
+    fn stage_programs(&self, packer: &Packer<'_>, tree: &Path) -> Result<String> {
         let place = |path: &str| place(tree, path);
         for name in self.programs {
             let (from, to) = (packer.programs.join(name), place(&format!("usr/bin/{name}"))?);
@@ -113,19 +149,14 @@ impl Package {
         for (from, to) in self.copies {
             copy_all(&workspace_dir().join(from), &place(to)?)?;
         }
-        let doc = format!("usr/share/doc/{}", self.name);
+        build::run(Command::new("gzip").arg("-rn9").arg(tree.join("usr/share/man")))?;
         let mut libraries = notices::of(self.programs)?;
         if self.programs.contains(&"poold") {
             let console = workspace_dir().join(CONSOLE_LIBRARIES);
             let text = fs::read_to_string(&console).with_context(|| format!("read {}", console.display()))?;
             libraries = format!("{text}\n{}\n{libraries}", "=".repeat(78));
         }
-        write(&place(&format!("{doc}/libraries"))?, &libraries)?;
-        // Compress the manual pages and the rarely read licence notices.
-        let packed = [tree.join("usr/share/man"), tree.join(format!("{doc}/libraries"))];
-        build::run(Command::new("gzip").arg("-rn9").args(packed))?;
-        // Make the permissions independent of the caller's umask.
-        build::run(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(tree))
+        Ok(libraries)
     }
 }
 

@@ -1,16 +1,17 @@
 //! `cargo xtask package`: builds Debian packages of the programs, or a tarball for other distributions.
 //!
 //! ```text
-//!                       ┌─ debian ──▶ poold_V_amd64.deb, poolctl_V_amd64.deb
+//!                       ┌─ debian ──▶ poold_V_amd64.deb, poolctl_V_amd64.deb, poold-guest_V_amd64.deb
 //!  programs ─▶ files ───┤
 //!                       └─ tarball ─▶ pool-V-x86_64.tar.gz, with install.sh
 //! ```
 //!
-//! Packaging is reproducible: the same programs and commit give the same bytes for any user at any time. All timestamps
-//! come from the commit or from `SOURCE_DATE_EPOCH`.
+//! Packaging is reproducible: the same programs, commit and Debian packages give the same bytes for any user at any
+//! time. All timestamps come from the commit or from `SOURCE_DATE_EPOCH`.
 
 mod debian;
 mod files;
+mod guest;
 pub mod notices;
 mod safety;
 mod tarball;
