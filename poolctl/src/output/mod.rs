@@ -5,6 +5,7 @@
 
 pub mod frame;
 mod object;
+pub mod raw_terminal;
 pub mod table;
 
 use clap::error::ErrorKind;

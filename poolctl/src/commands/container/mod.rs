@@ -1,8 +1,12 @@
 //! The `poolctl container` commands. A container is a VM, so the `vm` commands work for it too.
 
+mod copy;
+mod exec;
 mod lifecycle;
+mod logs;
 mod options;
 pub(crate) mod pull;
+mod remote;
 mod run;
 pub(crate) mod secret;
 pub(crate) mod source;
@@ -24,6 +28,16 @@ pub enum ContainerCommand {
     ///
     /// A new image replaces the root disk; volumes and addresses stay. `vm set` changes networks and other VM settings.
     Update(Box<update::UpdateArguments>),
+    /// Show the last MiB of a container's output, also after it has stopped
+    Logs(logs::LogsArguments),
+    /// Run a command in a container, and exit with its exit code
+    ///
+    /// The command continues when the container migrates, and ends when poolctl is interrupted.
+    Exec(exec::ExecArguments),
+    /// Copy a file or folder into or out of a running container
+    ///
+    /// If the destination is an existing folder, the copy is created in it. Symbolic links are copied as links.
+    Cp(copy::CopyArguments),
     #[command(flatten)]
     Lifecycle(lifecycle::LifecycleCommand),
 }
@@ -33,6 +47,9 @@ pub async fn run(command: ContainerCommand, session: &mut Session) -> Result<(),
     match command {
         ContainerCommand::Run(arguments) => run::run(*arguments, session).await,
         ContainerCommand::Update(arguments) => update::run(*arguments, session).await,
+        ContainerCommand::Logs(arguments) => logs::run(arguments, session).await,
+        ContainerCommand::Exec(arguments) => exec::run(arguments, session).await,
+        ContainerCommand::Cp(arguments) => copy::run(arguments, session).await,
         ContainerCommand::Lifecycle(command) => lifecycle::run(command, session).await,
     }
 }

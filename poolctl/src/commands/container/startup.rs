@@ -9,7 +9,7 @@ use crate::{
     progress::Spinner,
     session::Session,
 };
-use proto::v1::{self, exec_service_client::ExecServiceClient, vm_service_client::VmServiceClient};
+use proto::v1::{self, vm_service_client::VmServiceClient};
 use std::time::{Duration, Instant};
 
 /// Maximum wait without `--timeout`. A first boot formats and fills volumes, and may wait 30 s for an address.
@@ -20,8 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The output that is shown of a process that has exited.
 const LAST_LINES: usize = 20;
 const LAST_BYTES: usize = 8 << 10;
-/// Bounds the reading of a log that keeps growing.
-const LOG_READS_MAX: usize = 64;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
@@ -105,17 +103,8 @@ async fn print_last_lines(name: &str, session: &Session) {
     if !session.output.is_human_readable() {
         return;
     }
-    let mut request = v1::ContainerLogsRequest { vm: name.to_owned(), ..Default::default() };
-    let mut tail = Vec::new();
-    for _ in 0..LOG_READS_MAX {
-        let output = call!(session.client, ExecServiceClient, logs, request.clone()).await;
-        let Some(output) = output.ok().filter(|output| !output.chunks.is_empty()) else { break };
-        tail.extend(output.chunks.into_iter().flat_map(|chunk| chunk.data));
-        tail.drain(..tail.len().saturating_sub(LAST_BYTES));
-        (request.boot, request.offset) = (output.boot, output.next_offset);
-    }
-    let text = String::from_utf8_lossy(&tail);
-    for line in text.lines().skip(text.lines().count().saturating_sub(LAST_LINES)) {
+    let text = super::logs::last_lines(session, name, LAST_LINES).await.unwrap_or_default();
+    for line in text[text.floor_char_boundary(text.len().saturating_sub(LAST_BYTES))..].lines() {
         warning(&format!("{name} | {}", printable(&line.replace('\t', "    "))));
     }
 }

@@ -8,6 +8,7 @@ use super::escape::Escape;
 use crate::{
     client::{Client, call},
     failure::Failure,
+    output::{raw_terminal::RawTerminal, warning},
 };
 use proto::v1::{ConsoleTypeRequest, console_service_client::ConsoleServiceClient};
 use std::{
@@ -41,7 +42,11 @@ impl Keyboard {
     /// # Errors
     /// The terminal can't be put into raw mode.
     pub fn open(vm: &str, escape: Escape) -> Result<Self, Failure> {
-        let terminal = io::stdin().is_terminal().then(|| RawTerminal::enter(vm, escape)).transpose()?;
+        let enter = || {
+            warning(&format!("Connected to the serial console of {vm}. Press {escape} to disconnect."));
+            RawTerminal::enter()
+        };
+        let terminal = io::stdin().is_terminal().then(enter).transpose()?;
         let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
         // Use a detached thread: a terminal read can't be cancelled and must not block the program's exit.
         std::thread::spawn(move || {
@@ -94,24 +99,5 @@ impl Keyboard {
             }
         }
         Ok(())
-    }
-}
-
-/// Guard that keeps the terminal in raw mode until it is dropped.
-struct RawTerminal;
-
-impl RawTerminal {
-    #[expect(clippy::print_stderr, reason = "for the person at the terminal, beside the guest's own output")]
-    fn enter(vm: &str, escape: Escape) -> Result<Self, Failure> {
-        eprintln!("Connected to the serial console of {vm}. Press {escape} to disconnect.");
-        crossterm::terminal::enable_raw_mode().map_err(|error| Failure::local("terminal", error))?;
-        Ok(Self)
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        // Ignore errors: the shell resets the terminal mode at its next prompt.
-        let _ = crossterm::terminal::disable_raw_mode();
     }
 }
