@@ -109,6 +109,8 @@ impl<'a> Agent<'a> {
                 DeviceEvent::DiskResized => self.must_grow = true,
             }
         }
+        // A freeze can make the child fail.
+        self.must_grow |= self.grower.is_some() && self.machine.disks.is_frozen();
         if self.grower.is_none() && !self.machine.disks.is_frozen() && std::mem::take(&mut self.must_grow) {
             let [.., stderr] = self.calls.log.stdio();
             self.grower =

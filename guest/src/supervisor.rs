@@ -66,6 +66,8 @@ struct Run<'a> {
     /// The kernel's count of kills for lack of memory, at the start.
     oom_kills: u64,
     is_stopping: bool,
+    /// The `poweroff` command, unless it has failed. A second one would make SysV init skip the rest of its shutdown.
+    power_off: Option<Pid>,
     kill_at: Option<Instant>,
 }
 
@@ -152,6 +154,7 @@ impl<'a> Supervisor<'a> {
         let code = child::exit_code(status);
         if pid != run.pid {
             run.checker.iter_mut().for_each(|checker| checker.reaped(now, pid, code));
+            run.power_off.take_if(|command| *command == pid && code != 0);
             if run.getty.take_if(|getty| *getty == pid).is_some() {
                 run.getty_at = Some(now + GETTY_DELAY);
             }
@@ -211,6 +214,7 @@ impl<'a> Run<'a> {
             getty: None,
             getty_at: needs_getty.then(|| now + GETTY_DELAY),
             is_stopping: false,
+            power_off: None,
             kill_at: None,
         })
     }
@@ -263,7 +267,7 @@ impl<'a> Run<'a> {
             _ if !is_first && !is_init => {}
             Some(number) => child::signal(self.pid, number),
             None if self.is_systemd => child::signal(self.pid, libc::SIGRTMIN() + 4),
-            None if is_init => drop(self.spawn(command::power_off)),
+            None if is_init => self.power_off = self.power_off.or_else(|| self.spawn(command::power_off)),
             None => child::signal(self.pid, libc::SIGTERM),
         }
     }

@@ -12,8 +12,9 @@
 //!                                     ▲ block boundary                   block boundary ▲
 //! ```
 
-/// The kernel command line of a container.
-pub const CMDLINE: &str = "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests";
+/// The kernel command line of a container. It leaves out the files of tracefs, whose inodes take 9 MiB.
+pub const CMDLINE: &str =
+    "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests initcall_blacklist=tracer_init_tracefs";
 
 /// The modules of the initramfs, unless the kernel has them built in.
 pub const BOOT_MODULES: &[&str] = &[

@@ -2,7 +2,7 @@
 
 use super::accounts::User;
 use super::names::{self, Lease};
-use super::{command, identity};
+use super::{command, files, identity};
 use crate::child::{Failure, SETUP_FAILED};
 use crate::sys::{self, Tree};
 use anyhow::{Context as _, Result};
@@ -20,6 +20,13 @@ use types::container::ContainerKind;
 pub const WARNING: &str = "warning: ";
 
 const SECRETS: &str = "/run/secrets";
+
+/// If networkd manages no NIC, this unit delays the boot by two minutes and fails. The agent has waited for DHCP already.
+const WAIT_ONLINE_PATH: &str = "/run/systemd/system/systemd-networkd-wait-online.service.d/poold.conf";
+const WAIT_ONLINE: &str = "[Unit]
+ConditionPathExistsGlob=|/etc/systemd/network/*.network
+ConditionPathExistsGlob=|/run/systemd/network/*.network
+";
 
 /// Returns the program and the arguments of the first process.
 fn arguments(settings: &Settings) -> Vec<String> {
@@ -58,8 +65,13 @@ fn start(settings: &Settings, leases: &[Lease], mut report: &File) -> Result<()>
     if is_system || is_systemd {
         process.env.entry("container".to_owned()).or_insert_with(|| "lxc".to_owned());
         mount_for_init()?;
-        // Without this the kernel still loads modules on demand; only an explicit `modprobe` fails.
-        let _ = module_tree.and_then(|tree| tree.attach(&modules));
+        // The kernel loads modules on demand anyway. A unit of systemd fails if it finds modules but no `kmod`.
+        if Path::new("/sbin/modprobe").exists() {
+            let _ = module_tree.and_then(|tree| tree.attach(&modules));
+        }
+    }
+    if is_systemd {
+        files::replace(WAIT_ONLINE_PATH, WAIT_ONLINE, 0o644)?;
     }
     volumes.sort_by_key(|(mount, _)| Path::new(&mount.path).components().count());
     for (mount, tree) in volumes {

@@ -135,7 +135,7 @@ impl Disk {
         remount("init_itable")?;
         // SAFETY: the call reads one `u64`.
         let grown = unsafe { ext4_resize(folder.as_raw_fd(), &raw const blocks) };
-        remount(EXT4_OPTIONS)?;
+        sys::tolerate(remount(EXT4_OPTIONS));
         grown.map(drop).with_context(|| format!("can't grow the file system of {}", self.device))
     }
 }
