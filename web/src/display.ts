@@ -41,8 +41,19 @@ const DISK: Partial<Record<DiskState, Tone>> = { up: "ok", unused: "off", failed
 const REPLICA: Record<ReplicaState, Tone> = { "in-sync": "ok", syncing: "move", gone: "bad" };
 const TASK: Record<TaskState, Tone> = { running: "move", done: "ok", failed: "bad", cancelled: "off" };
 
-export const vmTone = (vm: Vm): Tone =>
-  vm.problem && vm.state !== "running" ? "bad" : (VM[vm.state] ?? "warn");
+/** Describes a container's health, or its process if that adds to the VM's state. Empty for other VMs. */
+export function containerState({ container, state }: Vm): string {
+  if (container?.process === "exited" && container.exitCode !== undefined)
+    return `exited (${container.exitCode})`;
+  if (!container || (state !== "running" && state !== "migrating")) return "";
+  return container.process === "running" ? container.health : container.process;
+}
+
+export function vmTone(vm: Vm): Tone {
+  if (vm.problem && vm.state !== "running") return "bad";
+  return ["unhealthy", "restarting"].includes(containerState(vm)) ? "warn" : (VM[vm.state] ?? "warn");
+}
+
 export const volumeTone = (volume: Volume): Tone => VOLUME[volume.health] ?? "warn";
 export const diskTone = (disk: Disk): Tone => DISK[disk.state] ?? "move";
 export const replicaTone = (state: ReplicaState): Tone => REPLICA[state] ?? "warn";
@@ -169,6 +180,7 @@ const TASKS: Record<string, string> = {
   "vm.revert": "Revert VM",
   "vm.clone": "Clone VM",
   "vm.create": "Create VM",
+  "container.update": "Update container",
   "host.drain": "Drain host",
   "host.remove": "Remove host",
   "host.restore": "Exit maintenance",
@@ -230,6 +242,7 @@ export function pathOf(text: string): string {
   if (kind === "backup") return "/backups";
   if (kind === "channel") return "/alerts";
   if (kind === "template") return "/templates";
+  if (kind === "secret" || kind === "registry") return "/settings/containers";
   if (kind === "network") return "/networks";
   return "";
 }

@@ -7,7 +7,14 @@ import { q35 } from "./actions/q35.ts";
 import { storage } from "./actions/storage.ts";
 import { vms } from "./actions/vms.ts";
 import { IS_LONG } from "./browser.ts";
-import { ACTIONS, BROWSER_ACTIONS, BROWSER_CALLS, changingCalls } from "./coverage.ts";
+import {
+  ACTIONS,
+  BROWSER_ACTIONS,
+  BROWSER_CALLS,
+  CONTAINER_ACTIONS,
+  CONTAINER_CALLS,
+  changingCalls,
+} from "./coverage.ts";
 import { CONTROL, called, closePool, openPool, ran } from "./operator.ts";
 
 /** Only the long check runs these actions, because they need seven hosts, a failed disk, lost data or several backups. */
@@ -42,7 +49,8 @@ describe.runIf(CONTROL)("against real daemons", () => {
   failures();
 
   test("every action of the console has run", () => {
-    const excused = [...BROWSER_CALLS, ...BROWSER_ACTIONS, ...(IS_LONG ? [] : SLOW)];
+    const inBrowser = [...BROWSER_CALLS, ...BROWSER_ACTIONS, ...CONTAINER_CALLS, ...CONTAINER_ACTIONS];
+    const excused = [...inBrowser, ...(IS_LONG ? [] : SLOW)];
     const all = [...ACTIONS.values(), ...changingCalls()];
     expect(all).toEqual(expect.arrayContaining(["vm.stop", "settings.set", "VmService/Stop", ...SLOW]));
     const missing = all.filter(name => !ran.has(name) && !called.has(name) && !excused.includes(name));

@@ -57,6 +57,16 @@ export const BROWSER_CALLS = [
 /** Actions that `pool.spec.ts` runs, because its hosts can reach a provider on loopback. */
 export const BROWSER_ACTIONS = ["oidc.disable", "oidc.set"];
 
+/** Calls and actions of `containers.spec.ts`, which boots Linux and so runs only in the long check. */
+export const CONTAINER_CALLS = [
+  ...["ContainerImageService/Import", "ContainerImageService/Pull", "ContainerService/Update"],
+  ...["RegistryService/Add", "RegistryService/Delete", "SecretService/Create", "SecretService/Delete"],
+];
+export const CONTAINER_ACTIONS = [
+  ...["container.run", "container.undo", "container.update", "source.obtain"],
+  ...["registry.add", "registry.remove", "secret.remove", "secret.store"],
+];
+
 /** Finds all mutating calls in the console, such as `VmService/Stop`. Their requests have a `meta` field. */
 export function changingCalls(): Set<string> {
   const services = Object.assign({}, ...Object.values(GENERATED)) as Record<string, DescService>;

@@ -44,6 +44,11 @@ import * as plan from "./backup/plan.ts";
 import * as repository from "./backup/repository.ts";
 import * as restore from "./backup/restore.ts";
 import * as target from "./backup/target.ts";
+import * as container from "./container/container.ts";
+import * as registry from "./container/registry.ts";
+import * as secret from "./container/secret.ts";
+import * as containerSettings from "./container/settings.ts";
+import * as source from "./container/source.ts";
 import * as disk from "./host/disk.ts";
 import * as host from "./host/host.ts";
 import * as label from "./host/label.ts";
@@ -190,6 +195,47 @@ function backupCommands(): string[][] {
     restore.commandOf(newest, { ...options, replace: true, networks: { lan: "lan", old: "lan", dmz: "" } }),
     restore.commandOf(newest, { ...options, disk: "disk-0" }),
     download.command({ backup: newest, fileSystem: "", path: "/etc/fstab", sizeBytes: 0n }),
+  ];
+}
+
+function containerCommands(): string[][] {
+  const empty = containerSettings.draftOf();
+  const draft = {
+    command: "nginx -g 'daemon off;'",
+    entrypoint: "env",
+    env: "MODE=a b",
+    user: "www",
+    workdir: "/srv",
+    health: "test -e /ok",
+    restart: "on-failure",
+    reservation: "64 MiB",
+    secrets: "key",
+    mounts: [{ volume: "data", path: "/data", readOnly: true, size: "1 GiB" }],
+  };
+  const nginx = { ...source.NO_SOURCE, reference: "nginx:1.27", isFresh: true };
+  const vm = {
+    ...creation.EMPTY,
+    name: "web",
+    machine: "q35",
+    memory: "1 GiB",
+    disk: "2 GiB",
+    labels: "a=b",
+  };
+  return [
+    container.runCommandOf({ vm, source: nginx, draft }),
+    container.updateCommandOf({
+      vm: "web",
+      before: containerSettings.specOf(draft),
+      source: nginx,
+      draft: empty,
+    }),
+    container.undo.command(create(VmSchema, { name: "web" })),
+    ...(["registry", "application", "system"] as const).map(from => source.commandOf({ ...nginx, from })),
+    secret.commandOf({ name: "key", content: new Blob(), replace: true }),
+    secret.remove.command({ name: "key", vms: [] }),
+    registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", user: "ann", caPem: "PEM" }),
+    registry.commandOf({ ...registry.EMPTY, host: "registry.example.org", plainHttp: true }),
+    registry.remove.command({ host: "registry.example.org" }),
   ];
 }
 
@@ -416,6 +462,7 @@ test("all commands are on the page that poolctl parses", async () => {
     pc.insertCd.command(web, "win11"),
     pc.ejectCd.command({ vm: web, image: "win11" }),
     ...backupCommands(),
+    ...containerCommands(),
   ];
   const lines = commands.map(words => `poolctl ${quoted(words)}`).join("\n");
   const page = `# Commands that the web console shows\n\n\`poolctl\` parses them in its own tests.\n\n\`\`\`sh\n${lines}\n\`\`\`\n`;

@@ -1,6 +1,7 @@
-import { useEffect, useRef, useState } from "react";
+import { lazy, Suspense, useEffect, useRef, useState } from "react";
 import { Link, useNavigate, useSearchParams } from "react-router";
 import { Button, FaultText } from "../actions/ActionButton.tsx";
+import { imageOf } from "../actions/container/source.ts";
 import { useValues } from "../actions/useDraft.ts";
 import {
   commandOf,
@@ -35,9 +36,13 @@ import { Options, type TextKey } from "./newVm/Options.tsx";
 import { brief, FIELD_OF, Placement, usePlan } from "./newVm/Placement.tsx";
 import { SshKeys } from "./newVm/SshKeys.tsx";
 
+const NewContainer = lazy(() => import("./container/NewContainer.tsx"));
+
 export default function NewVm() {
-  useTitle("Create VM");
   const [search] = useSearchParams();
+  const isContainer = search.has("container");
+  const title = isContainer ? "Create container" : "Create VM";
+  useTitle(title);
   const templates = useQuery(signal => client(TemplateService).list({}, { signal }), []);
   const networks = useQuery(signal => client(NetworkService).list({}, { signal }), []);
   const keys = useQuery(signal => client(SshKeyService).list({}, { signal }), []);
@@ -52,22 +57,29 @@ export default function NewVm() {
     <>
       <div className="head">
         <div>
-          <h1>Create VM</h1>
+          <h1>{title}</h1>
         </div>
       </div>
       <nav className="tabs" aria-label="Source of the VM">
-        <Link to="/vms/new" aria-current={isIso ? undefined : "page"}>
+        <Link to="/vms/new" aria-current={isIso || isContainer ? undefined : "page"}>
           From a template
         </Link>
         <Link to="/vms/new?iso" aria-current={isIso ? "page" : undefined}>
           Install from an ISO
         </Link>
+        <Link to="/vms/new?container" aria-current={isContainer ? "page" : undefined}>
+          Container
+        </Link>
       </nav>
-      {isIso ? (
+      {isContainer ? (
+        <Suspense fallback={<Loading />}>
+          <NewContainer networks={names} template={search.get("from") ?? ""} />
+        </Suspense>
+      ) : isIso ? (
         <Install networks={names} />
       ) : (
         <Form
-          templates={templates.value.templates}
+          templates={templates.value.templates.filter(each => imageOf(each)?.kind !== "application")}
           networks={names}
           keys={keys.value?.keys ?? []}
           reloadKeys={keys.again}

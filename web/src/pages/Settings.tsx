@@ -8,6 +8,8 @@ import { SessionService } from "../api/gen/pool/v1/session_pb.ts";
 import { currentPass, restartStream, useTitle } from "../live/index.ts";
 import { forgetUser, useMay, useUser } from "../live/session.ts";
 import { Text } from "../ui/Text.tsx";
+import { Registries } from "./container/Registries.tsx";
+import { Secrets } from "./container/Secrets.tsx";
 import { Account } from "./settings/Account.tsx";
 import { Balancing } from "./settings/Balancing.tsx";
 import { Certificates } from "./settings/Certificates.tsx";
@@ -23,6 +25,7 @@ import { Versions } from "./settings/Versions.tsx";
 const TABS = [
   { path: "", name: "General", reads: "", Content: General },
   { path: "placement", name: "Placement", reads: "GroupService/List", Content: Placement },
+  { path: "containers", name: "Secrets and registries", reads: "SecretService/List", Content: Containers },
   { path: "users", name: "Users and tokens", reads: "UserService/List", Content: Access },
   { path: "sso", name: "Single sign-on", reads: "OidcService/Show", Content: SingleSignOn },
   { path: "certificates", name: "Certificates", reads: "", Content: Certificates },
@@ -131,6 +134,16 @@ function Placement() {
         <Balancing />
       </section>
     </div>
+  );
+}
+
+function Containers() {
+  const may = useMay();
+  return (
+    <>
+      <Secrets />
+      {may("RegistryService/List") && <Registries />}
+    </>
   );
 }
 

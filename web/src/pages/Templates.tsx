@@ -2,6 +2,8 @@ import { useState } from "react";
 import { Link } from "react-router";
 import { ActionButton, Button, FaultText } from "../actions/ActionButton.tsx";
 import { andThen } from "../actions/action.ts";
+import { imageOf } from "../actions/container/source.ts";
+import { DialogButton } from "../actions/DialogButton.tsx";
 import { isFetched, remove, update, updateNever, updateWeekly } from "../actions/template/template.ts";
 import { client } from "../api/client.ts";
 import { type Template, TemplateService } from "../api/gen/pool/v1/template_pb.ts";
@@ -13,6 +15,7 @@ import { Empty, Loading } from "../ui/Notice.tsx";
 import { Search } from "../ui/Search.tsx";
 import { Text } from "../ui/Text.tsx";
 import { useQueryParams } from "../ui/useQueryParams.ts";
+import { ImportContainer } from "./container/ImportContainer.tsx";
 import { Import } from "./parts/Import.tsx";
 import { EditMetadata, Metadata } from "./parts/Metadata.tsx";
 import { Images } from "./templates/Images.tsx";
@@ -37,7 +40,12 @@ export default function Templates() {
           <h1>Templates</h1>
           <p>New VMs are cloned from templates instantly, whatever the disk size.</p>
         </div>
-        <div className="acts">{own}</div>
+        <div className="acts">
+          {own}
+          <DialogButton name="Import container image" call="ContainerImageService/Import" needs="operator">
+            {close => <ImportContainer onClose={close} />}
+          </DialogButton>
+        </div>
       </div>
       <FaultText fault={answer.fault} />
       {!templates && !answer.fault && <Loading />}
@@ -79,6 +87,8 @@ export default function Templates() {
 function TemplateSection({ template, onChange }: { template: Template; onChange: () => void }) {
   const [isNewest, setNewest] = useState(false);
   const looking = andThen(update, begun => setNewest(begun.task === undefined));
+  const image = imageOf(template);
+  const noun = image ? "container" : "VM";
   const other = template.update === "weekly" ? updateNever : updateWeekly;
   return (
     <section>
@@ -88,15 +98,19 @@ function TemplateSection({ template, onChange }: { template: Template; onChange:
             <Text>{template.name}</Text>
           </h2>
           <p className="soft">
-            {count(template.vms.length, "VM")}
+            {image && <Text>{`${image.reference || "Container image"}, `}</Text>}
+            {count(template.vms.length, noun)}
             {template.update === "weekly" && ", checked for updates weekly"}
           </p>
           <Metadata kind="template" object={template} />
           {isNewest && <p role="status">The template is up to date.</p>}
         </div>
         <div className="acts">
-          <Link className="btn" to={`/vms/new?from=${encodeURIComponent(template.name)}`}>
-            Create VM
+          <Link
+            className="btn"
+            to={`/vms/new?${image ? "container&" : ""}from=${encodeURIComponent(template.name)}`}
+          >
+            Create {noun}
           </Link>
           {isFetched(template) && <ActionButton action={looking} target={template} />}
           {isFetched(template) && <ActionButton action={andThen(other, onChange)} target={template} />}

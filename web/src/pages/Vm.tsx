@@ -7,7 +7,7 @@ import { fromVm } from "../actions/template/template.ts";
 import { disabledReason } from "../actions/vm/export.ts";
 import { actionsFor, clone, resumeAt, startAt } from "../actions/vm/vm.ts";
 import type { Vm as VmRow } from "../api/model.ts";
-import { acceptsVms, vmSentence, vmTone } from "../display.ts";
+import { acceptsVms, containerState, vmSentence, vmTone } from "../display.ts";
 import { useIsReady, useLive, useTitle, useVm } from "../live/index.ts";
 import { Loading } from "../ui/Notice.tsx";
 import { Glyph } from "../ui/State.tsx";
@@ -18,6 +18,7 @@ import { Export } from "./vm/Export.tsx";
 import { Overview } from "./vm/Overview.tsx";
 
 const Console = lazy(() => import("./vm/Console.tsx"));
+const Output = lazy(() => import("./container/Output.tsx"));
 const Screen = lazy(() => import("./vm/Screen.tsx"));
 const Snapshots = lazy(() => import("./vm/Snapshots.tsx"));
 const Backups = lazy(() => import("./vm/Backups.tsx"));
@@ -25,7 +26,9 @@ const Settings = lazy(() => import("./vm/Settings.tsx"));
 
 const TABS = [
   { path: "overview", name: "Overview" },
-  { path: "screen", name: "Screen" },
+  { path: "logs", name: "Logs", when: (vm: VmRow) => vm.container },
+  { path: "shell", name: "Shell", when: (vm: VmRow) => vm.container },
+  { path: "screen", name: "Screen", when: (vm: VmRow) => vm.pc && !vm.container },
   { path: "console", name: "Console" },
   { path: "snapshots", name: "Snapshots" },
   { path: "backups", name: "Backups" },
@@ -43,7 +46,7 @@ export default function Vm() {
     <>
       <Head vm={vm} key={String(vm.id)} />
       <nav className="tabs" aria-label={`Sections of ${vm.name}`}>
-        {TABS.filter(each => each.path !== "screen" || vm.pc).map(each => (
+        {TABS.filter(each => !each.when || each.when(vm)).map(each => (
           <Link
             key={each.path}
             to={`/vms/${encodeURIComponent(vm.name)}${each.path === "overview" && vm.name !== "new" ? "" : `/${each.path}`}`}
@@ -56,6 +59,8 @@ export default function Vm() {
       <Suspense fallback={<Loading />}>
         {tab === "console" ? (
           <Console vm={vm} key={String(vm.id)} />
+        ) : (tab === "logs" || tab === "shell") && vm.container ? (
+          <Output vm={vm} isShell={tab === "shell"} key={`${vm.id} ${tab}`} />
         ) : tab === "screen" && vm.pc ? (
           <Screen vm={vm} key={String(vm.id)} />
         ) : tab === "snapshots" ? (
@@ -73,6 +78,7 @@ export default function Vm() {
 }
 
 function Head({ vm }: { vm: VmRow }) {
+  const problem = vm.problem || vm.container?.problem;
   const [isMoving, setMoving] = useState(false);
   const migration = useLive(pool =>
     pool.migrations.find(each => each.vm === vm.name && each.outcome === "running"),
@@ -88,12 +94,13 @@ function Head({ vm }: { vm: VmRow }) {
         </h1>
         <p role="status">
           <Glyph tone={vmTone(vm)} /> {vmSentence(vm)}{" "}
+          {containerState(vm) && <Text>{`Container: ${containerState(vm)}. `}</Text>}
           {migration && <Link to={`/migrations/${migration.id}`}>View migration</Link>}
         </p>
 
-        {vm.problem && (
+        {problem && (
           <div className="fault">
-            <Text>{vm.problem}</Text>
+            <Text>{problem}</Text>
           </div>
         )}
       </div>

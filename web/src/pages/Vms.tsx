@@ -1,5 +1,5 @@
 import { lazy, Suspense, useMemo, useState } from "react";
-import { Link } from "react-router";
+import { Link, useNavigate } from "react-router";
 import { Button } from "../actions/ActionButton.tsx";
 import { BulkActionButton, BulkProgress, BulkPromptButton } from "../actions/BulkActionButton.tsx";
 import { labelVms } from "../actions/metadata/metadata.ts";
@@ -11,7 +11,15 @@ import { BackupTargetService } from "../api/gen/pool/v1/backup_pb.ts";
 import type { Figures } from "../api/gen/pool/v1/figures_pb.ts";
 import type { Vm } from "../api/model.ts";
 import { useQuery } from "../api/useQuery.ts";
-import { acceptsVms, addressesOf, addressOf, vmBackupsPath, vmPath, vmTone } from "../display.ts";
+import {
+  acceptsVms,
+  addressesOf,
+  addressOf,
+  containerState,
+  vmBackupsPath,
+  vmPath,
+  vmTone,
+} from "../display.ts";
 import { now, useLive, useTitle, useVms } from "../live/index.ts";
 import { optionsOf } from "../ui/Form.tsx";
 import { bytes, duration, moment, percent } from "../ui/format.ts";
@@ -31,9 +39,12 @@ const IDENTITY: readonly Column<Vm>[] = [
     head: "Name",
     value: vm => vm.name,
     cell: vm => (
-      <Link to={vmPath(vm.name)} title={`${vm.name}\n${vm.description}`.trim()}>
-        <Text>{vm.name}</Text>
-      </Link>
+      <>
+        <Link to={vmPath(vm.name)} title={`${vm.name}\n${vm.description}`.trim()}>
+          <Text>{vm.name}</Text>
+        </Link>
+        {vm.container && <div className="small soft">container</div>}
+      </>
     ),
     isMain: true,
   },
@@ -41,9 +52,12 @@ const IDENTITY: readonly Column<Vm>[] = [
     head: "State",
     value: vm => vm.state,
     cell: vm => (
-      <State tone={vmTone(vm)}>
-        <span title={vm.problem.replaceAll("`", "") || undefined}>{vm.state}</span>
-      </State>
+      <>
+        <State tone={vmTone(vm)}>
+          <span title={vm.problem.replaceAll("`", "") || undefined}>{vm.state}</span>
+        </State>
+        {vm.container && <div className="small soft">{containerState(vm)}</div>}
+      </>
     ),
     width: "106px",
     isMain: true,
@@ -135,6 +149,7 @@ function LastBackup({ vm: { name, backup } }: { vm: Vm }) {
 const FILTERS: readonly Filter<Vm>[] = [
   { label: "State", value: vm => vm.state },
   { label: "Host", value: vm => vm.host },
+  { label: "Type", value: vm => (vm.container ? "container" : "VM") },
 ];
 
 const ACTIONS = [start, stop, reboot, pause, suspend, resume, forceOff, remove];
@@ -167,6 +182,7 @@ function Actions({ vms, onDone }: { vms: readonly Vm[]; onDone: (result: BulkRes
 
 export default function Vms() {
   useTitle("VMs");
+  const navigate = useNavigate();
   const [isImporting, setImporting] = useState(false);
   const [result, setResult] = useState<BulkResult>();
   const figures = useLive(pool => pool.figures);
@@ -176,6 +192,12 @@ export default function Vms() {
       <div className="head">
         <h1>VMs</h1>
         <div className="acts">
+          <Button
+            name="Create container"
+            call="TemplateService/CreateVm"
+            needs="operator"
+            onClick={() => navigate("/vms/new?container")}
+          />
           <Button
             name="Import VMs"
             call="UploadService/Import"

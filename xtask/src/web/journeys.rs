@@ -11,6 +11,7 @@ use crate::build::{self, Profile, end_with_us};
 use crate::guard::Guard;
 use crate::machine;
 use ::tests::binaries::workspace_dir;
+use ::tests::containers::Image;
 use ::tests::vms::PROBE_IMAGE;
 use ::tests::{Accelerator, Binaries, Host, Pool, Running, guest::grub};
 use anyhow::{Context, Result, ensure};
@@ -52,8 +53,10 @@ pub fn run() -> Result<()> {
     machine::prepare_run()?;
     let folder = build::programs(Profile::Dev)?;
     let _guard = Guard::start()?;
-    actions::run(&folder, std::env::var_os("LONG").is_some())?;
-    real_pool(&folder)
+    let is_long = std::env::var_os("LONG").is_some();
+    actions::run(&folder, is_long)?;
+    real_pool(&folder)?;
+    if is_long { containers(&folder) } else { Ok(()) }
 }
 
 /// Runs the browser tests of `cargo xtask test`: all pages against an in-memory pool, then some against real hosts.
@@ -67,13 +70,27 @@ pub fn check(programs: &Path) -> Result<()> {
 }
 
 /// Runs the browser tests of `cargo xtask test --long`: against an in-memory pool, including cases that other tests
-/// also cover, then the slow actions against real hosts.
+/// also cover, then the slow actions and a container against real hosts.
 pub fn check_at_length(programs: &Path) -> Result<()> {
     if !is_ready()? {
         return Ok(());
     }
     build::run(journeys(&[]).env("LONG", "1"))?;
-    actions::run(programs, true)
+    actions::run(programs, true)?;
+    containers(programs)
+}
+
+/// Runs the browser tests of containers, which boot Linux under emulation.
+fn containers(programs: &Path) -> Result<()> {
+    let binaries = Binaries::in_dir(programs)?;
+    let builder = Pool::builder().name("web").hosts(2).qemu(Accelerator::Tcg).containers();
+    let pool = builder.binaries(binaries.clone()).start()?;
+    let (_console, address) = open(&pool)?;
+    let mut chromium = journeys(&["containers.spec.ts"]);
+    chromium.env("POOL_ADDRESS", address);
+    chromium.env("POOL_POOLCTL", &binaries.poolctl).env("POOL_CONFIG", pool.admin_config());
+    chromium.env("POOL_IMAGE", Image::Busybox.docker_archive()?);
+    build::run(chromium.env("POOL_ROOT", Image::Busybox.root_archive()?))
 }
 
 /// Returns whether this machine can run the browser tests, and prints the reason if it cannot.

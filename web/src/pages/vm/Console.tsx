@@ -1,21 +1,16 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { FitAddon } from "@xterm/addon-fit";
-import { Terminal } from "@xterm/xterm";
 import { useEffect, useRef, useState } from "react";
 import { useSearchParams } from "react-router";
-import type { Vm, VmState } from "../../api/model.ts";
-import "@xterm/xterm/css/xterm.css";
 import { Button, FaultText } from "../../actions/ActionButton.tsx";
 import { client } from "../../api/client.ts";
 import { type Fault, faultOf } from "../../api/errors.ts";
 import { ConsoleService } from "../../api/gen/pool/v1/pool_pb.ts";
+import type { Vm, VmState } from "../../api/model.ts";
 import { Cursor } from "../../console/cursor.ts";
 import { Keyboard, pause } from "../../console/keyboard.ts";
-import { Dialog } from "../../ui/Dialog.tsx";
-import { TextField } from "../../ui/Form.tsx";
-import { count } from "../../ui/format.ts";
 import { quoted } from "../../ui/shell.ts";
 import { FullScreen } from "./FullScreen.tsx";
+import { confirmPaste, Send, useTerminal } from "./Terminal.tsx";
 
 const RETRY_MS = 1000;
 /** Maximum wait for the live stream, so that the log is shown even if the guest is silent. */
@@ -25,47 +20,15 @@ const OFF: readonly VmState[] = ["stopped", "failed", "suspended"];
 /** The serial console, which survives migrations and reboots. Guest output can affect only the terminal. */
 export default function Console({ vm }: { vm: Vm }) {
   const isOwnWindow = useOwnWindow();
+  const { box, leave, terminal } = useTerminal();
   const frame = useRef<HTMLDivElement>(null);
-  const box = useRef<HTMLDivElement>(null);
-  const leave = useRef<HTMLDivElement>(null);
   const keyboard = useRef<Keyboard>(undefined);
-  const terminal = useRef<Terminal>(undefined);
   const [fault, setFault] = useState<Fault>();
   const [text, setText] = useState<string>();
   const [isPast, setPast] = useState(false);
   const isOff = OFF.includes(vm.state);
   const source: Source = isOff ? "log" : isPast ? "previous" : "live";
   const without = `${vm.name} is ${vm.state === "suspended" ? "suspended" : "stopped"}`;
-
-  useEffect(() => {
-    const element = box.current;
-    if (!element) return;
-    const screen = new Terminal({
-      fontFamily: getComputedStyle(element).fontFamily,
-      fontSize: 13,
-      scrollback: 10_000,
-      screenReaderMode: true,
-      theme: { background: "#10171b", foreground: "#e9eef0" },
-      // Links in guest output must not open pages.
-      linkHandler: { activate: () => undefined },
-    });
-    const fit = new FitAddon();
-    screen.loadAddon(fit);
-    screen.open(element);
-    const resized = new ResizeObserver(() => fit.fit());
-    resized.observe(element);
-    screen.attachCustomKeyEventHandler(event => {
-      if (!(event.ctrlKey && event.key === "]")) return true;
-      // Ctrl+] leaves the terminal, because all other keys go to the guest.
-      if (event.type === "keydown") leave.current?.querySelector("button")?.focus();
-      return false;
-    });
-    terminal.current = screen;
-    return () => {
-      resized.disconnect();
-      screen.dispose();
-    };
-  }, []);
 
   useEffect(() => {
     const screen = terminal.current;
@@ -100,7 +63,7 @@ export default function Console({ vm }: { vm: Vm }) {
       typed.end();
       keys.dispose();
     };
-  }, [vm.name, source]);
+  }, [vm.name, source, terminal]);
 
   const send = async (what: string) => {
     try {
@@ -118,18 +81,7 @@ export default function Console({ vm }: { vm: Vm }) {
           This is the console output from before the guest last stopped, crashed or rebooted.
         </p>
       )}
-      <div
-        className="serial"
-        ref={box}
-        onPasteCapture={event => {
-          const pasted = event.clipboardData.getData("text/plain");
-          // Confirm a multi-line paste, because a shell would run each line immediately.
-          if (!/[\r\n]./.test(pasted)) return;
-          event.preventDefault();
-          event.stopPropagation();
-          setText(pasted);
-        }}
-      />
+      <div className="serial" ref={box} onPasteCapture={confirmPaste(setText)} />
       <div className="tools" ref={leave} style={{ marginTop: 12 }}>
         <Button
           name="Send text"
@@ -176,48 +128,6 @@ function useOwnWindow(): boolean {
     return () => document.body.classList.remove("console-window");
   }, [isOwn]);
   return isOwn;
-}
-
-function Send({
-  text,
-  onSend,
-  onClose,
-}: {
-  text: string;
-  onSend: (text: string) => void;
-  onClose: () => void;
-}) {
-  const [value, setValue] = useState(text);
-  const lines = value.split("\n").length;
-  return (
-    <Dialog title="Send text to the guest" onClose={onClose}>
-      <div className="body">
-        <TextField
-          label="Text"
-          value={value}
-          onChange={setValue}
-          lines
-          hint="The text is sent exactly as entered."
-        />
-        {lines > 1 && <p>The text has {count(lines, "line")}. A shell runs each line immediately.</p>}
-      </div>
-      <div className="acts">
-        <button type="button" className="btn" onClick={onClose}>
-          Cancel
-        </button>
-        <button
-          type="button"
-          className="btn main"
-          onClick={() => {
-            onSend(value);
-            onClose();
-          }}
-        >
-          {lines > 1 ? `Send ${count(lines, "line")}` : "Send"}
-        </button>
-      </div>
-    </Dialog>
-  );
 }
 
 type Show = (data: Uint8Array, isOld: boolean) => void;

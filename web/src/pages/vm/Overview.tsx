@@ -1,4 +1,4 @@
-import { useEffect } from "react";
+import { lazy, Suspense, useEffect } from "react";
 import { Link } from "react-router";
 import { hasHotPlug } from "../../actions/vm/devices.ts";
 import { machineOf } from "../../actions/vm/pc.ts";
@@ -18,6 +18,8 @@ import { History } from "../parts/History.tsx";
 import { AddDisk } from "./AddDisk.tsx";
 import { GuestLogin } from "./GuestLogin.tsx";
 
+const Container = lazy(() => import("../container/Container.tsx"));
+
 const ASK_MS = 10_000;
 
 export function Overview({ vm }: { vm: Vm }) {
@@ -27,9 +29,10 @@ export function Overview({ vm }: { vm: Vm }) {
   const about = [vm.id, vm.state, vm.host, vm.epoch];
   const shown = useQuery(
     signal => client(VmService).show({ ref: vm.name }, { signal }),
-    [...about, vm.pending, volumeCount],
+    [...about, vm.pending, volumeCount, vm.undoUntilMs],
   );
   const { again } = shown;
+  const container = shown.value?.spec?.container;
   const isWaiting = vm.state === "running" && shown.value?.guest?.agent !== "connected";
   useEffect(() => {
     if (!isWaiting) return;
@@ -55,6 +58,7 @@ export function Overview({ vm }: { vm: Vm }) {
           {vm.pending.map(settingLabel).join(", ")}.
         </p>
       )}
+      <Suspense>{container && <Container vm={vm} spec={container} />}</Suspense>
       <History object={object} memoryBytes={Number(vm.memoryBytes)} />
       <div className="two">
         <div>
@@ -98,7 +102,7 @@ export function Overview({ vm }: { vm: Vm }) {
             <section>
               <h2>Guest</h2>
               <Guest guest={shown.value.guest} />
-              {shown.value.guest.agent === "connected" && (
+              {shown.value.guest.agent === "connected" && container?.image?.kind !== "application" && (
                 <div className="acts" style={{ marginTop: 12 }}>
                   <GuestLogin vm={vm} user={shown.value.spec?.seed?.user ?? ""} />
                 </div>
@@ -147,7 +151,7 @@ function Login({ vm, user, seed }: { vm: Vm; user: string; seed: VmSeed | undefi
     return <p className="strip n">The VM has no IP address yet. The Console tab shows its boot output.</p>;
   }
   // Without a seed, or with custom user data, the guest's logins are unknown.
-  if (!seed || (seed.sshKeys.length === 0 && seed.userDataBytes > 0n)) return null;
+  if (!seed || (seed.sshKeys.length === 0 && (seed.userDataBytes > 0n || vm.container))) return null;
   if (seed.sshKeys.length === 0)
     return (
       <p className="soft" style={{ marginBottom: 24 }}>

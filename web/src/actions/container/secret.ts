@@ -1,0 +1,40 @@
+import { client } from "../../api/client.ts";
+import { type Secret, SecretService } from "../../api/gen/pool/v1/container_pb.ts";
+import { list } from "../../ui/format.ts";
+import type { Action, ActionResult, Meta } from "../action.ts";
+
+export const BYTES_MAX = 64 << 10;
+
+export interface NewSecret {
+  name: string;
+  content: Blob;
+  replace: boolean;
+}
+
+export async function store(secret: NewSecret, meta: Meta): Promise<ActionResult> {
+  await client(SecretService).create({
+    meta,
+    ...secret,
+    content: new Uint8Array(await secret.content.arrayBuffer()),
+  });
+  return {};
+}
+
+export const commandOf = ({ name, content, replace }: NewSecret): string[] => [
+  ...["secret", "create", name || "NAME", content instanceof File ? content.name : "FILE"],
+  ...(replace ? ["--replace"] : []),
+];
+
+export const remove: Action<Pick<Secret, "name" | "vms">> = {
+  name: "Delete",
+  call: "SecretService/Delete",
+  role: "operator",
+  isDestructive: true,
+  disabledReason: ({ vms }) => (vms.length > 0 ? `The secret is used by ${list(vms)}` : ""),
+  confirm: ({ name }) => ({ title: `Delete secret ${name}?`, effects: ["Its content can't be recovered."] }),
+  run: async ({ name }, meta) => {
+    await client(SecretService).delete({ meta, name });
+    return {};
+  },
+  command: ({ name }) => ["secret", "delete", name],
+};

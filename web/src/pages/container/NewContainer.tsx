@@ -1,0 +1,104 @@
+import { Button, FaultText } from "../../actions/ActionButton.tsx";
+import { run, runCommandOf } from "../../actions/container/container.ts";
+import { draftOf, fieldErrorsOf } from "../../actions/container/settings.ts";
+import { NO_SOURCE, type Source, wordOf } from "../../actions/container/source.ts";
+import { useValues } from "../../actions/useDraft.ts";
+import { useRun } from "../../actions/useRun.ts";
+import { EMPTY, fieldErrorsOf as vmErrorsOf } from "../../actions/vm/create.ts";
+import { useVm } from "../../live/index.ts";
+import { useUnsaved } from "../../live/unsaved.ts";
+import { Command } from "../../ui/Command.tsx";
+import { Fold, optionsOf, Select, TextField } from "../../ui/Form.tsx";
+import { quoted } from "../../ui/shell.ts";
+import { defaultNics } from "../newVm/DeviceFields.tsx";
+import { MetadataFields } from "../parts/Metadata.tsx";
+import { Fields } from "./Fields.tsx";
+import { StoreSecret, useSecrets } from "./Secrets.tsx";
+import { SourceFields, useTransfer } from "./Source.tsx";
+
+/** The form for a new container. `template` preselects an existing image. */
+export default function NewContainer({
+  networks,
+  template,
+}: {
+  networks: readonly string[];
+  template: string;
+}) {
+  const [vm, changeVm] = useValues({ ...EMPTY, machine: "", nics: defaultNics(networks) });
+  const [source, changeSource] = useValues<Source>({
+    ...NO_SOURCE,
+    template,
+    from: template ? "template" : "registry",
+  });
+  const [draft, change] = useValues(draftOf());
+  const { secrets, again } = useSecrets();
+  const { during, progress } = useTransfer();
+  const work = useRun();
+  const isTaken = useVm(vm.name) && !work.isBusy && !work.fault;
+  useUnsaved(Boolean(vm.name) && !work.isBusy);
+  const errors = { ...vmErrorsOf(vm), ...(isTaken && { name: "This name is in use" }) };
+  const field = (key: "name" | "vcpus" | "memory" | "disk") => ({
+    value: vm[key],
+    why: errors[key],
+    onChange: (value: string) => changeVm({ [key]: value }),
+  });
+  const missing = !wordOf(source) ? "Choose an image first" : !vm.name ? "Enter a name first" : undefined;
+  const addSecret = (name: string) => {
+    change({ secrets: `${draft.secrets} ${name}`.trim() });
+    again();
+  };
+  return (
+    <div className="two">
+      <div className="form">
+        <SourceFields draft={source} change={changeSource} among={["registry", "template", "application"]} />
+        <TextField label="Name" required {...field("name")} />
+        <div className="sizes">
+          <TextField label="vCPUs" inputMode="numeric" placeholder="1" {...field("vcpus")} />
+          <TextField label="Memory limit" placeholder="512 MiB" {...field("memory")} />
+          <TextField label="Root disk" placeholder="automatic" {...field("disk")} />
+        </div>
+        <Select
+          label="Network"
+          hint="The container gets its own address, so no ports need to be published."
+          options={optionsOf(networks, "None")}
+          value={vm.nics[0]?.network ?? ""}
+          onChange={network => changeVm({ nics: defaultNics([network].filter(Boolean)) })}
+        />
+        <Fields draft={draft} change={change} secrets={secrets} button={<StoreSecret onStored={addSecret} />}>
+          <Select
+            label="Machine"
+            options={optionsOf(["q35"], "Built-in")}
+            value={vm.machine}
+            onChange={machine => changeVm({ machine })}
+          />
+        </Fields>
+        <Fold title="Labels and description">
+          <MetadataFields draft={vm} change={changeVm} />
+        </Fold>
+        <div className="submit">
+          <FaultText fault={work.fault} />
+          {progress}
+          <div className="acts">
+            <Button
+              name="Create"
+              call="TemplateService/CreateVm"
+              needs="operator"
+              kind="main"
+              why={missing ?? Object.values({ ...errors, ...fieldErrorsOf(draft) })[0]}
+              isBusy={work.isBusy}
+              onClick={() =>
+                void work.run(meta => during(transfer => run({ vm, source, draft }, meta, transfer)))
+              }
+            />
+          </div>
+        </div>
+      </div>
+      <div>
+        <section className="preview">
+          <h2>Equivalent command</h2>
+          <Command line={quoted(["poolctl", ...runCommandOf({ vm, source, draft })])} />
+        </section>
+      </div>
+    </div>
+  );
+}

@@ -1,0 +1,84 @@
+import { ActionButton, FaultText } from "../../actions/ActionButton.tsx";
+import { andThen } from "../../actions/action.ts";
+import { add, commandOf, EMPTY, remove } from "../../actions/container/registry.ts";
+import { DialogButton } from "../../actions/DialogButton.tsx";
+import { FormDialog } from "../../actions/FormDialog.tsx";
+import { useValues } from "../../actions/useDraft.ts";
+import { client } from "../../api/client.ts";
+import { RegistryService } from "../../api/gen/pool/v1/container_image_pb.ts";
+import { useQuery } from "../../api/useQuery.ts";
+import { Check, TextField } from "../../ui/Form.tsx";
+import { Records } from "../../ui/Records.tsx";
+import { Text } from "../../ui/Text.tsx";
+
+export function Registries() {
+  const { value, fault, again } = useQuery(signal => client(RegistryService).list({}, { signal }), []);
+  return (
+    <section>
+      <h2>Registries</h2>
+      <FaultText fault={fault} />
+      <Records
+        label="Registries"
+        rows={value?.registries ?? []}
+        id={each => each.host}
+        fields={[
+          { head: "Host", cell: each => <Text>{each.host}</Text> },
+          { head: "User", cell: each => <Text>{each.user || "none"}</Text> },
+          {
+            head: "Connection",
+            cell: each => (each.plainHttp ? "HTTP" : each.hasCa ? "HTTPS, own CA" : "HTTPS"),
+          },
+        ]}
+        actions={each => <ActionButton action={andThen(remove, again)} target={each} />}
+        empty="No registries. Add one that needs a login, a private CA or plain HTTP."
+      />
+      <div className="tools" style={{ marginTop: 12 }}>
+        <DialogButton name="Add registry" call="RegistryService/Add" needs="admin">
+          {close => <AddDialog onChange={again} onClose={close} />}
+        </DialogButton>
+      </div>
+    </section>
+  );
+}
+
+function AddDialog({ onChange, onClose }: { onChange: () => void; onClose: () => void }) {
+  const [draft, change] = useValues(EMPTY);
+  const field = (key: Exclude<keyof typeof EMPTY, "plainHttp">) => ({
+    value: draft[key],
+    onChange: (value: string) => change({ [key]: key === "host" ? value.trim() : value }),
+  });
+  return (
+    <FormDialog
+      title="Add registry"
+      verb="Add"
+      isReady={Boolean(draft.host)}
+      command={commandOf(draft)}
+      submit={meta => add(draft, meta).finally(onChange)}
+      onClose={onClose}
+    >
+      <TextField
+        label="Host"
+        placeholder="registry.example.org:5000"
+        hint="Adding a host again replaces its settings."
+        {...field("host")}
+      />
+      <div className="sizes">
+        <TextField label="User" autoComplete="off" {...field("user")} />
+        <TextField
+          label="Password or token"
+          type="password"
+          autoComplete="new-password"
+          {...field("password")}
+        />
+      </div>
+      <Check
+        label="Connect without TLS"
+        value={draft.plainHttp}
+        onChange={plainHttp => change({ plainHttp, caPem: "" })}
+      />
+      {!draft.plainHttp && (
+        <TextField label="CA certificate" lines hint="Optional, in PEM format." {...field("caPem")} />
+      )}
+    </FormDialog>
+  );
+}
